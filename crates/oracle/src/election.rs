@@ -2,9 +2,9 @@
 
 use crate::session::{chroot, connect, failed, request, split};
 use crate::settings::{Access, Settings};
-use crate::{LEADER, acl, service_of};
+use crate::{LEADER, MINVER, acl, service_of};
 use dfs_core::Result;
-use zookeeper_client::{Acl, Acls, Client, CreateMode, Error};
+use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteError};
 
 /// One session with write access. Leadership ends with it, so it is never replaced silently: after
 /// a failure the caller connects again and stands for election again.
@@ -34,10 +34,9 @@ impl ZooKeeper {
     pub async fn lead(&self, service: &str, machine: &str, waits: impl Fn(&str)) -> Result<()> {
         let data = format!("{service}\n{machine}\n");
         loop {
-            let mode = CreateMode::Ephemeral.with_acls(Acls::new(&self.acl));
-            match self.client.create(LEADER, data.as_bytes(), &mode).await {
+            match self.create_leader(data.as_bytes()).await {
                 // Only now: a standby must not lock out a leader that has no password yet.
-                Ok(_) => return acl::restrict(&self.root.0, &self.root.1, &self.acl).await,
+                Ok(()) => return acl::restrict(&self.root.0, &self.root.1, &self.acl).await,
                 Err(Error::NodeExists) => {}
                 Err(error) => return Err(failed("become the leader", &error)),
             }
@@ -49,6 +48,20 @@ impl ZooKeeper {
                 Err(Error::NoNode) => {}
                 Err(error) => return Err(failed("watch the leader", &error)),
             }
+        }
+    }
+
+    /// Creates `/leader`, and `/minver` in the same transaction if it is missing.
+    async fn create_leader(&self, data: &[u8]) -> std::result::Result<(), Error> {
+        let options = |mode: CreateMode| mode.with_acls(Acls::new(&self.acl));
+        let mut nodes = self.client.new_multi_writer();
+        nodes.add_create(LEADER, data, &options(CreateMode::Ephemeral))?;
+        nodes.add_create(MINVER, b"0", &options(CreateMode::Persistent))?;
+        match nodes.commit().await {
+            Err(MultiWriteError::OperationFailed { index: 1, source: Error::NodeExists }) => {
+                self.client.create(LEADER, data, &options(CreateMode::Ephemeral)).await.map(drop)
+            }
+            created => created.map(drop).map_err(Error::from),
         }
     }
 

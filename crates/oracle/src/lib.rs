@@ -13,14 +13,18 @@ mod election;
 mod lookup;
 mod session;
 mod settings;
+mod watch;
 
 pub use election::ZooKeeper;
 pub use lookup::{LeaderLookup, leader_of};
 pub use session::SESSION;
 pub use settings::{Access, check_settings};
+pub use watch::{Published, Watch};
 
 /// The node that names the leader.
 const LEADER: &str = "/leader";
+/// The node with the minimum replica version. It exists whenever [`LEADER`] does.
+const MINVER: &str = "/minver";
 
 /// The `host:port` in the data of [`LEADER`].
 fn service_of(data: &[u8]) -> Option<String> {

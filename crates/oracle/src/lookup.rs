@@ -25,18 +25,25 @@ impl LeaderLookup {
     /// The `host:port` of the leader, if there is one. Fails with `Unavailable`, or with `Invalid`
     /// for bad settings.
     pub async fn leader(&self) -> Result<Option<String>> {
-        let cached = self.session.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let client = match cached.filter(|client| !client.state().is_terminated()) {
-            Some(client) => client,
-            None => {
-                let (hosts, path) = split(&self.cluster);
-                let settings = Settings::from_environment(Access::Read)?;
-                chroot(Box::pin(connect(hosts, settings)).await?, &path)?
-            }
-        };
+        let client = self.take_session().await?;
         let found = request("look up the leader", client.get_data(LEADER)).await?;
-        *self.session.lock().unwrap_or_else(PoisonError::into_inner) = Some(client);
+        self.keep_session(client);
         Ok(found.and_then(|(data, _)| service_of(&data)))
+    }
+
+    /// The cached session or a new one. The caller returns it if its requests succeed.
+    pub(crate) async fn take_session(&self) -> Result<Client> {
+        let cached = self.session.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(client) = cached.filter(|client| !client.state().is_terminated()) {
+            return Ok(client);
+        }
+        let (hosts, path) = split(&self.cluster);
+        let settings = Settings::from_environment(Access::Read)?;
+        chroot(Box::pin(connect(hosts, settings)).await?, &path)
+    }
+
+    pub(crate) fn keep_session(&self, client: Client) {
+        *self.session.lock().unwrap_or_else(PoisonError::into_inner) = Some(client);
     }
 }
 

@@ -1,11 +1,11 @@
 //! The whole-file API, for programs that read and write directly at the file stores.
 
+use super::naming::{place_of, written_with};
 use super::{COPY, Cluster};
-use crate::paths::{DIR_MODE, FILE_MODE, Filter, Place, Seen, StoreOptions};
-use crate::storage::objects::ObjectStore;
-use crate::storeserver::names::{Name, object_of, objects_of};
+use crate::paths::{Filter, Place};
+use crate::storeserver::names::object_of;
 use dfs_core::attr::Kind;
-use dfs_core::extent::{Extent, Source};
+use dfs_core::extent::Source;
 use dfs_core::stores::key_of;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
@@ -17,14 +17,6 @@ use std::sync::Arc;
 
 /// The limit on inline bytes in one reply.
 const INLINE_MAX: u64 = 4 << 20;
-
-/// Converts a path to its store name and its namespace location. The leading `/` distinguishes it
-/// from an object name.
-fn place_of(path: &str) -> Result<(String, Place)> {
-    let path = Name::parse(&format!("/{path}"))?.to_string();
-    let place = Place::of_names(path.split('/'))?;
-    Ok((path, place))
-}
 
 impl Cluster {
     /// Allocates the stores and the version for a new file. Fails with `IsDirectory`, `Grace` or
@@ -43,41 +35,11 @@ impl Cluster {
         let version = self.number().await?;
         let stores = self.chain(key_of(object_of(&path, 0, 0), 1))?;
         self.server.uploads.expect_file(version);
+        // The first store of an earlier release forwards an interrupted stream as a complete one.
+        let is_current = |first: &String| self.registry().instance(first).is_some();
+        let doubtful = stores.split_first().filter(|(first, _)| !is_current(first));
+        self.naming.expect(&path, version, doubtful.map_or(Vec::new(), |(_, rest)| rest.to_vec()));
         Ok(v1::DoCreateRep { stores, version, ..v1::DoCreateRep::default() })
-    }
-
-    /// Records a replica that a store has received. A new whole file also gets its directory entry.
-    pub async fn got(&self, store: &str, copy: v1::Copy, is_new: bool) -> Result<()> {
-        self.table.add(store, std::slice::from_ref(&copy))?;
-        self.note_recent(&copy.name);
-        if let Some(object) = ObjectStore::named(&copy.name).filter(|_| !copy.tombstone) {
-            self.server.uploads.note_stored(object);
-        }
-        if !is_new {
-            return Ok(());
-        }
-        let (path, place) = place_of(&copy.name)?;
-        let extents = objects_of(&path, copy.born, copy.len);
-        let extent = |(name, range)| Extent { range, source: Source::Object(name, 0) };
-        let extents: Vec<Extent> = extents.map(extent).collect();
-        let user = Cluster::user();
-        let layout = self.paths.layout(&user, &place, 0).await;
-        if layout
-            .is_ok_and(|(attr, has)| attr.size == copy.len && !has.is_empty() && has == extents)
-        {
-            // The previous leader already recorded this file.
-            return Ok(());
-        }
-        if let Place::Path(names) = &place
-            && names.len() > 1
-        {
-            let above = Place::Path(names[..names.len() - 1].to_vec());
-            self.paths.make_dir(&user, &above, DIR_MODE, true).await?;
-        }
-        let how = StoreOptions { mode: FILE_MODE, ..StoreOptions::default() };
-        self.paths.adopt(&user, &place, how, (copy.len, extents)).await?;
-        self.server.uploads.file_arrived(copy.born);
-        Ok(())
     }
 
     /// Removes a file and its replicas. Fails with `NotFound` or `IsDirectory`.
@@ -102,33 +64,22 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes the directory entry of a file that was deleted at a store, possibly while there was
-    /// no leader. Does nothing if the path now names another file.
-    pub(super) async fn was_deleted(&self, path: &str, born: u64) -> Result<()> {
-        let (path, place) = place_of(path)?;
-        let (attr, extents) = self.paths.layout(&Cluster::user(), &place, 0).await?;
-        let deleted = Source::Object(object_of(&path, born, 0), 0);
-        if !extents.first().is_some_and(|extent| extent.source == deleted) {
-            return Ok(());
-        }
-        let seen = Seen { ino: Some(attr.ino), version: Some(attr.content_ver) };
-        self.paths.remove_seen(&Cluster::user(), &place, seen).await
-    }
-
     /// The stores that can serve a file, and its extents from `off`.
     pub async fn do_read(&self, path: &str, off: u64) -> Result<v1::DoReadRep> {
         self.is_ready()?;
         let (path, place) = place_of(path)?;
-        let (attr, extents) = self.paths.layout(&Cluster::user(), &place, off).await?;
+        let file = self.paths.layout(&Cluster::user(), &place, off).await?;
+        let written = written_with(&path, &self.path_record(&path).await?, &file);
+        let (attr, extents) = file;
         let stores = match off {
-            0 => self.senders(&path, &place).await?,
+            0 => self.readers(&path, self.senders(&path, &place).await?, written)?,
             _ => Vec::new(),
         };
         let own = object_of(&path, 0, 0).ino;
-        let version = match extents.first().map(|extent| &extent.source) {
+        let version = written.unwrap_or(match extents.first().map(|extent| &extent.source) {
             Some(Source::Object(name, _)) if name.ino == own => name.born,
             _ => attr.content_ver,
-        };
+        });
         let (mut sent, mut inline) = (Vec::new(), 0);
         let count = extents.len();
         for extent in extents {
@@ -143,6 +94,28 @@ impl Cluster {
         let more = sent.len() < count;
         let (size, extents) = (attr.size, sent);
         Ok(v1::DoReadRep { stores, version, size, extents, more, ..v1::DoReadRep::default() })
+    }
+
+    /// Those of `stores` that are certain to serve the current content of a file. A basic store may
+    /// serve only its own replicas, so it is the last resort for other files.
+    fn readers(
+        &self,
+        path: &str,
+        stores: Vec<String>,
+        version: Option<u64>,
+    ) -> Result<Vec<String>> {
+        let holders = self.table.holders(path)?;
+        let registry = self.registry();
+        let is_full = |store: &String| registry.instance(store).is_some();
+        let is_current = |copy: &v1::Copy| !copy.tombstone && Some(copy.born) == version;
+        let serves =
+            |store: &&String| is_full(store) || holders.get(*store).is_some_and(is_current);
+        let mut readers: Vec<_> = stores.iter().filter(serves).cloned().collect();
+        if readers.is_empty() {
+            let members = registry.infos().into_iter().map(|info| info.address);
+            readers.extend(members.filter(is_full).take(self.plan.replicas));
+        }
+        Ok(if readers.is_empty() { stores } else { readers })
     }
 
     /// The stores that hold the file or its first object. If none does, its replica set.

@@ -7,6 +7,7 @@
 
 mod files;
 mod maintenance;
+mod naming;
 mod objects;
 mod probe;
 mod rebalance;
@@ -20,6 +21,7 @@ mod replica_map;
 mod storage;
 mod surplus;
 mod table;
+mod unmetered;
 
 use crate::coordination::Key;
 use crate::nameserver::NameServer;
@@ -88,6 +90,7 @@ pub struct Cluster {
     noted: tokio::sync::Mutex<[Option<BTreeSet<String>>; 2]>,
     peers: Peers,
     records: Records,
+    naming: naming::NamingQueue,
     /// Names that stores have reported since the last check.
     recent: Mutex<BTreeSet<String>>,
     /// Replicas with a lower version are obsolete.
@@ -121,6 +124,7 @@ impl Cluster {
         peers: Peers,
     ) -> Result<Arc<Cluster>> {
         let minver = replicas.oracle.get(Key::Minver).await?;
+        let naming = naming::NamingQueue::new(replicas.oracle.get(Key::Maxver).await?);
         replicas.connect(peers.clone());
         let rate_bytes = replicas.plan.rebalance_rate;
         Ok(Arc::new(Cluster {
@@ -131,6 +135,7 @@ impl Cluster {
             noted: Default::default(),
             peers,
             records: Records::default(),
+            naming,
             recent: Mutex::default(),
             minver: AtomicU64::new(minver),
             leader: AtomicU64::new(0),
@@ -216,6 +221,7 @@ impl Cluster {
     /// Handles a store's heartbeat.
     pub fn beat(&self, info: v1::StoreInfo) -> v1::HeartBeatRep {
         let now = self.now();
+        let info = self.with_count(info);
         let registered = self.registry().seen(info, now);
         let minver = self.minver.load(Ordering::Acquire);
         let cluster = self.info();

@@ -35,7 +35,7 @@ impl Replicated for Replicas {
     fn space(&self) -> Space {
         let stores = self.registry().infos();
         let copies = self.plan.replicas.min(stores.len()).max(1) as u64;
-        let free = stores.iter().map(|store| store.free_bytes).sum::<u64>() / copies;
+        let free = super::unmetered::all_free_bytes(&stores).sum::<u64>() / copies;
         let stored = stores.iter().map(|store| store.stored_bytes).sum::<u64>() / copies;
         Space { total: stored + free, free, available: free }
     }

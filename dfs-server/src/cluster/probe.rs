@@ -103,8 +103,35 @@ impl Cluster {
             Err(error) if error.code == Code::TooOld && depth == Depth::Footers => {
                 objects.iter().map(|object| self.reported(store, *object)).collect()
             }
+            Err(error) if error.code == Code::TooOld && repair_from.is_empty() => {
+                Box::pin(self.verify_by_reading(store, objects)).await
+            }
             Err(error) => Err(error),
         }
+    }
+
+    /// For a store without `Verify`: a replica is intact if the store can send all of it.
+    async fn verify_by_reading(
+        &self,
+        store: &str,
+        objects: &[ObjectName],
+    ) -> Result<Vec<Option<Health>>> {
+        let mut healths = Vec::new();
+        for object in objects {
+            let Some(health) = self.reported(store, *object)? else {
+                healths.push(None);
+                continue;
+            };
+            healths.push(match self.read_replica(store, *object, health.len).await {
+                Ok(_) => Some(health),
+                Err(error) if error.code == Code::NotFound => None,
+                Err(error) if error.code == Code::BadChecksum => {
+                    Some(Health { lost: Some(Health::UNREADABLE), ..health })
+                }
+                Err(error) => return Err(error),
+            });
+        }
+        Ok(healths)
     }
 
     fn reported(&self, store: &str, object: ObjectName) -> Result<Option<Health>> {

@@ -1,12 +1,13 @@
 //! Admits a file store: checks its identity, learns its replicas, and restores those in its
 //! quarantine that files need (`docs/admin/safety.md`).
 
+use super::naming::canonical;
 use super::records::place_of;
 use super::{Cluster, SOON};
 use crate::gc::quarantine;
 use crate::identity::{Abandon, rolled_back};
 use crate::storage::objects::ObjectStore;
-use crate::storeserver::names::is_of_path;
+use crate::storeserver::names::{VERSION_MAX, is_of_path};
 use dfs_core::collect::Usage;
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::{Identity, Verdict};
@@ -26,6 +27,10 @@ pub struct Registration {
     withheld: Vec<v1::Copy>,
     /// The highest version number of its objects; `None` if it has no file data.
     highest_born: Option<u64>,
+    /// The highest version among its replicas and tombstones.
+    highest: u64,
+    /// Whether it has reported a path.
+    has_paths: bool,
 }
 
 impl Cluster {
@@ -49,7 +54,8 @@ impl Cluster {
         self.registry().restart(&info);
         self.table.forget(store)?;
         let (cluster, is_member) = (self.clone(), recorded.is_some() || is_embedded);
-        Ok(Registration { cluster, info, is_member, withheld: Vec::new(), highest_born: None })
+        let (withheld, highest_born, highest, has_paths) = Default::default();
+        Ok(Registration { cluster, info, is_member, withheld, highest_born, highest, has_paths })
     }
 
     async fn check_identity(&self, store: &str, recorded: Identity) -> Result<()> {
@@ -78,6 +84,13 @@ impl Cluster {
 impl Registration {
     /// Adds some of the store's replicas.
     pub async fn add(&mut self, copies: Vec<v1::Copy>) -> Result<()> {
+        // One bad entry must not take the other replicas of the store out of service.
+        let store = &self.info.address;
+        let skip = |error| tracing::warn!(store, %error, "ignoring a reported replica");
+        let copies = copies.into_iter().filter_map(|copy| canonical(copy).map_err(skip).ok());
+        let copies: Vec<_> = copies.collect();
+        self.has_paths |= copies.iter().any(|copy| copy.name.starts_with('/'));
+        self.highest = copies.iter().map(|copy| copy.version).fold(self.highest, u64::max);
         let objects = copies.iter().filter_map(|copy| ObjectStore::named(&copy.name));
         let is_file_data = |name: &ObjectName| place_of(*name).is_none() && !is_of_path(*name);
         let objects: Vec<_> = objects.filter(is_file_data).collect();
@@ -123,7 +136,7 @@ impl Registration {
         {
             cluster.server.uploads.skip_versions(floor).await?;
         }
-        let is_behind = cluster.clock.lock().await.saw(highest);
+        let is_behind = cluster.clock.lock().await.saw(highest.clamp(self.highest, VERSION_MAX));
         if is_behind || cluster.leader.load(Ordering::Acquire) == 0 {
             cluster.leader.store(cluster.number().await?, Ordering::Release);
         }
@@ -139,7 +152,11 @@ impl Registration {
         }
         tracing::info!(store, copies = self.info.copies, "a file store registered");
         let now = cluster.now();
-        cluster.registry().enter(self.info, now);
+        let info = cluster.with_count(self.info);
+        cluster.registry().enter(info, now);
+        if self.has_paths {
+            cluster.naming.request_scan();
+        }
         cluster.record_membership().await;
         cluster.changed.notify_one();
         Ok(v1::RegisterRep {

@@ -183,12 +183,12 @@ impl StoreRegistry {
         let most = self.members.values().map(|member| member.info.free_bytes).max().unwrap_or(0);
         let info = |member: &Member| {
             let draining = self.draining.contains(&member.info.address);
-            let free = member.info.free_bytes;
+            let free = super::unmetered::free_bytes(&member.info, most);
             let weight = match free {
                 // No space for even one object.
                 ..STRIPE_UNIT => 0,
                 _ if draining => 0,
-                _ => (free.saturating_mul(WEIGHT) / most.max(1)).max(1) as u32,
+                _ => (free.saturating_mul(WEIGHT) / most.max(free)).max(1) as u32,
             };
             StoreInfo { weight, draining, ..member.info.clone() }
         };
@@ -207,6 +207,7 @@ fn silent_stores_expire_and_weights_follow_free_space() {
     let info = |address: &str, free_bytes| StoreInfo {
         address: address.into(),
         free_bytes: free_bytes * STRIPE_UNIT,
+        stored_bytes: 1,
         ..StoreInfo::default()
     };
     let mut registry = StoreRegistry::default();

@@ -121,7 +121,8 @@ impl Storage for Arc<Cluster> {
 
     fn is_space_short(&self) -> bool {
         let stores = self.registry().infos();
-        stores.iter().any(|store| !store.draining && is_short(store.stored_bytes, store.free_bytes))
+        let mut all = stores.iter().zip(super::unmetered::all_free_bytes(&stores));
+        all.any(|(store, free)| !store.draining && is_short(store.stored_bytes, free))
     }
 
     /// Without the metadata records, which the repair loop replaces.

@@ -107,6 +107,13 @@ impl Table {
         gone.map(drop).map_err(failed)
     }
 
+    /// The number of replicas of a store.
+    pub fn count(&self, store: &str) -> Result<u64> {
+        let read = "SELECT count(*) FROM copy WHERE store = ?1 AND NOT tombstone";
+        let count = self.lock().query_row(read, [store], |row| row.get::<_, i64>(0));
+        Ok(count.map_err(failed)? as u64)
+    }
+
     /// The replicas of a name.
     pub fn holders(&self, name: &str) -> Result<Holders> {
         let table = self.lock();

@@ -35,7 +35,7 @@ mod state;
 pub use compat::*;
 
 use crate::clock::Clock;
-use crate::storage::metadata::{Durability, MetaStore};
+use crate::storage::metadata::{Batch, Durability, MetaStore};
 use crate::storage::objects::Objects;
 use coherence::Coherence;
 use coherence::changes::Changes;
@@ -268,6 +268,12 @@ impl NameServer {
     /// Makes every change that was queued before durable.
     pub async fn flush(&self) -> Result<()> {
         self.state.flush().await
+    }
+
+    /// Durably commits rows that no client caches.
+    pub(crate) async fn commit_rows(&self, rows: Batch) -> Result<()> {
+        self.state.commit_work(Work::Rows(rows)).await?;
+        self.flush().await
     }
 
     /// Removes an unlinked inode that is no longer open. After a failure, the next start retries.

@@ -6,7 +6,9 @@
 //! the name server and `gossip` to the other stores. `scrub` finds corrupt replicas, and
 //! `substitute` re-replicates while there is no leader.
 
+mod announce;
 mod binding;
+mod bump;
 mod deletions;
 mod gossip;
 mod guard;
@@ -21,6 +23,7 @@ mod scrub;
 mod send;
 mod substitute;
 mod verify;
+mod watch;
 
 use gossip::ClusterView;
 pub use guard::Guard;
@@ -43,7 +46,7 @@ use dfs_threads::Threads;
 use names::{Name, objects_of};
 use std::sync::{Arc, Mutex};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 /// A file store: its objects, its replica index and its connections to the cluster.
 pub struct FileStore {
@@ -56,6 +59,8 @@ pub struct FileStore {
     reporter: Reporter,
     cluster_view: ClusterView,
     binding: Mutex<binding::Binding>,
+    /// Signals that the index may have files without a directory entry.
+    unannounced: Notify,
     threads: Threads,
 }
 
@@ -78,6 +83,7 @@ impl FileStore {
             reporter,
             cluster_view,
             binding: Mutex::default(),
+            unannounced: Notify::new(),
             threads,
         })
     }
@@ -299,19 +305,6 @@ impl FileStore {
         Ok(quarantined > 0)
     }
 
-    /// Raises the version of the replicas that match and exist on disk, and returns their names.
-    pub async fn bump(
-        self: &Arc<Self>,
-        copies: Vec<v1::Copy>,
-        version: u64,
-    ) -> Result<Vec<String>> {
-        self.spawn_blocking(move |its| {
-            let there: Vec<_> = copies.into_iter().filter(|copy| its.is_there(copy)).collect();
-            its.copies.bump(&there, version)
-        })
-        .await
-    }
-
     /// Whether a replica's file is on disk with the right length.
     fn is_there(&self, copy: &v1::Copy) -> bool {
         match Name::parse(&copy.name) {
@@ -373,7 +366,8 @@ impl FileStore {
 
     /// Reads a replica from another store and writes it locally.
     async fn pull(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<v1::Copy> {
-        let request = v1::ReadObjectReq { path: name.to_string(), ..v1::ReadObjectReq::default() };
+        let request =
+            v1::ReadObjectReq { path: name.to_string(), replica: true, ..Default::default() };
         let mut reading = ObjectReader::start(self.peers.to(from)?, request).await?;
         let first = reading.next().await?;
         let header = reading
@@ -396,7 +390,10 @@ impl FileStore {
     pub async fn keep_reporting(self: Arc<Self>) {
         let reporting = Box::pin(self.reporter.clone().run(self.clone()));
         let (talking, scrubbing) = (Box::pin(self.keep_talking()), Box::pin(self.keep_scrubbing()));
-        tokio::join!(reporting, talking, scrubbing, Box::pin(self.keep_substituting()));
+        let (announcing, watching) =
+            (Box::pin(self.keep_announcing()), Box::pin(self.keep_watching()));
+        let substituting = Box::pin(self.keep_substituting());
+        tokio::join!(reporting, talking, scrubbing, substituting, announcing, watching);
     }
 
     /// The objects of a whole file, with their lengths.

@@ -13,6 +13,10 @@ use std::hash::Hasher;
 /// Inode numbers from here on are reserved for files that were written by path.
 const OF_PATHS: u64 = 1 << 62;
 
+/// The highest replica version that is accepted from a peer. Versions are stored as signed numbers,
+/// and there must be room for later ones.
+pub const VERSION_MAX: u64 = 1 << 62;
+
 /// The name of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Name {

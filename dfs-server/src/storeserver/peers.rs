@@ -47,6 +47,11 @@ impl Peers {
         Peers(Arc::new(Inner { transport: Some(transport), ..Inner::default() }))
     }
 
+    /// Whether authentication is enabled.
+    pub fn is_encrypted(&self) -> bool {
+        self.0.encrypted.is_some()
+    }
+
     /// The channel to the file store at `host:port`. Fails with `Invalid` for a malformed address.
     pub fn to(&self, address: &str) -> Result<Channel> {
         let encrypted = self.0.encrypted.as_ref().map(|encrypted| &encrypted.stores);

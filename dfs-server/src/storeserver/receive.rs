@@ -1,6 +1,6 @@
 //! Writes an object or a whole file locally while forwarding it along the chain.
 
-use super::names::{Name, object_of};
+use super::names::{Name, VERSION_MAX, object_of};
 use super::{FileStore, copy_of, cut_off};
 use bytes::{Bytes, BytesMut};
 use dfs_core::limits::STRIPE_UNIT;
@@ -10,9 +10,11 @@ use dfs_proto::convert::object_from;
 use dfs_proto::objects;
 use dfs_proto::v1::{self, CreateObjectReq, ObjectHeader};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Chunks that may wait for the disk or for the next store.
@@ -26,17 +28,16 @@ impl FileStore {
         stream: &mut MessageReader<CreateObjectReq>,
     ) -> Result<()> {
         let header = first.header.clone().unwrap_or_default();
-        let name = match header.path.as_str() {
-            "" => Name::Object(object_from(header.name)?),
-            path => Name::parse(path)?,
-        };
+        let name = name_of(&header)?;
         self.reporter.make_room(self, header.len).await;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
         let mut writing = ReplicaWriter::start(self, name, header.len, version)?;
         let chain: Vec<_> =
             header.chain.iter().filter(|to| **to != self.address).cloned().collect();
-        let mut next = chain.split_first().map(|(to, _)| self.pass_on(to)).transpose()?;
+        // An object announces its length, so the next store notices an early end by itself.
+        let is_complete = Arc::new(AtomicBool::new(!is_file));
+        let mut next = chain.first().map(|to| self.pass_on(to, is_complete.clone())).transpose()?;
         let (mut chunk, mut is_kept) = (Some(first), true);
         while let Some(mut piece) = chunk {
             if let Some((pass, _)) = &next {
@@ -55,6 +56,7 @@ impl FileStore {
                 break;
             }
             chunk = stream.message().await.map_err(|s| dfs_proto::status::to_error(&s))?;
+            is_complete.fetch_or(chunk.is_none(), Ordering::Release);
         }
         if let Some((pass, passed)) = next.take() {
             drop(pass);
@@ -68,11 +70,15 @@ impl FileStore {
             }
         }
         let copy = writing.finish().await?;
+        if !is_complete.load(Ordering::Acquire) {
+            let text = format!("the next store replied before it had all of {}", copy.name);
+            return Err(FsError::new(Code::NoCopy(1), text));
+        }
         // Only the first store of the chain asks for the file's directory entry.
         let is_new = is_file && !passed_on;
         self.put(&copy, is_new).await?;
         match is_new {
-            true => self.reporter.tell_new(self, copy).await,
+            true => Box::pin(self.announce(&copy)).await,
             false => {
                 self.reporter.report(copy);
                 Ok(())
@@ -80,12 +86,35 @@ impl FileStore {
         }
     }
 
-    /// Starts forwarding messages to the next store.
-    fn pass_on(&self, to: &str) -> Result<(mpsc::Sender<CreateObjectReq>, JoinHandle<Result<()>>)> {
+    /// Starts forwarding messages to the next store. Unless `is_complete` is set when they end, a
+    /// last one with a wrong checksum keeps that store from taking a part of a file for the whole.
+    fn pass_on(
+        &self,
+        to: &str,
+        is_complete: Arc<AtomicBool>,
+    ) -> Result<(mpsc::Sender<CreateObjectReq>, JoinHandle<Result<()>>)> {
         let (pass, passing) = mpsc::channel(QUEUE);
-        let sent = objects::send(self.peers.to(to)?, ReceiverStream::new(passing));
+        let abort = tokio_stream::once(()).filter_map(move |()| {
+            let (data, crc) = (Bytes::from_static(&[0]), !crc32c::crc32c(&[0]));
+            let abort = CreateObjectReq { header: None, data, crc };
+            (!is_complete.load(Ordering::Acquire)).then_some(abort)
+        });
+        let sent = objects::send(self.peers.to(to)?, ReceiverStream::new(passing).chain(abort));
         Ok((pass, tokio::spawn(sent)))
     }
+}
+
+/// The name to write. Fails with `Invalid` for a malformed name or version.
+fn name_of(header: &ObjectHeader) -> Result<Name> {
+    let name = match header.path.as_str() {
+        "" => Name::Object(object_from(header.name)?),
+        path => Name::parse(path)?,
+    };
+    if header.version > VERSION_MAX {
+        let text = format!("cannot write {name}: its version is above {VERSION_MAX}");
+        return Err(FsError::new(Code::Invalid, text));
+    }
+    Ok(name)
 }
 
 /// A replica that is being written on a separate thread.

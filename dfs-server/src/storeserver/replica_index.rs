@@ -198,10 +198,10 @@ impl ReplicaIndex {
         change.commit().map_err(failed)
     }
 
-    /// Records that a file has its directory entry.
-    pub fn named(&self, name: &str) -> Result<()> {
-        let write = "UPDATE copy SET is_new = 0 WHERE name = ?1";
-        self.lock().execute(write, [name]).map(drop).map_err(failed)
+    /// Records that this version of a file needs no directory entry any more.
+    pub fn named(&self, copy: &v1::Copy) -> Result<()> {
+        let write = "UPDATE copy SET is_new = 0 WHERE name = ?1 AND born = ?2";
+        self.lock().execute(write, (&copy.name, copy.born as i64)).map(drop).map_err(failed)
     }
 
     /// The files that have no directory entry yet.
@@ -364,7 +364,9 @@ mod tests {
         copies.put(&copy("/a", 1), true).unwrap();
         copies.put(&copy("1.2.3", 1), false).unwrap();
         assert_eq!(copies.unnamed().unwrap(), [copy("/a", 1)]);
-        copies.named("/a").unwrap();
+        copies.named(&copy("/a", 2)).unwrap();
+        assert_eq!(copies.unnamed().unwrap(), [copy("/a", 1)], "another version was named");
+        copies.named(&copy("/a", 1)).unwrap();
         assert_eq!(copies.unnamed().unwrap(), []);
         assert_eq!(copies.totals().unwrap(), (1, 5), "the file's own bytes are in objects");
     }

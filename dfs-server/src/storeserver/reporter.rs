@@ -15,8 +15,8 @@ use rand::rngs::SysRng;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The heartbeat interval. It is far below the store timeout, so that a new leader is found
@@ -64,7 +64,10 @@ struct Inner {
     peers: Peers,
     guard: Guard,
     news: Mutex<PendingReport>,
+    /// Signals a queued report, or that a heartbeat is due early.
     more: Notify,
+    /// The leader that ZooKeeper last announced.
+    announced: watch::Sender<Option<String>>,
 }
 
 #[derive(Default)]
@@ -75,15 +78,17 @@ struct PendingReport {
     /// The queue has overflowed, so the store must register again.
     is_lost: bool,
     is_registered: bool,
+    /// ZooKeeper has changed since the last heartbeat.
+    is_beat_due: bool,
 }
 
 impl Reporter {
     /// Creates a reporter for `store` that reaches the leader through `peers`.
     pub fn new(leaders: LeaderDiscovery, store: v1::StoreInfo, peers: Peers) -> Reporter {
-        let (guard, news, more) = Default::default();
+        let (guard, news, more, announced) = Default::default();
         let instance = SysRng.try_next_u64().unwrap_or_else(|_| std::process::id().into()).max(1);
         let store = v1::StoreInfo { instance, ..store };
-        Reporter(Arc::new(Inner { leaders, store, peers, guard, news, more }))
+        Reporter(Arc::new(Inner { leaders, store, peers, guard, news, more, announced }))
     }
 
     /// The random number of this process.
@@ -94,6 +99,37 @@ impl Reporter {
     /// Whether the only possible name server is at this address.
     pub fn reports_only_to(&self, address: &str) -> bool {
         matches!(&self.0.leaders, LeaderDiscovery::Listed(names) if *names == [address])
+    }
+
+    /// The access to ZooKeeper, if the store uses it.
+    pub(super) fn lookup(&self) -> Option<&LeaderLookup> {
+        match &self.0.leaders {
+            LeaderDiscovery::Asked(lookup) => Some(lookup),
+            LeaderDiscovery::Listed(_) => None,
+        }
+    }
+
+    /// ZooKeeper has changed: sends a heartbeat now, and gives up requests to another leader.
+    pub(super) fn published(&self, leader: Option<String>) {
+        {
+            let mut news = self.news();
+            news.is_beat_due = true;
+            news.leader.clone_from(&leader);
+        }
+        self.0.announced.send_replace(leader);
+        self.0.more.notify_one();
+    }
+
+    /// Waits until ZooKeeper announces that another name server than `leader` has taken over.
+    async fn replaced(&self, leader: &str) -> FsError {
+        let mut announced = self.0.announced.subscribe();
+        // The sender lives as long as `self`.
+        while announced.changed().await.is_ok() {
+            if announced.borrow().as_deref().is_some_and(|new| new != leader) {
+                break;
+            }
+        }
+        FsError::new(Code::Unavailable, format!("{leader} is no longer the leader"))
     }
 
     /// The connections to other servers.
@@ -132,7 +168,7 @@ impl Reporter {
         T: Reply,
         A: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
-        let known = self.news().leader.take();
+        let known = self.leader();
         let mut last = FsError::new(Code::Unavailable, "no name server is reachable");
         let mut left: VecDeque<String> = known.into_iter().collect();
         let mut asked = false;
@@ -144,8 +180,17 @@ impl Reporter {
                 left = self.0.leaders.candidates().await?.into();
                 continue;
             };
-            match answer(limit, ask(self.0.peers.names(&leader)?)).await {
-                Err(error) if error.code == Code::Unavailable => last = error,
+            let call = answer(limit, ask(self.0.peers.names(&leader)?));
+            let answered = tokio::select! {
+                biased;
+                answered = call => answered,
+                error = self.replaced(&leader) => Err(error),
+            };
+            match answered {
+                Err(error) if error.code == Code::Unavailable => {
+                    self.news().leader.take_if(|known| *known == leader);
+                    last = error;
+                }
                 answered => {
                     self.news().leader = Some(leader);
                     return answered;
@@ -188,28 +233,15 @@ impl Reporter {
         Ok(rep.await?.found.pop().unwrap_or_default().stores)
     }
 
-    async fn add(&self, copy: v1::Copy, is_new: bool) -> Result<()> {
+    /// Sends one report and waits at most `limit` for each name server.
+    pub(super) async fn add(&self, copy: v1::Copy, is_new: bool, limit: Duration) -> Result<()> {
         let request =
             v1::AddCopyReq { store: self.0.store.address.clone(), copy: Some(copy), is_new };
-        let told = self.ask(ANSWER, |mut names| {
+        let told = self.ask(limit, |mut names| {
             let request = request.clone();
             async move { names.add_file_or_tombstone(request).await }
         });
         told.await.map(drop)
-    }
-
-    /// Reports a new file, so that it gets its directory entry. If no leader replies, the next
-    /// registration does.
-    pub(super) async fn tell_new(&self, file_store: &FileStore, copy: v1::Copy) -> Result<()> {
-        let name = copy.name.clone();
-        match self.add(copy, true).await {
-            Ok(()) => file_store.copies.named(&name),
-            Err(error) if error.code == Code::Unavailable => Ok(()),
-            Err(error) => {
-                file_store.copies.named(&name)?;
-                Err(error)
-            }
-        }
     }
 
     /// Registers and reports until the process ends.
@@ -226,11 +258,12 @@ impl Reporter {
                     self.news().leader = None;
                     sleep(BEAT).await;
                 }
-                Ok(()) => {
+                Ok(minver) => {
                     refusal = None;
                     tracing::info!("registered with the name server");
                     self.news().is_registered = true;
-                    let error = self.go_on(&file_store).await;
+                    file_store.unannounced.notify_one();
+                    let error = Box::pin(self.go_on(&file_store, minver)).await;
                     tracing::info!(why = %error, "registering with the name server again");
                 }
                 Err(error) if error.code == Code::NotPermitted => {
@@ -238,11 +271,13 @@ impl Reporter {
                 }
                 Err(error) => tracing::debug!(%error, "no name server yet"),
             }
-            sleep(PAUSE).await;
+            // Ends early when ZooKeeper announces a change.
+            let _ = timeout(PAUSE, self.0.announced.subscribe().changed()).await;
         }
     }
 
-    async fn register(&self, file_store: &Arc<FileStore>) -> Result<()> {
+    /// Returns this store's `minver`.
+    async fn register(&self, file_store: &Arc<FileStore>) -> Result<u64> {
         {
             let mut news = self.news();
             *news = PendingReport { leader: news.leader.take(), ..PendingReport::default() };
@@ -253,6 +288,7 @@ impl Reporter {
             // First, so that the name server does not count on replicas that leave service.
             file_store.spawn_blocking(move |its| its.raise(minver)).await?;
         }
+        let own = file_store.spawn_blocking(|its| its.copies.minver()).await?;
         let store = Some(self.beat(file_store).await?);
         let highest = file_store.spawn_blocking(|its| its.copies.highest()).await?;
         let first = v1::RegisterReq { store, highest, identity: recorded, copies: Vec::new() };
@@ -266,13 +302,10 @@ impl Reporter {
         file_store.record_leader(leader).await?;
         self.0.guard.update(trust);
         file_store.led(cluster).await?;
-        for copy in file_store.copies.unnamed()? {
-            self.tell_new(file_store, copy).await?;
-        }
         if file_store.spawn_blocking(move |its| its.raise(minver)).await? {
             return Err(FsError::new(Code::Stale, "replicas were quarantined while registering"));
         }
-        Ok(())
+        Ok(own)
     }
 
     async fn beat(&self, file_store: &Arc<FileStore>) -> Result<v1::StoreInfo> {
@@ -282,6 +315,8 @@ impl Reporter {
         let ((copies, stored_bytes), free_bytes, quarantine) = counted.await?;
         let (quarantined, quarantined_bytes) = (quarantine.objects, quarantine.bytes);
         let store = self.0.store.clone();
+        // Two zeros would mean that the store does not measure its space.
+        let free_bytes = free_bytes.max(u64::from(stored_bytes == 0));
         Ok(v1::StoreInfo {
             stored_bytes,
             free_bytes,
@@ -323,9 +358,17 @@ impl Reporter {
     }
 
     /// Sends reports and heartbeats until the store must register again, and returns the reason.
-    async fn go_on(&self, file_store: &Arc<FileStore>) -> FsError {
+    /// `registered` is the store's `minver` at its registration.
+    async fn go_on(&self, file_store: &Arc<FileStore>, registered: u64) -> FsError {
         loop {
+            self.news().is_beat_due = false;
+            // Before the request: the leader raises its own `minver` at about the same time.
+            let own = file_store.copies.minver().unwrap_or(0);
             match self.hear(file_store).await {
+                Ok(rep) if rep.registered && own > rep.minver.max(registered) => {
+                    let text = "the name server does not know that minver was raised";
+                    return FsError::new(Code::Stale, text);
+                }
                 Ok(rep) if rep.registered => {
                     let heard = async {
                         file_store.record_leader(leader_identity(rep.identity, None)).await?;
@@ -341,29 +384,32 @@ impl Reporter {
             }
             // A name server in the same process does not fail on its own.
             let interval = if file_store.is_embedded() { timers().store_wait() / 2 } else { BEAT };
-            // Times out when the next heartbeat is due.
-            let told = timeout(interval, async {
-                loop {
-                    let next = {
-                        let mut news = self.news();
-                        if news.is_lost {
-                            return FsError::new(Code::NoMemory, "the report queue overflowed");
-                        }
-                        news.copies.pop_front()
-                    };
-                    match next {
-                        Some(copy) => match self.add(copy, false).await {
-                            Err(error) if error.code == Code::Unavailable => return error,
-                            _ => {}
-                        },
-                        None => self.0.more.notified().await,
-                    }
-                }
-            });
-            if let Ok(error) = told.await {
+            if let Err(error) = self.send_reports(Instant::now() + interval).await {
                 return error;
             }
         }
+    }
+
+    /// Sends queued reports until a heartbeat is due. A request is never cancelled. If one fails,
+    /// the next registration reports its replica.
+    async fn send_reports(&self, due: Instant) -> Result<()> {
+        while Instant::now() < due {
+            let next = {
+                let mut news = self.news();
+                if news.is_lost {
+                    return Err(FsError::new(Code::NoMemory, "the report queue overflowed"));
+                }
+                if news.is_beat_due {
+                    break;
+                }
+                news.copies.pop_front()
+            };
+            match next {
+                Some(copy) => self.add(copy, false, ANSWER).await?,
+                None => drop(timeout_at(due, self.0.more.notified()).await),
+            }
+        }
+        Ok(())
     }
 }
 

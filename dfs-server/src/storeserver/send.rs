@@ -1,6 +1,6 @@
 //! Serves reads by name: a local object, or a whole file from whichever stores hold its data.
 
-use super::names::Name;
+use super::names::{Name, objects_of};
 use super::{FileStore, part_of};
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source, plan};
@@ -18,8 +18,15 @@ use tokio::sync::mpsc;
 pub type To = mpsc::Sender<ReadObjectRep>;
 
 impl FileStore {
-    /// Sends a header and then `len` bytes from `off`; 0 means to the end.
-    pub async fn send(self: &Arc<Self>, name: &Name, off: u64, len: u64, to: &To) -> Result<()> {
+    /// Sends a header and then `len` bytes from `off`; 0 means to the end. For `replica`, see
+    /// `ReadObjectReq`.
+    pub async fn send(
+        self: &Arc<Self>,
+        name: &Name,
+        (off, len): (u64, u64),
+        replica: bool,
+        to: &To,
+    ) -> Result<()> {
         let part = |whole: u64| match len {
             0 => Range::new(off.min(whole), whole),
             len => Range::of_len(off, len).intersect(Range::new(0, whole)),
@@ -34,6 +41,9 @@ impl FileStore {
                 self.send_object(*object, range.start, range.len(), to).await
             }
             (Name::Object(_), None) => Err(absent(name)),
+            (Name::File(_), Some(copy)) if replica && self.has_all_parts(&copy)? => {
+                self.send_replica(&copy, part(copy.len), to).await
+            }
             // Only the name server knows whether the file has changed since.
             (Name::File(path), copy) => match self.reporter.locate(path).await {
                 Ok(file) => {
@@ -43,19 +53,29 @@ impl FileStore {
                 }
                 Err(error) if error.code == Code::Unavailable && copy.is_some() => {
                     let copy = copy.ok_or_else(|| absent(name))?;
-                    head(to, copy.version, copy.len).await;
-                    let mut at = 0;
-                    let whole = self.parts(&copy).into_iter().map(|(object, len)| {
-                        at += len;
-                        let range = Range::new(at - len, at);
-                        Extent { range, source: Source::Object(object, 0) }
-                    });
-                    self.send_extents(&whole.collect::<Vec<_>>(), part(copy.len), to).await
+                    self.send_replica(&copy, part(copy.len), to).await
                 }
                 Err(error) if error.code == Code::Unavailable && was_deleted => Err(absent(name)),
                 Err(error) => Err(error),
             },
         }
+    }
+
+    fn has_all_parts(&self, file: &v1::Copy) -> Result<bool> {
+        for (object, _) in self.parts(file) {
+            if self.objects.content_len(object)?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Sends a range of a file as it was written here.
+    async fn send_replica(self: &Arc<Self>, file: &v1::Copy, range: Range, to: &To) -> Result<()> {
+        head(to, file.born, file.len).await;
+        let extent = |(object, range)| Extent { range, source: Source::Object(object, 0) };
+        let extents: Vec<_> = objects_of(&file.name, file.born, file.len).map(extent).collect();
+        self.send_extents(&extents, range, to).await
     }
 
     async fn send_extents(

@@ -75,7 +75,7 @@ pub fn sent(
                 path => Name::parse(path)?,
             };
             store.guard().admit(&peer, Right::Read, &name.to_string(), &req.capability)?;
-            store.send(&name, req.off, req.len, &tx).await
+            store.send(&name, (req.off, req.len), req.replica, &tx).await
         };
         if let Err(error) = done.await {
             super::log_refusal("file_read", 0, &error);
@@ -197,6 +197,5 @@ pub async fn copy(store: &Arc<FileStore>, req: CopyFileReq) -> Result<CopyFileRe
 
 /// See `FileStore.BumpVersion`.
 pub async fn bump(store: &Arc<FileStore>, req: BumpVersionReq) -> Result<BumpVersionRep> {
-    let names = store.bump(req.copies, req.version).await?;
-    Ok(BumpVersionRep { fail: None, names })
+    store.bump(req.copies, req.version).await
 }

@@ -272,6 +272,7 @@ pub async fn sharing(
         tokio::spawn(keeper.clone().keep_reporting());
         own = Some(keeper);
     }
+    tokio::spawn(cluster.clone().keep_naming());
     if cluster.is_shared() {
         tokio::spawn(cluster.clone().keep());
         tokio::spawn(cluster.clone().keep_records());

@@ -14,6 +14,7 @@ mod files;
 mod logged;
 mod memory;
 pub mod number_names;
+pub(crate) mod path_records;
 pub(crate) mod postgres;
 mod recent;
 mod rows;

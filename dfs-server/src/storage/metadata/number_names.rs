@@ -14,3 +14,7 @@ pub const SUSPENDED: &str = "deletion_suspended";
 pub const MOVED: &str = "moved";
 /// 1 once a server that records the lookups of sessions has started.
 pub const RECORDS_LOOKUPS: &str = "records_lookups";
+/// The last leader epoch that kept path records.
+pub const NAMED_EPOCH: &str = "named_epoch";
+/// Replica versions up to this one may have been named without a path record.
+pub const UNRECORDED_VERSIONS: &str = "unrecorded_versions";

@@ -12,6 +12,7 @@ use super::{PostgresStore, table};
 use crate::storage::disk::Space;
 use crate::storage::metadata::codec::stripe;
 use crate::storage::metadata::number_names::{COUNTED_EPOCH, MOVED, PERSISTENT_LOCKS_USED_KEY};
+use crate::storage::metadata::path_records;
 use crate::storage::metadata::{Batch, Durability, MetaStore, Read, Row, SqliteStore};
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::{Code, FsError, Ino, Result, Seq};
@@ -197,6 +198,9 @@ fn read_all(source: &SqliteStore, rows: &mut Batcher) -> Result<()> {
         }
     })?;
     added?;
+    path_records::each_row(source, &mut |ino, value| {
+        rows.add_xattr(ino, path_records::NAME.to_vec(), value)
+    })?;
     for (name, value) in source.numbers()? {
         rows.add_number(name, value)?;
     }

@@ -1,0 +1,129 @@
+//! Creates the objects of a file that a store keeps only as a whole. Mounts read objects, and a
+//! third-party store need not know how a file is cut into them.
+
+use crate::cluster::Cluster;
+use crate::storage::objects::ObjectStore;
+use crate::storeserver::names::objects_of;
+use bytes::BytesMut;
+use dfs_core::extent::ObjectName;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::call::Reply;
+use dfs_proto::objects::ObjectReader;
+use dfs_proto::v1::file_store_client::FileStoreClient;
+use dfs_proto::{status, v1};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The timeout for listing the objects of one file.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest file that a store may report: 1 TiB. All its extents are in one commit.
+const REPORTED_BYTES_MAX: u64 = 1 << 40;
+
+impl Cluster {
+    /// Ensures that every object of a reported file has a replica. Fails with `NotFound` if the
+    /// sources no longer hold the data.
+    pub(super) async fn provide_objects(&self, sources: &[String], copy: &v1::Copy) -> Result<()> {
+        self.provide(sources, copy, self.unknown_objects(copy)?).await
+    }
+
+    /// Like `provide_objects` for a file that has its name, and only for objects still in use.
+    pub(super) async fn restore_objects(&self, sources: &[String], copy: &v1::Copy) -> Result<()> {
+        let unknown = Vec::from_iter(self.unknown_objects(copy)?);
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let holds = self.server.references.holds(unknown.clone()).await?;
+        let used = unknown.into_iter().zip(holds).filter(|(_, holds)| holds.is_referenced());
+        match self.provide(sources, copy, used.map(|(name, _)| name).collect()).await {
+            // `dfs health` reports the objects that have no replica.
+            Err(error) if error.code == Code::NotFound => Ok(()),
+            provided => provided,
+        }
+    }
+
+    /// The objects of a file for which no store has reported a replica.
+    fn unknown_objects(&self, copy: &v1::Copy) -> Result<BTreeSet<ObjectName>> {
+        if copy.len > REPORTED_BYTES_MAX {
+            let text = format!("{} is larger than {REPORTED_BYTES_MAX} bytes", copy.name);
+            return Err(FsError::new(Code::FileTooBig, text));
+        }
+        let mut unknown = BTreeSet::new();
+        for (name, _) in objects_of(&copy.name, copy.born, copy.len) {
+            if self.holders(&ObjectStore::text(name))?.is_empty() {
+                unknown.insert(name);
+            }
+        }
+        Ok(unknown)
+    }
+
+    async fn provide(
+        &self,
+        sources: &[String],
+        copy: &v1::Copy,
+        mut missing: BTreeSet<ObjectName>,
+    ) -> Result<()> {
+        let mut failure = None::<FsError>;
+        for store in sources {
+            match Box::pin(self.provide_from(store, copy, &mut missing)).await {
+                Ok(()) => return Ok(()),
+                // The data is lost only if every source says so.
+                Err(error) => {
+                    failure = failure.filter(|first| first.code != Code::NotFound).or(Some(error));
+                }
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn provide_from(
+        &self,
+        store: &str,
+        copy: &v1::Copy,
+        missing: &mut BTreeSet<ObjectName>,
+    ) -> Result<()> {
+        if !missing.is_empty() {
+            // The store's reports of the objects may still be on their way.
+            let late = |_| FsError::new(Code::Unavailable, format!("{store} does not reply"));
+            let listed = tokio::time::timeout(LIST_TIMEOUT, self.remove_held(store, missing));
+            listed.await.map_err(late)??;
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let path = copy.name.clone();
+        let request = v1::ReadObjectReq { path, replica: true, ..Default::default() };
+        let mut reading = ObjectReader::start(self.peers.to(store)?, request).await?;
+        let mut buffer = BytesMut::from(&reading.next().await?.unwrap_or_default()[..]);
+        if reading.header != Some(v1::CopyHeader { version: copy.born, len: copy.len }) {
+            let text = format!("{store} no longer holds version {} of {}", copy.born, copy.name);
+            return Err(FsError::new(Code::NotFound, text));
+        }
+        let cut = || FsError::new(Code::Io, format!("{store} sent only a part of {}", copy.name));
+        for (name, range) in objects_of(&copy.name, copy.born, copy.len) {
+            while (buffer.len() as u64) < range.len() {
+                buffer.extend_from_slice(&reading.next().await?.ok_or_else(cut)?);
+            }
+            let bytes = buffer.split_to(range.len() as usize).freeze();
+            if missing.contains(&name) {
+                self.write(name, self.number().await?, bytes).await?;
+                missing.remove(&name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the objects that a store holds from `objects`.
+    async fn remove_held(&self, store: &str, objects: &mut BTreeSet<ObjectName>) -> Result<()> {
+        let names = objects.iter().copied().map(ObjectStore::text).collect();
+        let mut client = FileStoreClient::new(self.peers.to(store)?);
+        let listed = client.list_files_and_tombstones(v1::ListCopiesReq { names }).await;
+        let mut listed = listed.map_err(|refused| status::to_error(&refused))?.into_inner();
+        while let Some(page) = listed.message().await.map_err(|s| status::to_error(&s))? {
+            let live = page.into_result()?.copies.into_iter().filter(|copy| !copy.tombstone);
+            for name in live.filter_map(|copy| ObjectStore::named(&copy.name)) {
+                objects.remove(&name);
+            }
+        }
+        Ok(())
+    }
+}
