@@ -1,4 +1,4 @@
-//! Moves large files directly to and from the file stores of a cluster (PROTOCOL 6.5).
+//! Moves large files directly to and from the file stores of a cluster (PROTOCOL 6.10).
 //!
 //! Whatever fails at the stores is repeated through the name server, within the same call. So a
 //! direct transfer fails only if a relayed one would.

@@ -1,5 +1,5 @@
 //! `Paths.Upload` and `Paths.Download`, whose clients access the file stores directly
-//! (PROTOCOL 6.5).
+//! (PROTOCOL 6.10).
 //!
 //! The call holds the lease, the upload or the objects until its stream ends. The server chooses
 //! every object name, and each capability covers a single object.
