@@ -1,13 +1,14 @@
 //! The server's Prometheus metrics. All metric names and help texts are defined here.
 
 mod roles;
+mod rows;
 
 pub use roles::{standby_text, store_text};
 
 use crate::maintenance::availability::Scan;
 use dfs_proto::v1::{SessionInfo, StoresRep};
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -215,7 +216,8 @@ impl Metrics {
         self.availability.set(seen.scan.as_deref());
         let mut text = String::new();
         // Writing into a String cannot fail.
-        let _ = encode(&mut text, &self.registry);
+        let _ = encode_registry(&mut text, &self.registry);
+        let _ = encode(&mut text, &rows::registry("dfs"));
         text
     }
 }

@@ -5,6 +5,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 const VARIABLE: &str = "DFS_TEST_TIMERS";
+/// The objects that a periodic pass checks per [`Timers::audit`] interval, on average.
+const PACE: u64 = 10_000;
+/// The longest interval between periodic passes, in [`Timers::audit`] intervals: two weeks.
+const PACED_MAX: u64 = 14 * 24;
 
 static TIMERS: OnceLock<Timers> = OnceLock::new();
 
@@ -15,6 +19,8 @@ pub struct Timers {
     pub collection: Duration,
     /// The interval between checks of recently written replicas.
     pub repair: Duration,
+    /// The interval between attempts to raise `minver`.
+    pub renewal: Duration,
     /// The session term; `None` is the term of the protocol.
     pub session: Option<Duration>,
 }
@@ -22,7 +28,7 @@ pub struct Timers {
 impl Default for Timers {
     fn default() -> Timers {
         let (collection, repair) = (Duration::from_secs(120), Duration::from_secs(20));
-        Timers { collection, repair, session: None }
+        Timers { collection, repair, renewal: dfs_core::stores::TICK, session: None }
     }
 }
 
@@ -53,8 +59,9 @@ impl Timers {
             match name {
                 "collection" => timers.collection = value,
                 "repair" => timers.repair = value,
+                "renewal" => timers.renewal = value,
                 "session" => timers.session = Some(value),
-                _ => return Err(format!("'{name}' is not collection, repair or session")),
+                _ => return Err(format!("'{name}' is not collection, repair, renewal or session")),
             }
         }
         Ok(timers)
@@ -65,9 +72,16 @@ impl Timers {
         self.session.unwrap_or(dfs_core::limits::SESSION_TERM)
     }
 
-    /// The interval between audits of all objects: one hour.
+    /// The shortest interval between periodic audits of all objects: one hour.
     pub fn audit(&self) -> Duration {
         self.collection * 30
+    }
+
+    /// The interval between periodic passes over this many objects; at least `shortest`. It grows
+    /// with the file system, so that the average cost of the passes does not.
+    pub fn paced(&self, shortest: Duration, objects: u64) -> Duration {
+        let audits = objects.min(PACE * PACED_MAX) as f64 / PACE as f64;
+        self.audit().mul_f64(audits).max(shortest)
     }
 
     /// How long garbage waits when the metadata is in an external database: one hour.
@@ -85,8 +99,8 @@ impl Timers {
         self.store_wait() + Duration::from_secs(1)
     }
 
-    /// The interval between full repair passes, and how long membership must be stable before
-    /// surplus replicas are dropped: five minutes.
+    /// The shortest interval between periodic repair passes, and how long membership must be stable
+    /// before surplus replicas are dropped: five minutes.
     pub fn full_repair(&self) -> Duration {
         self.repair * 15
     }
@@ -107,4 +121,11 @@ fn timers_are_parsed_strictly() {
     for bad in ["", "repair", "repair=0s", "repair=1", "other=1s"] {
         assert!(Timers::parse(bad).is_err(), "{bad}");
     }
+}
+
+#[test]
+fn periodic_passes_check_the_same_number_of_objects_per_hour() {
+    let timers = Timers::default();
+    let hours = |objects| timers.paced(timers.audit(), objects).as_secs() / 3600;
+    assert_eq!([0, 10_000, 100_000, 1_000_000, u64::MAX].map(hours), [1, 1, 10, 100, 336]);
 }

@@ -22,6 +22,7 @@ mod storage;
 mod surplus;
 mod table;
 mod unmetered;
+mod watermark;
 
 use crate::coordination::Key;
 use crate::nameserver::NameServer;

@@ -1,12 +1,21 @@
 //! Raises `minver`, below which stores forget tombstones and quarantine replicas (PROTOCOL 6.8).
 //!
 //! Every object in service gets the new version, so only a store that was absent is left with
-//! replicas below it.
+//! replicas below it. A store's watermark does that with one write; a store without one gets an
+//! explicit bump for each replica.
+//!
+//! `minver` advances only if everything that is needed has enough replicas on the registered
+//! stores. A full pass establishes that. It stays true for a name until its replicas or its
+//! reference count change, so later renewals check only those names. A change of the membership
+//! requires another full pass.
 
-use super::table::{Holders, held};
+use super::repair::{Demand, Page};
+use super::table::{CHANGED_MAX, Holders, PAGE, held};
 use super::{COPY, Cluster};
 use crate::coordination::Key;
 use crate::storage::objects::ObjectStore;
+use crate::storeserver::names::is_of_path;
+use crate::timers::timers;
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
 use dfs_core::stores::Renewal;
@@ -16,44 +25,149 @@ use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the stores get to report a new object before it postpones a renewal.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+
+/// What earlier renewals have established: all names but `unsettled` and those that have changed
+/// since have enough replicas.
+pub(super) struct Baseline {
+    members: Members,
+    /// When a full pass is due anyway, to find replicas that are lost on a disk.
+    expires: Instant,
+    unsettled: BTreeSet<String>,
+}
+
+/// The registered stores. Differs after any store has joined, left or registered again.
+#[derive(Clone, PartialEq, Eq)]
+struct Members {
+    generation: u64,
+    addresses: Vec<String>,
+}
+
+/// The state of one renewal.
+struct Pass {
+    renewal: Renewal,
+    /// The stores whose watermark has the new version.
+    watermarked: BTreeSet<String>,
+    /// Whether the stores confirm that the replicas under their watermark are on disk.
+    confirms: bool,
+    /// The names that keep `minver` from advancing.
+    blockers: BTreeSet<String>,
+    /// Files that are needed only for now. Nothing announces the end of that.
+    held_files: BTreeSet<String>,
+}
 
 impl Cluster {
     /// Gives a newer version to all replicas, if it is time, and then raises `minver`.
-    pub(super) async fn renew(self: &Arc<Self>) -> Result<()> {
-        let kept = self.number().await?;
-        let now = self.now();
-        let version = {
-            let mut clock = self.clock.lock().await;
-            let version = clock.renewal(now);
-            clock.keep(now, kept);
-            version
-        };
-        let Some(version) = version else { return Ok(()) };
-        let count = self.registry().count();
+    pub(super) async fn renew(self: &Arc<Self>, baseline: &mut Option<Baseline>) -> Result<()> {
+        let Some(version) = self.due_version().await? else { return Ok(()) };
+        let members = self.members();
+        let count = members.addresses.len();
         let is_absent = count < self.plan.stores || self.registry().defers_repair();
         if is_absent || self.server.history.is_deletion_suspended() {
             tracing::info!("minver stays: a file store is absent or deletion is suspended");
             return Ok(());
         }
-        let mut unseen = self.referenced().await?;
-        let referenced = unseen.len();
-        let mut renewal = Renewal::new(version, self.plan.replicas.min(count));
-        if !self.renew_all(&mut renewal, &mut unseen).await? {
-            tracing::info!("minver stays: an object has too few renewed replicas");
-            self.changed.notify_one();
+        let mut watermarked = BTreeSet::new();
+        for store in &members.addresses {
+            match self.raise_watermark(store, version, members.generation).await {
+                Ok(is_raised) => watermarked.extend(is_raised.then(|| store.clone())),
+                Err(error) => {
+                    tracing::info!(store, %error, "minver stays: cannot raise a watermark");
+                    return Ok(());
+                }
+            }
+        }
+        let renewal = Renewal::new(version, self.plan.replicas.min(count));
+        let (blockers, held_files) = Default::default();
+        let mut pass = Pass { renewal, watermarked, confirms: false, blockers, held_files };
+        // After a failure there is no baseline, because the changes have been taken.
+        let Some(expires) = self.renew_since(baseline.take(), &members, &mut pass).await? else {
+            tracing::warn!("minver stays: many objects have too few renewed replicas");
+            return Ok(());
+        };
+        if !pass.blockers.is_empty() {
+            sleep(REPORT_DELAY).await;
+            self.renew_names(std::mem::take(&mut pass.blockers), &mut pass).await?;
+        }
+        let (is_stable, unsettled) = (self.members() == members, &pass.blockers | &pass.held_files);
+        *baseline = Some(Baseline { members, expires, unsettled });
+        if let Some(name) = pass.blockers.first() {
+            let count = pass.blockers.len();
+            tracing::warn!(count, name, "minver stays: objects have too few renewed replicas");
+            pass.blockers.iter().for_each(|name| self.note_recent(name));
             return Ok(());
         }
-        let unseen = self.server.references.holds(unseen.into_iter().collect()).await?;
-        let released = unseen.iter().filter(|holds| !holds.is_referenced()).count();
-        if !renewal.is_whole(referenced - released) {
-            tracing::warn!("minver stays: referenced objects have no available replica");
+        if !is_stable {
+            tracing::info!("minver stays: a file store has joined or left");
             return Ok(());
         }
         self.oracle.set(Key::Minver, version).await?;
         self.minver.store(version, Ordering::Release);
-        self.table.raise(version)?;
+        self.spawn_blocking(move |cluster| cluster.table.raise(version)).await?;
         self.clock.lock().await.renewed(version);
         Ok(())
+    }
+
+    /// The version to renew to, if it is time. Sets a number aside for a later renewal.
+    async fn due_version(&self) -> Result<Option<u64>> {
+        let (kept, now) = (self.number().await?, self.now());
+        let mut clock = self.clock.lock().await;
+        let version = clock.renewal(now);
+        clock.keep(now, kept);
+        Ok(version)
+    }
+
+    fn members(&self) -> Members {
+        let generation = self.table.generation();
+        let addresses = self.registry().infos().into_iter().map(|store| store.address).collect();
+        Members { generation, addresses }
+    }
+
+    /// Renews what has changed since `baseline`, or everything if that is not known. Returns when
+    /// the next full pass is due; `None` if there are too many blockers to remember.
+    async fn renew_since(
+        self: &Arc<Self>,
+        baseline: Option<Baseline>,
+        members: &Members,
+        pass: &mut Pass,
+    ) -> Result<Option<Instant>> {
+        let changed = self.take_changed().await?;
+        let baseline = baseline.filter(|baseline| {
+            baseline.members == *members
+                && baseline.expires > Instant::now()
+                && pass.watermarked.len() == members.addresses.len()
+        });
+        let (Some(baseline), Some(mut names)) = (baseline, changed) else {
+            let count = self.renew_all(pass).await?;
+            let interval = |count| timers().paced(timers().full_repair(), count);
+            return Ok(count.map(|count| Instant::now() + interval(count)));
+        };
+        names.extend(baseline.unsettled);
+        self.renew_names(names, pass).await?;
+        Ok((pass.blockers.len() <= CHANGED_MAX).then_some(baseline.expires))
+    }
+
+    /// The names whose replicas or references have changed since the last call; `None` if unknown.
+    async fn take_changed(self: &Arc<Self>) -> Result<Option<BTreeSet<String>>> {
+        self.spawn_blocking(|cluster| {
+            let objects = cluster.server.activity.take_recounted();
+            let (Some(mut names), Some(objects)) = (cluster.table.take_changed(), objects) else {
+                return Ok(None);
+            };
+            for object in objects {
+                names.insert(ObjectStore::text(object));
+                // A file is needed as long as its first object is.
+                if is_of_path(object) && object.n == 0 {
+                    names.extend(cluster.table.names_born(object.born)?);
+                }
+            }
+            Ok(Some(names))
+        })
+        .await
     }
 
     async fn referenced(&self) -> Result<BTreeSet<ObjectName>> {
@@ -66,69 +180,119 @@ impl Cluster {
             .await
     }
 
-    /// Renews page by page, and removes the referenced objects from `unseen`. False if something
-    /// that is needed has too few renewed replicas.
-    async fn renew_all(
-        self: &Arc<Self>,
-        renewal: &mut Renewal,
-        unseen: &mut BTreeSet<ObjectName>,
-    ) -> Result<bool> {
-        let mut after = String::new();
+    /// The full pass. Returns the number of names; `None` if it gave up at too many blockers.
+    async fn renew_all(self: &Arc<Self>, pass: &mut Pass) -> Result<Option<u64>> {
+        let (mut unseen, mut after, mut count) = (self.referenced().await?, String::new(), 0);
+        pass.confirms = true;
         loop {
             let page = self.page(&after).await?;
-            let Some((last, _)) = page.last() else { return Ok(true) };
+            let Some((last, _)) = page.last() else { break };
             after.clone_from(last);
-            let (mut renewing, mut required) = (Vec::new(), Vec::new());
-            for (demand, (name, holders)) in self.demands(&page).await?.into_iter().zip(page) {
-                // A tombstone must reach every replica before it is forgotten.
-                let is_disputed = holders.values().any(|copy| copy.tombstone)
-                    && holders.values().any(|copy| !copy.tombstone);
-                let is_required = demand.is_needed || is_disputed;
-                if is_required || ObjectStore::named(&name).is_some() {
-                    required.push(is_required);
-                    renewing.push((name, holders));
-                }
+            count += page.len() as u64;
+            for object in page.iter().filter_map(|(name, _)| ObjectStore::named(name)) {
+                unseen.remove(&object);
             }
-            self.bump(renewal, &mut renewing).await?;
-            for ((name, holders), _) in
-                renewing.iter().zip(required).filter(|(_, required)| *required)
-            {
-                let in_file = ObjectStore::named(name).is_some_and(|name| unseen.remove(&name));
-                if !renewal.has(&held(holders), in_file) {
-                    return Ok(false);
-                }
+            self.renew_page(page, pass).await?;
+            if pass.blockers.len() > CHANGED_MAX {
+                return Ok(None);
             }
         }
+        if pass.blockers.len() + unseen.len() > CHANGED_MAX {
+            return Ok(None);
+        }
+        // They have no replica, unless they were released meanwhile.
+        self.renew_names(unseen.into_iter().map(ObjectStore::text).collect(), pass).await?;
+        Ok(Some(count))
     }
 
-    /// Has the stores set the new version on these replicas, and records which did.
-    async fn bump(&self, renewal: &Renewal, page: &mut [(String, Holders)]) -> Result<()> {
+    async fn renew_names(self: &Arc<Self>, names: BTreeSet<String>, pass: &mut Pass) -> Result<()> {
+        for names in Vec::from_iter(names).chunks(PAGE).map(<[String]>::to_vec) {
+            let page = self.spawn_blocking(move |cluster| {
+                let entry = |name: String| cluster.table.holders(&name).map(|found| (name, found));
+                names.into_iter().map(entry).collect()
+            });
+            self.renew_page(page.await?, pass).await?;
+        }
+        Ok(())
+    }
+
+    async fn renew_page(&self, page: Page, pass: &mut Pass) -> Result<()> {
+        let demands = self.demands(&page).await?;
+        let is_kept = |name: &str, holders: &Holders, demand| {
+            is_required(holders, demand) || ObjectStore::named(name).is_some()
+        };
+        let mut page: Vec<_> = page.into_iter().zip(demands).collect();
+        let kept = page.iter_mut().filter(|((name, all), demand)| is_kept(name, all, *demand));
+        self.bump(pass, kept.map(|((_, holders), _)| holders).collect()).await?;
+        let mut expired = BTreeMap::<String, Vec<v1::Copy>>::new();
+        for ((name, holders), demand) in page {
+            let (is_required, held) = (is_required(&holders, demand), held(&holders));
+            if is_required && !pass.renewal.has(&held, demand.is_referenced) {
+                pass.blockers.insert(name);
+            } else if ObjectStore::named(&name).is_none() {
+                let stores = Renewal::expired(&held, is_required).into_iter();
+                for store in stores.filter(|store| pass.watermarked.contains(*store)) {
+                    expired.entry(store.clone()).or_default().push(holders[store].clone());
+                }
+                pass.held_files.extend((is_required && !demand.is_referenced).then_some(name));
+            }
+        }
+        for (store, files) in expired {
+            if let Err(error) = self.expire_files(&store, files.clone()).await {
+                tracing::info!(store, %error, "cannot remove obsolete files from a file store");
+                pass.blockers.extend(files.into_iter().map(|file| file.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the stores set the new version on these replicas, and records which did. A store writes
+    /// nothing for a replica under its watermark.
+    async fn bump(&self, pass: &Pass, mut page: Vec<&mut Holders>) -> Result<()> {
+        let version = pass.renewal.version;
+        // Every current replica is outdated compared with the highest version.
+        let all = Renewal::new(u64::MAX, 0);
         let mut of_stores = BTreeMap::<String, Vec<(usize, v1::Copy)>>::new();
-        for (at, (_, holders)) in page.iter().enumerate() {
-            for store in renewal.outdated(&held(holders)) {
-                let copy = holders[store].clone();
-                of_stores.entry(store.clone()).or_default().push((at, copy));
+        for (at, holders) in page.iter().enumerate() {
+            for store in all.outdated(&held(holders)) {
+                let copy = &holders[store];
+                if copy.version < version || pass.confirms && pass.watermarked.contains(store) {
+                    of_stores.entry(store.clone()).or_default().push((at, copy.clone()));
+                }
             }
         }
         for (store, expected) in of_stores {
             let copies = expected.iter().map(|(_, copy)| copy.clone()).collect();
-            let request = v1::BumpVersionReq { copies, version: renewal.version };
+            let request = v1::BumpVersionReq { copies, version, ..v1::BumpVersionReq::default() };
             let mut client = FileStoreClient::new(self.peers.to(&store)?);
             // The replicas of an unreachable store do not count as renewed.
             let Ok(rep) = answer(COPY, client.bump_version(request)).await else { continue };
             let has: BTreeSet<String> = rep.names.into_iter().collect();
             let mut bumped = Vec::new();
-            for (at, mut copy) in expected {
+            for (at, copy) in expected {
                 if !has.contains(&copy.name) {
                     self.table.lost(&store, &copy)?;
-                    continue;
+                    // As outdated, it makes the name a blocker, which is then checked again.
+                    page[at].insert(store.clone(), v1::Copy { version: 0, ..copy });
+                } else if copy.version < version {
+                    let copy = v1::Copy { version, ..copy };
+                    page[at].insert(store.clone(), copy.clone());
+                    bumped.push(copy);
                 }
-                copy.version = renewal.version;
-                page[at].1.insert(store.clone(), copy.clone());
-                bumped.push(copy);
             }
             self.table.add(&store, &bumped)?;
         }
         Ok(())
     }
+}
+
+/// Whether `minver` must wait until a name has enough renewed replicas.
+fn is_required(holders: &Holders, demand: Demand) -> bool {
+    if holders.is_empty() {
+        return demand.is_referenced;
+    }
+    // A tombstone must reach every replica before it is forgotten.
+    let is_disputed =
+        holders.values().any(|copy| copy.tombstone) && holders.values().any(|copy| !copy.tombstone);
+    demand.is_needed || is_disputed
 }

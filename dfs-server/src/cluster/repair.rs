@@ -3,7 +3,7 @@
 //! the collector does.
 //!
 //! Recently written names are checked on their own. A full pass follows each change of the
-//! membership, and runs at a long interval otherwise.
+//! membership, and repeats while work is left. Otherwise its interval grows with the table.
 
 use super::Cluster;
 use super::records::place_of;
@@ -14,7 +14,7 @@ use crate::storeserver::execute;
 use crate::storeserver::names::{Name, object_of};
 use crate::timers::timers;
 use dfs_core::collect::Usage;
-use dfs_core::stores::{Order, TICK, can_await_return, newest, repair, surplus};
+use dfs_core::stores::{Order, can_await_return, newest, repair, surplus};
 use dfs_core::{Code, FsError, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Replicas that are created concurrently.
 const CONCURRENT_COPIES: usize = 4;
-/// Most recently written names that are remembered; a full pass finds the others.
+/// Most recently written names that are remembered; a full pass follows if there are more.
 const RECENT_MAX: usize = 100_000;
 
 /// Some names with their replicas.
@@ -49,6 +49,10 @@ struct Progress {
     created: usize,
     /// Replicas that could not be created or dropped.
     pending: usize,
+    /// Names that were checked.
+    names: u64,
+    /// Replicas that wait for a store with room, or for the membership to settle.
+    deferred: usize,
 }
 
 impl Cluster {
@@ -56,6 +60,7 @@ impl Cluster {
     pub async fn keep(self: Arc<Self>) {
         let (mut checked, mut renewed) = (Instant::now(), Instant::now());
         let (mut full_pass_due, mut is_changed, mut settling) = (checked, true, BTreeSet::new());
+        let mut baseline = None;
         loop {
             let is_notified = timeout(LIVENESS_INTERVAL, self.changed.notified()).await.is_ok();
             if self.expire_stores() || is_notified {
@@ -86,14 +91,17 @@ impl Cluster {
                 checked = Instant::now();
                 // A name waits one interval, so that all stores of its chain have reported it.
                 let due = std::mem::replace(&mut settling, std::mem::take(&mut *self.recent()));
+                let is_truncated = due.len() >= RECENT_MAX;
                 let progress = Box::pin(self.check_names(due)).await.inspect_err(log);
-                if !progress.is_ok_and(|progress| progress.pending == 0) {
+                if !progress.as_ref().is_ok_and(|progress| progress.pending == 0) {
                     full_pass_due = full_pass_due.min(checked + timers().repair);
+                } else if is_truncated || progress.is_ok_and(|progress| progress.deferred > 0) {
+                    full_pass_due = full_pass_due.min(checked + timers().full_repair());
                 }
             }
-            if renewed.elapsed() >= TICK {
+            if renewed.elapsed() >= timers().renewal {
                 renewed = Instant::now();
-                Box::pin(self.renew()).await.unwrap_or_else(|error| log(&error));
+                Box::pin(self.renew(&mut baseline)).await.unwrap_or_else(|error| log(&error));
             }
         }
     }
@@ -226,11 +234,17 @@ impl Cluster {
             if demand.is_needed && is_settled && held.len() > self.plan.replicas {
                 repair.moved.extend(surplus(&stores, key, &held, self.plan.replicas));
             }
+            let is_draining = stores.iter().any(|s| s.is_leaving && held.contains_key(&s.address));
+            if demand.is_needed && (is_draining || held.len() > self.plan.replicas) {
+                progress.deferred += usize::from(repair.moved.is_empty());
+            }
             unwanted.add(holders, repair.moved);
             orders.extend(repair.orders.into_iter().map(|order| (name.clone(), order)));
         }
         let (wanted, created) = (orders.len(), self.execute(orders).await);
         progress.created += created;
+        progress.names += page.len() as u64;
+        progress.deferred += missing.saturating_sub(created);
         progress.pending += wanted - created + Box::pin(self.drop_surplus(unwanted)).await?;
         Ok(missing.saturating_sub(created))
     }
@@ -260,6 +274,9 @@ impl Cluster {
 fn next_full_pass(progress: Option<&Progress>) -> Duration {
     match progress {
         Some(Progress { created: 1.., .. }) => Duration::ZERO,
+        Some(Progress { pending: 0, deferred: 0, names, .. }) => {
+            timers().paced(timers().full_repair(), *names)
+        }
         Some(Progress { pending: 0, .. }) => timers().full_repair(),
         _ => timers().repair,
     }

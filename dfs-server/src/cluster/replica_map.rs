@@ -46,7 +46,7 @@ impl Replicas {
         oracle: Oracle,
         time: Arc<dyn clock::Clock>,
     ) -> Result<Arc<Replicas>> {
-        let clock = Clock::lead(oracle.get(Key::Maxver).await?);
+        let clock = Clock::lead(oracle.get(Key::Maxver).await?).with_tick(timers().renewal);
         let mut registry = match plan.is_shared {
             true => StoreRegistry::after(
                 oracle.stores(Key::StoreRegistry).await?,

@@ -35,7 +35,7 @@ pub fn storage(server: &Arc<NameServer>, cluster: Option<&Arc<Cluster>>) -> Arc<
 impl Cluster {
     /// Identifies the process that registered under an address. `None` for a store of an earlier
     /// release.
-    fn target(&self, store: &str) -> Option<v1::StoreTarget> {
+    pub(super) fn target(&self, store: &str) -> Option<v1::StoreTarget> {
         let instance = self.registry().instance(store)?;
         Some(v1::StoreTarget { file_system_id: self.server.history.identity().id.0, instance })
     }
@@ -190,6 +190,10 @@ impl Storage for Arc<Cluster> {
                 registry.give_up(&store);
             }
         }
+    }
+
+    fn has_absent_stores(&self) -> bool {
+        !self.registry().absent().is_empty()
     }
 
     fn quarantine_totals(&self) -> Result<Totals> {

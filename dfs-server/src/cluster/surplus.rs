@@ -117,7 +117,8 @@ impl Cluster {
             return Ok(BTreeSet::new());
         }
         // Version 0 changes nothing. Stores of every release answer with the replicas they have.
-        let request = v1::BumpVersionReq { copies: copies.to_vec(), version: 0 };
+        let request =
+            v1::BumpVersionReq { copies: copies.to_vec(), version: 0, ..Default::default() };
         let mut client = FileStoreClient::new(self.peers.to(store)?);
         let present = Box::pin(answer(COPY, client.bump_version(request))).await?.names;
         let mut intact: BTreeSet<String> = present.into_iter().collect();

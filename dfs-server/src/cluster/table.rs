@@ -1,11 +1,14 @@
 //! The replica table: the replicas that each file store has reported. Every new leader rebuilds it
 //! in a temporary database.
+//!
+//! Reads apply each store's watermark to the stored versions. Lock order: `rows`, then `tracking`.
 
+use crate::storage::row_counts::{CountedConnection, REPLICAS_READ};
 use dfs_core::{Code, FsError, Ino, Result, stores};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
-use rusqlite::{Connection, Row, params};
-use std::collections::BTreeMap;
+use rusqlite::{Connection, OptionalExtension, Row, params};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const SCHEMA: &str = "
@@ -14,12 +17,29 @@ CREATE TABLE copy (
   born INTEGER NOT NULL, PRIMARY KEY (name, store)
 ) WITHOUT ROWID;
 CREATE INDEX copy_store ON copy (store);
+CREATE INDEX copy_born ON copy (born) WHERE born != 0;
+CREATE INDEX copy_uncovered ON copy (version) WHERE (tombstone OR version <= born);
 ";
 /// The number of names per page.
-const PAGE: usize = 2048;
+pub const PAGE: usize = 2048;
+/// Most changed names that are remembered between two renewals.
+pub const CHANGED_MAX: usize = 250_000;
 
 /// The replicas, indexed by name and by store.
-pub struct Table(Mutex<Connection>);
+pub struct Table {
+    rows: Mutex<Connection>,
+    tracking: Mutex<Tracking>,
+}
+
+/// What renewals need to know about the rows.
+#[derive(Default)]
+struct Tracking {
+    watermarks: BTreeMap<String, u64>,
+    /// The names whose replicas have changed; `None` if that is not known.
+    changed: Option<BTreeSet<String>>,
+    /// How often a store was forgotten.
+    generation: u64,
+}
 
 /// The replicas of one name, by store address.
 pub type Holders = BTreeMap<String, v1::Copy>;
@@ -33,7 +53,9 @@ fn failed(error: rusqlite::Error) -> FsError {
     FsError::new(Code::Io, format!("replica table: {error}"))
 }
 
-fn row_of(row: &Row<'_>) -> rusqlite::Result<(String, v1::Copy)> {
+fn row_of(row: &Row<'_>, tracking: &Tracking) -> rusqlite::Result<(String, v1::Copy)> {
+    REPLICAS_READ.add(1);
+    let store: String = row.get(1)?;
     let copy = v1::Copy {
         name: row.get(0)?,
         version: row.get::<_, i64>(2)? as u64,
@@ -41,7 +63,8 @@ fn row_of(row: &Row<'_>) -> rusqlite::Result<(String, v1::Copy)> {
         len: row.get::<_, i64>(4)? as u64,
         born: row.get::<_, i64>(5)? as u64,
     };
-    Ok((row.get(1)?, copy))
+    let watermark = tracking.watermarks.get(&store).copied().unwrap_or_default();
+    Ok((store, v1::Copy { version: held_from(&copy).version_under(watermark), ..copy }))
 }
 
 impl Table {
@@ -49,16 +72,48 @@ impl Table {
     pub fn new() -> Result<Table> {
         let table = Connection::open("").map_err(failed)?;
         table.execute_batch(SCHEMA).map_err(failed)?;
-        Ok(Table(Mutex::new(table)))
+        Ok(Table { rows: Mutex::new(table), tracking: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Connection> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> CountedConnection<'_> {
+        CountedConnection::lock(&self.rows)
+    }
+
+    fn tracking(&self) -> MutexGuard<'_, Tracking> {
+        self.tracking.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the rows in order to change those of these names.
+    fn lock_to_change<'a>(&self, names: impl Iterator<Item = &'a String>) -> CountedConnection<'_> {
+        let (table, mut tracking) = (self.lock(), self.tracking());
+        if let Some(changed) = &mut tracking.changed {
+            changed.extend(names.cloned());
+        }
+        tracking.changed.take_if(|changed| changed.len() > CHANGED_MAX);
+        table
+    }
+
+    /// The names whose replicas have changed since the last call; `None` if that is not known.
+    pub fn take_changed(&self) -> Option<BTreeSet<String>> {
+        self.tracking().changed.replace(BTreeSet::new())
+    }
+
+    /// A number that changes whenever a store is forgotten, as it is before each registration.
+    pub fn generation(&self) -> u64 {
+        self.tracking().generation
+    }
+
+    /// Records the watermark of a store, unless a store was forgotten since `generation`.
+    pub fn set_watermark(&self, store: &str, watermark: u64, generation: u64) {
+        let mut tracking = self.tracking();
+        if tracking.generation == generation {
+            tracking.watermarks.insert(store.to_owned(), watermark);
+        }
     }
 
     /// Records replicas of a store. Reports older than the known state are ignored.
     pub fn add(&self, store: &str, copies: &[v1::Copy]) -> Result<()> {
-        let mut table = self.lock();
+        let mut table = self.lock_to_change(copies.iter().map(|copy| &copy.name));
         let change = table.transaction().map_err(failed)?;
         // The order of `dfs_core::stores::ReplicaRecord`.
         let write = "INSERT INTO copy VALUES (?1, ?2, ?3, ?4, ?5, ?6) ON CONFLICT DO UPDATE SET \
@@ -79,12 +134,19 @@ impl Table {
 
     /// Removes all entries of a store.
     pub fn forget(&self, store: &str) -> Result<()> {
-        self.lock().execute("DELETE FROM copy WHERE store = ?1", [store]).map(drop).map_err(failed)
+        let table = self.lock();
+        {
+            let mut tracking = self.tracking();
+            tracking.watermarks.remove(store);
+            tracking.generation += 1;
+            tracking.changed = None;
+        }
+        table.execute("DELETE FROM copy WHERE store = ?1", [store]).map(drop).map_err(failed)
     }
 
     /// Removes these replicas of a store.
     pub fn remove(&self, store: &str, names: &[String]) -> Result<()> {
-        let mut table = self.lock();
+        let mut table = self.lock_to_change(names.iter());
         let change = table.transaction().map_err(failed)?;
         for name in names {
             let gone = "DELETE FROM copy WHERE name = ?1 AND store = ?2";
@@ -95,16 +157,40 @@ impl Table {
 
     /// Removes a replica that a store has lost, unless the store has since reported a newer state.
     pub fn lost(&self, store: &str, copy: &v1::Copy) -> Result<()> {
-        let lost =
-            "DELETE FROM copy WHERE name = ?1 AND store = ?2 AND version = ?3 AND NOT tombstone";
-        let gone = self.lock().execute(lost, (&copy.name, store, copy.version as i64));
+        let lost = "DELETE FROM copy WHERE name = ?1 AND store = ?2 \
+                    AND version <= ?3 AND born = ?4 AND NOT tombstone";
+        let table = self.lock_to_change([&copy.name].into_iter());
+        let gone = table.execute(lost, (&copy.name, store, copy.version as i64, copy.born as i64));
         gone.map(drop).map_err(failed)
     }
 
     /// Removes the replicas with a version below `minver`.
     pub fn raise(&self, minver: u64) -> Result<()> {
-        let gone = self.lock().execute("DELETE FROM copy WHERE version < ?1", [minver as i64]);
-        gone.map(drop).map_err(failed)
+        let table = self.lock();
+        let uncovered = "DELETE FROM copy INDEXED BY copy_uncovered \
+                         WHERE (tombstone OR version <= born) AND version < ?1";
+        table.execute(uncovered, [minver as i64]).map_err(failed)?;
+        let next = "SELECT store FROM copy WHERE store > ?1 ORDER BY store LIMIT 1";
+        let mut store = String::new();
+        loop {
+            let found = table.query_row(next, [&store], |row| row.get(0)).optional();
+            let Some(found) = found.map_err(failed)? else { return Ok(()) };
+            store = found;
+            if self.tracking().watermarks.get(&store).is_none_or(|watermark| *watermark < minver) {
+                let old = "DELETE FROM copy WHERE store = ?1 AND version < ?2";
+                table.execute(old, (&store, minver as i64)).map_err(failed)?;
+            }
+        }
+    }
+
+    /// The files that were written with this version.
+    pub fn names_born(&self, born: u64) -> Result<Vec<String>> {
+        let table = self.lock();
+        let read =
+            "SELECT DISTINCT name FROM copy INDEXED BY copy_born WHERE born != 0 AND born = ?1";
+        let mut read = table.prepare_cached(read).map_err(failed)?;
+        let found = read.query_map([born as i64], |row| row.get(0)).map_err(failed)?;
+        found.collect::<rusqlite::Result<_>>().map_err(failed)
     }
 
     /// The number of replicas of a store.
@@ -116,10 +202,10 @@ impl Table {
 
     /// The replicas of a name.
     pub fn holders(&self, name: &str) -> Result<Holders> {
-        let table = self.lock();
+        let (table, tracking) = (self.lock(), self.tracking());
         let mut read =
             table.prepare_cached("SELECT * FROM copy WHERE name = ?1").map_err(failed)?;
-        let found = read.query_map([name], row_of).map_err(failed)?;
+        let found = read.query_map([name], |row| row_of(row, &tracking)).map_err(failed)?;
         found.collect::<rusqlite::Result<_>>().map_err(failed)
     }
 
@@ -136,14 +222,14 @@ impl Table {
     }
 
     fn between(&self, after: &str, before: &str) -> Result<Vec<(String, Holders)>> {
-        let table = self.lock();
+        let (table, tracking) = (self.lock(), self.tracking());
         let read = format!(
             "SELECT * FROM copy WHERE name IN (SELECT DISTINCT name FROM copy \
              WHERE name > ?1 AND name < ?2 ORDER BY name LIMIT {PAGE}) ORDER BY name"
         );
         let mut read = table.prepare_cached(&read).map_err(failed)?;
         let mut page: Vec<(String, Holders)> = Vec::new();
-        for row in read.query_map([after, before], row_of).map_err(failed)? {
+        for row in read.query_map([after, before], |row| row_of(row, &tracking)).map_err(failed)? {
             let (store, copy) = row.map_err(failed)?;
             if page.last().is_none_or(|(name, _)| *name != copy.name) {
                 page.push((copy.name.clone(), Holders::new()));
@@ -180,4 +266,26 @@ fn table_keeps_the_newest_report_of_each_store() {
     table.forget("s2").unwrap();
     table.raise(6).unwrap();
     assert_eq!(table.holders("/a").unwrap(), Holders::new());
+}
+
+#[test]
+fn watermark_applies_to_one_registration_of_one_store() {
+    let table = Table::new().unwrap();
+    let object = [v1::Copy { name: "1.2.3".into(), version: 2, ..v1::Copy::default() }];
+    let versions = || Vec::from_iter(table.holders("1.2.3").unwrap().values().map(|c| c.version));
+    assert_eq!(table.take_changed(), None);
+    for store in ["s1", "s2"] {
+        table.add(store, &object).unwrap();
+    }
+    assert_eq!(table.take_changed(), Some(BTreeSet::from(["1.2.3".to_owned()])));
+    let generation = table.generation();
+    table.set_watermark("s2", 9, generation);
+    assert_eq!(versions(), [2, 9]);
+    table.raise(9).unwrap();
+    assert_eq!(versions(), [9]);
+    // The store returns with an older copy of its directory, and a delayed reply follows.
+    table.forget("s2").unwrap();
+    table.add("s2", &object).unwrap();
+    table.set_watermark("s2", 9, generation);
+    assert_eq!((versions(), table.take_changed()), (vec![2], None));
 }

@@ -110,7 +110,11 @@ impl Collector {
         Ok(report)
     }
 
-    async fn review_quarantine(&self, request: Request, report: &mut Report) -> Result<()> {
+    pub(super) async fn review_quarantine(
+        &self,
+        request: Request,
+        report: &mut Report,
+    ) -> Result<()> {
         let retention = if request.purge_quarantine { Duration::ZERO } else { self.retention };
         for store in self.storage.stores() {
             let retention = self.may_delete().then_some(retention);

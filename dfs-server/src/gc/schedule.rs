@@ -1,6 +1,6 @@
 //! The background tasks of the collector: when it checkpoints, collects and audits.
 
-use super::{Collector, Counts, Request};
+use super::{Collector, Counts, Report, Request};
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ struct Schedule {
     audit: Instant,
     /// A requested audit does not start earlier.
     audit_earliest: Instant,
+    /// The next review of the quarantine, which does not wait for the audit of a large file system.
+    review: Instant,
 }
 
 impl Collector {
@@ -28,7 +30,10 @@ impl Collector {
     pub async fn run(self: Arc<Self>) {
         let (activity, now) = (&self.server.activity, Instant::now());
         let mut requests = activity.space_requests();
-        let mut schedule = Schedule { garbage: Some(now), audit: now, audit_earliest: now };
+        let review = now + timers().audit();
+        // In a cluster, the first repair pass requests the first audit.
+        let audit = if self.server.objects.is_shared() { review } else { now };
+        let mut schedule = Schedule { garbage: Some(now), audit, audit_earliest: now, review };
         // File stores may wait for the counts to register, so this cannot wait for them.
         while self.counts() == Counts::Pending {
             if let Err(error) = self.recount(false).await {
@@ -45,8 +50,8 @@ impl Collector {
             activity.serve_space_requests(requested);
             // Waiting garbage is due early when space becomes short.
             let recheck = schedule.garbage.map(|_| Instant::now() + RECHECK);
-            let due =
-                schedule.garbage.into_iter().chain(recheck).fold(schedule.audit, Instant::min);
+            let periodic = schedule.audit.min(schedule.review);
+            let due = schedule.garbage.into_iter().chain(recheck).fold(periodic, Instant::min);
             let idle = async {
                 tokio::select! {
                     biased;
@@ -89,11 +94,18 @@ impl Collector {
         }
         if schedule.audit <= began && !is_urgent {
             let audited = self.audit(&mut suspects, Request::default()).await;
-            let is_settled = audited.is_ok() && suspects.is_empty();
-            let interval = if is_settled { timers().audit() } else { timers().collection };
+            let interval = match audited.as_ref().ok().filter(|_| suspects.is_empty()) {
+                None => timers().collection,
+                Some(_) if self.storage.has_absent_stores() => timers().audit(),
+                Some(report) => timers().paced(timers().audit(), report.kept),
+            };
+            schedule.review = Instant::now() + timers().audit();
             schedule.audit_earliest = Instant::now() + began.elapsed() * DUTY;
             schedule.audit = (Instant::now() + interval).max(schedule.audit_earliest);
             audited?;
+        } else if schedule.review <= began && !is_urgent {
+            schedule.review = began + timers().audit();
+            self.review_quarantine(Request::default(), &mut Report::default()).await?;
         }
         Ok(())
     }

@@ -27,6 +27,10 @@ pub trait Storage: Send + Sync {
     fn quarantine(&self, names: Vec<ObjectName>) -> BoxFuture<'_, Result<()>>;
     /// An audit has found a replica in service of every referenced object.
     fn found_complete(&self) {}
+    /// Whether a store counts as absent until an audit finds its replicas replaced.
+    fn has_absent_stores(&self) -> bool {
+        false
+    }
 
     /// The size of the quarantine in all stores.
     fn quarantine_totals(&self) -> Result<Totals>;

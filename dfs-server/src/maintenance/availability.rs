@@ -5,11 +5,12 @@
 
 use super::check::paths_of;
 use super::storage::{Storage, intact};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Membership};
 use crate::nameserver::NameServer;
 use crate::storage::metadata::{MetaStore, Row};
 use crate::storage::objects::Depth;
 use crate::storeserver::VERIFY_BATCH_MAX;
+use crate::timers::timers;
 use dfs_core::extent::{ObjectName, Source};
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,8 @@ pub const PATHS_MAX: usize = 10;
 const WAIT_FACTOR: u32 = 4;
 /// A slower scan is reused for this multiple of its duration.
 const REUSE_FACTOR: u32 = 20;
+/// Metrics reuse a scan without findings from this many objects on.
+const LARGE_SCAN_OBJECTS: u64 = 1000;
 
 /// The data that has one kind of problem.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,6 +64,27 @@ pub struct Scan {
     /// When it started.
     pub began: Instant,
     took: Duration,
+    circumstances: Circumstances,
+}
+
+/// What the server knows about the replicas without a scan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Circumstances {
+    /// The membership, and the number of replicas that the repair loop misses.
+    cluster: Option<(Membership, u64)>,
+    corrupt: BTreeSet<ObjectName>,
+}
+
+impl Scan {
+    /// Whether it is a large scan without findings that is not yet due to be repeated.
+    fn is_lasting(&self) -> bool {
+        self.report.as_ref().is_ok_and(|report| {
+            report.objects >= LARGE_SCAN_OBJECTS
+                && report.missing_replicas == 0
+                && report.unresponsive.is_empty()
+                && self.began.elapsed() < timers().paced(self.took * REUSE_FACTOR, report.objects)
+        })
+    }
 }
 
 /// Runs one scan at a time and keeps the last result.
@@ -80,6 +104,25 @@ impl Monitor {
 
     fn corrupt(&self) -> MutexGuard<'_, BTreeSet<ObjectName>> {
         self.corrupt.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn circumstances(&self, cluster: Option<&Arc<Cluster>>) -> Circumstances {
+        let cluster = cluster.map(|cluster| (cluster.membership(), cluster.known().missing));
+        Circumstances { cluster, corrupt: self.corrupt().clone() }
+    }
+
+    /// Like [`scan`](Monitor::scan), but regular scrapes do not keep a healthy server scanning.
+    pub async fn scan_for_metrics(
+        self: &Arc<Self>,
+        server: &Arc<NameServer>,
+        cluster: Option<&Arc<Cluster>>,
+        wait: Duration,
+    ) -> Option<Arc<Scan>> {
+        let last = self.last.borrow().clone().filter(|scan| scan.is_lasting());
+        match last.filter(|scan| scan.circumstances == self.circumstances(cluster)) {
+            Some(scan) => Some(scan),
+            None => self.scan(server, cluster, wait).await,
+        }
     }
 
     /// A current scan. If that takes longer than `wait`, it continues in the background and the
@@ -102,17 +145,19 @@ impl Monitor {
                 return;
             }
             let (monitor, store) = (self.clone(), server.store.clone());
-            let storage = Storage::of(server, cluster);
+            let (storage, circumstances) =
+                (Storage::of(server, cluster), self.circumstances(cluster));
             let task = server.spawn_blocking(async move {
-                let (began, corrupt) = (Instant::now(), monitor.corrupt().clone());
-                let report = scan(&*store, storage, &corrupt).await;
-                let scan = Scan { report, began, took: began.elapsed() };
+                let began = Instant::now();
+                let report = scan(&*store, storage, &circumstances.corrupt).await;
+                let scan = Scan { report, began, took: began.elapsed(), circumstances };
                 monitor.last.send_replace(Some(Arc::new(scan)));
                 drop(exclusive);
             });
             if task.await.is_err() {
                 let report = Err(FsError::new(Code::Io, "the scan was interrupted"));
-                let scan = Scan { report, began: requested, took: Duration::ZERO };
+                let circumstances = self.circumstances(cluster);
+                let scan = Scan { report, began: requested, took: Duration::ZERO, circumstances };
                 self.last.send_replace(Some(Arc::new(scan)));
             }
         };

@@ -9,6 +9,7 @@ pub mod disk;
 pub mod identity;
 pub mod metadata;
 pub mod objects;
+pub mod row_counts;
 
 /// When a commit may be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

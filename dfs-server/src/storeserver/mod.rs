@@ -17,6 +17,7 @@ mod order;
 mod peers;
 mod quarantine;
 mod receive;
+mod renewal;
 mod replica_index;
 mod reporter;
 mod scrub;

@@ -3,8 +3,11 @@
 //! A deletion is recorded twice: in the replica's row, until a newer replica replaces it, and in a
 //! table of its own ([`deletions`]).
 
+mod watermark;
+
 use super::deletions::{self, failed};
 use super::names::Name;
+use crate::storage::row_counts::{CountedConnection, REPLICAS_READ};
 use dfs_core::stores::{Digest, ReplicaRecord, later, merged};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::held_from;
@@ -12,6 +15,7 @@ use dfs_proto::v1;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use watermark::{LEGACY_MINVER, MINVER};
 
 const SCHEMA: &str = "
 PRAGMA journal_mode = WAL;
@@ -22,10 +26,25 @@ CREATE TABLE IF NOT EXISTS copy (
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS copy_version ON copy (version);
 CREATE INDEX IF NOT EXISTS copy_tombstone ON copy (name) WHERE tombstone;
+CREATE INDEX IF NOT EXISTS copy_new ON copy (version) WHERE is_new;
 CREATE TABLE IF NOT EXISTS number (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS note (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 ";
-const COLUMNS: &str = "name, version, tombstone, len, born";
+/// The totals of the objects: counted once, then kept in memory by triggers. A replaced row fires
+/// the trigger for deletions only with `recursive_triggers`.
+const TOTALS: &str = "
+PRAGMA temp_store = MEMORY;
+PRAGMA recursive_triggers = ON;
+CREATE TEMP TABLE totals AS SELECT count(*) AS objects, coalesce(sum(len), 0) AS bytes
+  FROM copy WHERE NOT tombstone AND name NOT LIKE '/%';
+CREATE TEMP TRIGGER added AFTER INSERT ON copy WHEN NOT new.tombstone AND new.name NOT LIKE '/%'
+  BEGIN UPDATE totals SET objects = objects + 1, bytes = bytes + new.len; END;
+CREATE TEMP TRIGGER removed AFTER DELETE ON copy WHEN NOT old.tombstone AND old.name NOT LIKE '/%'
+  BEGIN UPDATE totals SET objects = objects - 1, bytes = bytes - old.len; END;
+";
+/// The columns that [`copy_of`] reads.
+const COLUMNS: &str =
+    "name, version, tombstone, len, born, (SELECT value FROM number WHERE name = 'watermark')";
 /// The number of replicas per message.
 pub const PAGE: usize = 4096;
 
@@ -36,14 +55,18 @@ pub struct ReplicaIndex {
     digest: Mutex<Digest>,
 }
 
+/// An entry with the watermark applied.
 fn copy_of(row: &Row<'_>) -> rusqlite::Result<v1::Copy> {
-    Ok(v1::Copy {
+    REPLICAS_READ.add(1);
+    let stored = v1::Copy {
         name: row.get(0)?,
         version: row.get::<_, i64>(1)? as u64,
         tombstone: row.get(2)?,
         len: row.get::<_, i64>(3)? as u64,
         born: row.get::<_, i64>(4)? as u64,
-    })
+    };
+    let watermark = row.get::<_, Option<i64>>(5)?.unwrap_or_default() as u64;
+    Ok(v1::Copy { version: held_from(&stored).version_under(watermark), ..stored })
 }
 
 impl ReplicaIndex {
@@ -51,7 +74,9 @@ impl ReplicaIndex {
     pub fn open(path: &Path) -> Result<ReplicaIndex> {
         let open = || {
             let table = Connection::open(path).map_err(failed)?;
-            table.execute_batch(SCHEMA).map_err(failed)?;
+            for statements in [SCHEMA, watermark::SCHEMA, TOTALS] {
+                table.execute_batch(statements).map_err(failed)?;
+            }
             let digest = Mutex::new(deletions::open(&table)?);
             Ok(ReplicaIndex { table: Mutex::new(table), digest })
         };
@@ -61,8 +86,8 @@ impl ReplicaIndex {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Connection> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> CountedConnection<'_> {
+        CountedConnection::lock(&self.table)
     }
 
     /// The digest of all tombstones.
@@ -84,7 +109,7 @@ impl ReplicaIndex {
 
     /// The minimum replica version; replicas below it are obsolete.
     pub fn minver(&self) -> Result<u64> {
-        self.number("minver")
+        Ok(self.number(MINVER)?.max(self.number(LEGACY_MINVER)?))
     }
 
     /// The fencing token of the latest leader that this store knows.
@@ -119,13 +144,9 @@ impl ReplicaIndex {
 
     /// Raises `minver` and returns the entries below it.
     pub fn raise(&self, minver: u64) -> Result<Vec<v1::Copy>> {
-        self.raise_number("minver", minver)?;
-        let table = self.lock();
-        deletions::raise(&table, minver, &mut self.digest())?;
-        let read = format!("SELECT {COLUMNS} FROM copy WHERE version < ?1");
-        let mut old = table.prepare_cached(&read).map_err(failed)?;
-        let old = old.query_map([minver as i64], copy_of).map_err(failed)?;
-        old.collect::<rusqlite::Result<_>>().map_err(failed)
+        self.raise_number(MINVER, minver)?;
+        deletions::raise(&self.lock(), minver, &mut self.digest())?;
+        self.below(minver)
     }
 
     /// The entry for a name.
@@ -213,19 +234,19 @@ impl ReplicaIndex {
         found.collect::<rusqlite::Result<_>>().map_err(failed)
     }
 
-    /// Removes an entry unless its version has changed.
+    /// Removes an entry unless it was written with a higher version since.
     pub fn forget(&self, copy: &v1::Copy) -> Result<bool> {
-        let write = "DELETE FROM copy WHERE name = ?1 AND version = ?2";
+        let write = "DELETE FROM copy WHERE name = ?1 AND version <= ?2";
         let gone = self.lock().execute(write, (&copy.name, copy.version as i64)).map_err(failed)?;
         Ok(gone > 0)
     }
 
-    /// Removes many entries in one transaction, except those whose version has changed.
+    /// Removes many entries in one transaction, like [`forget`](ReplicaIndex::forget).
     pub fn forget_all(&self, copies: &[v1::Copy]) -> Result<()> {
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
         for copy in copies {
-            let write = "DELETE FROM copy WHERE name = ?1 AND version = ?2";
+            let write = "DELETE FROM copy WHERE name = ?1 AND version <= ?2";
             change.execute(write, (&copy.name, copy.version as i64)).map_err(failed)?;
         }
         change.commit().map_err(failed)
@@ -273,7 +294,7 @@ impl ReplicaIndex {
 
     /// The number and total size of the replicas. Whole files count through their objects.
     pub fn totals(&self) -> Result<(u64, u64)> {
-        let read = "SELECT count(*), coalesce(sum(len), 0) FROM copy WHERE NOT tombstone AND name NOT LIKE '/%'";
+        let read = "SELECT objects, bytes FROM totals";
         let both = |row: &Row<'_>| Ok((row.get::<_, i64>(0)? as u64, row.get::<_, i64>(1)? as u64));
         self.lock().query_row(read, (), both).map_err(failed)
     }
@@ -355,6 +376,22 @@ mod tests {
         assert_eq!(copies.put(&copy("/gone", 6), false).unwrap_err().code, Code::StaleVersion);
         copies.put(&copy("/gone", 7), false).unwrap();
         assert_eq!(copies.page("").unwrap().len(), 2);
+    }
+
+    #[test]
+    fn totals_follow_every_change_and_survive_a_restart() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = || ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
+        let copies = open();
+        copies.add(&["1.1.1", "1.1.2", "1.1.3", "1.1.1"].map(|name| copy(name, 1))).unwrap();
+        assert_eq!(copies.totals(), Ok((3, 15)));
+        copies.put(&v1::Copy { len: 7, ..copy("1.1.1", 2) }, false).unwrap();
+        assert_eq!(copies.totals(), Ok((3, 17)), "replaced");
+        copies.delete(&[v1::Copy { tombstone: true, ..copy("1.1.2", 2) }]).unwrap();
+        copies.forget_all(&[copy("1.1.2", 2), copy("1.1.3", 1)]).unwrap();
+        assert_eq!((copies.totals(), open().totals()), (Ok((1, 7)), Ok((1, 7))));
+        copies.clear().unwrap();
+        assert_eq!(copies.totals(), Ok((0, 0)));
     }
 
     #[test]

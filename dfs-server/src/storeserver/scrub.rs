@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 const ROUND: Duration = Duration::from_secs(14 * 24 * 3600);
 /// The read rate in bytes per second; raised if a round would otherwise take too long.
 const RATE: u64 = 8 << 20;
+/// A smaller replica counts as this many bytes, because opening it costs as much.
+const REPLICA_COST_MIN: u64 = 64 << 10;
 /// The retry delay for a replica that could not be repaired.
 const AGAIN: Duration = Duration::from_secs(60);
 /// The number of such replicas that are tracked.
@@ -45,8 +47,8 @@ impl FileStore {
 
     /// Scrubs from the persisted position to the end.
     async fn scrub(self: &Arc<Self>, hurt: &mut Vec<ObjectName>) -> Result<()> {
-        let (_, all) = self.spawn_blocking(|its| its.copies.totals()).await?;
-        let rate = RATE.max(all / ROUND.as_secs());
+        let (count, bytes) = self.spawn_blocking(|its| its.copies.totals()).await?;
+        let rate = RATE.max((bytes + count * REPLICA_COST_MIN) / ROUND.as_secs());
         loop {
             let page = self.spawn_blocking(|its| {
                 let after = String::from_utf8(its.copies.noted(PLACE)?).unwrap_or_default();
@@ -57,7 +59,8 @@ impl FileStore {
             for copy in page.iter().filter(|copy| !copy.tombstone) {
                 let Ok(Name::Object(name)) = Name::parse(&copy.name) else { continue };
                 self.look_at(name, hurt).await;
-                sleep(Duration::from_secs_f64(copy.len as f64 / rate as f64)).await;
+                sleep(Duration::from_secs_f64(copy.len.max(REPLICA_COST_MIN) as f64 / rate as f64))
+                    .await;
             }
             let is_over = last.is_empty();
             self.spawn_blocking(move |its| its.copies.note(PLACE, last.as_bytes())).await?;

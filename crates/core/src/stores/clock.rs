@@ -38,13 +38,20 @@ pub struct Clock {
     renewed: u64,
     /// The number that mounts currently share, and when it was drawn.
     shared: Option<(BootTime, u64)>,
+    /// Minimum age of the number that a renewal uses.
+    age: Duration,
 }
 
 impl Clock {
     /// The clock of a new leader that found `maxver` reserved and has not raised it yet.
     pub fn lead(maxver: u64) -> Clock {
         let next = maxver + 1;
-        Clock { next, max: maxver, candidates: Vec::new(), renewed: next, shared: None }
+        Clock { next, max: maxver, candidates: Vec::new(), renewed: next, shared: None, age: AGE }
+    }
+
+    /// This clock for another interval than [`TICK`]. The minimum age changes in proportion.
+    pub fn with_tick(self, tick: Duration) -> Clock {
+        Clock { age: tick * (AGE.as_secs() / TICK.as_secs()) as u32, ..self }
     }
 
     /// The next number.
@@ -74,7 +81,9 @@ impl Clock {
 
     /// The number for objects of mounts. On `None`, [share](Clock::share) a new one.
     pub fn shared(&self, now: BootTime) -> Option<u64> {
-        self.shared.filter(|(drawn, _)| now.since(*drawn) < SHARED).map(|(_, number)| number)
+        self.shared
+            .filter(|(drawn, _)| now.since(*drawn) < SHARED.min(self.age / 2))
+            .map(|(_, number)| number)
     }
 
     /// Sets the number that mounts share.
@@ -89,7 +98,7 @@ impl Clock {
 
     /// The number that all copies in use are to get now, if it is time.
     pub fn renewal(&self, now: BootTime) -> Option<u64> {
-        let old = self.candidates.iter().rev().find(|(drawn, _)| now.since(*drawn) >= AGE);
+        let old = self.candidates.iter().rev().find(|(drawn, _)| now.since(*drawn) >= self.age);
         old.filter(|_| self.next - self.renewed > BLOCK).map(|(_, number)| *number)
     }
 

@@ -23,6 +23,17 @@ impl ReplicaRecord {
     pub fn age(&self) -> (u64, bool) {
         (self.born, self.tombstone)
     }
+
+    /// Whether its store's watermark applies to it. That holds for every object, and for a file
+    /// from its first renewal on, so a file that the leader never accepted still expires.
+    pub fn is_covered(&self) -> bool {
+        !self.tombstone && self.version > self.born
+    }
+
+    /// Its version on a store with this watermark.
+    pub fn version_under(&self, watermark: u64) -> u64 {
+        if self.is_covered() { self.version.max(watermark) } else { self.version }
+    }
 }
 
 /// The record after receiving `new`; `None` if `new` is superseded or below `minver`.
@@ -76,6 +87,15 @@ mod tests {
             told.extend_from_within(..);
             prop_assert_eq!(age(once), age(all(&told)));
         }
+    }
+
+    #[test]
+    fn watermark_covers_objects_and_renewed_files() {
+        let under =
+            |version, tombstone, born| ReplicaRecord { version, tombstone, born }.version_under(9);
+        assert_eq!((under(1, false, 0), under(12, false, 0)), (9, 12), "objects");
+        assert_eq!((under(4, false, 4), under(5, false, 4)), (4, 9), "files");
+        assert_eq!(under(5, true, 4), 5, "a tombstone");
     }
 
     #[test]

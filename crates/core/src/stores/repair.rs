@@ -124,6 +124,14 @@ impl Renewal {
         holders.iter().filter(|(_, held)| is_old(held)).map(|(store, _)| store).collect()
     }
 
+    /// The stores whose replica of a file must be removed explicitly, because a watermark would
+    /// keep it forever: it is superseded, or the file is not needed.
+    pub fn expired(holders: &Holders, is_needed: bool) -> Vec<&String> {
+        let kept = newest(holders).filter(|_| is_needed).map(|newest| newest.age());
+        let is_expired = |held: &ReplicaRecord| held.is_covered() && Some(held.age()) != kept;
+        holders.iter().filter(|(_, held)| is_expired(held)).map(|(store, _)| store).collect()
+    }
+
     /// Whether a needed item has enough replicas and all were renewed; otherwise the pass fails. A
     /// store that did not renew may have a tombstone, which all must learn before it expires.
     pub fn has(&mut self, holders: &Holders, in_file: bool) -> bool {
@@ -234,6 +242,14 @@ mod tests {
             "one store lacks the tombstone"
         );
         assert!(renewal.has(&holders([("a", gone)]), false));
+    }
+
+    #[test]
+    fn covered_files_expire_when_superseded_or_not_needed() {
+        let file = |version, born| ReplicaRecord { version, tombstone: false, born };
+        let has = holders([("a", file(9, 4)), ("b", file(9, 6)), ("c", file(4, 4))]);
+        assert_eq!(Renewal::expired(&has, true), ["a"], "c falls below minver by itself");
+        assert_eq!(Renewal::expired(&has, false), ["a", "b"]);
     }
 
     #[test]

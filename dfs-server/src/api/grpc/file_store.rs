@@ -197,5 +197,8 @@ pub async fn copy(store: &Arc<FileStore>, req: CopyFileReq) -> Result<CopyFileRe
 
 /// See `FileStore.BumpVersion`.
 pub async fn bump(store: &Arc<FileStore>, req: BumpVersionReq) -> Result<BumpVersionRep> {
+    if let Some(watermark) = req.watermark {
+        return store.raise_watermark(watermark).await;
+    }
     store.bump(req.copies, req.version).await
 }

@@ -72,7 +72,7 @@ pub async fn metrics(State(http): State<Http>) -> Response {
     let stores = http.cluster.as_ref().map(|cluster| cluster.known()).unwrap_or_default();
     let (sessions, serial) = (http.server.sessions.session_list(), http.server.serial().into());
     let cluster = http.cluster.as_ref().filter(|cluster| cluster.is_shared());
-    let scan = http.monitor.scan(&http.server, cluster, SCAN_WAIT).await;
+    let scan = http.monitor.scan_for_metrics(&http.server, cluster, SCAN_WAIT).await;
     let seen =
         Seen { sessions, serial, stores, scan, object_bytes: http.server.objects.transferred() };
     prometheus(http.metrics.text(&seen))

@@ -1,12 +1,16 @@
 //! Tells the garbage collector when there is work, so that an idle server stays asleep.
 
 use crate::storage::metadata::Batch;
+use dfs_core::extent::ObjectName;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// Longest time that a write waits for the collector before it fails for lack of space.
 const RECLAIM_WAIT: Duration = Duration::from_secs(3);
+/// Most changes of reference counts that are remembered.
+const RECOUNTED_MAX: usize = 500_000;
 
 /// Flags that the commit path sets and the collector clears.
 #[derive(Debug, Default)]
@@ -21,6 +25,8 @@ pub struct Activity {
     requested: watch::Sender<u64>,
     /// The number of those requests that the collector has served.
     served: watch::Sender<u64>,
+    /// The objects whose reference counts have changed; `None` if that is not known.
+    recounted: Mutex<Option<Vec<ObjectName>>>,
     wake: Notify,
 }
 
@@ -33,6 +39,23 @@ impl Activity {
         if batch.counts.values().flatten().any(|count| count.is_garbage()) {
             self.expect_garbage();
         }
+        if !batch.counts.is_empty() {
+            let mut recounted = self.recounted();
+            recounted.take_if(|objects| objects.len() + batch.counts.len() > RECOUNTED_MAX);
+            if let Some(objects) = &mut *recounted {
+                objects.extend(batch.counts.keys());
+            }
+        }
+    }
+
+    /// The objects whose reference counts have changed since the last call; `None` at the first
+    /// call and after too many changes.
+    pub fn take_recounted(&self) -> Option<Vec<ObjectName>> {
+        self.recounted().replace(Vec::new())
+    }
+
+    fn recounted(&self) -> MutexGuard<'_, Option<Vec<ObjectName>>> {
+        self.recounted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Requests a collection.

@@ -2,6 +2,7 @@
 
 pub mod direct;
 mod gossip;
+mod growth;
 pub mod site;
 
 use dfs_core::Code;

@@ -64,6 +64,11 @@ impl Server {
         self.child = Some(child.expect("the server starts"));
     }
 
+    /// The ID of the running process.
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the server runs").id()
+    }
+
     /// Everything that it has logged.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.folder.with_extension("log")).unwrap_or_default()

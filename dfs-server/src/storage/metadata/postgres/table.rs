@@ -7,6 +7,7 @@ use crate::storage::metadata::codec::{attr, stripe};
 use crate::storage::metadata::rows::object_of_key;
 use crate::storage::metadata::sqlite::schema::{kind_of, stored};
 use crate::storage::metadata::{Dentry, Inode, LostRow, SessionRow, Stripe, damaged};
+use crate::storage::row_counts::METADATA_READ;
 use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
 use dfs_core::refcount::RefCount;
@@ -123,6 +124,7 @@ impl Table {
 
     /// Fails with `Io` unless a selected row has the checksum of its columns.
     pub(super) fn verify(&self, row: &Row) -> Result<()> {
+        METADATA_READ.add(1);
         let values = self.values(row);
         if row.get::<_, Option<i32>>(self.columns.len()) == Some(self.checksum(&values)) {
             return Ok(());

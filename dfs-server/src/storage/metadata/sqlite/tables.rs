@@ -6,6 +6,7 @@
 
 use super::{WAY_OUT, failed};
 use crate::storage::metadata::checksum::{self, RowChecksum};
+use crate::storage::row_counts::METADATA_READ;
 use dfs_core::{Code, FsError, Result};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Params, Row, Statement, ToSql};
@@ -97,6 +98,7 @@ impl Table {
         let mut statement = conn.prepare_cached(sql).map_err(fail)?;
         let mut rows = statement.query(params).map_err(fail)?;
         while let Some(row) = rows.next().map_err(fail)? {
+            METADATA_READ.add(1);
             each(row)?;
         }
         Ok(())
