@@ -217,7 +217,7 @@ impl Metrics {
         let mut text = String::new();
         // Writing into a String cannot fail.
         let _ = encode_registry(&mut text, &self.registry);
-        let _ = encode(&mut text, &rows::registry("dfs"));
+        let _ = encode(&mut text, &rows::of_name_server());
         text
     }
 }

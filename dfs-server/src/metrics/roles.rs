@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 
 /// The metrics of a file store in the Prometheus text format.
 pub fn store_text(store: &StoreInfo, is_registered: bool) -> String {
-    let mut registry = super::rows::registry("dfs_filestore");
+    let mut registry = super::rows::of_replicas("dfs_filestore");
     for (name, help, value) in [
         ("registered", "1 if this file store is registered with a leader", is_registered.into()),
         ("replicas", "Replicas in this file store", store.copies),
