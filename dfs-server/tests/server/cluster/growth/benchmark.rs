@@ -71,6 +71,7 @@ async fn wait(what: &str, interval: Duration, mut is_done: impl AsyncFnMut() -> 
     let began = Instant::now();
     while !is_done().await {
         assert!(began.elapsed() < DEADLINE, "{what}");
+        // Polling interval.
         sleep(interval).await;
     }
 }
@@ -116,6 +117,7 @@ async fn measure(objects: u64) {
 
     let (began, minver, mut idle) = (Instant::now(), cluster.minver(), started);
     for _ in 0..SCRAPES {
+        // The measured interval, with a scrape of the metrics after each part.
         sleep(WINDOW / SCRAPES).await;
         idle = usage(&cluster).await;
     }
@@ -127,6 +129,7 @@ async fn measure(objects: u64) {
     }
 
     cluster.write_and_delete(CHANGED_FILES).await;
+    // The measured interval, which includes the collection and the renewals.
     sleep(WINDOW).await;
     print("30 files written and deleted, 66 s", idle, usage(&cluster).await, 1.0);
 
