@@ -62,9 +62,13 @@ impl FileStore {
                 sleep(Duration::from_secs_f64(copy.len.max(REPLICA_COST_MIN) as f64 / rate as f64))
                     .await;
             }
-            let is_over = last.is_empty();
-            self.spawn_blocking(move |its| its.copies.note(PLACE, last.as_bytes())).await?;
-            if is_over {
+            let is_over = self.spawn_blocking(move |its| {
+                // A restart that resumed behind the last replica would skip a whole round.
+                let is_over = last.is_empty() || its.copies.page(&last)?.is_empty();
+                its.copies.note(PLACE, if is_over { &[] } else { last.as_bytes() })?;
+                Ok(is_over)
+            });
+            if is_over.await? {
                 return Ok(());
             }
         }
