@@ -3,8 +3,7 @@
 use crate::planted::{Fault, planted};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::record::Owner;
-use super::tokens::Parts;
+use super::record::{Owner, Parts};
 use super::{Effect, Grant, Mode, Reclaim, Request, Rescue, State};
 use crate::limits::GRANT_WAITERS;
 use crate::range::Range;

@@ -1,6 +1,6 @@
 //! The grant record, its conflict rules and its state.
 
-use crate::range::Range;
+use crate::range::{Range, RangeSet};
 use crate::{BootTime, Fence, GrantId, Ino, SessionId};
 
 /// What a grant allows its session to do with the bytes.
@@ -54,6 +54,30 @@ impl Grant {
     /// Whether it allows its holder `mode` on all of `range`.
     pub(super) fn allows(&self, mode: Mode, range: Range) -> bool {
         self.mode >= mode && self.range.covers(range)
+    }
+}
+
+/// The bytes of a token.
+#[derive(Debug, Default)]
+pub(super) struct Parts {
+    /// The bytes that exclude other owners.
+    pub(super) held: RangeSet,
+    /// The held bytes for which a recall was sent.
+    pub(super) recalled: RangeSet,
+    /// The held bytes that were returned while a commit was in flight (K8).
+    pub(super) returned: RangeSet,
+}
+
+impl Parts {
+    pub(super) fn of(range: Range) -> Parts {
+        let mut parts = Parts::default();
+        parts.held.insert(range);
+        parts
+    }
+
+    /// The smallest range that encloses the held bytes.
+    pub(super) fn hull(&self) -> Option<Range> {
+        Some(Range::new(self.held.iter().next()?.start, self.held.iter().last()?.end))
     }
 }
 

@@ -14,30 +14,6 @@ use crate::limits::TOKENS_MAX;
 use crate::range::{Range, RangeSet};
 use crate::{BootTime, GrantId, SessionId};
 
-/// The bytes of a token.
-#[derive(Debug, Default)]
-pub(super) struct Parts {
-    /// The bytes that exclude other owners.
-    pub(super) held: RangeSet,
-    /// The held bytes for which a recall was sent.
-    pub(super) recalled: RangeSet,
-    /// The held bytes that were returned while a commit was in flight (K8).
-    returned: RangeSet,
-}
-
-impl Parts {
-    pub(super) fn of(range: Range) -> Parts {
-        let mut parts = Parts::default();
-        parts.held.insert(range);
-        parts
-    }
-
-    /// The smallest range that encloses the held bytes.
-    fn hull(&self) -> Option<Range> {
-        Some(Range::new(self.held.iter().next()?.start, self.held.iter().last()?.end))
-    }
-}
-
 impl HeldGrant {
     /// Removes the returned bytes from a token, and releases it if none remain. Returns whether
     /// there were any.

@@ -166,6 +166,8 @@ fn reader_keeps_its_data_on_both_sides_of_a_writer() {
 fn sequential_writer_needs_few_recalls_to_take_over_used_bytes() {
     let mut world = World::new(0);
     world.write(0, 0, &[1; 100_000]);
+    // Otherwise the other client would write past the end that the server knows.
+    world.flush(0);
     (500..1000).for_each(|block| world.write(1, block * 100, &[2; 100]));
     assert!(world.recalls.len() <= 10, "{:?}", world.recalls);
     assert!(world.clients[0].permits(Mode::Write, Range::new(0, 50_000)).is_some());

@@ -350,7 +350,8 @@ impl Paths for Services {
         self.answer("paths.change", NOBODY, async {
             let req = req.into_inner();
             let (user, place) = (self.user(req.user), place_from(req.place)?);
-            Ok(node_rep(&place, self.paths.set(&user, &place, set_attr_from(req.set)?).await?))
+            let set = Box::pin(self.paths.set(&user, &place, set_attr_from(req.set)?));
+            Ok(node_rep(&place, set.await?))
         })
         .await
     }

@@ -52,7 +52,7 @@ impl Tokens {
         let len: u64 = pieces.iter().map(Extent::inline_len).sum();
         let (upload_ver, extents) = match len <= INLINE_MAX {
             true => (0, pieces),
-            false => self.repeatable(self.upload(file, first, &pieces, len)).await?,
+            false => self.repeatable(Box::pin(self.upload(file, first, &pieces, len))).await?,
         };
         let written_at = file.state().unsaved.as_ref().map(|unsaved| unsaved.written_at);
         let request = v1::CommitRangesReq {

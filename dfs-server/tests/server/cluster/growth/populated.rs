@@ -190,7 +190,7 @@ impl Populated {
     pub async fn write_and_delete(&self, count: usize) {
         let mut client = self.client().await;
         for n in 0..count {
-            client.put(&format!("new{n}"), &[n as u8; 100_000]).await;
+            client.put(&format!("new{n}"), &vec![n as u8; 100_000]).await;
         }
         for n in 0..count {
             client.delete(&format!("new{n}"), false).await.unwrap();
