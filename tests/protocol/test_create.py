@@ -170,3 +170,11 @@ def test_report_that_was_not_accepted_is_repeated(site: Site, fault: Any) -> Non
     create([store], "/f", 1, b"", passed_on=True)
     until("the report has arrived", lambda: "/f" in leader.reported)
     assert leader.fault is None
+
+
+def test_regression_huge_version_leaves_room_for_later_writes(site: Site) -> None:
+    stores = cluster(site, 2)
+    with pytest.raises(RefusedError, match="INVALID"):
+        create(stores, "/huge", 2**62, b"content")
+    site.put("/f", b"later")
+    assert site.dfs("cat", "/f") == b"later"

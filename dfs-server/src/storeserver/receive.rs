@@ -104,14 +104,19 @@ impl FileStore {
     }
 }
 
+/// The highest version of a file, which its client chooses. The leader continues above the highest
+/// version at any store, and its objects need room below [`VERSION_MAX`].
+const FILE_VERSION_MAX: u64 = VERSION_MAX / 4 * 3;
+
 /// The name to write. Fails with `Invalid` for a malformed name or version.
 fn name_of(header: &ObjectHeader) -> Result<Name> {
     let name = match header.path.as_str() {
         "" => Name::Object(object_from(header.name)?),
         path => Name::parse(path)?,
     };
-    if header.version > VERSION_MAX {
-        let text = format!("cannot write {name}: its version is above {VERSION_MAX}");
+    let limit = if header.path.is_empty() { VERSION_MAX } else { FILE_VERSION_MAX };
+    if header.version > limit {
+        let text = format!("cannot write {name}: its version is above {limit}");
         return Err(FsError::new(Code::Invalid, text));
     }
     Ok(name)
