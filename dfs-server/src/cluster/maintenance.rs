@@ -25,10 +25,11 @@ impl Cluster {
             return Err(FsError::new(Code::NotFound, format!("there is no file store {store}")));
         }
         if let Some(duration) = duration {
-            // Repair could not tell these from the replicas of the store that is down.
+            // Stopping this store too could take the last replica of some data offline.
             let missing = self.missing.load(Ordering::Relaxed);
-            if is_new && missing > 0 && self.registry().absent().is_empty() {
-                let text = format!("{missing} replicas are missing; wait until they are recreated");
+            if is_new && missing > 0 && !self.registry().absent().contains(store) {
+                let text =
+                    format!("{missing} replicas are missing; wait until `dfs health` passes");
                 return Err(FsError::new(Code::Busy, text));
             }
             let seconds = duration.as_millis().div_ceil(1000) as i64;

@@ -98,7 +98,7 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     for window in &stores.maintenance {
         let is_up = stores.stores.iter().any(|store| store.address == window.store);
         let (store, state) =
-            (text::safe(window.store.as_bytes()), if is_up { "up" } else { "down" });
+            (text::safe(window.store.as_bytes()), if is_up { "registered" } else { "down" });
         let until = text::minute(Timestamp { seconds: window.until_s, ..Timestamp::default() });
         out.line(&format!("{store} is in maintenance until {until}, and is {state}"))?;
     }

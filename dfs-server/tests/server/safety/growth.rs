@@ -188,6 +188,7 @@ async fn maintenance_is_validated_and_undo_starts_repair() {
     for duration_ms in [0, 25 * HOUR_MS, u64::MAX] {
         assert_eq!(maintain(&names, up, Some(duration_ms)).await, Err(Code::Invalid));
     }
+    assert_eq!(maintain(&names, up, Some(HOUR_MS)).await, Err(Code::Busy), "another store is down");
     maintain(&names, &stores[0].address, None).await.unwrap();
     until_replicas(&stores[1..], 3).await;
 }
