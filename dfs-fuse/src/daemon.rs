@@ -94,7 +94,6 @@ fn serve(
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
     let vfs = start_client(&runtime, client_config(args, &mountpoint, location), notifier.clone())?;
-    vfs.set_write_back(options.write_back);
     let shutdown = Arc::new(Shutdown::for_mount(vfs, notifier, runtime, lock, mountpoint.clone()));
 
     let (session, insight) = start_session(args, &mountpoint, &location.cache, &shutdown)
@@ -238,6 +237,7 @@ fn start_session(
         let passthrough = args.options.passthrough.then_some(cache);
         let (vfs, runtime, served) =
             (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
+        vfs.set_write_back(args.options.write_back);
         let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?;
         let (numbers, recent_inodes) = driver.entry_builder().parts();
         let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
