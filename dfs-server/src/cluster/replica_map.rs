@@ -169,7 +169,8 @@ impl Replicas {
     /// Fails with `Unavailable` if new data would have fewer than the minimum replicas.
     pub(super) fn are_enough(&self, stores: usize) -> Result<()> {
         let wanted = self.plan.min_write_replicas.max(1);
-        let text = || format!("{stores} file stores have free space, {wanted} are required");
+        let text =
+            || format!("{stores} of {wanted} required file stores are up, undrained and not full");
         let few = || FsError::new(Code::Unavailable, text());
         (stores >= wanted).then_some(()).ok_or_else(few)
     }

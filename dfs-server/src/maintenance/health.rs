@@ -116,6 +116,10 @@ fn maintenance(context: &Context<'_>) -> Option<HealthCheck> {
 fn placement(context: &Context<'_>) -> Option<HealthCheck> {
     let (known, wanted) = (context.cluster?.known(), context.cluster?.membership().replicas);
     let staying = known.stores.iter().filter(|store| !store.draining);
+    if !known.stores.is_empty() && staying.clone().next().is_none() {
+        let found = "all stores are being drained, so large files cannot be written".to_owned();
+        return Some(failed("placement", found, "add a store, or run `dfs stores drain --undo`"));
+    }
     let (full, with_room): (Vec<_>, Vec<_>) = staying.partition(|store| store.weight == 0);
     let full: Vec<_> = full.iter().map(|store| store.address.as_str()).collect();
     let found =

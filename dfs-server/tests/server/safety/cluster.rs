@@ -39,7 +39,7 @@ async fn cluster(dir: &Path) -> (Server, [Server; 2]) {
     (names, stores)
 }
 
-async fn drain(names: &Server, store: &Server) {
+pub(super) async fn drain(names: &Server, store: &Server) {
     let request = DrainReq { store: store.address.clone(), undo: false };
     names.names().drain(request).await.unwrap().into_inner().into_result().unwrap();
 }

@@ -1,6 +1,6 @@
 //! Rebalancing onto a new file store, and maintenance of a store.
 
-use super::cluster::{registered, store, until_logged, until_registered};
+use super::cluster::{drain, registered, store, until_logged, until_registered};
 use super::*;
 use dfs_core::Code;
 use dfs_proto::v1::{HealthReq, RebalanceProgress, SetMaintenanceReq, StoresRep, StoresReq};
@@ -169,6 +169,19 @@ async fn maintenance_defers_repair_across_a_restart_until_it_expires() {
 }
 
 #[tokio::test]
+async fn health_fails_while_all_stores_are_drained() {
+    let dir = tempfile::tempdir().unwrap();
+    let (names, stores) = cluster(dir.path(), 3, &[]).await;
+    write(&names, &["a"]).await;
+    let mut client = client(&names).await;
+    for store in &stores {
+        drain(&names, store).await;
+    }
+    let checks = client.admin.health(HealthReq::default()).await.unwrap().into_inner().checks;
+    assert!(checks.iter().any(|check| check.name == "placement" && !check.ok), "{checks:?}");
+}
+
+#[tokio::test]
 async fn second_failure_overrides_maintenance() {
     let dir = tempfile::tempdir().unwrap();
     let (names, mut stores, _) = downtime(dir.path()).await;
@@ -188,7 +201,9 @@ async fn maintenance_is_validated_and_undo_starts_repair() {
     for duration_ms in [0, 25 * HOUR_MS, u64::MAX] {
         assert_eq!(maintain(&names, up, Some(duration_ms)).await, Err(Code::Invalid));
     }
-    assert_eq!(maintain(&names, up, Some(HOUR_MS)).await, Err(Code::Busy), "another store is down");
+    let second = SetMaintenanceReq { store: up.clone(), duration_ms: HOUR_MS, undo: false };
+    let refused = names.names().set_maintenance(second).await.unwrap().into_inner().into_result();
+    assert_eq!(refused.unwrap_err().code, Code::Busy, "another store is down");
     maintain(&names, &stores[0].address, None).await.unwrap();
     until_replicas(&stores[1..], 3).await;
 }
