@@ -196,7 +196,8 @@ def writers(args: argparse.Namespace) -> None:
         label: list(map(Path, mounts.split(",")))
         for label, mounts in (side.split("=", 1) for side in args.sides)
     }
-    for workload in WORKLOADS:
+    for size, part in WORKLOADS:
+        workload = (size, part // args.divide)
         runs = [
             [write_together(mounts, workload) for mounts in sides.values()]
             for _ in range(args.runs)
@@ -226,6 +227,9 @@ def main() -> None:
     command = commands.add_parser("writers", help=writers.__doc__)
     command.add_argument(
         "sides", nargs="+", metavar="LABEL=DIR,DIR...", help="the mounts of one file system"
+    )
+    command.add_argument(
+        "--divide", type=int, choices=(1, 2, 4, 8, 16), default=1, help="write less"
     )
     command.set_defaults(run=writers)
     args = parser.parse_args()
