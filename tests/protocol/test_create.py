@@ -174,7 +174,7 @@ def test_report_that_was_not_accepted_is_repeated(site: Site, fault: Any) -> Non
 
 def test_regression_huge_version_leaves_room_for_later_writes(site: Site) -> None:
     stores = cluster(site, 2)
-    with pytest.raises(RefusedError, match="INVALID"):
+    with pytest.raises(RefusedError, match="its version is above"):
         create(stores, "/huge", 2**62, b"content")
     site.put("/f", b"later")
     assert site.dfs("cat", "/f") == b"later"
