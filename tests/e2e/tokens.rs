@@ -2,6 +2,7 @@
 
 mod striping;
 
+use crate::cluster::Engines;
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
 use dfs_tests::world::{self, World};
@@ -146,6 +147,28 @@ fn write_back_is_flushed_by_recall_fsync_close_and_time_and_survives_a_restart()
         drop(writer);
         a.kill();
         assert_eq!(reader.metadata().unwrap().len(), 10_004);
+    });
+}
+
+#[test]
+fn buffered_writes_survive_a_failover_and_cached_reads_do_not() {
+    world::run(LIMIT, |w| {
+        let engines = Engines::start();
+        let first = engines.name_server(w, "first").start();
+        let second = engines.name_server(w, "second").stand_by();
+        let _stores = ["store0", "store1", "store2"].map(|name| engines.store(w, name));
+        let mounts = ["a", "b"].map(|name| {
+            let builder = w.mount_builder(&first, name).option("mode=strict,write_back=on");
+            builder.source(format!("{},{}", first.source(), second.source())).start()
+        });
+        let [writer, reader] = mounts.each_ref().map(open);
+        writer.write_all_at(b"old", 0).unwrap();
+        assert_eq!(read(&reader, 0, 3), b"old");
+        writer.write_all_at(&vec![7; 200_000], 3).unwrap();
+        first.kill();
+        writer.write_all_at(b"new", 0).unwrap();
+        assert!(read(&reader, 0, 300_000) == [&b"new"[..], &vec![7; 200_000]].concat());
+        writer.sync_all().unwrap();
     });
 }
 
