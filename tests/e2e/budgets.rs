@@ -329,6 +329,8 @@ fn budget_fsync_after_a_small_append_costs_one_call() {
             nix::libc::O_WRONLY | nix::libc::O_CREAT | nix::libc::O_APPEND,
         )
         .unwrap();
+        // The first write after the server has the file announces the appender.
+        file.sync_all().unwrap();
         file.write_all(b"first\n").unwrap();
         file.sync_all().unwrap();
         let appends = 20;

@@ -59,8 +59,7 @@ impl Vfs {
         if !possible {
             return Ok(false);
         }
-        self.content.sender.reserve_inodes();
-        let Some(reserved) = client.pending.creates.take_reserved(now) else { return Ok(false) };
+        let Some(reserved) = self.content.sender.take_inode(now) else { return Ok(false) };
         let mode = NewMode { mode: mode.mode & MKDIR_MODE, ..mode };
         let known_here = |at| {
             let child = |dir: &Attr| {

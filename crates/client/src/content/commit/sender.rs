@@ -19,7 +19,7 @@ use crate::transport::Sent;
 use dfs_core::access::Credentials;
 use dfs_core::inode_state::Event;
 use dfs_core::limits::RESERVED_PER_REQUEST;
-use dfs_core::{Code, Fence, FsError, Ino, Result};
+use dfs_core::{BootTime, Code, Fence, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -121,8 +121,15 @@ impl CommitSender {
         Ok(Credentials::new(attr.uid, attr.gid, Vec::new()))
     }
 
-    /// Reserves more inode numbers when few are left.
-    pub(crate) fn reserve_inodes(&self) {
+    /// Takes a preallocated inode number, and then reserves more if few are left. In this order
+    /// the result does not depend on how soon the server replies.
+    pub(crate) fn take_inode(&self, now: BootTime) -> Option<ReservedInode> {
+        let reserved = self.client.pending.creates.take_reserved(now);
+        self.reserve_inodes();
+        reserved
+    }
+
+    fn reserve_inodes(&self) {
         let Some(age) = self.client.pending.creates.runs_low() else { return };
         let client = Arc::clone(&self.client);
         self.client.runtime.spawn(async move {

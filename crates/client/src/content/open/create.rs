@@ -28,9 +28,8 @@ impl Opener {
             return None;
         }
         let (creates, now) = (&self.client.pending.creates, self.client.clock.now());
-        self.sender.reserve_inodes();
         let _creating = creates.creation_guard();
-        let reserved = creates.take_reserved(now)?;
+        let reserved = self.sender.take_inode(now)?;
         let at = self.client.session.server_time();
         let file =
             Arc::new(PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now));
