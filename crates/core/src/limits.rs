@@ -119,6 +119,8 @@ pub const EARLY_UPLOADS_PER_FILE: usize = 4;
 pub const EARLY_UPLOADS_PER_CLIENT: usize = 8;
 /// Pipelined calls in flight per client: calls that return before the server has replied.
 pub const PIPELINED_CALLS: usize = 64;
+/// Inodes in one request for delegations.
+pub const DELEGATED_PER_REQUEST: usize = 4096;
 /// Background commit of dirty data.
 pub const COMMIT_EVERY: Duration = Duration::from_secs(5);
 /// The same for a handle that appends.

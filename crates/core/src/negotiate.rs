@@ -12,8 +12,12 @@ pub const TRIM: &str = "trim";
 /// The client supports directory delegations (`docs/internals/design/delegated-directories.md`).
 pub const DELEGATION: &str = "delegation";
 
+/// The client keeps working directories and mounts attached when all names of a directory are
+/// invalidated, so its promises may be broken to delegate the directory to another client.
+pub const EVICTION: &str = "eviction";
+
 /// The features that this build supports.
-pub const FEATURES: &[&str] = &[TRIM, DELEGATION];
+pub const FEATURES: &[&str] = &[TRIM, DELEGATION, EVICTION];
 
 /// The features that both sides support.
 pub fn common(theirs: &[String]) -> Vec<&'static str> {

@@ -3,7 +3,8 @@
 //!
 //! A delegation is an exclusive promise on a directory's entries. It is issued with the reply to a
 //! change of those entries. It ends with the promise, or with the ack of an `Undelegate`, which the
-//! shell sends before any other session reads or changes the directory.
+//! shell sends before any other session reads or changes the directory. Directories and files are
+//! also delegated on request (`eviction.rs`).
 
 use super::{CallbackManager, IntentKey, Item, Key, Push};
 use crate::planted::{Fault, planted};
@@ -34,7 +35,7 @@ impl CallbackManager {
     }
 
     /// Whether the session has not answered an `Undelegate` of the directory.
-    fn is_recalled(&self, session: SessionId, dir: Ino) -> bool {
+    pub(super) fn is_recalled(&self, session: SessionId, dir: Ino) -> bool {
         let asks = |push: &Push| match push {
             Push::Inval { items, .. } => items.contains(&Item::Undelegate { dir }),
             Push::DropAll { .. } | Push::Trim { .. } => false,
@@ -63,20 +64,21 @@ impl CallbackManager {
         self.promises.holders(key).any(|holder| holder != session)
     }
 
-    /// All delegated directories and their holders.
+    /// All delegated inodes and their holders.
     pub fn delegations(&self) -> Vec<(Ino, SessionId)> {
-        self.promises.delegations()
+        let files = self.delegated_files.between(Ino(0), Ino(u64::MAX));
+        self.promises.delegations().into_iter().chain(files).collect()
     }
 
-    /// The session that holds the delegation of a directory.
-    pub fn delegate_of(&self, dir: Ino) -> Option<SessionId> {
-        self.promises.delegate(dir)
+    /// The session that holds the delegation of an inode.
+    pub fn delegate_of(&self, ino: Ino) -> Option<SessionId> {
+        self.promises.delegate(ino).or_else(|| self.delegated_files.of(ino).next())
     }
 
-    /// The directory whose delegation to another session must end before `session` may read `key`.
+    /// The inode whose delegation to another session must end before `session` may read `key`.
     pub fn delegated_from(&self, session: SessionId, key: Key) -> Option<Ino> {
         let (Key::Attr(ino) | Key::Dir(ino)) = key;
-        self.promises.delegate(ino).filter(|holder| *holder != session).map(|_| ino)
+        self.delegate_of(ino).filter(|holder| *holder != session).map(|_| ino)
     }
 
     /// Like `delegated_from`, for a mutation by `session` that touches `keys`.

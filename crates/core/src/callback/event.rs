@@ -98,10 +98,10 @@ pub enum Item {
         /// The inode.
         ino: Ino,
     },
-    /// Recalls a delegation because another session accesses the directory. The client must report
-    /// its pending creates before the ack. The promise stays.
+    /// Recalls a delegation because another session accesses the inode. The client must report its
+    /// pending changes before the ack. The promise stays.
     Undelegate {
-        /// The directory.
+        /// The directory or file.
         dir: Ino,
     },
 }
@@ -198,6 +198,14 @@ pub enum Event {
         items: Vec<Item>,
         /// Inodes that the origin itself has open; only those of `Nlink0` items matter.
         origin_open: Vec<Ino>,
+    },
+    /// Instead of `Push`, for a mutation without intents: invalidates what other sessions cache of
+    /// inodes that its origin wants delegated.
+    Evict {
+        /// The mutation, after its `Granted`.
+        m: MutationId,
+        /// [`Key::Dir`] for a directory, [`Key::Attr`] for a file.
+        wanted: Vec<Key>,
     },
     /// The mutation is durable and applied.
     Committed {

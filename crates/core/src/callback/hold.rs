@@ -55,6 +55,15 @@ impl<T: Copy + Ord> Claims<T> {
         own.into_iter().filter(|thing| !self.claimed(*thing)).collect()
     }
 
+    /// Removes all claims on an item. Returns their sessions.
+    pub fn take(&mut self, thing: T) -> Vec<SessionId> {
+        let sessions: Vec<SessionId> = self.of(thing).collect();
+        for session in &sessions {
+            self.remove(*session, thing);
+        }
+        sessions
+    }
+
     /// The sessions that claim an item, by ID.
     pub fn of(&self, thing: T) -> impl Iterator<Item = SessionId> + '_ {
         self.between(thing, thing).map(|(_, session)| session)

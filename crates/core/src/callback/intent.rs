@@ -116,6 +116,12 @@ impl Intents {
         granted
     }
 
+    /// The mutations that hold any key of an inode.
+    pub fn holders(&self, ino: Ino) -> impl Iterator<Item = MutationId> + '_ {
+        let slots = self.slots.range(IntentKey::Dir(ino)..=IntentKey::Attr(ino));
+        slots.flat_map(|(_, slot)| slot.holders.iter().copied())
+    }
+
     fn exclusive(&self, key: &IntentKey) -> bool {
         self.slots.get(key).is_some_and(|slot| slot.exclusive)
     }

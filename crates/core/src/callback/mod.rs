@@ -14,12 +14,13 @@
 //!   ack, and a further change to the same key waits for that client again.
 //! * While a mutation holds an intent, no promise that it could break is issued.
 //! * Every open handle of a live session is covered by a promise or a hold (I19).
-//! * Only the delegation holder has a promise on a delegated directory.
+//! * Only the delegation holder has a promise on a delegated directory or file.
 //!
 //! This module never commits, sends messages or checks permissions.
 
 mod delegation;
 mod event;
+mod eviction;
 mod heat;
 mod hold;
 mod intent;
@@ -57,6 +58,10 @@ pub struct CallbackManager {
     queues: BTreeMap<SessionId, PushQueue>,
     holds: Holds,
     pins: Claims<(Ino, u64)>,
+    /// Unlike that of a directory, the delegation of a file outlasts an invalidation.
+    delegated_files: Claims<Ino>,
+    /// The directories from which sessions were evicted.
+    evicted: Claims<Ino>,
     heat: HeatMap,
     timers: BTreeSet<(BootTime, Timer)>,
     /// Push numbers of new sessions start above this value, so that a late ack for an ended session
@@ -97,6 +102,8 @@ impl CallbackManager {
             queues: BTreeMap::new(),
             holds: Holds::default(),
             pins: Claims::default(),
+            delegated_files: Claims::default(),
+            evicted: Claims::default(),
             heat: HeatMap::default(),
             timers: BTreeSet::new(),
         }
@@ -112,6 +119,7 @@ impl CallbackManager {
             Event::Push { m, items, origin_open } => {
                 self.push(now, m, items, origin_open, seq, &mut out);
             }
+            Event::Evict { m, wanted } => self.evict(now, m, &wanted, seq, &mut out),
             Event::Committed { m, keep, delegate } => {
                 self.committed(now, m, keep, delegate, &mut out);
             }

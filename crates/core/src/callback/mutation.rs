@@ -2,13 +2,13 @@
 
 use super::{CallbackManager, Effect, Hold, IntentKey, Item, Key, MutationId};
 use crate::seq::Sequencer;
-use crate::{BootTime, Ino, SessionId};
+use crate::{BootTime, Ino, Seq, SessionId};
 use std::collections::BTreeMap;
 
 /// Between `Begin` and `Committed` or `Abort`.
 #[derive(Debug)]
 pub(super) struct Mutation {
-    origin: SessionId,
+    pub(super) origin: SessionId,
     /// Set by `Push`.
     pushed: Option<PushState>,
 }
@@ -65,7 +65,7 @@ impl CallbackManager {
             assert!(self.intents.cover(m, item), "mutation {m} has no intent for {item:?}");
             let key = item.key();
             let holders: Vec<SessionId> = match item {
-                Item::Undelegate { dir } => self.promises.delegate(*dir).into_iter().collect(),
+                Item::Undelegate { dir } => self.delegate_of(*dir).into_iter().collect(),
                 _ => self.promises.holders(key).collect(),
             };
             let hot = self.heat.changed(now, key, holders.len(), &self.config);
@@ -77,6 +77,19 @@ impl CallbackManager {
                 shares.entry(session).or_default().push(item.clone());
             }
         }
+        self.send_shares(now, m, (items, origin_open), shares, number, out);
+    }
+
+    /// Sends each session its invalidations, and lets the mutation wait for the acks.
+    pub(super) fn send_shares(
+        &mut self,
+        now: BootTime,
+        m: MutationId,
+        (items, origin_open): (Vec<Item>, Vec<Ino>),
+        shares: BTreeMap<SessionId, Vec<Item>>,
+        number: Seq,
+        out: &mut Vec<Effect>,
+    ) {
         let waiting = shares.len();
         let mutation = self.mutations.get_mut(&m).expect("a running mutation");
         mutation.pushed = Some(PushState { items, origin_open, waiting });

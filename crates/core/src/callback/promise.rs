@@ -44,6 +44,12 @@ impl Promises {
         self.by_key.contains(&(key.into(), session))
     }
 
+    /// Whether the session has it, and no push is consuming it.
+    pub fn is_intact(&self, session: SessionId, key: Key) -> bool {
+        let (held, key) = (self.by_session.get(&session), PackedKey::from(key));
+        held.is_some_and(|held| held.keys.contains_key(&key) && !held.consumed.contains_key(&key))
+    }
+
     /// Removes a promise. Returns whether it existed.
     pub fn remove(&mut self, session: SessionId, key: Key) -> bool {
         let key = PackedKey::from(key);

@@ -64,15 +64,24 @@ impl CallbackManager {
                 for item in &items {
                     if let Item::Undelegate { dir } = item {
                         self.promises.undelegate(session, *dir);
+                        self.delegated_files.remove(session, *dir);
                     }
                 }
             }
-            Push::DropAll { .. } => drop(self.promises.clear(session)), // H10
+            Push::DropAll { .. } => drop(self.drop_promises(session)), // H10
             Push::Trim { .. } => self.trim_acked(session, number),
         }
         for m in unacked.waiters {
             self.cleared(m, out);
         }
+    }
+
+    /// Ends all promises and delegations of a session. Returns the inodes whose attributes were
+    /// promised.
+    fn drop_promises(&mut self, session: SessionId) -> Vec<Ino> {
+        self.delegated_files.clear(session);
+        self.evicted.clear(session);
+        self.promises.clear(session)
     }
 
     /// The push queue of a session, created on demand.
@@ -105,7 +114,7 @@ impl CallbackManager {
         let Some(line) = self.queues.get_mut(&session) else { return };
         line.active = false;
         let (waiters, _) = line.drain();
-        let inos = self.promises.clear(session);
+        let inos = self.drop_promises(session);
         let until = now + self.config.weak_hold_max;
         if self.holds.weaken(session, inos, until, &self.config) {
             self.timers.insert((until, Timer::Weak(session)));
@@ -136,6 +145,11 @@ impl CallbackManager {
 
     /// Releases promises, ignoring those that the session does not have.
     pub(super) fn forget(&mut self, session: SessionId, keys: Vec<Key>) {
+        for key in &keys {
+            if let Key::Attr(file) = key {
+                self.delegated_files.remove(session, *file);
+            }
+        }
         let removed = keys.into_iter().filter(|key| self.promises.remove(session, *key)).count();
         self.record_trimmed(session, removed);
     }
@@ -199,6 +213,8 @@ impl CallbackManager {
                     self.promises.remove(session, key);
                 }
             }
+            self.delegated_files.take(ino);
+            self.evicted.take(ino);
             out.push(Effect::OrphanFree { ino });
         }
     }

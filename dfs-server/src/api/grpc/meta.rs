@@ -37,7 +37,7 @@ fn remove_rep(applied: &Applied) -> RemoveRep {
 
 fn attr_rep(applied: &Applied) -> AttrRep {
     let (mark, attr) = (Some(mark_of(applied)), attr_of(&applied.outcome.object));
-    AttrRep { fail: None, mark, attr }
+    AttrRep { fail: None, mark, attr, roomy: false }
 }
 
 /// The time of a change that the client has already applied locally.
@@ -111,8 +111,11 @@ impl Services {
 
     async fn page(&self, req: &ReadDirReq, cookie: u64) -> Result<ReadDirRep> {
         let (caller, dir) = (self.caller(req), ino_from(req.dir));
-        let (page, promised) =
-            self.server.reader.list(&caller, dir, cookie, READDIR_PAGE, req.want_attrs).await?;
+        let reader = &self.server.reader;
+        let (page, promised) = match req.prefetch {
+            true => reader.list_undelegated(&caller, dir, cookie, READDIR_PAGE, req.want_attrs)?,
+            false => reader.list(&caller, dir, cookie, READDIR_PAGE, req.want_attrs).await?,
+        };
         let entry =
             |(dentry, attr): (crate::storage::metadata::Dentry, Option<dfs_core::attr::Attr>)| {
                 DirEntry {
@@ -168,7 +171,8 @@ impl Meta for Services {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             self.server.leases.publish_size(&caller, ino).await;
             let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
-            Ok(AttrRep { fail: None, mark: Some(mark(promised)), attr: Some(attr_to(&attr)) })
+            let (mark, attr) = (Some(mark(promised)), Some(attr_to(&attr)));
+            Ok(AttrRep { mark, attr, ..AttrRep::default() })
         })
         .await
     }
@@ -344,7 +348,9 @@ impl Meta for Services {
                 value: xattr.value.to_vec(),
                 mode,
             };
-            Ok(attr_rep(&self.server.mutator.mutate(self.caller(&req), Mutation::new(set)).await?))
+            let mutation = Mutation::new(op::Backdated { op: set, at: shown_at(req.at)? });
+            let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
+            Ok(AttrRep { roomy: self.server.mutator.is_roomy(), ..attr_rep(&applied) })
         })
         .await
     }
@@ -353,9 +359,8 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("removexattr", req.identity(), async {
             let remove = op::RemoveXattr { ino: ino_from(req.ino), name: req.name.to_vec() };
-            Ok(attr_rep(
-                &self.server.mutator.mutate(self.caller(&req), Mutation::new(remove)).await?,
-            ))
+            let mutation = Mutation::new(op::Backdated { op: remove, at: shown_at(req.at)? });
+            Ok(attr_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
         .await
     }
@@ -370,7 +375,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("access", req.identity(), async {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
-            self.server.reader.access(&caller, ino, req.mask & 7)?;
+            self.server.reader.access_undelegated(&caller, ino, req.mask & 7).await?;
             self.server.access.demand_path_of_user(&caller, ino).await?;
             Ok(AccessRep::default())
         })
@@ -382,6 +387,17 @@ impl Meta for Services {
         self.answer("flush", req.identity(), async {
             self.server.flush_for(&self.caller(&req)).await?;
             Ok(FlushRep::default())
+        })
+        .await
+    }
+
+    async fn delegate(&self, req: Request<DelegateReq>) -> Answer<DelegateRep> {
+        let req = req.into_inner();
+        self.answer("delegate", req.identity(), async {
+            let wanted = req.inos.iter().copied().map(ino_from).collect();
+            let (inos, as_of) = self.server.mutator.delegate(&self.caller(&req), wanted).await?;
+            let inos = inos.into_iter().map(|ino| ino.0).collect();
+            Ok(DelegateRep { fail: None, as_of: as_of.0, inos })
         })
         .await
     }

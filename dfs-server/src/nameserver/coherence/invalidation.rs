@@ -5,7 +5,7 @@ use crate::nameserver::mutation::{GrantedPromises, Signal};
 use crate::nameserver::replies::stopping;
 use crate::nameserver::state::{NOBODY, State};
 use dfs_core::callback::{self, Hold, IntentKey, Key, MutationId};
-use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId};
+use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -49,12 +49,21 @@ impl Drop for Running {
 }
 
 impl Coherence {
-    /// Recalls a directory's delegation, and returns when the delegate has sent its changes or its
-    /// session has lapsed. Must not be called with an intent held.
-    pub async fn end_delegation(&self, dir: Ino) -> Result<()> {
-        self.invalidate(NOBODY, Vec::new(), callback::Item::Undelegate { dir }).await?;
-        self.note_delegations(&[dir]);
+    /// Recalls delegations, and returns when each delegate has sent its changes or its session has
+    /// lapsed. Must not be called with an intent held.
+    pub async fn end_delegations(&self, inos: &[Ino]) -> Result<()> {
+        for inos in inos.chunks(limits::DELEGATED_PER_REQUEST) {
+            let items = inos.iter().map(|&dir| callback::Item::Undelegate { dir });
+            self.invalidate(NOBODY, Vec::new(), items.collect()).await?;
+            self.note_delegations(inos);
+        }
         Ok(())
+    }
+
+    /// Recalls the delegation of an inode, if another session has it.
+    pub async fn recall_for(&self, session: SessionId, ino: Ino) -> Result<()> {
+        let delegated = self.state.lock().hub.delegated_from(session, Key::Attr(ino));
+        self.end_delegations(delegated.as_slice()).await
     }
 
     /// Waits for all earlier in-flight changes of an inode.
@@ -67,28 +76,28 @@ impl Coherence {
     /// Notifies the clients that cache a file that it has an appender (`Promised.appended`).
     pub async fn notify_appender(&self, ino: Ino) {
         let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
-        if let Err(error) = self.invalidate(NOBODY, intents, callback::Item::Attr { ino }).await {
+        let items = vec![callback::Item::Attr { ino }];
+        if let Err(error) = self.invalidate(NOBODY, intents, items).await {
             tracing::debug!(%ino, %error, "cannot notify clients of an appender");
         }
     }
 
-    /// Invalidates an unchanged item at all clients but `origin`, and waits for their acks.
+    /// Invalidates unchanged items at all clients but `origin`, and waits for their acks.
     pub async fn invalidate(
         &self,
         origin: SessionId,
         intents: Vec<(IntentKey, Hold)>,
-        item: callback::Item,
+        items: Vec<callback::Item>,
     ) -> Result<()> {
         let (running, granted) = Running::begin(self.state.clone(), origin, intents);
         granted.await.map_err(|_| stopping())?;
-        let acked =
-            self.state.lock().push(self.state.clock.now(), running.m, vec![item], Vec::new());
+        let acked = self.state.lock().push(self.state.clock.now(), running.m, items, Vec::new());
         acked.await.map_err(|_| stopping())?;
         running.committed(Vec::new());
         Ok(())
     }
 
-    /// Recalls all directory delegations, so that their pending changes arrive. Fails with `Grace`
+    /// Recalls all delegations, so that their pending changes arrive. Fails with `Grace`
     /// while clients reclaim their state after a restart.
     pub async fn recall_delegations(&self) -> Result<()> {
         let delegations = {
@@ -99,9 +108,7 @@ impl Coherence {
             }
             machines.hub.delegations()
         };
-        for (dir, _) in delegations {
-            self.end_delegation(dir).await?;
-        }
-        Ok(())
+        let inos: Vec<Ino> = delegations.into_iter().map(|(ino, _)| ino).collect();
+        self.end_delegations(&inos).await
     }
 }

@@ -5,12 +5,14 @@
 //!
 //! Reads obtain their promises here. A mutation registers its intents, sends its invalidations and
 //! waits; after the commit, its items go to the watchers through `changes`. `delegations` records
-//! the delegates for crash recovery, and `holders` reports which clients cache a file.
+//! the delegates for crash recovery, `eviction` delegates on request, and `holders` reports which
+//! clients cache a file.
 //!
 //! Lock order: the delegation file, then the state machines.
 
 pub(crate) mod changes;
 pub(crate) mod delegations;
+pub(crate) mod eviction;
 pub(crate) mod holders;
 pub(crate) mod invalidation;
 pub(crate) mod promises;

@@ -17,7 +17,7 @@ pub struct Promised {
     pub names: bool,
     /// Another client appends to the file, or to one of them.
     pub appended: bool,
-    /// A directory that is delegated to another client, which may have changed it. The read must be
+    /// An inode that is delegated to another client, which may have changed it. The read must be
     /// repeated after a recall.
     pub delegated: Option<Ino>,
 }

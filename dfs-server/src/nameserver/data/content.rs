@@ -106,6 +106,10 @@ impl FileReader {
         self.access.reaches(caller, ino)?;
         for _ in 0..REREADS {
             let promised = self.coherence.promise_attr(caller, ino);
+            if promised.delegated.is_some() {
+                self.coherence.end_delegations(&[ino]).await?;
+                continue;
+            }
             let found = consistent(&self.state.context(caller), &*self.state.store, ino, wanted)?;
             let Some(content) = found else { continue };
             let attr = content.attr.clone();

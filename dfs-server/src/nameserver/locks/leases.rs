@@ -92,6 +92,8 @@ impl Leases {
         request: LeaseRequest,
     ) -> Result<Grant> {
         self.access.reaches(caller, request.ino)?;
+        // The delegate may have changed the permissions.
+        self.coherence.recall_for(caller.sid, request.ino).await?;
         let attr = resolve::attr(&*self.state.store, request.ino)?;
         let cx = self.state.context(caller);
         if request.mode == Mode::Write {

@@ -9,6 +9,7 @@
 //! so that a rollback is detected.
 
 pub(crate) mod access;
+pub(crate) mod delegate;
 pub(crate) mod dry_runs;
 pub(crate) mod history;
 pub(crate) mod lock_check;

@@ -17,7 +17,7 @@ use crate::nameserver::replies::stopping;
 use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::replay::Arrival;
 use crate::nameserver::state::{NOBODY, State};
-use dfs_core::callback::{self, Key};
+use dfs_core::callback::{self, Hold, IntentKey, Key};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, GrantId, Ino, OpId, Result, SessionId, grant};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const ROOMY: u64 = 256 << 20;
 /// Executes all changes of clients.
 pub struct Mutator {
     pub(super) state: Arc<State>,
-    coherence: Arc<Coherence>,
+    pub(super) coherence: Arc<Coherence>,
     pub(super) access: Arc<Access>,
     pub(super) lock_check: Arc<LockCheck>,
     /// See [`Mutator::is_roomy`].
@@ -182,15 +182,11 @@ impl Mutator {
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) = Running::begin(self.state.clone(), origin, intents.clone());
         granted.await.map_err(|_| stopping())?;
-        let delegated = {
-            let keys = intents.iter().map(|(key, _)| key);
-            self.state.lock().hub.delegated_under(caller.sid, keys)
-        };
-        if let Some(dir) = delegated {
+        let delegated = self.delegated_under(caller.sid, &intents);
+        if !delegated.is_empty() {
             // The delegate may need these intents to send its pending changes.
             drop(running);
-            self.coherence.end_delegation(dir).await?;
-            return Ok(None);
+            return self.coherence.end_delegations(&delegated).await.map(|()| None);
         }
         let current = self.dry_run(is_large, caller, &mutation.op, |this, caller, op| {
             op.intents(&this.state.context(caller), &*this.state.store)
@@ -206,6 +202,31 @@ impl Mutator {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),
             Verdict::Change(items) => items,
         };
+        let unnoticed = self.coherence.moved_unnoticed(&items)?;
+        if !unnoticed.is_empty() {
+            drop(running);
+            return self.coherence.readmit(&unnoticed).await.map(|()| None);
+        }
+        self.apply(caller, mutation, running, items).await.map(Some)
+    }
+
+    /// The inodes among `intents` that are delegated to other sessions.
+    fn delegated_under(&self, session: SessionId, intents: &[(IntentKey, Hold)]) -> Vec<Ino> {
+        let machines = self.state.lock();
+        let delegated = |(key, _): &(IntentKey, Hold)| machines.hub.delegated_under(session, [key]);
+        let mut inos: Vec<Ino> = intents.iter().filter_map(delegated).collect();
+        inos.dedup();
+        inos
+    }
+
+    /// Invalidates `items` and commits a mutation that has passed its checks.
+    async fn apply(
+        &self,
+        caller: &Caller,
+        mutation: &Mutation,
+        running: Running,
+        items: Vec<callback::Item>,
+    ) -> Result<Applied> {
         if self.check_room(&*mutation.op).is_err() {
             Box::pin(self.state.reclaim_until(|| self.check_room(&*mutation.op).is_ok())).await;
             self.check_room(&*mutation.op)?;
@@ -229,9 +250,9 @@ impl Mutator {
         for &dir in &applied.outcome.moved_from {
             // Sent after the commit, so an acknowledging client's kernel has seen the new name.
             let item = callback::Item::DirNames { dir, names: Vec::new() };
-            self.coherence.invalidate(caller.sid, Vec::new(), item).await?;
+            self.coherence.invalidate(caller.sid, Vec::new(), vec![item]).await?;
         }
-        Ok(Some(applied))
+        Ok(applied)
     }
 
     /// Queues the commit. The session and grants must be valid at this point; any later revocation

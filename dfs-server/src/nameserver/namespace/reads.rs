@@ -15,7 +15,7 @@ use dfs_core::access::{READ, WRITE};
 use dfs_core::attr::Attr;
 use dfs_core::callback::Key;
 use dfs_core::name::Name;
-use dfs_core::{Ino, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
 /// Reads entries and attributes for clients.
@@ -43,7 +43,7 @@ impl Reader {
             let (found, promised) = read()?;
             match promised.delegated {
                 None => return Ok((found, promised)),
-                Some(dir) => self.coherence.end_delegation(dir).await?,
+                Some(ino) => self.coherence.end_delegations(&[ino]).await?,
             }
         }
         Err(busy("directory"))
@@ -107,7 +107,10 @@ impl Reader {
             let Some(dir) = at else { break };
             at = self.undelegated(|| walk(dir.ino, std::slice::from_ref(name))).await?.0;
         }
-        Ok(at)
+        // The last inode was read without regard to its own delegation.
+        let Some(last) = at else { return Ok(None) };
+        self.coherence.recall_for(caller.sid, last.ino).await?;
+        Ok(self.state.store.inode(last.ino)?.map(|inode| inode.attr))
     }
 
     /// Attributes of an inode.
@@ -170,6 +173,14 @@ impl Reader {
         resolve::access(&self.state.context(caller), &*self.state.store, ino, mask).map(|_| ())
     }
 
+    /// Like [`access`](Reader::access), after the changes of the inode's delegate have arrived.
+    pub async fn access_undelegated(&self, caller: &Caller, ino: Ino, mask: u32) -> Result<()> {
+        self.state.may_read(caller)?;
+        self.access.reaches(caller, ino)?;
+        self.coherence.recall_for(caller.sid, ino).await?;
+        self.access(caller, ino, mask)
+    }
+
     /// A page of a listing. Its names are promised only if no change in the directory ran
     /// concurrently. A client caches a listing if all pages are promised and have one `dir_ver`.
     pub async fn list(
@@ -180,11 +191,21 @@ impl Reader {
         limit: usize,
         want_attrs: bool,
     ) -> Result<(Page, Promised)> {
-        let read = || self.read_page(caller, dir, cookie, limit, want_attrs);
-        self.undelegated(read).await
+        for _ in 0..REREADS {
+            let (page, promised, mut delegated) =
+                self.read_page(caller, dir, cookie, limit, want_attrs)?;
+            delegated.extend(promised.delegated);
+            if delegated.is_empty() {
+                return Ok((page, promised));
+            }
+            self.coherence.end_delegations(&delegated).await?;
+        }
+        Err(busy("directory"))
     }
 
-    fn read_page(
+    /// Like [`list`](Reader::list), but recalls nothing. Entries that are delegated to another
+    /// client have no attributes. Fails with `WouldBlock` if the directory itself is.
+    pub fn list_undelegated(
         &self,
         caller: &Caller,
         dir: Ino,
@@ -192,15 +213,36 @@ impl Reader {
         limit: usize,
         want_attrs: bool,
     ) -> Result<(Page, Promised)> {
+        let (page, promised, _) = self.read_page(caller, dir, cookie, limit, want_attrs)?;
+        match promised.delegated {
+            None => Ok((page, promised)),
+            Some(_) => Err(FsError::new(Code::WouldBlock, format!("directory {dir} is delegated"))),
+        }
+    }
+
+    /// Also returns the entries whose attributes are left out because they are delegated.
+    fn read_page(
+        &self,
+        caller: &Caller,
+        dir: Ino,
+        cookie: u64,
+        limit: usize,
+        want_attrs: bool,
+    ) -> Result<(Page, Promised, Vec<Ino>)> {
         self.state.may_read(caller)?;
         self.access.reaches(caller, dir)?;
         let names = self.coherence.promise(caller, Key::Dir(dir), None);
         let mut promised = names.and(self.coherence.promise_attr(caller, dir));
         let cx = self.state.context(caller);
         let mut page = resolve::list(&cx, &*self.state.store, dir, cookie, limit, want_attrs)?;
+        let mut delegated = Vec::new();
         if want_attrs {
-            for (entry, _) in &page.entries {
+            for (entry, row) in &mut page.entries {
                 let child = self.coherence.promise_attr(caller, entry.ino);
+                if let Some(ino) = child.delegated {
+                    delegated.extend(row.take().map(|_| ino));
+                    continue;
+                }
                 promised = promised.and(Promised { attr: promised.attr & child.attr, ..child });
             }
             // Promise first, then state: so each is read again under its promise.
@@ -211,6 +253,6 @@ impl Reader {
                 *row = inode.map(|inode| inode.attr);
             }
         }
-        Ok((page, promised))
+        Ok((page, promised, delegated))
     }
 }

@@ -5,6 +5,7 @@
 //! next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
 mod attributes;
+mod backdated;
 mod break_locks;
 mod clone;
 mod commit;
@@ -42,6 +43,7 @@ mod unnamed;
 mod write;
 mod xattr;
 
+pub use backdated::Backdated;
 pub use break_locks::BreakLocks;
 pub use clone::CloneRange;
 pub use commit::{Commit, after_clock_step};

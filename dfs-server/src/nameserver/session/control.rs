@@ -103,6 +103,7 @@ impl Sessions {
         if self.state.settings.followed {
             features.retain(|feature| *feature != negotiate::DELEGATION);
         }
+        let delegates = features.contains(&negotiate::DELEGATION);
         let (stream, queue) = machines.outboxes.open(sid, features);
         let attached = v1::Attached {
             fail: None,
@@ -114,6 +115,10 @@ impl Sessions {
             first_version: self.state.first_version,
             ordered_calls: true,
             made_directories: true,
+            delegates,
+            prefetches: true,
+            batched_releases: false,
+            defers_squashed: false,
             calls_in_turn: true,
             tokens: true,
             has_stores: self.state.objects.is_shared() && stores == StoresFor::All,

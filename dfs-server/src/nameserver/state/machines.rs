@@ -195,6 +195,19 @@ impl Machines {
         rx
     }
 
+    /// Evicts other sessions from the `wanted` inodes. The receiver is signalled by the last ack.
+    pub fn evict(
+        &mut self,
+        now: BootTime,
+        m: MutationId,
+        wanted: Vec<Key>,
+    ) -> oneshot::Receiver<Signal> {
+        let (tx, rx) = oneshot::channel();
+        self.mutations.insert(m, tx);
+        self.hub(now, callback::Event::Evict { m, wanted });
+        rx
+    }
+
     /// Marks a mutation as durable, and returns which promises of `keep` its origin received.
     pub fn committed(
         &mut self,

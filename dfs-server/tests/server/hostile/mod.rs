@@ -269,7 +269,7 @@ fn hostile_sizes_times_and_attributes_are_refused() {
         scene.refused(cases).await;
         for cookie in [1, 12_345, i64::MAX as u64, 1 << 63, MAX] {
             let caller = Some(scene.client.next_caller());
-            let list = ReadDirReq { caller, dir: 1, cookie, want_attrs: true };
+            let list = ReadDirReq { caller, dir: 1, cookie, want_attrs: true, prefetch: false };
             let mut pages = scene.client.meta.read_dir(list).await.unwrap().into_inner();
             let page = pages.next().await.unwrap().unwrap();
             assert!(page.fail.is_none() && page.end && page.entries.len() <= 2, "{page:?}");

@@ -210,6 +210,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         "Meta.RemoveXattr" => ask!(all, RemoveXattrReq { caller, ino, name: "user.a".into() }),
         "Meta.StatFs" => ask!(no, StatFsReq { caller }),
         "Meta.Flush" => ask!(no, FlushReq { caller }),
+        "Meta.Delegate" => ask!(all, DelegateReq { caller, inos: vec![ino] }),
         "Meta.Access" => ask!(readers, AccessReq { caller, ino, mask: 4 }),
         "Coherence.GetContent" => (bytes(content), readers),
         "Coherence.GetContents" => ask!(readers, GetContentsReq { caller, inos: vec![ino] }),

@@ -1,0 +1,42 @@
+//! Checks a request for delegations (`docs/internals/design/delegated-directories.md`).
+
+use super::mutate::Mutator;
+use crate::nameserver::{Caller, resolve};
+use dfs_core::access::WRITE;
+use dfs_core::attr::Kind;
+use dfs_core::callback::Key;
+use dfs_core::limits::DELEGATED_PER_REQUEST;
+use dfs_core::{Code, FsError, Ino, Result, Seq};
+
+impl Mutator {
+    /// Delegates those of `inos` that the caller may change and no other client is using. Returns
+    /// them, and the sequence number as of which they are delegated.
+    pub async fn delegate(&self, caller: &Caller, mut inos: Vec<Ino>) -> Result<(Vec<Ino>, Seq)> {
+        self.state.may_change(caller)?;
+        if inos.len() > DELEGATED_PER_REQUEST {
+            let text = format!("{} inodes exceed the limit of {DELEGATED_PER_REQUEST}", inos.len());
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        inos.sort_unstable();
+        inos.dedup();
+        {
+            let machines = self.state.lock();
+            machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
+            // A promise also shows that the session has passed the access check for the inode.
+            inos.retain(|ino| machines.hub.promised(caller.sid, Key::Attr(*ino)));
+        }
+        let (cx, store) = (self.state.context(caller), &*self.state.store);
+        let mut wanted = Vec::new();
+        for attr in store.inode_batch(&inos)?.into_iter().flatten().map(|inode| inode.attr) {
+            if !caller.who.owns(&attr) && !resolve::permits(&cx, store, &attr, WRITE)? {
+                continue;
+            }
+            match (attr.kind, attr.nlink) {
+                (Kind::Directory, 1..) => wanted.push(Key::Dir(attr.ino)),
+                (_, 1) => wanted.push(Key::Attr(attr.ino)),
+                _ => {}
+            }
+        }
+        self.coherence.delegate(caller.sid, wanted).await
+    }
+}
