@@ -7,6 +7,7 @@ use crate::rpc::Order;
 use crate::sending::{self, StartedTask};
 use crate::transport::Call;
 use dfs_core::access::Credentials;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ pub(crate) async fn run<Q: Call>(
     creds: &Credentials,
     touched: Vec<Key>,
     request: Q,
-    order: Order,
+    mut order: Order,
     apply: impl FnOnce(&Client, &Q::Reply) -> Result<()> + Send + 'static,
 ) -> Result<Q::Reply> {
     client.session.gate().await?;
@@ -44,18 +45,30 @@ pub(crate) async fn run<Q: Call>(
     let running = ChangeGuard { client: Arc::clone(client), touched };
     let (creds, interruptible_at) = (creds.clone(), Instant::now() + INTERRUPTIBLE_AFTER);
     let sends = order.sent.is_some();
+    let awaits_pending = !Q::VERB.skips_pending_creates();
+    // The pending changes, if the server orders this one after them (`order_after_pending`).
+    let predecessors = if awaits_pending { order.after.clone() } else { Vec::new() };
+    let follows = !predecessors.is_empty();
+    if follows && planted(Fault::RenameOvertakes) {
+        order.after.clear();
+    }
     let work = async move {
         let client = &running.client;
-        if !Q::VERB.skips_pending_creates() {
+        if awaits_pending && !follows {
             client.send_pending_changes().await;
         }
         if Q::VERB.removes() {
             client.pending.creates.prune_journal();
         }
         let outcome = client.rpc.call_early(&creds, request, order).await;
+        for step in predecessors {
+            // Replies are applied in the order of execution.
+            step.over().await;
+        }
         let outcome = outcome.and_then(|reply| apply(client, &reply).map(|()| reply));
-        if let Err(error) = &outcome {
-            handle_failure(client, &running.touched, error);
+        match &outcome {
+            Ok(_) => client.changed_names_synchronously(&creds, &running.touched),
+            Err(error) => handle_failure(client, &running.touched, error),
         }
         outcome
     };
@@ -63,6 +76,9 @@ pub(crate) async fn run<Q: Call>(
         true => sending::begin(&client.runtime, work),
         false => StartedTask::Running(client.runtime.spawn(work)),
     };
+    if follows {
+        client.rpc.hurry();
+    }
     let interruptible = async {
         tokio::select! {
             () = sleep_until(interruptible_at) => {}

@@ -1,5 +1,5 @@
 //! Changes that are acknowledged as soon as they are sent
-//! (`docs/internals/design/delegated-directories.md`). This is limited to directories delegated to
+//! (`docs/internals/design/delegated-directories.md`). This is limited to inodes delegated to
 //! this client, where no other client can observe whether the server has executed them yet.
 
 use crate::client::Client;
@@ -34,7 +34,7 @@ pub(crate) trait EarlyChange<Reply>: Debug + Send + 'static {
 
 /// The inodes that a namespace change involves.
 pub(crate) struct ChangeScope {
-    /// Directories whose delegation must be kept until the change completes.
+    /// Inodes whose delegation must be kept until the change completes.
     pub(crate) dirs: Vec<Ino>,
     /// The inode that gains or loses a name.
     pub(crate) of: Ino,
@@ -45,6 +45,12 @@ pub(crate) struct ChangeScope {
 }
 
 impl Client {
+    /// Whether this client ever acknowledges a change before the server has.
+    pub(crate) fn acknowledges_early(&self) -> bool {
+        // A soft mount can time out, which would undo the change.
+        self.config.patience == RetryPolicy::Hard && !self.session.root_squash()
+    }
+
     /// Applies a namespace change locally and sends it to the server. Returns true if it is in
     /// flight, and false if nothing was done and the caller must make a synchronous request.
     ///
@@ -56,9 +62,7 @@ impl Client {
         ChangeScope { dirs, of, follows, follows_within }: ChangeScope,
         known_here: impl FnOnce(Timestamp) -> Option<(Q, A)>,
     ) -> Result<bool> {
-        let delegated = dirs.iter().all(|dir| self.metadata.is_delegated(*dir));
-        // A soft mount can time out, which would undo the change.
-        if !delegated || self.config.patience != RetryPolicy::Hard || self.session.root_squash() {
+        if !dirs.iter().all(|ino| self.metadata.is_exclusive(*ino)) || !self.acknowledges_early() {
             return Ok(false);
         }
         if self.pending.in_flight.is_full() {
@@ -118,6 +122,18 @@ impl Client {
             interrupt::wait(task).await?.unwrap_or_else(cut)?;
         }
         Ok(true)
+    }
+
+    /// An order that lets a synchronous change follow all pending ones without waiting for their
+    /// replies. `None` if there are none, or if one of them has not been sent.
+    pub(crate) fn order_after_pending(&self) -> Option<Order> {
+        let creates = self.pending.creates.all();
+        let creates = creates.iter().map(|file| self.pending.order.last(file.reserved.ino));
+        let mut after = creates.collect::<Option<Vec<Step>>>()?;
+        after.extend(self.pending.in_flight.steps());
+        let are_sent = !after.is_empty() && after.iter().all(|step| step.sent().is_set());
+        (are_sent && self.session.calls_in_turn() && sending::may())
+            .then(|| Order { sent: Some(Sent::default()), after })
     }
 
     /// The changes in flight in a directory, other than `step`.

@@ -5,6 +5,7 @@
 //! any request whose reply could depend on them.
 
 pub(crate) mod change;
+mod delegate;
 pub(crate) mod early;
 mod hooks;
 mod replies;
@@ -179,14 +180,14 @@ impl Client {
     }
 
     async fn send_pending(&self, files: impl FnOnce() -> Vec<Arc<PendingCreate>>) {
-        self.wait_for_removals(&self.pending.in_flight.under_way()).await;
+        self.wait_for_changes_in(&self.pending.in_flight.under_way()).await;
         if !self.pending.creates.is_empty() {
             self.send_creates(files()).await;
         }
     }
 
-    /// Returns when no removal is in flight in any of these directories.
-    pub(crate) async fn wait_for_removals(&self, dirs: &[Ino]) {
+    /// Returns when no acknowledged change of these inodes, or inside them, is in flight.
+    pub(crate) async fn wait_for_changes_in(&self, dirs: &[Ino]) {
         if self.pending.in_flight.touch(dirs) {
             self.rpc.hurry();
             self.pending.in_flight.over(dirs).await;

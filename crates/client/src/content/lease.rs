@@ -77,6 +77,10 @@ impl LeaseManager {
     /// Errors: `WouldBlock` with `nonblock`; `Busy` after `lease_wait`; `Interrupted`.
     pub(crate) async fn lease(&self, file: &Arc<File>, lease_request: &LeaseRequest) -> Result<()> {
         self.client.session.gate().await?;
+        if self.client.pending.in_flight.touch(&[file.ino]) {
+            // A commit would overtake an earlier change of the file's attributes.
+            interrupt::wait(self.client.wait_for_changes_in(&[file.ino])).await?;
+        }
         loop {
             if file.lock().machine.writable().is_some() {
                 return Ok(());

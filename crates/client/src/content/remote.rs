@@ -217,7 +217,7 @@ impl Remote {
     /// Releases a grant that is no longer used. An already expired grant is not an error.
     pub(crate) async fn release_grant(&self, ino: Ino, grant: GrantId, fence: Fence) {
         let request =
-            v1::ReleaseReq { caller: None, ino: ino.0, grant: grant.0, fence: fence.0, part: None };
+            v1::ReleaseReq { ino: ino.0, grant: grant.0, fence: fence.0, ..Default::default() };
         match self.client.call_about(&[ino], &system(), request).await {
             Ok(_) => {}
             Err(e) if e.code == Code::Fenced => {}

@@ -11,6 +11,7 @@ use crate::kernel::StaleEntry;
 use crate::metadata::{Key, ReleasedPromises, Stale};
 use crate::pending::creates::PendingCreate;
 use crate::session::Events;
+use dfs_core::attr::Kind;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
@@ -32,7 +33,10 @@ impl Events for Client {
         for what in push.items.into_iter().filter_map(|item| item.what) {
             if let What::Undelegate(dir) = what {
                 unconfirmed.extend(self.pending.creates.within(Ino(dir)));
-                given_back.push(Ino(dir));
+                let is_file = || self.metadata.attr(Ino(dir)).is_some_and(|a| a.kind == Kind::File);
+                if !(planted(Fault::FileDelegationLeftEarly) && is_file()) {
+                    given_back.push(Ino(dir));
+                }
             }
             self.notify_content(what, &mut ack, &mut deleted);
         }

@@ -1,5 +1,6 @@
 //! The metadata cache's state, including what the kernel may have cached. No clock and no locks.
 
+use super::demand::Demand;
 use super::listing::{Edit, LISTING_MAX, Listing};
 use super::recent::Recent;
 use super::unconfirmed::{Delegation, UnconfirmedChanges};
@@ -25,6 +26,8 @@ pub(super) struct Node {
     pub(super) appended: bool,
     /// The directory that contains all its names, valid while this delegation lasts.
     pub(super) home: Option<(Ino, Delegation)>,
+    /// A file that is delegated to this client.
+    pub(super) delegated: bool,
 }
 
 /// A name of a directory under promise; `target` may be missing as in [`Node`].
@@ -59,6 +62,9 @@ pub(super) struct Cache {
     pub(super) dirs: LruCache<Ino, Dir>,
     /// `nodes` and `dirs` as they were when all promises were last dropped.
     pub(super) before: Option<(LruCache<Ino, Node>, LruCache<Ino, Dir>)>,
+    /// The subdirectories that the kernel knows in directories whose promise was broken.
+    pub(super) evicted: LruCache<(Ino, Name), Attr>,
+    pub(super) demand: Demand,
     /// Sum of the weights of `dirs`.
     pub(super) weight: usize,
     pub(super) recent: Recent,
@@ -78,6 +84,8 @@ impl Cache {
             nodes: LruCache::unbounded(),
             dirs: LruCache::unbounded(),
             before: None,
+            evicted: LruCache::unbounded(),
+            demand: Demand::new(),
             weight: 0,
             recent: Recent::default(),
             era: 0,
@@ -131,21 +139,6 @@ impl Cache {
         let has_names = |dir: &Dir| dir.names.values().any(|entry| entry.target.is_some());
         let dirs = self.dirs.iter().filter(|(_, dir)| dir.listing.is_some() || has_names(dir));
         (attrs.collect(), dirs.map(|(ino, _)| *ino).collect())
-    }
-
-    /// The target of a name as last reported to the kernel, even if the promise has ended.
-    pub(super) fn last_reported(&self, dir: Ino, name: &Name) -> Option<Attr> {
-        let reported = |nodes: &LruCache<Ino, Node>, dirs: &LruCache<Ino, Dir>| {
-            let entry = dirs.peek(&dir)?.names.get(name)?;
-            match entry.target {
-                Some(Target::Present(ino)) if entry.kernel_until > BootTime::default() => {
-                    nodes.peek(&ino)?.attr.clone()
-                }
-                _ => None,
-            }
-        };
-        let before = || self.before.as_ref().and_then(|(nodes, dirs)| reported(nodes, dirs));
-        reported(&self.nodes, &self.dirs).or_else(before)
     }
 
     // Replies to reads.
@@ -391,12 +384,14 @@ impl Cache {
         stale: &mut Stale,
     ) {
         self.recent.raise(Key::Listing(dir), seq);
+        self.demand.changed_elsewhere(now, dir);
         self.drop_listing(dir);
         if self.dirs.get_mut(&dir).is_some_and(|known| std::mem::take(&mut known.in_kernel)) {
             stale.listings.push(dir);
         }
         for name in names {
             self.recent.raise(Key::Name(dir, name.clone()), seq);
+            self.evicted.pop(&(dir, name.clone()));
             let Some(known) = self.dirs.get_mut(&dir) else { continue };
             let Some(entry) = known.names.remove(name) else { continue };
             self.weight -= 1;
@@ -408,7 +403,10 @@ impl Cache {
     pub(super) fn push_dir(&mut self, dir: Ino, seq: Seq, now: BootTime, stale: &mut Stale) {
         self.recent.raise(Key::Dir(dir), seq);
         self.recent.raise(Key::Listing(dir), seq);
+        let first = stale.entries.len();
         self.pop_dir(dir, now, stale);
+        // Most of the names are unchanged, and programs may be working below them.
+        stale.entries[first..].iter_mut().for_each(|entry| entry.lapsed = true);
     }
 
     pub(super) fn pop_dir(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) {
@@ -454,7 +452,12 @@ impl Cache {
         now: BootTime,
         out: &mut super::ReleasedPromises,
     ) {
-        if self.nodes.len() > nodes
+        let oldest =
+            self.nodes.peek_lru().map(|(ino, _)| *ino).filter(|_| self.nodes.len() > nodes);
+        if let Some(ino) = oldest.filter(|ino| self.unconfirmed.pending.has(*ino)) {
+            // The release would end its delegation before its changes have arrived.
+            self.nodes.promote(&ino);
+        } else if oldest.is_some()
             && let Some((ino, node)) = self.nodes.pop_lru()
         {
             self.leaving.insert(Key::Attr(ino));

@@ -1,6 +1,6 @@
 //! Tracks what the kernel has cached, for how long, and what it must invalidate.
 
-use super::cache::{Cache, Entry, Node};
+use super::cache::{Cache, Dir, Entry, Node};
 use super::{Key, Metadata, Stale, Target};
 use crate::kernel::StaleEntry;
 use dfs_core::attr::{Attr, Kind};
@@ -8,8 +8,53 @@ use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
+use lru::LruCache;
+
+/// Subdirectories that are remembered after the promise on their parent was broken.
+const EVICTED_MAX: usize = 16_384;
+
+/// The target of a name, if it was ever reported to the kernel.
+fn reported<'a>(nodes: &'a LruCache<Ino, Node>, entry: &Entry) -> Option<&'a Attr> {
+    match entry.target {
+        Some(Target::Present(ino)) if entry.kernel_until > BootTime::default() => {
+            nodes.peek(&ino)?.attr.as_ref()
+        }
+        _ => None,
+    }
+}
 
 impl Cache {
+    /// The target of a name as last reported to the kernel, even if the promise has ended.
+    pub(in crate::metadata) fn last_reported(&self, dir: Ino, name: &Name) -> Option<Attr> {
+        let among = |nodes: &LruCache<Ino, Node>, dirs: &LruCache<Ino, Dir>| {
+            reported(nodes, dirs.peek(&dir)?.names.get(name)?).cloned()
+        };
+        let is_absent = || {
+            let entry = self.dirs.peek(&dir).and_then(|known| known.names.get(name));
+            entry.is_some_and(|entry| entry.target == Some(Target::Absent))
+        };
+        let evicted = || self.evicted.peek(&(dir, name.clone())).filter(|_| !is_absent()).cloned();
+        let before = || self.before.as_ref().and_then(|(nodes, dirs)| among(nodes, dirs));
+        among(&self.nodes, &self.dirs).or_else(evicted).or_else(before)
+    }
+
+    /// Before a push drops directories, remembers their subdirectories that the kernel knows, so
+    /// that a later move of one is still followed.
+    pub(in crate::metadata) fn remember_subdirectories(&mut self, push: &v1::Inval) {
+        for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
+            let What::DirAll(dir) = *what else { continue };
+            for (name, entry) in self.dirs.peek(&Ino(dir)).iter().flat_map(|known| &known.names) {
+                let attr = reported(&self.nodes, entry);
+                if let Some(attr) = attr.filter(|attr| attr.kind == Kind::Directory) {
+                    self.evicted.put((Ino(dir), name.clone()), attr.clone());
+                }
+            }
+        }
+        while self.evicted.len() > EVICTED_MAX {
+            self.evicted.pop_lru();
+        }
+    }
+
     pub(in crate::metadata) fn share_listing(&mut self, dir: Ino, id: u64) -> bool {
         let present = self.listing(dir).is_some_and(|listing| listing.id == id);
         if let Some(known) = self.dirs.get_mut(&dir).filter(|_| present) {

@@ -6,6 +6,7 @@
 //! was valid then; the caller checks the lease. There is one lock, never held across a wait.
 
 mod cache;
+mod demand;
 mod kernel;
 mod listing;
 mod locations;
@@ -15,6 +16,7 @@ mod recent;
 #[cfg(test)]
 mod tests;
 mod unconfirmed;
+mod wanted;
 
 use crate::clock::Clock;
 use crate::kernel::StaleEntry;
@@ -25,6 +27,7 @@ use dfs_core::{BootTime, Ino, Seq};
 use dfs_proto::v1;
 pub use listing::{Edit, FIRST_COOKIE, Item, LISTING_MAX, Listing};
 use locations::Locations;
+pub(crate) use overlay::AttrChange;
 pub use overlay::Naming;
 use prefetch::Prefetch;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -401,6 +404,7 @@ impl Metadata {
         let (seq, now) = (Seq(push.seq), self.clock.now());
         let mut stale = Stale::default();
         let mut cache = self.cache();
+        cache.remember_subdirectories(push);
         for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
             match what {
                 What::Attr(ino) | What::Nlink0(ino) => {
@@ -414,7 +418,7 @@ impl Metadata {
                     cache.push_names(Ino(dir.ino), &names, seq, now, &mut stale);
                 }
                 What::DirAll(dir) => cache.push_dir(Ino(*dir), seq, now, &mut stale),
-                What::Undelegate(dir) => cache.undelegate(Ino(*dir), seq),
+                What::Undelegate(ino) => cache.undelegate(Ino(*ino), seq, now),
             }
         }
         stale

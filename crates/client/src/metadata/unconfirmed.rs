@@ -45,12 +45,14 @@ pub(super) struct Pending {
     of: HashMap<Ino, BTreeMap<u64, Effect>>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Effect {
     /// Change of the link count.
     pub(super) links: i32,
     /// Without a size.
     pub(super) set: SetAttr,
+    /// Set if the extended attributes change.
+    pub(super) has_xattrs: Option<bool>,
     pub(super) at: Timestamp,
 }
 
@@ -67,6 +69,7 @@ impl Effect {
         };
         attr.atime = atime.map_or(attr.atime, time);
         attr.mtime = mtime.map_or(attr.mtime, time);
+        attr.has_xattrs = self.has_xattrs.unwrap_or(attr.has_xattrs);
         attr.ctime = attr.ctime.max(self.at);
     }
 }

@@ -61,6 +61,11 @@ impl InFlight {
         steps.filter(|other| !other.is(step)).cloned().collect()
     }
 
+    /// All steps in flight. One that concerns several inodes is repeated.
+    pub(crate) fn steps(&self) -> Vec<Step> {
+        self.dirs().values().flatten().cloned().collect()
+    }
+
     /// The directories with changes in flight.
     pub(crate) fn under_way(&self) -> Vec<Ino> {
         self.dirs().keys().copied().collect()

@@ -77,6 +77,7 @@ impl Pages {
                 dir: self.dir.0,
                 cookie: self.cookie,
                 want_attrs: self.want_attrs,
+                prefetch: false,
             };
             self.rpc.metrics.sent(Verb::ReadDir);
             let mut meta = self.rpc.channels.meta();

@@ -10,12 +10,18 @@ pub(super) struct ServerFeatures {
     made_directories: bool,
     calls_in_turn: bool,
     tokens: bool,
+    delegates: bool,
 }
 
 impl ServerFeatures {
     pub(super) fn of(attached: &Attached) -> ServerFeatures {
-        let Attached { ordered_calls, made_directories, calls_in_turn, tokens, .. } = *attached;
-        ServerFeatures { ordered_calls, made_directories, calls_in_turn, tokens }
+        ServerFeatures {
+            ordered_calls: attached.ordered_calls,
+            made_directories: attached.made_directories,
+            calls_in_turn: attached.calls_in_turn,
+            tokens: attached.tokens,
+            delegates: attached.delegates,
+        }
     }
 }
 
@@ -33,6 +39,11 @@ impl Session {
     /// Whether the server can order a call after all earlier ones.
     pub fn calls_in_turn(&self) -> bool {
         self.state().features.calls_in_turn
+    }
+
+    /// Whether the server delegates inodes on request, and accepts early changes of files.
+    pub fn delegates(&self) -> bool {
+        self.state().features.delegates
     }
 
     /// Whether the server grants byte-range tokens.

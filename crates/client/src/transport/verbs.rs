@@ -134,6 +134,7 @@ verbs! {
     StatFs "stat_fs": StatFsReq => StatFsRep, meta MetaClient::stat_fs, false, [streamed];
     Access "access": AccessReq => AccessRep, meta MetaClient::access, false, [streamed];
     Flush "flush": FlushReq => FlushRep, meta MetaClient::flush, false, [streamed];
+    Delegate "delegate": DelegateReq => DelegateRep, meta MetaClient::delegate, false, [alone];
     GetContent "get_content": GetContentReq => ContentRep, coherence CoherenceClient::get_content, false, [streamed];
     GetContents "get_contents": GetContentsReq => ContentsRep, coherence CoherenceClient::get_contents, false, [streamed];
     Acquire "acquire": AcquireReq => AcquireRep, coherence CoherenceClient::acquire, true, [alone];

@@ -2,17 +2,14 @@
 
 use super::{Entry, Vfs};
 use crate::client::Client;
-use crate::client::early::{ChangeScope, EarlyChange};
-use crate::metadata::{Key, RequestStamp, Xattrs};
-use crate::pending::creates::PendingCreate;
+use crate::metadata::{AttrChange, Key, Xattrs};
 use dfs_core::access::{self, Acl, Credentials};
-use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
+use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
-use std::sync::Arc;
 
 /// The set-user-ID and set-group-ID bits.
-const SET_ID: u32 = S_ISUID | S_ISGID;
+pub(super) const SET_ID: u32 = S_ISUID | S_ISGID;
 
 /// Maximum number of versions that a stat of an open file follows. Of two concurrent stats the
 /// kernel keeps the first reply, so both should report the newest version.
@@ -79,19 +76,18 @@ impl Vfs {
                 return Ok(self.client.entry(attr));
             }
         }
+        if let Some(attr) = self.stage(creds, ino, &set).await? {
+            return Ok(self.client.entry(attr));
+        }
+        if set.mtime.is_some() {
+            // The commit of earlier writes would overwrite the new time.
+            self.content.save(ino).await?;
+        }
         if self.change_early(creds, ino, &set).await? {
             return Ok(self.client.entry(self.client.attr(ino).await?));
         }
-        let attr = match self.stage(creds, ino, &set).await? {
-            Some(attr) => attr,
-            None => {
-                if set.mtime.is_some() {
-                    // The commit of earlier writes would overwrite the new time.
-                    self.content.save(ino).await?;
-                }
-                self.set_at_server(creds, ino, fh, &set).await?
-            }
-        };
+        let attr = self.set_at_server(creds, ino, fh, &set).await?;
+        self.changed_attr_synchronously(creds, ino);
         Ok(self.client.entry(attr))
     }
 
@@ -139,32 +135,23 @@ impl Vfs {
         changed
     }
 
-    /// Changes a delegated directory locally and sends the change. Returns true if it is in flight,
-    /// and false if nothing was done and the caller must make a synchronous request.
+    /// Changes a delegated inode locally and sends the change. Returns true if it is in flight, and
+    /// false if nothing was done and the caller must make a synchronous request.
     ///
     /// Errors: those of waiting for an unreachable server.
     async fn change_early(&self, creds: &Credentials, ino: Ino, set: &SetAttr) -> Result<bool> {
-        let client = &self.client;
-        let pending = &client.pending;
-        let is_told = |file: &Arc<PendingCreate>| {
-            pending.order.last(file.reserved.ino).is_some_and(|step| step.sent().is_set())
-        };
-        // An unsent create would change the directory's times afterwards.
-        if !client.metadata.is_delegated(ino) || !pending.creates.within(ino).iter().all(is_told) {
-            return Ok(false);
-        }
-        let may = |attr: &Attr| {
+        let change = |attr: &Attr, _: Option<&Xattrs>| {
             let times = set.atime.is_some() || set.mtime.is_some();
-            may_plainly(creds, attr, set) && (!times || creds.owns(attr))
+            // Clearing set-ID bits needs write permission, and a symbolic link has no mode.
+            let needs_owner = times || set.drop_suid;
+            let may = may_plainly(creds, attr, set)
+                && (!needs_owner || creds.owns(attr))
+                && (set.mode.is_none() || attr.kind != Kind::Symlink);
+            may.then_some(AttrChange { set: *set, xattrs: None })
         };
-        let known_here = |at| {
-            let number = client.metadata.change_early(ino, *set, at, may)?;
-            let (set, at) = (Some(convert::set_attr_to(set)), Some(convert::time_to(at)));
-            let request = v1::SetAttrReq { ino: ino.0, set, at, ..Default::default() };
-            Some((request, PendingSetAttr { ino, number }))
-        };
-        let about = ChangeScope { dirs: vec![ino], of: ino, follows: ino, follows_within: true };
-        client.acknowledge_early(creds, about, known_here).await
+        let set = Some(convert::set_attr_to(set));
+        let request = |at| v1::SetAttrReq { ino: ino.0, set, at: Some(at), ..Default::default() };
+        self.change_attr_early(creds, ino, change, request).await
     }
 
     pub(super) async fn set_at_server(
@@ -220,26 +207,6 @@ impl Vfs {
         let all = self.client.metadata.xattrs(attr.ino)?;
         let acl = acl_among(&all).ok()?;
         Some(access::permits(creds, attr, acl.as_ref(), mask))
-    }
-}
-
-/// A directory attribute change that the server has not confirmed.
-#[derive(Debug)]
-struct PendingSetAttr {
-    ino: Ino,
-    number: u64,
-}
-
-impl EarlyChange<v1::AttrRep> for PendingSetAttr {
-    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: v1::AttrRep) -> Result<()> {
-        let attr = convert::need_attr(reply.attr)?;
-        client.metadata.confirm_set_attr(stamp, &reply.mark.unwrap_or_default(), attr, self.number);
-        Ok(())
-    }
-
-    fn refused(&self, client: &Client) {
-        client.metadata.undo_set_attr(self.ino, self.number);
-        client.invalidate_kernel(&[Key::Attr(self.ino)]);
     }
 }
 

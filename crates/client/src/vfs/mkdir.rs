@@ -114,7 +114,7 @@ impl EarlyChange<v1::EntryRep> for PendingMkdir {
     /// other clients can see it. They cannot find it until the parent's delegation is released.
     async fn settled(&self, client: &Arc<Client>) {
         if !client.metadata.is_delegated(self.ino) {
-            client.wait_for_removals(&[self.ino]).await;
+            client.wait_for_changes_in(&[self.ino]).await;
             client.send_creates(client.pending.creates.within(self.ino)).await;
         }
     }

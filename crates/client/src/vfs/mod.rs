@@ -8,6 +8,7 @@ mod attr;
 mod cache;
 mod create;
 mod dir;
+mod early_attr;
 mod lock;
 mod mkdir;
 mod mount_point;
@@ -29,6 +30,7 @@ mod users;
 mod walk;
 mod write;
 mod xattr;
+mod xattr_effect;
 
 pub use crate::rpc::Requester;
 pub use crate::types::*;

@@ -28,7 +28,7 @@ impl Vfs {
         self.writable()?;
         let name = Name::new(name)?;
         if self.client.metadata.is_being_removed(dir, &name) {
-            interrupt::wait(self.client.wait_for_removals(&[dir])).await?;
+            interrupt::wait(self.client.wait_for_changes_in(&[dir])).await?;
             if let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags) {
                 return made;
             }

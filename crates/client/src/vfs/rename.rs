@@ -1,9 +1,10 @@
 //! Renaming.
 
 use super::{RenameFlags, Vfs};
-use crate::client::Client;
+use crate::client::{Client, change};
 use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, NameChange, Naming, RequestStamp, Target};
+use crate::rpc::Order;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::name::Name;
@@ -59,29 +60,63 @@ impl Vfs {
         }
         let mut touched = Key::touched_by(dir, &name);
         touched.extend(Key::touched_by(dir2, &name2));
-        touched.extend(victim.map(Key::Attr));
+        touched.extend(victim.into_iter().chain(moved).map(Key::Attr));
+        let args = RenameArgs { name, name2, flags, open };
+        if let Some(order) = self.order_of_replacement(dir == dir2, moved, victim) {
+            match self
+                .send_rename(creds, touched.clone(), request.clone(), order, args.clone())
+                .await
+            {
+                // The create of the file may have been postponed.
+                Err(error) if error.code == Code::NotFound => {}
+                done => return done,
+            }
+        }
         if let Some(ino) = moved {
             self.content.sender.send_create(ino).await?;
-            touched.push(Key::Attr(ino));
         }
         if dir != dir2 {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
         }
+        self.send_rename(creds, touched, request, Order::default(), args).await
+    }
+
+    /// The order in which a new file can replace another one in its directory without waiting for
+    /// the reply to its create. Saving a file that way then costs one round trip.
+    fn order_of_replacement(
+        &self,
+        in_one_dir: bool,
+        moved: Option<Ino>,
+        victim: Option<Ino>,
+    ) -> Option<Order> {
+        let creates = &self.client.pending.creates;
+        // A removed file must have left the journal of creates.
+        let is_possible = in_one_dir && creates.has(moved?) && !creates.has(victim?);
+        is_possible.then(|| self.client.order_after_pending()).flatten()
+    }
+
+    async fn send_rename(
+        &self,
+        creds: &Credentials,
+        touched: Vec<Key>,
+        request: v1::RenameReq,
+        order: Order,
+        args: RenameArgs,
+    ) -> Result<()> {
         let stamp = self.client.metadata.stamp();
-        let apply = move |client: &Client, reply: &v1::RenameRep| {
-            let moved = RenameArgs { name: &name, name2: &name2, flags, open: &open };
-            apply_rename(client, stamp, reply, &moved)
-        };
-        self.client.change(creds, touched, request, apply).await.map(drop)
+        let apply =
+            move |client: &Client, reply: &v1::RenameRep| apply_rename(client, stamp, reply, &args);
+        change::run(&self.client, creds, touched, request, order, apply).await.map(drop)
     }
 }
 
 /// The arguments of a rename.
-struct RenameArgs<'a> {
-    name: &'a Name,
-    name2: &'a Name,
+#[derive(Clone)]
+struct RenameArgs {
+    name: Name,
+    name2: Name,
     flags: RenameFlags,
-    open: &'a [u64],
+    open: Vec<u64>,
 }
 
 /// The kernel gives a renamed entry the TTL of the old name, without a lookup.
@@ -98,7 +133,7 @@ fn apply_rename(
     client: &Client,
     stamp: RequestStamp,
     reply: &v1::RenameRep,
-    what: &RenameArgs<'_>,
+    what: &RenameArgs,
 ) -> Result<()> {
     let mark = reply.mark.unwrap_or_default();
     let moved = convert::need_attr(reply.moved.clone())?;
@@ -124,17 +159,17 @@ fn apply_rename(
     }
     client.metadata.own_attr(stamp, &mark, moved);
     if let Some(replaced) = replaced {
-        client.keep_orphan(&replaced, what.open);
+        client.keep_orphan(&replaced, &what.open);
         client.metadata.own_attr(stamp, &mark, replaced);
     }
     let (from_ino, to_ino) = (from.ino, to.ino);
-    let left = NameChange { dir: from, name: what.name, target, edit };
+    let left = NameChange { dir: from, name: &what.name, target, edit };
     client.metadata.own_name(stamp, &mark, left);
-    let entered = NameChange { dir: to, name: what.name2, target: target2, edit: edit2 };
+    let entered = NameChange { dir: to, name: &what.name2, target: target2, edit: edit2 };
     client.metadata.own_name(stamp, &mark, entered);
-    moved_in_kernel(client, to_ino, what.name2);
+    moved_in_kernel(client, to_ino, &what.name2);
     if what.flags.exchange {
-        moved_in_kernel(client, from_ino, what.name);
+        moved_in_kernel(client, from_ino, &what.name);
     }
     Ok(())
 }
@@ -145,7 +180,7 @@ fn edits(
     to: &Attr,
     moved: &Attr,
     replaced: Option<Ino>,
-    what: &RenameArgs<'_>,
+    what: &RenameArgs,
 ) -> [Option<Edit>; 2] {
     if what.flags.exchange || what.flags.whiteout || replaced == Some(moved.ino) {
         return [Some(Edit::Unknown), Some(Edit::Unknown)];

@@ -1,9 +1,11 @@
 //! Extended attributes (xattr(7)).
 
-use super::{Vfs, XattrMode};
+use super::{Vfs, XattrMode, xattr_effect};
 use crate::client::Client;
 use crate::metadata::{Key, Xattrs};
-use dfs_core::access::{Credentials, Privilege};
+use crate::transport::Call;
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Credentials, Privilege};
+use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::xattr::{CAPABILITY, Namespace, namespace};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -77,6 +79,16 @@ impl Vfs {
         if name == CONFLICT {
             return Err(FsError::new(Code::NotPermitted, "user.dfs.conflict is read-only"));
         }
+        let is_unconditional = matches!(mode, XattrMode::Any);
+        // `cp -a` and `sed -i` copy the mode of a new file as an ACL.
+        if is_unconditional
+            && self.client.pending.creates.has(ino)
+            && let Some(attr) = self.client.metadata.attr(ino)
+            && let Some(mode) = xattr_effect::as_mode(&attr, name, value)
+        {
+            let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+            return Box::pin(self.setattr(creds, ino, None, set)).await.map(drop);
+        }
         let mode = match mode {
             XattrMode::Any => v1::XattrMode::Unspecified,
             XattrMode::Create => v1::XattrMode::Create,
@@ -91,6 +103,14 @@ impl Vfs {
             mode: mode.into(),
             ..Default::default()
         };
+        let has_room = self.client.pending.creates.has_room(self.client.clock.now());
+        let request_at = |at| v1::SetXattrReq { at: Some(at), ..request.clone() };
+        if is_unconditional
+            && has_room
+            && self.change_xattr_early(creds, ino, name, Some(value), request_at).await?
+        {
+            return Ok(());
+        }
         self.change_xattr(creds, ino, request).await
     }
 
@@ -100,20 +120,59 @@ impl Vfs {
         self.save_before(ino, name).await?;
         let request =
             v1::RemoveXattrReq { ino: ino.0, name: name.to_vec().into(), ..Default::default() };
+        let request_at = |at| v1::RemoveXattrReq { at: Some(at), ..request.clone() };
+        if self.lacks_acl(creds, ino, name)
+            || self.change_xattr_early(creds, ino, name, None, request_at).await?
+        {
+            return Ok(());
+        }
         self.change_xattr(creds, ino, request).await
+    }
+
+    /// Whether removing `name` is known to succeed without effect, as it does for a missing ACL.
+    fn lacks_acl(&self, creds: &Credentials, ino: Ino, name: &[u8]) -> bool {
+        let has_none =
+            |attr: Attr| !attr.has_xattrs && attr.kind == Kind::Directory && creds.owns(&attr);
+        [ACL_ACCESS, ACL_DEFAULT].contains(&name)
+            && self.client.acknowledges_early()
+            && self.client.session.lease_left().is_some()
+            && self.client.metadata.is_delegated(ino)
+            && self.client.metadata.attr(ino).is_some_and(has_none)
+    }
+
+    /// Sets or removes an attribute of a delegated inode locally, and sends the change. Returns
+    /// true if it is in flight, and false if nothing was done.
+    async fn change_xattr_early<Q: Call<Reply = v1::AttrRep>>(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        name: &[u8],
+        value: Option<&[u8]>,
+        request: impl FnOnce(v1::Timestamp) -> Q,
+    ) -> Result<bool> {
+        let change = |attr: &Attr, before: Option<&Xattrs>| {
+            xattr_effect::predict(creds, attr, before?, name, value)
+        };
+        Ok(self.client.session.delegates()
+            && self.change_attr_early(creds, ino, change, request).await?)
     }
 
     async fn change_xattr<Q>(&self, creds: &Credentials, ino: Ino, request: Q) -> Result<()>
     where
-        Q: crate::transport::Call<Reply = v1::AttrRep>,
+        Q: Call<Reply = v1::AttrRep>,
     {
-        let stamp = self.client.metadata.stamp();
+        let (stamp, now) = (self.client.metadata.stamp(), self.client.clock.now());
         let apply = move |client: &Client, reply: &v1::AttrRep| {
+            if reply.roomy {
+                client.pending.creates.record_free_space(true, now);
+            }
             let attr = convert::need_attr(reply.attr.clone())?;
             client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        self.client.change(creds, vec![Key::Attr(ino)], request, apply).await.map(drop)
+        self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
+        self.changed_attr_synchronously(creds, ino);
+        Ok(())
     }
 
     /// The kernel caches ACLs, and their absence, until the inode is invalidated. So either every

@@ -139,7 +139,8 @@ impl Tokens {
 
     async fn release(&self, ino: Ino, id: GrantId, range: Range) -> Result<()> {
         let part = (range != Range::ALL).then(|| convert::range_to(range));
-        let request = v1::ReleaseReq { caller: None, ino: ino.0, grant: id.0, fence: id.0, part };
+        let request =
+            v1::ReleaseReq { ino: ino.0, grant: id.0, fence: id.0, part, ..Default::default() };
         match self.repeatable(self.client.rpc.call(&system(), request)).await {
             Err(error) if error.code != Code::Fenced => Err(error),
             _ => Ok(()),

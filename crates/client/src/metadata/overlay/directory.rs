@@ -1,14 +1,12 @@
-//! Directories created or changed ahead of the server
+//! Directories created ahead of the server
 //! (`docs/internals/design/delegated-directories.md`). A new directory is delegated to this client
 //! from the start, as are the directories created in it.
 
 use crate::metadata::cache::{Cache, Dir};
-use crate::metadata::unconfirmed::Effect;
-use crate::metadata::{Key, Listing, Metadata, RequestStamp, Stale};
-use dfs_core::attr::{Attr, Kind, SetAttr};
+use crate::metadata::{Listing, Metadata, RequestStamp, Stale};
+use dfs_core::attr::Attr;
 use dfs_core::name::Name;
-use dfs_core::time::Timestamp;
-use dfs_core::{BootTime, Ino, Seq};
+use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use std::sync::Arc;
 
@@ -34,31 +32,6 @@ impl Metadata {
         cache.drop_directory(ino, now, &mut stale);
         cache.undo_create(dir, name, ino);
         stale
-    }
-
-    /// Changes a directory's attributes ahead of the server, if it is delegated and `may` accepts
-    /// the current ones. Returns the change's number. Replies about it are ignored until
-    /// [`confirm_set_attr`](Self::confirm_set_attr) or [`undo_set_attr`](Self::undo_set_attr).
-    pub fn change_early(
-        &self,
-        dir: Ino,
-        set: SetAttr,
-        at: Timestamp,
-        may: impl FnOnce(&Attr) -> bool,
-    ) -> Option<u64> {
-        self.cache().change_early(dir, set, at, may)
-    }
-
-    /// Confirms change `number` with the attributes from the reply.
-    pub fn confirm_set_attr(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
-        self.cache().confirm_set_attr(stamp, mark, attr, number);
-    }
-
-    /// Undoes change `number`, which the server refused.
-    pub fn undo_set_attr(&self, dir: Ino, number: u64) {
-        let mut cache = self.cache();
-        cache.end_change_early(dir, number);
-        cache.forget(&Key::Attr(dir));
     }
 }
 
@@ -94,36 +67,6 @@ impl Cache {
         self.nodes.pop(&dir).iter().for_each(|node| stale.attr(dir, node, now));
         self.pop_dir(dir, now, stale);
     }
-
-    fn change_early(
-        &mut self,
-        dir: Ino,
-        set: SetAttr,
-        at: Timestamp,
-        may: impl FnOnce(&Attr) -> bool,
-    ) -> Option<u64> {
-        let known = self.is_quiet(dir).then(|| self.attr(dir)).flatten()?;
-        if known.kind != Kind::Directory || known.nlink == 0 || !may(known) {
-            return None;
-        }
-        *self.unconfirmed.dirs.entry(dir).or_default() += 1;
-        Some(self.begin_early_change(dir, Effect { links: 0, set, at }))
-    }
-
-    fn confirm_set_attr(&mut self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
-        let (as_of, key) = (Seq(mark.as_of), Key::Attr(attr.ino));
-        self.end_change_early(attr.ino, number);
-        match self.is_deferring(&key) {
-            // The local state is newer.
-            true => self.changed_here(key, as_of),
-            false => self.own_attr(stamp, as_of, mark.promised_attr, attr),
-        }
-    }
-
-    fn end_change_early(&mut self, dir: Ino, number: u64) {
-        self.unconfirmed.pending.end(dir, number);
-        self.end_early_change(dir);
-    }
 }
 
 #[cfg(test)]
@@ -132,7 +75,7 @@ mod tests {
     use crate::metadata::overlay::tests::{delegated, make};
     use crate::metadata::tests::{name, promised};
     use crate::metadata::{Target, plain_attr};
-    use dfs_core::attr::SetTime;
+    use dfs_core::attr::Kind;
     use std::time::Duration;
 
     /// Creates a directory and a file in it.
@@ -188,63 +131,5 @@ mod tests {
         metadata.undo_mkdir(dir, &name(9), made.ino);
         assert_eq!((metadata.name(dir, &name(9)), metadata.attr(made.ino)), (None, None));
         assert!(!metadata.is_delegated(made.ino));
-    }
-
-    fn at(seconds: i64) -> Timestamp {
-        Timestamp { seconds, ..Timestamp::default() }
-    }
-
-    fn mode(mode: u32) -> SetAttr {
-        SetAttr { mode: Some(mode), ..SetAttr::default() }
-    }
-
-    fn shown(metadata: &Metadata, dir: Ino) -> (u32, i64, u64) {
-        let attr = metadata.attr(dir).unwrap();
-        (attr.mode, attr.mtime.seconds, attr.size)
-    }
-
-    #[test]
-    fn early_setattr_stays_visible_across_older_replies() {
-        let (metadata, dir) = delegated();
-        let stamp = metadata.stamp();
-        make(&metadata, dir, 1).unwrap();
-        let old = SetAttr { mtime: Some(SetTime::To(at(7))), ..SetAttr::default() };
-        let one = metadata.change_early(dir, old, at(50), |_| true).unwrap();
-        let two = metadata.change_early(dir, mode(0o711), at(60), |_| true).unwrap();
-        assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
-        assert!(make(&metadata, dir, 2).is_none(), "it could overtake them");
-        let of_server = |attr_ver, mode, mtime| {
-            let attr = plain_attr(dir, Kind::Directory);
-            Attr { attr_ver, mode, mtime: at(mtime), size: 1, ..attr }
-        };
-        let file = plain_attr(Ino(101), Kind::File);
-        metadata.confirm_create(stamp, &promised(10), of_server(2, 0o755, 40), &name(1), file);
-        metadata.confirm_set_attr(stamp, &promised(11), of_server(3, 0o755, 7), one);
-        assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
-        metadata.confirm_set_attr(stamp, &promised(12), of_server(4, 0o711, 7), two);
-        assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
-        assert!(make(&metadata, dir, 2).is_some());
-    }
-
-    #[test]
-    fn refused_early_setattr_drops_the_cached_attributes() {
-        let (metadata, dir) = delegated();
-        assert!(metadata.change_early(dir, mode(0o700), at(5), |_| false).is_none());
-        let number = metadata.change_early(dir, mode(0o700), at(5), |_| true).unwrap();
-        metadata.undo_set_attr(dir, number);
-        assert_eq!(metadata.attr(dir), None);
-        metadata.store_attr(metadata.stamp(), &promised(9), plain_attr(dir, Kind::Directory));
-        assert!(make(&metadata, dir, 1).is_some());
-    }
-
-    #[test]
-    fn early_setattr_applies_only_to_delegated_directories() {
-        let (metadata, dir) = delegated();
-        let file = make(&metadata, dir, 1).unwrap();
-        assert!(metadata.change_early(file.ino, mode(0o600), at(5), |_| true).is_none());
-        let what = v1::inval_item::What::Undelegate(dir.0);
-        let items = vec![v1::InvalItem { what: Some(what) }];
-        metadata.push(&v1::Inval { seq: 7, items });
-        assert!(metadata.change_early(dir, mode(0o700), at(5), |_| true).is_none());
     }
 }

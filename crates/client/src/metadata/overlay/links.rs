@@ -7,7 +7,7 @@
 use crate::metadata::cache::Cache;
 use crate::metadata::unconfirmed::Effect;
 use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
-use dfs_core::attr::{Attr, Kind, SetAttr};
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::LINK_MAX;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -79,6 +79,12 @@ impl Cache {
         delegated.is_some_and(|delegation| home == Some((dir, delegation)))
     }
 
+    /// The directory of a private file.
+    pub(in crate::metadata) fn home(&self, ino: Ino) -> Option<Ino> {
+        let (dir, _) = self.nodes.peek(&ino)?.home?;
+        self.is_private(dir, ino).then_some(dir)
+    }
+
     /// See [`Metadata::mark_shared`](crate::metadata::Metadata::mark_shared).
     pub(in crate::metadata) fn mark_shared(&mut self, ino: Ino) {
         if let Some(node) = self.nodes.peek_mut(&ino) {
@@ -133,7 +139,7 @@ impl Cache {
 
     /// Changes a link count by `links` ahead of the server.
     pub(in crate::metadata) fn link_early(&mut self, ino: Ino, links: i32, at: Timestamp) -> u64 {
-        self.begin_early_change(ino, Effect { links, at, set: SetAttr::default() })
+        self.begin_early_change(ino, Effect { links, at, ..Effect::default() })
     }
 
     /// Changes attributes ahead of the server. Returns the change's number.

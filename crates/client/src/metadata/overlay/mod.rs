@@ -1,15 +1,17 @@
 //! Overlays local changes that the server has not confirmed on the cached metadata
 //! (`docs/internals/design/delegated-directories.md`).
 
+mod attributes;
 mod directory;
 mod links;
 
 use crate::metadata::cache::{Cache, Node};
 use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
+pub(crate) use attributes::AttrChange;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Seq, new_inode};
+use dfs_core::{BootTime, Ino, Seq, new_inode};
 use dfs_proto::v1;
 pub use links::Naming;
 
@@ -108,11 +110,15 @@ impl Cache {
         self.dirs.get(&dir).is_some_and(|known| known.delegated.is_some())
     }
 
-    /// Ends a delegation, because another client accesses the directory at `seq`.
-    pub(in crate::metadata) fn undelegate(&mut self, dir: Ino, seq: Seq) {
-        self.recent.raise(Key::Listing(dir), seq);
-        if let Some(known) = self.dirs.peek_mut(&dir) {
+    /// Ends a delegation, because another client accesses the inode at `seq`.
+    pub(in crate::metadata) fn undelegate(&mut self, ino: Ino, seq: Seq, now: BootTime) {
+        self.recent.raise(Key::Listing(ino), seq);
+        self.demand.recalled(now, ino);
+        if let Some(known) = self.dirs.peek_mut(&ino) {
             known.delegated = None;
+        }
+        if let Some(node) = self.nodes.peek_mut(&ino) {
+            node.delegated = false;
         }
     }
 

@@ -227,6 +227,7 @@ impl Meta for Fake {
 
     unused! {
         lookup_path: LookupPathReq => EntryRep;
+        delegate: DelegateReq => DelegateRep;
         set_attr: SetAttrReq => AttrRep;
         create: CreateReq => CreateRep;
         mknod: MknodReq => EntryRep;

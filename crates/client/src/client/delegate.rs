@@ -1,0 +1,44 @@
+//! Requests delegations when changes keep waiting for the server
+//! (`docs/internals/design/delegated-directories.md`).
+
+use crate::client::Client;
+use crate::metadata::Key;
+use dfs_core::access::Credentials;
+use dfs_core::{Ino, Seq};
+use dfs_proto::v1;
+use std::sync::Arc;
+
+impl Client {
+    /// Reports the directories of a completed change that are still not delegated.
+    pub(super) fn changed_names_synchronously(self: &Arc<Self>, creds: &Credentials, keys: &[Key]) {
+        let mut dirs = keys.iter().filter_map(|key| match key {
+            Key::Name(dir, _) => Some(*dir),
+            Key::Attr(_) | Key::Listing(_) | Key::Dir(_) => None,
+        });
+        if let Some(dir) = dirs.find(|dir| !self.metadata.is_delegated(*dir)) {
+            self.missed_delegation(creds, dir);
+        }
+    }
+
+    /// Reports a change that waited for the server because `ino` is not delegated. May request
+    /// delegations in the background.
+    pub(crate) fn missed_delegation(self: &Arc<Self>, creds: &Credentials, ino: Ino) {
+        if !self.session.delegates() || !self.acknowledges_early() {
+            return;
+        }
+        let (client, creds) = (Arc::clone(self), creds.clone());
+        let Some(budget) = self.metadata.missed_delegation(ino) else { return };
+        self.runtime.spawn(async move {
+            let wanted = client.metadata.wanted_delegations(ino, budget);
+            let (stamp, inos) = (client.metadata.stamp(), wanted.iter().map(|ino| ino.0).collect());
+            let reply = match wanted.is_empty() {
+                true => Ok(v1::DelegateRep::default()),
+                false => client.rpc.call(&creds, v1::DelegateReq { caller: None, inos }).await,
+            };
+            let reply = reply.inspect_err(|error| tracing::debug!(%error, "no delegations"));
+            let v1::DelegateRep { as_of, inos, .. } = reply.unwrap_or_default();
+            let granted: Vec<Ino> = inos.into_iter().map(Ino).collect();
+            client.metadata.delegations_granted(stamp, Seq(as_of), &wanted, &granted);
+        });
+    }
+}

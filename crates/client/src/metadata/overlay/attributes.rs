@@ -1,0 +1,196 @@
+//! Attributes and extended attributes changed ahead of the server
+//! (`docs/internals/design/delegated-directories.md`).
+
+use crate::metadata::cache::Cache;
+use crate::metadata::unconfirmed::Effect;
+use crate::metadata::{Key, Metadata, RequestStamp, Xattrs};
+use dfs_core::attr::{Attr, Kind, SetAttr};
+use dfs_core::time::Timestamp;
+use dfs_core::{Ino, Seq};
+use dfs_proto::v1;
+use std::sync::Arc;
+
+/// The local effect of a change of attributes.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct AttrChange {
+    /// Without a size.
+    pub(crate) set: SetAttr,
+    /// All extended attributes after the change, if it affects them.
+    pub(crate) xattrs: Option<Xattrs>,
+}
+
+impl Metadata {
+    /// The inodes whose recall must wait for a change of `ino`: itself, and the directory of a
+    /// private file.
+    pub(crate) fn recalled_for(&self, ino: Ino) -> Vec<Ino> {
+        [ino].into_iter().chain(self.cache().home(ino)).collect()
+    }
+
+    /// Changes an inode's attributes ahead of the server, if no other client can observe them and
+    /// `may` accepts the current ones. Returns the change's number. Replies about it are ignored
+    /// until [`confirm_set_attr`](Self::confirm_set_attr) or [`undo_set_attr`](Self::undo_set_attr).
+    pub fn change_early(
+        &self,
+        ino: Ino,
+        set: SetAttr,
+        at: Timestamp,
+        may: impl FnOnce(&Attr) -> bool,
+    ) -> Option<u64> {
+        self.apply_early(ino, at, |attr, _| may(attr).then_some(AttrChange { set, xattrs: None }))
+    }
+
+    /// Like [`change_early`](Self::change_early). `change` gets the attributes and, if they are
+    /// known, the extended attributes.
+    pub(crate) fn apply_early(
+        &self,
+        ino: Ino,
+        at: Timestamp,
+        change: impl FnOnce(&Attr, Option<&Xattrs>) -> Option<AttrChange>,
+    ) -> Option<u64> {
+        self.cache().apply_early(ino, at, change)
+    }
+
+    /// Confirms change `number` with the attributes from the reply.
+    pub fn confirm_set_attr(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
+        self.cache().confirm_set_attr(stamp, mark, attr, number);
+    }
+
+    /// Undoes change `number`, which the server refused.
+    pub fn undo_set_attr(&self, ino: Ino, number: u64) {
+        let mut cache = self.cache();
+        cache.end_change_early(ino, number);
+        cache.forget(&Key::Attr(ino));
+    }
+}
+
+impl Cache {
+    fn apply_early(
+        &mut self,
+        ino: Ino,
+        at: Timestamp,
+        change: impl FnOnce(&Attr, Option<&Xattrs>) -> Option<AttrChange>,
+    ) -> Option<u64> {
+        let attr = self.attr(ino).filter(|attr| attr.nlink > 0)?.clone();
+        let is_possible = match attr.kind {
+            Kind::Directory => self.is_quiet(ino),
+            _ => self.is_exclusive(ino) && !self.unconfirmed.files.contains_key(&ino),
+        };
+        if !is_possible {
+            return None;
+        }
+        let known = if attr.has_xattrs { self.xattrs(ino) } else { Some(Arc::default()) };
+        let AttrChange { set, xattrs } = change(&attr, known.as_deref())?;
+        let has_xattrs = xattrs.as_ref().map(|all| !all.is_empty());
+        if let Some(all) = xattrs {
+            self.nodes.get_mut(&ino)?.xattrs = Some(Arc::new(all));
+        }
+        *self.unconfirmed.dirs.entry(ino).or_default() += 1;
+        Some(self.begin_early_change(ino, Effect { links: 0, set, has_xattrs, at }))
+    }
+
+    fn confirm_set_attr(&mut self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
+        let (as_of, ino) = (Seq(mark.as_of), attr.ino);
+        self.end_change_early(ino, number);
+        if self.is_deferring(&Key::Attr(ino)) {
+            // The local state is newer.
+            return self.changed_here(Key::Attr(ino), as_of);
+        }
+        // The cached extended attributes already include the change.
+        let xattrs = self.nodes.peek(&ino).and_then(|node| node.xattrs.clone());
+        self.own_attr(stamp, as_of, mark.promised_attr, attr);
+        if let Some(node) = self.nodes.peek_mut(&ino).filter(|node| node.attr.is_some()) {
+            node.xattrs = xattrs;
+        }
+    }
+
+    fn end_change_early(&mut self, ino: Ino, number: u64) {
+        self.unconfirmed.pending.end(ino, number);
+        self.end_early_change(ino);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::overlay::tests::{delegated, make};
+    use crate::metadata::plain_attr;
+    use crate::metadata::tests::{name, promised};
+    use dfs_core::attr::SetTime;
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp { seconds, ..Timestamp::default() }
+    }
+
+    fn mode(mode: u32) -> SetAttr {
+        SetAttr { mode: Some(mode), ..SetAttr::default() }
+    }
+
+    fn shown(metadata: &Metadata, dir: Ino) -> (u32, i64, u64) {
+        let attr = metadata.attr(dir).unwrap();
+        (attr.mode, attr.mtime.seconds, attr.size)
+    }
+
+    #[test]
+    fn early_setattr_stays_visible_across_older_replies() {
+        let (metadata, dir) = delegated();
+        let stamp = metadata.stamp();
+        make(&metadata, dir, 1).unwrap();
+        let old = SetAttr { mtime: Some(SetTime::To(at(7))), ..SetAttr::default() };
+        let one = metadata.change_early(dir, old, at(50), |_| true).unwrap();
+        let two = metadata.change_early(dir, mode(0o711), at(60), |_| true).unwrap();
+        assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
+        assert!(make(&metadata, dir, 2).is_none(), "it could overtake them");
+        let of_server = |attr_ver, mode, mtime| {
+            let attr = plain_attr(dir, Kind::Directory);
+            Attr { attr_ver, mode, mtime: at(mtime), size: 1, ..attr }
+        };
+        let file = plain_attr(Ino(101), Kind::File);
+        metadata.confirm_create(stamp, &promised(10), of_server(2, 0o755, 40), &name(1), file);
+        metadata.confirm_set_attr(stamp, &promised(11), of_server(3, 0o755, 7), one);
+        assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
+        metadata.confirm_set_attr(stamp, &promised(12), of_server(4, 0o711, 7), two);
+        assert_eq!(shown(&metadata, dir), (0o711, 7, 1));
+        assert!(make(&metadata, dir, 2).is_some());
+    }
+
+    #[test]
+    fn refused_early_setattr_drops_the_cached_attributes() {
+        let (metadata, dir) = delegated();
+        assert!(metadata.change_early(dir, mode(0o700), at(5), |_| false).is_none());
+        let number = metadata.change_early(dir, mode(0o700), at(5), |_| true).unwrap();
+        metadata.undo_set_attr(dir, number);
+        assert_eq!(metadata.attr(dir), None);
+        metadata.store_attr(metadata.stamp(), &promised(9), plain_attr(dir, Kind::Directory));
+        assert!(make(&metadata, dir, 1).is_some());
+    }
+
+    #[test]
+    fn early_setattr_needs_a_delegation_and_a_confirmed_create() {
+        let (metadata, dir) = delegated();
+        let file = make(&metadata, dir, 1).unwrap();
+        assert!(metadata.change_early(file.ino, mode(0o600), at(5), |_| true).is_none());
+        let what = v1::inval_item::What::Undelegate(dir.0);
+        let items = vec![v1::InvalItem { what: Some(what) }];
+        metadata.push(&v1::Inval { seq: 7, items });
+        assert!(metadata.change_early(dir, mode(0o700), at(5), |_| true).is_none());
+    }
+
+    #[test]
+    fn file_with_an_early_change_keeps_its_promise_and_its_extended_attributes() {
+        let (metadata, _) = delegated();
+        let (stamp, file) = (metadata.stamp(), plain_attr(Ino(9), Kind::File));
+        metadata.store_attr(stamp, &promised(1), file.clone());
+        let all = vec![(b"user.a".to_vec(), b"1".to_vec())];
+        let change = |_: &Attr, _: Option<&Xattrs>| {
+            Some(AttrChange { set: mode(0o600), xattrs: Some(all.clone()) })
+        };
+        assert!(metadata.apply_early(file.ino, at(5), change).is_none(), "it is not delegated");
+        metadata.delegations_granted(stamp, Seq(2), &[file.ino], &[file.ino]);
+        let number = metadata.apply_early(file.ino, at(5), change).unwrap();
+        let after = Attr { mode: 0o600, has_xattrs: true, ctime: at(5), ..file };
+        assert_eq!(metadata.attr(after.ino).as_ref(), Some(&after));
+        assert!(!metadata.release_promises(100).attrs.contains(&after.ino));
+        metadata.confirm_set_attr(stamp, &promised(3), Attr { attr_ver: 2, ..after }, number);
+        assert_eq!(metadata.xattrs(Ino(9)).as_deref(), Some(&all));
+    }
+}

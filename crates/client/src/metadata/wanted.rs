@@ -1,0 +1,211 @@
+//! Selects the inodes for a request for delegations, and records the result
+//! (`docs/internals/design/delegated-directories.md`).
+
+use super::cache::Cache;
+use super::demand::Budget;
+use super::{Key, Metadata, RequestStamp, Target};
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::{BootTime, Ino, Seq};
+use std::collections::{HashSet, VecDeque};
+
+/// Entries that one selection examines under the cache's lock.
+const SCAN_MAX: usize = 65_536;
+/// Ancestors that are followed. Stale attributes could form a cycle.
+const DEPTH_MAX: usize = 256;
+
+impl Metadata {
+    /// Whether no other client can observe the attributes of an inode without a recall.
+    pub(crate) fn is_exclusive(&self, ino: Ino) -> bool {
+        self.cache().is_exclusive(ino)
+    }
+
+    /// Records a change that waited for the server because `ino` is not delegated. After `Some`,
+    /// the caller must end with [`delegations_granted`](Self::delegations_granted).
+    pub(crate) fn missed_delegation(&self, ino: Ino) -> Option<Budget> {
+        let (now, last_dir) = (self.clock.now(), self.last_dir(ino));
+        let mut cache = self.cache();
+        let is_file = cache.peek_attr(ino).is_some_and(|attr| attr.kind != Kind::Directory);
+        let dir = if is_file { last_dir? } else { ino };
+        cache.demand.missed(now, ino, dir)
+    }
+
+    /// `missed` and its directory's files. If the burst of changes began in another directory, also
+    /// the cached tree that contains both, nearest first.
+    pub(crate) fn wanted_delegations(&self, missed: Ino, budget: Budget) -> Vec<Ino> {
+        let now = self.clock.now();
+        self.cache().wanted(now, missed, budget)
+    }
+
+    /// Records that the server delegated `granted`, a part of `wanted`, as of `as_of`.
+    pub(crate) fn delegations_granted(
+        &self,
+        stamp: RequestStamp,
+        as_of: Seq,
+        wanted: &[Ino],
+        granted: &[Ino],
+    ) {
+        let (now, granted) = (self.clock.now(), granted.iter().collect::<HashSet<_>>());
+        let mut cache = self.cache();
+        cache.demand.answered(now, wanted.iter().map(|ino| (*ino, granted.contains(ino))));
+        for &ino in wanted.iter().filter(|ino| granted.contains(ino)) {
+            cache.delegated_on_request(stamp, as_of, ino);
+        }
+    }
+}
+
+impl Cache {
+    fn peek_attr(&self, ino: Ino) -> Option<&Attr> {
+        self.nodes.peek(&ino)?.attr.as_ref()
+    }
+
+    pub(super) fn is_exclusive(&self, ino: Ino) -> bool {
+        self.dirs.peek(&ino).is_some_and(|dir| dir.delegated.is_some())
+            || self.nodes.peek(&ino).is_some_and(|node| node.delegated)
+            || self.home(ino).is_some()
+    }
+
+    fn delegated_on_request(&mut self, stamp: RequestStamp, as_of: Seq, ino: Ino) {
+        // A release of a promise that crossed the reply has ended the delegation.
+        if self.leaving.contains(&Key::Attr(ino)) || self.leaving.contains(&Key::Dir(ino)) {
+            return;
+        }
+        self.delegated(stamp, as_of, ino);
+        // A recall that overtook the reply has raised the sequence number of this key.
+        let is_valid = stamp.era == self.era && self.recent.allows(&Key::Listing(ino), as_of);
+        if let Some(node) = self.nodes.peek_mut(&ino).filter(|_| is_valid) {
+            node.delegated = node.attr.as_ref().is_some_and(|attr| attr.kind != Kind::Directory);
+        }
+    }
+
+    fn is_wanted(&self, now: BootTime, ino: Ino) -> bool {
+        let is_eligible = self.peek_attr(ino).is_some_and(|attr| match attr.kind {
+            Kind::Directory => attr.nlink > 0 && self.dirs.contains(&ino),
+            _ => attr.nlink == 1,
+        });
+        is_eligible && !self.is_exclusive(ino) && !self.demand.is_paused(now, ino)
+    }
+
+    /// A directory and its cached ancestors, nearest first.
+    fn ancestors(&self, dir: Ino) -> impl Iterator<Item = Ino> + '_ {
+        let parent = |dir: &Ino| self.peek_attr(*dir).map(|a| a.parent).filter(|up| up != dir);
+        std::iter::successors(Some(dir), parent).take(DEPTH_MAX)
+    }
+
+    /// The cached entries of a directory, in the order in which programs list them.
+    fn entries(&self, dir: Ino) -> Vec<Ino> {
+        let Some(known) = self.dirs.peek(&dir) else { return Vec::new() };
+        if let Some(listing) = &known.listing {
+            return listing.items.iter().map(|item| item.ino).collect();
+        }
+        let present = known.names.values().filter_map(|entry| match entry.target? {
+            Target::Present(ino) => Some(ino),
+            Target::Absent => None,
+        });
+        let mut inos: Vec<Ino> = present.take(SCAN_MAX).collect();
+        inos.sort_unstable();
+        inos
+    }
+
+    fn wanted(
+        &self,
+        now: BootTime,
+        missed: Ino,
+        Budget { inodes, dir, origin }: Budget,
+    ) -> Vec<Ino> {
+        if !self.is_wanted(now, missed) {
+            return Vec::new();
+        }
+        let above_origin: Vec<Ino> = self.ancestors(origin).collect();
+        let common = self.ancestors(dir).position(|up| above_origin.contains(&up));
+        let is_spread = dir != origin && common.is_some();
+        let mut queue: VecDeque<Ino> = self.ancestors(dir).take(common.unwrap_or(0) + 1).collect();
+        let mut seen: HashSet<Ino> = queue.iter().copied().chain([missed]).collect();
+        let mut wanted = vec![missed];
+        while let Some(dir) = queue.pop_front()
+            && wanted.len() < inodes
+            && seen.len() < SCAN_MAX
+        {
+            if self.demand.is_paused(now, dir) {
+                continue;
+            }
+            wanted.extend((dir != missed && self.is_wanted(now, dir)).then_some(dir));
+            for ino in self.entries(dir).into_iter().filter(|ino| seen.insert(*ino)) {
+                match self.peek_attr(ino).is_some_and(|attr| attr.kind == Kind::Directory) {
+                    true => queue.extend(is_spread.then_some(ino)),
+                    false => wanted.extend(self.is_wanted(now, ino).then_some(ino)),
+                }
+            }
+        }
+        wanted.truncate(inodes);
+        wanted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::ManualClock;
+    use crate::metadata::tests::{name, promised};
+    use crate::metadata::{Item, Listing, plain_attr};
+    use dfs_proto::v1;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    /// Directory 1 has 2 and 3, and 2 has 4 and 5. Directory `n` has the files `n`0 and `n`1.
+    fn tree() -> Metadata {
+        let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
+        let stamp = metadata.stamp();
+        for dir in 1..=5 {
+            let attr =
+                Attr { parent: Ino((dir / 2).max(1)), ..plain_attr(Ino(dir), Kind::Directory) };
+            metadata.store_attr(stamp, &promised(1), attr);
+            let subdirs = [2 * dir, 2 * dir + 1].into_iter().filter(|sub| *sub <= 5);
+            let files = [10 * dir, 10 * dir + 1].map(|file| (file, Kind::File));
+            for (file, kind) in files {
+                metadata.store_attr(stamp, &promised(1), plain_attr(Ino(file), kind));
+            }
+            let item = |(n, kind)| Item { name: name(n), ino: Ino(n), kind, cookie: 256 + n };
+            let items = subdirs.map(|sub| (sub, Kind::Directory)).chain(files).map(item).collect();
+            metadata.store_listing(stamp, Seq(1), Ino(dir), Listing::new(0, Arc::new(items)));
+        }
+        metadata
+    }
+
+    fn wanted(metadata: &Metadata, missed: u64, dir: u64, origin: u64, inodes: usize) -> Vec<u64> {
+        let budget = Budget { inodes, dir: Ino(dir), origin: Ino(origin) };
+        metadata.wanted_delegations(Ino(missed), budget).iter().map(|ino| ino.0).collect()
+    }
+
+    #[test]
+    fn request_covers_the_smallest_tree_that_contains_the_burst() {
+        let metadata = tree();
+        assert_eq!(wanted(&metadata, 2, 2, 2, 99), [2, 20, 21]);
+        assert_eq!(wanted(&metadata, 21, 2, 2, 99), [21, 2, 20]);
+        assert_eq!(wanted(&metadata, 4, 4, 5, 99), [4, 40, 41, 2, 20, 21, 5, 50, 51]);
+        assert_eq!(wanted(&metadata, 4, 4, 3, 99).len(), 15);
+        assert_eq!(wanted(&metadata, 4, 4, 3, 4), [4, 40, 41, 2]);
+    }
+
+    #[test]
+    fn delegated_and_refused_inodes_are_not_requested_again() {
+        let metadata = tree();
+        let asked = [5, 50, 40, 41].map(Ino);
+        metadata.delegations_granted(metadata.stamp(), Seq(2), &asked, &[Ino(40)]);
+        assert_eq!(wanted(&metadata, 4, 4, 5, 99), [4, 2, 20, 21]);
+    }
+
+    #[test]
+    fn recall_that_overtakes_the_reply_ends_the_delegation() {
+        let metadata = tree();
+        let recall = |seq, ino| {
+            let items = vec![v1::InvalItem { what: Some(v1::inval_item::What::Undelegate(ino)) }];
+            metadata.push(&v1::Inval { seq, items });
+        };
+        let (stamp, asked) = (metadata.stamp(), [2, 20, 3, 30].map(Ino));
+        [2, 20].into_iter().for_each(|ino| recall(7, ino));
+        metadata.delegations_granted(stamp, Seq(6), &asked, &asked);
+        assert_eq!(asked.map(|ino| metadata.is_exclusive(ino)), [false, false, true, true]);
+        recall(8, 30);
+        assert!(!metadata.is_exclusive(Ino(30)));
+    }
+}
