@@ -25,6 +25,7 @@ mod permissions;
 mod programs;
 mod secured;
 mod server;
+mod sharing;
 mod strict;
 #[path = "../surface/mod.rs"]
 mod surface;

@@ -4,7 +4,7 @@ use crate::server::Server;
 use std::collections::BTreeMap;
 
 /// RPCs that no system call causes: session management, release of idle leases, inode number
-/// preallocation, and file store registration and heartbeats.
+/// preallocation, requests for delegations, and file store registration and heartbeats.
 const BACKGROUND: &[&str] = &[
     "control",
     "establish",
@@ -13,6 +13,7 @@ const BACKGROUND: &[&str] = &[
     "close",
     "release",
     "reserve",
+    "delegate",
     "store_register",
     "store_beat",
 ];

@@ -283,10 +283,11 @@ impl History {
         past.turns.values_mut().flatten().filter(is_in_doubt).for_each(|turn| turn.counted = None);
     }
 
-    /// Allows a machine's unsynced namespace changes in this period to become visible late.
+    /// Allows a machine's unsynced changes of names and modes in this period to become visible late.
     pub fn doubt_names(&self, machine: &str, when: (Duration, Duration)) {
         let mut past = self.0.borrow_mut();
-        let names = past.registers.iter_mut().filter(|(of, _)| matches!(of, Register::Name(_)));
+        let is_early = |of: &Register| matches!(of, Register::Name(_) | Register::Mode(_));
+        let names = past.registers.iter_mut().filter(|(of, _)| is_early(of));
         let writes = names.flat_map(|(_, accesses)| &mut accesses.writes);
         writes.for_each(|access| access.doubt(machine, when));
         past.races.values_mut().for_each(|race| race.doubt(machine, when));

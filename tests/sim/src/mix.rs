@@ -34,6 +34,8 @@ pub enum Verb {
     BufferRange,
     /// Memory pressure on the machine.
     Shrink,
+    /// Only a pause.
+    Idle,
 }
 
 /// The default weights.

@@ -92,6 +92,7 @@ impl Program {
             Verb::ReadRange => return self.read_range().await,
             Verb::WriteRange => return self.write_range(false).await,
             Verb::BufferRange => return self.write_range(true).await,
+            Verb::Idle => return self.linger(4 * self.scenario.pause).await,
             Verb::Shrink => {
                 self.history.note(format_args!("{}: memory is short", self.machine));
                 return self.kernel.shrink();

@@ -50,6 +50,8 @@ pub enum Homes {
     Shared,
     /// One machine works in its directory, and the others only look into it.
     Watched,
+    /// Like `Watched`, but the others are idle most of the time.
+    Glanced,
 }
 
 /// Which machines fail, and when.
@@ -402,6 +404,34 @@ const FOCUSED: &[Scenario] = &[
             ..NO_AMBUSH
         }),
         ..TOKENS
+    },
+    // A writer evicts readers that keep returning, and changes the attributes of files early.
+    Scenario {
+        name: "evictions",
+        mix: &[(Chmod, 12), (Replace, 2), (Rename, 1), (Unlink, 1)],
+        homes: Homes::Glanced,
+        calls: 250,
+        pause: Duration::from_millis(4),
+        flaws: DELAYS,
+        ..CONTENDED
+    },
+    Scenario {
+        name: "eviction-crashes",
+        mix: &[(Chmod, 12), (Replace, 2), (Rename, 1), (Unlink, 1), (Mkdir, 1), (Rmdir, 1)],
+        homes: Homes::Glanced,
+        calls: 150,
+        faults: Faults::Random,
+        ..CONTENDED
+    },
+    // A new file replaces another one while earlier changes are in flight.
+    Scenario {
+        name: "replacements",
+        mix: &[(Replace, 4), (Rename, 6), (Unlink, 1), (Stat, 2)],
+        clients: Some(2),
+        homes: Homes::Own(Some(0.02)),
+        calls: 150,
+        pause: Duration::from_millis(1),
+        ..CONTENDED
     },
 ];
 

@@ -103,6 +103,9 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
                 _ if world.scenario.homes == Homes::Watched && name != world.homes[0] => {
                     Mix::weighted(&[(Verb::Stat, 3), (Verb::List, 1)])
                 }
+                _ if world.scenario.homes == Homes::Glanced && name != world.homes[0] => {
+                    Mix::weighted(&[(Verb::Stat, 4), (Verb::List, 1), (Verb::Idle, 15)])
+                }
                 [] => Mix::of(world.seed),
                 weights => Mix::weighted(weights),
             },
@@ -145,7 +148,7 @@ impl World {
         let usual = [0.02, 0.1, 0.5, 1.0][random.random_range(0..4)];
         let (homes, visits) = match scenario.homes {
             Homes::Own(visits) => (clients.clone(), visits.unwrap_or(usual)),
-            Homes::Shared | Homes::Watched => (clients[..1].to_vec(), 1.0),
+            Homes::Shared | Homes::Watched | Homes::Glanced => (clients[..1].to_vec(), 1.0),
         };
         World {
             seed,

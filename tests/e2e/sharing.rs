@@ -1,0 +1,209 @@
+//! Changes in a tree that another mount has read (`docs/internals/design/delegated-directories.md`).
+
+use dfs_tests::mount::Mount;
+use dfs_tests::server::Server;
+use dfs_tests::world::World;
+use dfs_tests::{budget, shell, sys, wait, world};
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(240);
+const DIRS: usize = 3;
+const FILES: usize = 8;
+
+fn files(mount: &Mount) -> Vec<PathBuf> {
+    (0..DIRS * FILES).map(|n| mount.at(format!("t/d{}/f{n}", n % DIRS))).collect()
+}
+
+/// A writer and a reader, which has cached the whole tree.
+fn shared_tree(w: &World) -> (Server, Mount, Mount) {
+    let (server, writer, reader) = w.two_mounts();
+    for file in files(&writer) {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, b"old").unwrap();
+    }
+    for mount in [&reader, &writer] {
+        assert_eq!(sys::names(&mount.at("t")).unwrap().len(), DIRS);
+        for file in files(mount) {
+            assert_eq!(sys::names(file.parent().unwrap()).unwrap().len(), FILES);
+            assert_eq!(fs::read(file).unwrap(), b"old");
+        }
+    }
+    (server, writer, reader)
+}
+
+fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().mode() & 0o7777
+}
+
+/// Repeats `work` until it completes while the server is stopped, so without any round trip.
+fn until_without_round_trips(server: &Server, writer: &Mount, work: impl Fn() + Clone + Send + 'static) {
+    wait::until_true(LIMIT, "changes without round trips", || {
+        // These changes request the delegations.
+        work();
+        work();
+        fs::File::open(writer.path()).unwrap().sync_all().unwrap();
+        server.process().stop();
+        let changes = wait::start("changes", work.clone());
+        let has_ended = changes.ends_within(Duration::from_secs(1)).is_some();
+        server.process().resume();
+        if !has_ended {
+            changes.within(LIMIT);
+        }
+        has_ended
+    });
+}
+
+/// Makes the writer obtain delegations of all directories and files below `t`.
+fn take_over(server: &Server, writer: &Mount) {
+    let files = files(writer);
+    let dirs: Vec<PathBuf> = files[..DIRS].iter().map(|f| f.parent().unwrap().into()).collect();
+    let top = writer.at("t");
+    until_without_round_trips(server, writer, move || {
+        files.iter().for_each(|file| chmod(file, 0o600));
+        dirs.iter().chain([&top]).for_each(|dir| chmod(dir, 0o700));
+    });
+}
+
+#[test]
+fn sharing_attribute_changes_need_no_round_trip_despite_an_idle_reader() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        take_over(&server, &writer);
+        for (n, (own, other)) in files(&writer).iter().zip(files(&reader)).enumerate() {
+            let bits = 0o600 | n as u32;
+            chmod(own, bits);
+            assert_eq!(mode(&other), bits, "{other:?}");
+        }
+        let is_old = |file: &PathBuf| fs::read(file).unwrap() == b"old";
+        let (are_old, calls) = budget::of(&server, || files(&reader).iter().all(is_old));
+        assert!(are_old && !calls.keys().any(|op| op.contains("content")), "{calls:?}");
+    });
+}
+
+#[test]
+fn sharing_extended_attributes_change_without_a_round_trip() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        let own = files(&writer);
+        until_without_round_trips(&server, &writer, move || {
+            for file in &own {
+                sys::set_xattr(file, "user.a", file.as_os_str().as_encoded_bytes()).unwrap();
+                assert_eq!(sys::list_xattrs(file).unwrap(), ["user.a"]);
+            }
+        });
+        for (own, other) in files(&writer).iter().zip(files(&reader)) {
+            let value = sys::get_xattr(&other, "user.a").unwrap();
+            assert_eq!(value, own.as_os_str().as_encoded_bytes());
+            sys::remove_xattr(own, "user.a").unwrap();
+            assert!(sys::list_xattrs(&other).unwrap().is_empty());
+        }
+    });
+}
+
+#[test]
+fn sharing_names_change_without_a_round_trip_despite_an_idle_reader() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        let (own, round) = (files(&writer), Arc::new(AtomicUsize::new(0)));
+        let named = |file: &Path, round: usize| match round {
+            0 => file.to_owned(),
+            _ => file.with_extension(round.to_string()),
+        };
+        let rounds = Arc::clone(&round);
+        until_without_round_trips(&server, &writer, move || {
+            let n = rounds.fetch_add(1, Ordering::Relaxed);
+            own.iter().for_each(|file| fs::rename(named(file, n), named(file, n + 1)).unwrap());
+        });
+        for file in files(&reader) {
+            assert!(!file.exists(), "{file:?}");
+            assert_eq!(fs::read(named(&file, round.load(Ordering::Relaxed))).unwrap(), b"old");
+        }
+    });
+}
+
+#[test]
+fn sharing_file_that_is_open_elsewhere_changes_synchronously() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        let (own, open) = (files(&writer), fs::File::open(&files(&reader)[0]).unwrap());
+        let others = own[1..].to_vec();
+        until_without_round_trips(&server, &writer, move || others.iter().for_each(|f| chmod(f, 0o600)));
+        for bits in 0o601..0o610 {
+            chmod(&own[0], bits);
+            assert_eq!(open.metadata().unwrap().mode() & 0o777, bits);
+        }
+    });
+}
+
+#[test]
+fn sharing_reader_keeps_its_working_directory_and_follows_a_move() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        let mut command = Command::new("sleep");
+        command.arg("1000").current_dir(reader.at("t/d0"));
+        let program = shell::Running::start(command);
+        take_over(&server, &writer);
+        assert_eq!(program.folder(), reader.at("t/d0"));
+        fs::rename(writer.at("t/d0"), writer.at("t/moved")).unwrap();
+        // The rename waits only briefly for the other mount's lookup.
+        wait::until_true(LIMIT, "the new path", || program.folder() == reader.at("t/moved"));
+    });
+}
+
+#[test]
+fn sharing_write_after_an_early_change_of_times_is_newer() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        take_over(&server, &writer);
+        let long_ago = nix::sys::time::TimeVal::new(1_000_000_000, 0);
+        for file in files(&writer) {
+            fs::write(&file, b"old").unwrap();
+            nix::sys::stat::utimes(&file, &long_ago, &long_ago).unwrap();
+            fs::write(&file, b"new").unwrap();
+        }
+        assert!(files(&reader).iter().all(|f| fs::metadata(f).unwrap().mtime() > 1_000_000_000));
+    });
+}
+
+#[test]
+fn sharing_saving_by_rename_and_copying_send_no_separate_attribute_changes() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        take_over(&server, &writer);
+        let total = (DIRS * FILES) as u64;
+        // A file that stays open for 10 ms is created separately, and its mode set afterwards.
+        wait::until_true(LIMIT, "most files to be created with their mode", || {
+            let script = "sed -i s/old/new/ t/*/* && rm -rf u && cp -a t u && sync .";
+            let (_, calls) = budget::of(&server, || shell::script(LIMIT, writer.path(), script));
+            assert_eq!(calls.get("rename"), Some(&total), "{calls:?}");
+            calls.get("setxattr").is_none_or(|count| *count < total / 2)
+        });
+        for file in files(&reader) {
+            let copy = reader.at("u").join(file.strip_prefix(reader.at("t")).unwrap());
+            for file in [file, copy] {
+                assert_eq!((fs::read(&file).unwrap(), mode(&file)), (b"new".to_vec(), 0o600));
+            }
+        }
+    });
+}
+
+#[test]
+fn sharing_delegated_files_show_their_changes_after_a_crash_of_the_server() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        take_over(&server, &writer);
+        files(&writer).iter().for_each(|file| chmod(file, 0o640));
+        server.kill_and_restart();
+        assert!(files(&reader).iter().all(|file| mode(file) == 0o640));
+    });
+}
