@@ -9,65 +9,20 @@ import ctypes
 import multiprocessing
 import os
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
 from multiprocessing.synchronize import Barrier
 from pathlib import Path
 
+from network import ROUTER, connect_router, new_host, running, shell
+
 MIB = 1 << 20
 STORES = 4
-NAME_SERVER = "10.77.0.254:7440"
+NAME_SERVER = f"{ROUTER}:7440"
 READ_WRITE = 2
 # Bytes per write, and per mount.
 WORKLOADS = [(4096, 32 * MIB), (65536, 64 * MIB), (MIB, 64 * MIB)]
-
-
-def shell(script: str, namespace_of: int | None = None) -> None:
-    """Run a script, optionally in the network namespace of another process."""
-    enter = ["nsenter", f"--net=/proc/{namespace_of}/ns/net"] if namespace_of else []
-    subprocess.run([*enter, "sh", "-ec", script], check=True)
-
-
-@contextlib.contextmanager
-def running(*command: str) -> Iterator[subprocess.Popen[bytes]]:
-    process = subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    )
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait()
-
-
-def new_host(stack: contextlib.ExitStack) -> int:
-    """Create a network namespace, and return the ID of a process in it."""
-    holder = stack.enter_context(
-        running("unshare", "--net", "sh", "-c", "ip link set lo up; echo; exec cat")
-    )
-    assert holder.stdout is not None
-    holder.stdout.readline()
-    return holder.pid
-
-
-def connect_router(stack: contextlib.ExitStack, work: Path, router: int, delay_ms: int) -> None:
-    """Link this namespace to the router. The delay is added in user space, so it needs no netem."""
-    if delay_ms:
-        for side in ("near", "far"):
-            stack.enter_context(running("vde_switch", "-s", str(work / side), "-t", side))
-            shell(f"timeout 10 sh -c 'until [ -S {work / side}/ctl ]; do sleep 0.1; done'")
-        stack.enter_context(
-            running("wirefilter", "-v", f"{work}/near:{work}/far", "-d", str(delay_ms))
-        )
-    else:
-        shell("ip link add near type veth peer name far")
-    shell(f"ip link set far netns {router}; ip address add 10.77.0.100 peer 10.77.0.254 dev near")
-    shell("ip link set lo up; ip link set near up; ip route add default via 10.77.0.254")
-    shell("ip address add 10.77.0.254 peer 10.77.0.100 dev far; ip link set far up", router)
-    shell("echo 1 > /proc/sys/net/ipv4/ip_forward", router)
 
 
 def start_cluster(stack: contextlib.ExitStack, work: Path, args: argparse.Namespace) -> None:
@@ -96,11 +51,11 @@ def start_cluster(stack: contextlib.ExitStack, work: Path, args: argparse.Namesp
             router,
         )
         shell(
-            f"ip address add 10.77.0.254 peer {address} dev {link}; tc qdisc add dev {link} {cap}",
+            f"ip address add {ROUTER} peer {address} dev {link}; tc qdisc add dev {link} {cap}",
             router,
         )
-        shell(f"ip address add {address} peer 10.77.0.254 dev up0; ip link set up0 up", host)
-        shell(f"ip route add default via 10.77.0.254; tc qdisc add dev up0 {cap}", host)
+        shell(f"ip address add {address} peer {ROUTER} dev up0; ip link set up0 up", host)
+        shell(f"ip route add default via {ROUTER}; tc qdisc add dev up0 {cap}", host)
         serve(
             host, link, "--role=store", f"--listen={address}:7440", f"--name-server={NAME_SERVER}"
         )
