@@ -1,0 +1,289 @@
+"""Starts, mounts and stops each file system. Servers run on the far side of the link."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+import urllib.request
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import ClassVar
+
+from network import ROUTER
+
+WAIT_S = 120
+METRICS = f"{ROUTER}:9440"
+Command = list[str | Path]
+
+
+class BenchError(Exception):
+    """A file system or a workload did not work."""
+
+
+def as_user(name: str) -> Command:
+    user = pwd.getpwnam(name)
+    return ["setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups"]
+
+
+def find_program(name: str) -> str | None:
+    """Search the PATH and Debian's directories for servers."""
+    postgres = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
+    return shutil.which(
+        name, path=":".join(map(str, [*os.get_exec_path(), "/usr/sbin", *postgres]))
+    )
+
+
+def program(name: str) -> str:
+    return find_program(name) or name
+
+
+def accepts_connections(port: int) -> bool:
+    with socket.socket() as probe:
+        probe.settimeout(5)
+        return probe.connect_ex((ROUTER, port)) == 0
+
+
+class System:
+    """A new file system with its defaults and one replica."""
+
+    # The programs that it needs, and how to install them.
+    programs: ClassVar[tuple[str, ...]] = ()
+    install_hint = ""
+    # The user who runs the workloads.
+    user = "root"
+    # Rows whose final checks it is known to fail, with the reason. Those checks are left out.
+    defects: ClassVar[dict[str, str]] = {}
+
+    def __init__(self, directory: Path, logs: Path, server_host: int) -> None:
+        self.directory, self.logs = directory, logs
+        self.on_server: Command = ["nsenter", f"--net=/proc/{server_host}/ns/net"]
+        self.environment = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(directory),
+            "TMPDIR": str(directory),
+            "DFS_IDENTITIES": str(directory / "identities"),
+        }
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def start(self) -> None:
+        """Start the servers."""
+        raise NotImplementedError
+
+    def mount_command(self, point: Path, cache: str) -> Command:
+        """Return a command that mounts the file system and stays in the foreground."""
+        raise NotImplementedError
+
+    def calls(self) -> Counter[str]:
+        """Return the server's count of each request, if it reports them."""
+        return Counter()
+
+    def run(self, *command: str | Path) -> str:
+        """Run a command to its end and return its output."""
+        done = subprocess.run(
+            command,
+            cwd=self.directory,
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=WAIT_S,
+        )
+        if done.returncode:
+            raise BenchError(f"{command[0]} exited with {done.returncode}: {done.stderr.strip()}")
+        return done.stdout.strip()
+
+    def spawn(self, name: str, command: Command, is_ready: Callable[[], bool]) -> None:
+        """Start a process in the background and wait until it is ready."""
+        with (self.logs / f"{name}.log").open("ab") as log:
+            self.processes[name] = subprocess.Popen(
+                command,
+                cwd=self.directory,
+                env=self.environment,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        self.wait_until(f"{name} to start", is_ready)
+
+    def serve(self, name: str, port: int, *command: str | Path) -> None:
+        """Start a server and wait until it listens."""
+        self.spawn(name, [*self.on_server, *command], lambda: accepts_connections(port))
+
+    def wait_until(self, what: str, condition: Callable[[], bool]) -> None:
+        """Poll a condition for as long as all processes are running."""
+        deadline = time.monotonic() + WAIT_S
+        while not condition():
+            for name, process in self.processes.items():
+                if process.poll() is not None:
+                    raise BenchError(f"{name} exited with {process.returncode}")
+            if time.monotonic() > deadline:
+                raise BenchError(f"waited {WAIT_S} s for {what}")
+            time.sleep(0.02)
+
+    def mount(self, side: str) -> None:
+        """Mount `a` or `b` with an empty cache, in place of its previous mount."""
+        point, name = self.directory / side, f"mount-{side}"
+        if name in self.processes:
+            self.run("umount", point)
+            self.processes[name].wait(WAIT_S)
+        point.mkdir(exist_ok=True)
+        cache = tempfile.mkdtemp(prefix="cache-", dir=self.directory)
+        self.spawn(name, self.mount_command(point, cache), point.is_mount)
+
+    def wait_until_writable(self) -> None:
+        """Wait for the data servers to register, which they do after they start to listen."""
+        write = ["dd", "if=/dev/zero", "of=a/probe", "bs=256k", "count=1", "conv=fsync"]
+
+        def is_writable() -> bool:
+            with contextlib.suppress(BenchError):
+                self.run(*as_user(self.user), *write)
+                return True
+            return False
+
+        # SeaweedFS accepts one write, and then stalls the next until 15 s after its start.
+        for _ in range(2):
+            self.wait_until("a write to succeed", is_writable)
+
+    def stop(self) -> None:
+        """Discard the mounts and kill all processes."""
+        for side in "ab":
+            # --force aborts the FUSE connection, which frees any process that waits on it.
+            detach = ["umount", "--force", "--lazy", "--no-canonicalize", self.directory / side]
+            subprocess.run(list(map(str, detach)), stderr=subprocess.DEVNULL)
+        for process in reversed(self.processes.values()):
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+
+
+def dfs_program(name: str) -> Path:
+    return Path(os.environ["DFS_BIN_DIR"], name)
+
+
+class Dfs(System):
+    """A single dfs server without authentication."""
+
+    def start(self) -> None:
+        """Start the server."""
+        self.start_server()
+
+    def start_server(self, *flags: str) -> None:
+        """Start the single server or the name server."""
+        listen = (f"--listen={ROUTER}:7440", f"--metrics-listen={METRICS}")
+        self.serve("server", 7440, dfs_program("dfs-server"), "--data=data", *listen, *flags)
+
+    def mount_command(self, point: Path, cache: str) -> Command:
+        """Return the command of `dfs-fuse`."""
+        return [dfs_program("dfs-fuse"), "-f", ROUTER, point, "-o", f"cache={cache}"]
+
+    def calls(self) -> Counter[str]:
+        """Read `dfs_rpc_total` from the metrics."""
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with direct.open(f"http://{METRICS}/metrics", timeout=WAIT_S) as reply:
+            counts = re.findall(r'(?m)^dfs_rpc_total\{op="(.+)"\} (\d+)$', reply.read().decode())
+        return Counter({request: int(count) for request, count in counts})
+
+
+class DfsSecure(Dfs):
+    """dfs with authentication and the default invitation, which squashes root."""
+
+    # Exists everywhere, and differs from `nobody`, which a squashed root becomes.
+    user = "daemon"
+
+    def start(self) -> None:
+        """Start the server and log in."""
+        server = dfs_program("dfs-server")
+        self.run(server, "secure", "--data=data")
+        self.start_server(f"--root-owner={self.user}")
+        invitation = self.run(*self.on_server, server, "invite", "bench", "--data=data")
+        self.run(dfs_program("dfs"), "login", f"--server={ROUTER}", invitation)
+
+
+class DfsPostgres(Dfs):
+    """A dfs name server with its metadata in PostgreSQL, and a separate file store."""
+
+    programs = ("initdb", "postgres", "pg_isready")
+    install_hint = "apt install postgresql"
+
+    def start(self) -> None:
+        """Start the database and both servers."""
+        database, postgres = self.directory / "database", as_user("postgres")
+        database.mkdir()
+        shutil.chown(database, "postgres")
+        self.run(*postgres, program("initdb"), "--auth=trust", "--no-sync", database)
+        is_ready = [*self.on_server, program("pg_isready"), "--quiet", "--host=127.0.0.1"]
+        # System V memory ends with the IPC namespace, whereas files in /dev/shm would stay.
+        options: Command = ["-D", database, "-k", "", "--dynamic-shared-memory-type=sysv"]
+        self.spawn(
+            "postgres",
+            [*self.on_server, *postgres, program("postgres"), *options],
+            lambda: subprocess.run(is_ready, env=self.environment).returncode == 0,
+        )
+        url = "postgresql://postgres@127.0.0.1/postgres"
+        self.start_server("--role=name", "--replicas=1", f"--metadata={url}")
+        flags = ("--data=store", f"--listen={ROUTER}:7441", f"--name-server={ROUTER}:7440")
+        self.serve("store", 7441, dfs_program("dfs-server"), "--role=store", *flags)
+
+
+class MooseFs(System):
+    """A MooseFS master and one chunk server."""
+
+    programs = ("mfsmaster", "mfschunkserver", "mfsmount")
+    install_hint = "apt install moosefs-master moosefs-chunkserver moosefs-client"
+
+    def start(self) -> None:
+        """Write the configuration and start both servers."""
+        here = self.directory
+        (here / "chunks").mkdir()
+        (here / "metadata.mfs").write_text("MFSM NEW")
+        (here / "exports.cfg").write_text("* / rw,alldirs,maproot=0:0\n")
+        (here / "disks.cfg").write_text(f"{here}/chunks\n")
+        # MooseFS would otherwise raise its priority above that of the workload and the link.
+        (here / "mfs.cfg").write_text(
+            f"NICE_LEVEL=0\nWORKING_USER=root\nWORKING_GROUP=root\nMASTER_HOST={ROUTER}\n"
+            f"DATA_PATH={here}\nEXPORTS_FILENAME={here}/exports.cfg\n"
+            f"HDD_CONF_FILENAME={here}/disks.cfg\n"
+        )
+        for name, port in (("mfsmaster", 9421), ("mfschunkserver", 9422)):
+            self.serve(name, port, program(name), "-f", "-c", here / "mfs.cfg", "start")
+
+    def mount_command(self, point: Path, cache: str) -> Command:
+        """Return the command of `mfsmount`, which has no disk cache."""
+        return [program("mfsmount"), "-f", "-H", ROUTER, "-o", "mfsnice=0", point]
+
+
+class SeaweedFs(System):
+    """A SeaweedFS master, volume server and filer in one process."""
+
+    programs = ("weed",)
+    install_hint = "install the conda-forge package seaweedfs and add its bin directory to PATH"
+    defects: ClassVar = {"cp-a": "SeaweedFS 4.18 leaves the copies with modes 600 and 700"}
+
+    def start(self) -> None:
+        """Start the server."""
+        # It creates sockets with fixed names in /tmp, so it gets its own directory as /tmp.
+        private_tmp = ("unshare", "--mount", "sh", "-c", 'mount --bind . /tmp && exec "$@"', "sh")
+        flags = ("-dir=/tmp", f"-ip={ROUTER}", "-volume.max=40", "-master.volumeSizeLimitMB=256")
+        self.serve("server", 18888, *private_tmp, program("weed"), "server", "-filer", *flags)
+
+    def mount_command(self, point: Path, cache: str) -> Command:
+        """Return the command of `weed mount`."""
+        flags = (f"-dir={point}", f"-cacheDir={cache}", f"-localSocket={point.name}.sock")
+        return [program("weed"), "mount", f"-filer={ROUTER}:8888", *flags]
+
+
+SYSTEMS: dict[str, type[System]] = {
+    "dfs": Dfs,
+    "dfs-secure": DfsSecure,
+    "dfs-postgres": DfsPostgres,
+    "moosefs": MooseFs,
+    "seaweedfs": SeaweedFs,
+}
