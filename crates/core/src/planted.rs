@@ -36,7 +36,6 @@ faults! {
     "A file is renamed before its close has sent its requests." RenamedBeforeClose,
     "An inode is delegated on request while another client still caches it." DelegatedWhileCached,
     "A file's delegation is released before its changes have arrived." FileDelegationLeftEarly,
-    "A rename over a name overtakes the changes in flight." RenameOvertakes,
     // Leases.
     "A lease is granted while another client holds it." LeaseShared,
     "A lease is released before its writes are committed." LeaseLeftDirty,

@@ -7,7 +7,6 @@ use crate::rpc::Order;
 use crate::sending::{self, StartedTask};
 use crate::transport::Call;
 use dfs_core::access::Credentials;
-use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +36,7 @@ pub(crate) async fn run<Q: Call>(
     creds: &Credentials,
     touched: Vec<Key>,
     request: Q,
-    mut order: Order,
+    order: Order,
     apply: impl FnOnce(&Client, &Q::Reply) -> Result<()> + Send + 'static,
 ) -> Result<Q::Reply> {
     client.session.gate().await?;
@@ -49,9 +48,6 @@ pub(crate) async fn run<Q: Call>(
     // The pending changes, if the server orders this one after them (`order_after_pending`).
     let predecessors = if awaits_pending { order.after.clone() } else { Vec::new() };
     let follows = !predecessors.is_empty();
-    if follows && planted(Fault::RenameOvertakes) {
-        order.after.clear();
-    }
     let work = async move {
         let client = &running.client;
         if awaits_pending && !follows {

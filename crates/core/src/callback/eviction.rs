@@ -19,12 +19,12 @@ fn promises_of(wanted: Key) -> (Ino, impl Iterator<Item = Key> + Clone) {
 }
 
 impl CallbackManager {
-    /// Whether only the promises of other sessions stand in the way of a delegation.
+    /// Whether only the promises of other sessions stand in the way of a delegation. Open holds do
+    /// not: they outlast the handle, and a handle without a promise shows nothing without a recall.
     pub fn may_delegate(&self, now: BootTime, session: SessionId, wanted: Key) -> bool {
         let (ino, mut keys) = promises_of(wanted);
         keys.all(|key| self.promises.is_intact(session, key) && !self.heat.is_hot(now, key))
             && self.queues.get(&session).is_some_and(|queue| queue.drop_all.is_none())
-            && self.holds.of(ino).all(|holder| holder == session)
             && self.intents.holders(ino).all(|m| self.mutations[&m].origin == session)
             && self.delegated_from(session, wanted).is_none()
             && !self.is_recalled(session, ino)

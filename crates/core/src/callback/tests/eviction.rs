@@ -92,12 +92,12 @@ fn inodes_are_delegated_only_after_the_reader_has_acknowledged() {
 }
 
 #[test]
-fn reader_that_returns_or_has_the_file_open_prevents_the_delegation() {
+fn reader_that_returns_prevents_the_delegation_but_an_open_hold_does_not() {
     let mut rig = Rig::shared();
     let (number, _) = rig.evict(WRITER);
     assert!(rig.read(READER, Key::Attr(DIR)));
     rig.ack(READER, number, &[FILE]);
-    assert_eq!(rig.delegate(WRITER), [false, false]);
+    assert_eq!(rig.delegate(WRITER), [false, true]);
 }
 
 #[test]
