@@ -8,11 +8,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(240);
+const LIMIT: Duration = Duration::from_secs(180);
 const DIRS: usize = 3;
 const FILES: usize = 8;
 
@@ -45,33 +43,32 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().mode() & 0o7777
 }
 
-/// Repeats `work` until it completes while the server is stopped, so without any round trip.
-fn until_without_round_trips(server: &Server, writer: &Mount, work: impl Fn() + Clone + Send + 'static) {
-    wait::until_true(LIMIT, "changes without round trips", || {
-        // These changes request the delegations.
-        work();
-        work();
-        fs::File::open(writer.path()).unwrap().sync_all().unwrap();
-        server.process().stop();
-        let changes = wait::start("changes", work.clone());
-        let has_ended = changes.ends_within(Duration::from_secs(1)).is_some();
-        server.process().resume();
-        if !has_ended {
-            changes.within(LIMIT);
-        }
-        has_ended
-    });
+/// Waits until `change` has completed for each path while the server was stopped, so without a
+/// round trip. On a busy machine a single call may wait for its reply in spite of a delegation.
+fn until_without_round_trip(server: &Server, paths: &[PathBuf], change: fn(&Path)) {
+    for path in paths {
+        wait::until_true(LIMIT, &format!("a change of {path:?} without a round trip"), || {
+            server.process().stop();
+            let its = path.clone();
+            let task = wait::start("a change", move || change(&its));
+            let has_ended = task.ends_within(Duration::from_millis(300)).is_some();
+            server.process().resume();
+            if !has_ended {
+                task.within(LIMIT);
+                // This burst requests the delegations.
+                paths.iter().for_each(|path| change(path));
+            }
+            fs::File::open(path.parent().unwrap()).unwrap().sync_all().unwrap();
+            has_ended
+        });
+    }
 }
 
-/// Makes the writer obtain delegations of all directories and files below `t`.
+/// Makes the writer obtain delegations of `t` and everything below it.
 fn take_over(server: &Server, writer: &Mount) {
-    let files = files(writer);
-    let dirs: Vec<PathBuf> = files[..DIRS].iter().map(|f| f.parent().unwrap().into()).collect();
-    let top = writer.at("t");
-    until_without_round_trips(server, writer, move || {
-        files.iter().for_each(|file| chmod(file, 0o600));
-        dirs.iter().chain([&top]).for_each(|dir| chmod(dir, 0o700));
-    });
+    let dirs = (0..DIRS).map(|n| writer.at(format!("t/d{n}")));
+    let all: Vec<PathBuf> = files(writer).into_iter().chain(dirs).chain([writer.at("t")]).collect();
+    until_without_round_trip(server, &all, |path| chmod(path, 0o700));
 }
 
 #[test]
@@ -94,12 +91,9 @@ fn sharing_attribute_changes_need_no_round_trip_despite_an_idle_reader() {
 fn sharing_extended_attributes_change_without_a_round_trip() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
-        let own = files(&writer);
-        until_without_round_trips(&server, &writer, move || {
-            for file in &own {
-                sys::set_xattr(file, "user.a", file.as_os_str().as_encoded_bytes()).unwrap();
-                assert_eq!(sys::list_xattrs(file).unwrap(), ["user.a"]);
-            }
+        until_without_round_trip(&server, &files(&writer), |file| {
+            sys::set_xattr(file, "user.a", file.as_os_str().as_encoded_bytes()).unwrap();
+            assert_eq!(sys::list_xattrs(file).unwrap(), ["user.a"]);
         });
         for (own, other) in files(&writer).iter().zip(files(&reader)) {
             let value = sys::get_xattr(&other, "user.a").unwrap();
@@ -114,30 +108,23 @@ fn sharing_extended_attributes_change_without_a_round_trip() {
 fn sharing_names_change_without_a_round_trip_despite_an_idle_reader() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
-        let (own, round) = (files(&writer), Arc::new(AtomicUsize::new(0)));
-        let named = |file: &Path, round: usize| match round {
-            0 => file.to_owned(),
-            _ => file.with_extension(round.to_string()),
-        };
-        let rounds = Arc::clone(&round);
-        until_without_round_trips(&server, &writer, move || {
-            let n = rounds.fetch_add(1, Ordering::Relaxed);
-            own.iter().for_each(|file| fs::rename(named(file, n), named(file, n + 1)).unwrap());
+        until_without_round_trip(&server, &files(&writer), |file| {
+            let other = file.with_extension("other");
+            if file.exists() { fs::rename(file, other) } else { fs::rename(other, file) }.unwrap();
         });
-        for file in files(&reader) {
-            assert!(!file.exists(), "{file:?}");
-            assert_eq!(fs::read(named(&file, round.load(Ordering::Relaxed))).unwrap(), b"old");
+        for dir in (0..DIRS).map(|n| format!("t/d{n}")) {
+            let names = sys::names(&writer.at(&dir)).unwrap();
+            assert_eq!((names.len(), names), (FILES, sys::names(&reader.at(&dir)).unwrap()));
         }
     });
 }
 
 #[test]
-fn sharing_file_that_is_open_elsewhere_changes_synchronously() {
+fn sharing_file_that_is_open_elsewhere_shows_every_change() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
         let (own, open) = (files(&writer), fs::File::open(&files(&reader)[0]).unwrap());
-        let others = own[1..].to_vec();
-        until_without_round_trips(&server, &writer, move || others.iter().for_each(|f| chmod(f, 0o600)));
+        until_without_round_trip(&server, &own[1..], |file| chmod(file, 0o600));
         for bits in 0o601..0o610 {
             chmod(&own[0], bits);
             assert_eq!(open.metadata().unwrap().mode() & 0o777, bits);
@@ -191,7 +178,7 @@ fn sharing_saving_by_rename_and_copying_send_no_separate_attribute_changes() {
         for file in files(&reader) {
             let copy = reader.at("u").join(file.strip_prefix(reader.at("t")).unwrap());
             for file in [file, copy] {
-                assert_eq!((fs::read(&file).unwrap(), mode(&file)), (b"new".to_vec(), 0o600));
+                assert_eq!((fs::read(&file).unwrap(), mode(&file)), (b"new".to_vec(), 0o700));
             }
         }
     });
