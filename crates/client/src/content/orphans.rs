@@ -32,8 +32,7 @@ impl OrphanReaper {
 
     /// Whether the cache shows that the inode is linked, which is nearly always the case.
     pub(crate) fn has_names(&self, ino: Ino) -> bool {
-        let attr = self.client.metadata.attr(ino);
-        !self.client.ttl().is_zero() && attr.is_some_and(|attr| attr.nlink > 0)
+        !self.client.ttl().is_zero() && self.client.metadata.has_links(ino)
     }
 
     async fn is_orphan(&self, ino: Ino) -> bool {

@@ -233,6 +233,12 @@ impl Metadata {
         self.cache().attr(ino).cloned()
     }
 
+    /// Whether an inode has a name, disregarding a local change that is still running. The reply to
+    /// that change reports the removal of a last name.
+    pub(crate) fn has_links(&self, ino: Ino) -> bool {
+        self.cache().peek_attr(ino).is_some_and(|attr| attr.nlink > 0)
+    }
+
     /// The cached target of a name.
     pub fn name(&self, dir: Ino, name: &Name) -> Option<Target> {
         self.cache().name(dir, name)

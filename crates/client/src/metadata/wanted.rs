@@ -54,7 +54,7 @@ impl Metadata {
 }
 
 impl Cache {
-    fn peek_attr(&self, ino: Ino) -> Option<&Attr> {
+    pub(super) fn peek_attr(&self, ino: Ino) -> Option<&Attr> {
         self.nodes.peek(&ino)?.attr.as_ref()
     }
 

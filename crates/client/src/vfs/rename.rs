@@ -159,8 +159,9 @@ fn apply_rename(
     }
     client.metadata.own_attr(stamp, &mark, moved);
     if let Some(replaced) = replaced {
+        // In this order, a concurrent close either sees the removal or is seen to be over.
+        client.metadata.own_attr(stamp, &mark, replaced.clone());
         client.keep_orphan(&replaced, &what.open);
-        client.metadata.own_attr(stamp, &mark, replaced);
     }
     let (from_ino, to_ino) = (from.ino, to.ino);
     let left = NameChange { dir: from, name: &what.name, target, edit };
