@@ -408,7 +408,7 @@ impl Peer {
     }
 
     /// Removes features that the peer must not use. A single-user peer gets no delegations, because
-    /// files in a delegated directory are created with the credentials that the client states.
+    /// its client cannot predict refusals: the user's groups or tickets can change in a session.
     pub fn limit(&self, features: &mut Vec<String>) {
         if matches!(self.speaker, TrustLevel::One(_)) {
             features.retain(|feature| feature != DELEGATION);

@@ -96,7 +96,7 @@ forward! { NameServer:
     async fn make_file(caller: &Caller, guard: Guard, make: MakeFile, left_over: bool)
         -> Result<Applied> = mutator.make_file;
     async fn make_received(caller: &Caller, guard: Guard, make: MakeFile, left_over: bool)
-        -> Result<Applied> = mutator.make_received;
+        -> Result<Applied> = mutator.make_file;
     async fn lookup(caller: &Caller, dir: Ino, name: &Name)
         -> Result<(Option<Attr>, Promised)> = reader.lookup;
     async fn lookup_path(caller: &Caller, dir: Ino, path: &[Name])

@@ -187,9 +187,6 @@ impl Writer {
         if let Some(stored) = self.check_objects(caller, grant.ino, &change.commit().extents)? {
             return Ok((stored, false));
         }
-        if matches!(change, FileChange::Create { .. }) {
-            self.mutator.check_made_ahead()?;
-        }
         let ranges = change.ranges();
         let applied = self.apply(caller.clone(), grant, change).await?;
         self.end_upload(caller.sid, Some(upload));
@@ -423,7 +420,7 @@ impl Writer {
                 self.mutator.mutate(caller, mutation).await
             }
             FileChange::Create { make, left_over } => {
-                self.mutator.make_received(&caller, grant, *make, left_over).await
+                self.mutator.make_file(&caller, grant, *make, left_over).await
             }
         }
     }

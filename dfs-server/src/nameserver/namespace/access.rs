@@ -107,7 +107,7 @@ impl Access {
         if !caller.is_tracked() || ino == caller.who.reach.root || ino == NO_INODE {
             return Ok(());
         }
-        let was_looked_up = |ino| self.lookups.contains(&*self.state.store, caller.sid, ino);
+        let was_looked_up = |ino| self.was_looked_up(caller.sid, ino);
         if was_looked_up(ino)? || self.has_lease(caller, ino) {
             return Ok(());
         }
@@ -120,6 +120,11 @@ impl Access {
             was_looked_up,
         )?;
         self.record_lookup(caller, ino)
+    }
+
+    /// Whether the session has looked an inode up, or has created it.
+    pub(super) fn was_looked_up(&self, sid: SessionId, ino: Ino) -> Result<bool> {
+        self.lookups.contains(&*self.state.store, sid, ino)
     }
 
     /// Checks a number that a request without a session has supplied. Fails with `AccessDenied`,
@@ -230,7 +235,10 @@ impl Access {
         }
         let Some(Inode { attr, .. }) = self.state.store.inode(ino)? else {
             // Created in a delegated directory and not yet sent to the server.
-            return Ok(caller.who.openers == Openers::Anybody && ino < self.state.first_ino);
+            let is_reserved = self.state.lock().reserved.has(caller.sid, ino);
+            let is_own = is_reserved || self.has_lease(caller, ino);
+            let is_trusted = caller.who.openers == Openers::Anybody;
+            return Ok((is_trusted || is_own) && ino < self.state.first_ino);
         };
         let cx = self.state.context(caller);
         let permitted = match write {

@@ -17,3 +17,4 @@ pub(crate) mod lookups;
 pub(crate) mod mutate;
 pub(crate) mod preallocation;
 pub(crate) mod reads;
+pub(crate) mod reservations;

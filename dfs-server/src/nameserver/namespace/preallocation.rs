@@ -2,10 +2,12 @@
 //! tell the server, and creates such files (`docs/internals/design/delegated-directories.md`).
 
 use super::mutate::Mutator;
+use super::reservations;
 use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::{Applied, Guard, Mutation};
 use crate::nameserver::op::MakeFile;
+use dfs_core::access::Openers;
 use dfs_core::grant::{self, Mode};
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, SessionId, limits};
@@ -28,58 +30,42 @@ impl Mutator {
         let count = count.clamp(1, limits::RESERVED_PER_REQUEST);
         self.state.lock().sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
         let ino = Ino(self.state.commit_work(Work::Inos(count)).await?.number);
-        let mut machines = self.state.lock();
-        // The session may have ended meanwhile; its numbers would then leak.
-        machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
-        let fence = Fence(machines.draw(count).0);
-        for n in 0..u64::from(count) {
-            machines.reserved.add(caller.sid, Ino(ino.0 + n), Fence(fence.0 + n));
+        let fence = {
+            let mut machines = self.state.lock();
+            // The session may have ended meanwhile; its numbers would then leak.
+            machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
+            let fence = Fence(machines.draw(count).0);
+            for n in 0..u64::from(count) {
+                machines.reserved.add(caller.sid, Ino(ino.0 + n), Fence(fence.0 + n));
+            }
+            fence
+        };
+        if caller.who.openers != Openers::Anybody && !caller.is_ephemeral {
+            reservations::record(&self.state, caller.sid, (ino, fence), count).await?;
         }
         Ok(PreallocatedRange { ino, fence, count })
     }
 
-    /// Consumes a preallocated number for an inode that needs no grant. Fails with `Invalid` under
-    /// root squash, or with `Fenced` if the number was not allocated to the session.
+    /// Consumes a preallocated number for an inode that needs no grant. Fails with `Fenced` if the
+    /// number was not allocated to the session.
     pub(super) fn use_number(&self, caller: &Caller, (ino, fence): (Ino, Fence)) -> Result<()> {
-        self.check_made_ahead()?;
-        // The owner of a number from a previous run is unknown. The inode is created only if the
-        // number is unused.
-        let given =
-            self.state.was_given_before(GrantId(fence.0), fence) && ino < self.state.first_ino;
+        // The numbers that a previous run gave to a trusted client are not recorded. The inode is
+        // created only if the number is unused.
+        let given = caller.who.openers == Openers::Anybody
+            && self.state.was_given_before(GrantId(fence.0), fence)
+            && ino < self.state.first_ino;
         if given || self.state.lock().reserved.take(caller.sid, ino, fence) {
             return Ok(());
         }
         Err(not_preallocated(caller.sid, ino))
     }
 
-    /// Fails with `Invalid` if clients may not create inodes before they tell the server.
-    pub fn check_made_ahead(&self) -> Result<()> {
-        if !self.state.settings.root_squash {
-            return Ok(());
-        }
-        let text = "deferred creation is not supported with root squash";
-        Err(FsError::new(Code::Invalid, text))
-    }
-
-    /// Creates a file that the client already created locally, with its preallocated write grant.
-    ///
-    /// Fails as [`Mutator::make_received`], or with `Invalid` under root squash.
-    pub async fn make_file(
-        self: &Arc<Self>,
-        caller: &Caller,
-        guard: Guard,
-        make: MakeFile,
-        left_over: bool,
-    ) -> Result<Applied> {
-        self.check_made_ahead()?;
-        self.make_received(caller, guard, make, left_over).await
-    }
-
-    /// Creates a file with a preallocated number, such as an upload through the path API.
+    /// Creates a file with a preallocated number and write grant: a deferred create of a client,
+    /// or an upload through the path API.
     ///
     /// Fails as a create or a commit does, or with `Fenced` if the number was not allocated to the
     /// session or its grant is gone.
-    pub async fn make_received(
+    pub async fn make_file(
         self: &Arc<Self>,
         caller: &Caller,
         guard: Guard,
@@ -93,7 +79,10 @@ impl Mutator {
         };
         let mutation = Mutation { guards: vec![guard], ..Mutation::new(make) };
         let made = self.mutate(caller.clone(), mutation).await;
-        if drawn && made.is_err() {
+        if made.is_ok() && guard.ino < self.state.first_ino {
+            // Reclaiming its grant has left a restored number reserved.
+            self.state.lock().reserved.remove(caller.sid, guard.ino);
+        } else if drawn && made.is_err() {
             // The inode number is still unused, so the client may retry with it.
             let mut machines = self.state.lock();
             let Guard { ino, grant: id, fence } = guard;
@@ -120,7 +109,7 @@ impl Mutator {
             let text = format!("session {} has too many grants", caller.sid);
             return Err(FsError::new(Code::NoLocks, text));
         }
-        // The owner of a number from a previous run is unknown. The file is created only if the
+        // `could_hold` has checked a number from a previous run. The file is created only if the
         // number is unused.
         let given = self.state.was_given_before(guard.grant, guard.fence)
             && guard.ino < self.state.first_ino;

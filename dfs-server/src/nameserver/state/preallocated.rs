@@ -44,6 +44,18 @@ impl Reserved {
         had
     }
 
+    /// Whether the session has a number.
+    pub fn has(&self, sid: SessionId, ino: Ino) -> bool {
+        self.of.get(&sid).is_some_and(|own| own.numbers.contains_key(&ino))
+    }
+
+    /// Consumes a number, whatever its fence.
+    pub fn remove(&mut self, sid: SessionId, ino: Ino) {
+        if let Some(own) = self.of.get_mut(&sid) {
+            own.numbers.remove(&ino);
+        }
+    }
+
     /// Forgets a closed session.
     pub fn forget(&mut self, sid: SessionId) {
         self.of.remove(&sid);
