@@ -20,6 +20,7 @@ use super::namespace::history::{self, History};
 use super::namespace::lock_check::LockCheck;
 use super::namespace::mutate::Mutator;
 use super::namespace::reads::Reader;
+use super::namespace::reservations;
 use super::op::PERSISTENT_LOCKS_USED_KEY;
 use super::session::Sessions;
 use super::session::traffic::Traffic;
@@ -86,6 +87,7 @@ impl NameServer {
         let state = State::start(setup, objects, settings)?;
         let server = NameServer::assemble(state, Start { now, position, counted, has_lookups })?;
         server.load(recovered);
+        reservations::restore(&server.state, &server.access);
         Ok(Arc::new(server))
     }
 

@@ -118,7 +118,7 @@ impl Sessions {
             delegates,
             prefetches: true,
             batched_releases: false,
-            defers_squashed: false,
+            defers_squashed: true,
             calls_in_turn: true,
             tokens: true,
             has_stores: self.state.objects.is_shared() && stores == StoresFor::All,

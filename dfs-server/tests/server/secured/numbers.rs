@@ -272,6 +272,54 @@ fn upload_is_reclaimed_only_for_a_file_that_the_client_may_write() {
 }
 
 #[test]
+fn restricted_client_creates_only_with_its_own_numbers_after_a_restart() {
+    run(async {
+        let site = Site::start().await;
+        let dir = administrator(&site).await.mkdir("d", 0o777).await;
+        let (mut clients, mut ranges) = (Vec::new(), Vec::new());
+        for name in ["host", "other"] {
+            let client = Client::new(&site, name, &["--host"]).await;
+            let request = ReserveReq { caller: client.caller(), count: 2 };
+            ranges.push(client.call::<ReserveRep>("Coherence.Reserve", request).await);
+            clients.push(client);
+        }
+        let site = site.restart().await;
+        for client in &mut clients {
+            client.wire = connect(&site, &client.certified).await;
+        }
+        let host = &clients[0];
+        let grant = |range: &ReserveRep| {
+            let (ino, fence) = (range.first_ino, range.first_grant);
+            ReclaimGrant { ino, grant: fence, fence, write: true, ..Default::default() }
+        };
+        let grants = ranges.iter().map(grant).collect();
+        let request = ReclaimReq { caller: host.caller(), grants, ..Default::default() };
+        let lost = host.call::<ReclaimRep>("Session.Reclaim", request).await.lost;
+        assert_eq!(lost.iter().map(|lost| lost.ino).collect::<Vec<_>>(), [ranges[1].first_ino]);
+        for client in &clients {
+            let done = ReclaimDoneReq { caller: client.caller(), leader_epoch: 0 };
+            client.call::<ReclaimDoneRep>("Session.ReclaimDone", done).await;
+        }
+        for (range, is_own) in ranges.iter().zip([true, false]) {
+            let (ino, fence) = (range.first_ino, range.first_grant);
+            let (name, at) = (format!("f{ino}").into(), Some(Timestamp::default()));
+            // The creator claims to be root.
+            let create = Some(Box::new(NewFile { dir, name, at, ..Default::default() }));
+            let (caller, grant) = (host.caller(), fence);
+            let request = CommitReq { caller, ino, grant, fence, create, ..Default::default() };
+            assert_eq!(host.may("Coherence.Commit", request).await, is_own);
+            let (caller, name) = (host.caller(), format!("d{ino}").into());
+            let (ino, fence) = (ino + 1, fence + 1);
+            let request = MkdirReq { caller, dir, name, ino, fence, at, ..Default::default() };
+            assert_eq!(host.may("Meta.Mkdir", request).await, is_own);
+        }
+        let request = GetAttrReq { caller: host.caller(), ino: ranges[0].first_ino };
+        let attr = host.call::<AttrRep>("Meta.GetAttr", request).await.attr.unwrap();
+        assert_eq!((attr.uid, attr.gid), (65_534, 65_534));
+    });
+}
+
+#[test]
 fn write_and_truncate_clear_set_id_bits_unless_the_caller_is_privileged() {
     run(async {
         let site = Site::start().await;
