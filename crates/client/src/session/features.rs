@@ -11,6 +11,7 @@ pub(super) struct ServerFeatures {
     calls_in_turn: bool,
     tokens: bool,
     delegates: bool,
+    pub(super) defers_squashed: bool,
 }
 
 impl ServerFeatures {
@@ -21,6 +22,7 @@ impl ServerFeatures {
             calls_in_turn: attached.calls_in_turn,
             tokens: attached.tokens,
             delegates: attached.delegates,
+            defers_squashed: attached.defers_squashed,
         }
     }
 }
