@@ -1,6 +1,7 @@
 //! Permission checks on a mount must match those of ext4, which holds the test directory.
 
 mod calls;
+mod early;
 mod new_files;
 mod privileges;
 mod random;

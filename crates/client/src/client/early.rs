@@ -48,7 +48,22 @@ impl Client {
     /// Whether this client ever acknowledges a change before the server has.
     pub(crate) fn acknowledges_early(&self) -> bool {
         // A soft mount can time out, which would undo the change.
-        self.config.patience == RetryPolicy::Hard && !self.session.root_squash()
+        self.config.patience == RetryPolicy::Hard && self.session.predicts_callers()
+    }
+
+    /// Fetches the extended attributes of a delegated directory if they are not cached, because
+    /// early changes of its names depend on its ACLs. Returns whether it fetched them.
+    ///
+    /// Errors: those of waiting for an unreachable server.
+    pub(crate) async fn fetch_acls(&self, dir: Ino) -> Result<bool> {
+        if !self.metadata.needs_acls(dir) || !self.acknowledges_early() {
+            return Ok(false);
+        }
+        match Box::pin(self.xattrs(dir)).await {
+            // The synchronous change reports a refusal.
+            Err(error) if matches!(error.code, Code::AccessDenied | Code::Stale) => Ok(false),
+            fetched => fetched.map(|_| true),
+        }
     }
 
     /// Applies a namespace change locally and sends it to the server. Returns true if it is in

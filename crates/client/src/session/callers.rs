@@ -10,6 +10,13 @@ impl Session {
         self.multiuser || self.state().root_squash
     }
 
+    /// Whether the server executes an early change with the credentials that
+    /// [`seen_by_the_server`](Self::seen_by_the_server) predicts.
+    pub(crate) fn predicts_callers(&self) -> bool {
+        let state = self.state();
+        !self.multiuser && (!state.root_squash || state.features.defers_squashed)
+    }
+
     /// The server user to which all calls are mapped, if any.
     pub fn acts_as(&self) -> Option<Credentials> {
         self.state().acts_as.clone().filter(|_| !self.multiuser)

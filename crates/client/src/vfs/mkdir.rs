@@ -4,11 +4,11 @@
 use super::{Entry, Found, Vfs};
 use crate::client::Client;
 use crate::client::early::{ChangeScope, EarlyChange};
-use crate::metadata::{Key, RequestStamp, Target};
-use dfs_core::access::{self, Credentials};
-use dfs_core::attr::{Attr, Kind, MKDIR_MODE, MODE_MASK, NewMode};
+use crate::metadata::{Key, Parent, RequestStamp, Target};
+use dfs_core::access::Credentials;
+use dfs_core::attr::{Kind, MKDIR_MODE, MODE_MASK, NewMode};
 use dfs_core::name::Name;
-use dfs_core::{BootTime, Code, Ino, Result, new_inode};
+use dfs_core::{BootTime, Code, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
@@ -59,16 +59,13 @@ impl Vfs {
         if !possible {
             return Ok(false);
         }
+        client.fetch_acls(dir).await?;
         let Some(reserved) = self.content.sender.take_inode(now) else { return Ok(false) };
         let mode = NewMode { mode: mode.mode & MKDIR_MODE, ..mode };
         let known_here = |at| {
-            let child = |dir: &Attr| {
-                let may = access::permits(creds, dir, None, access::WRITE | access::EXEC);
-                let attr =
-                    new_inode::plain_child(reserved.ino, Kind::Directory, mode, dir, creds, at);
-                (may && dir.nlink < u32::MAX).then_some(attr)
-            };
-            client.metadata.defer(dir, name, child)?;
+            let child =
+                |dir: &Parent| dir.new_child(creds, reserved.ino, Kind::Directory, mode, at);
+            client.metadata.create_early(dir, name, child)?;
             let (ino, fence, at) = (reserved.ino.0, reserved.fence.0, Some(convert::time_to(at)));
             let request = v1::MkdirReq { ino, fence, at, ..request.clone() };
             Some((request, PendingMkdir { dir, name: name.clone(), ino: reserved.ino, now }))

@@ -4,10 +4,10 @@
 use super::Vfs;
 use crate::client::Client;
 use crate::client::early::{ChangeScope, EarlyChange};
-use crate::metadata::{Key, Naming, RequestStamp};
+use crate::metadata::{Key, Naming, Parent, RequestStamp};
 use crate::transport::Call;
 use dfs_core::Result;
-use dfs_core::access::{self, Credentials};
+use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::time::Timestamp;
 use dfs_proto::{convert, v1};
@@ -43,12 +43,14 @@ impl Vfs {
     where
         Q: Call<Reply: LinkReply>,
     {
-        let may = |dir: &Attr, child: &Attr| {
-            access::permits(creds, dir, None, access::WRITE | access::EXEC)
-                && (naming.old.is_none() || access::may_remove_entry(creds, dir, child))
+        self.client.fetch_acls(naming.dir).await?;
+        let may = |dir: &Parent, child: &Attr| match naming.old {
+            Some(_) => dir.may_remove(creds, child),
+            // The server restricts links to the files of other users.
+            None => dir.may_change(creds) && creds.owns(child),
         };
         let known_here = |at| {
-            let number = self.client.metadata.name_early(&naming, at, may)?;
+            let number = self.client.metadata.add_name_early(&naming, at, may)?;
             Some((request(at), PendingLink { naming: naming.clone(), number }))
         };
         let (dirs, ino) = (vec![naming.dir], naming.ino);

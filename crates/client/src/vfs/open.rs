@@ -6,7 +6,7 @@ use crate::content::held;
 use crate::interrupt;
 use crate::metadata::Key;
 use dfs_core::access::{self, Credentials};
-use dfs_core::attr::{Kind, MODE_MASK, NewMode};
+use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -27,11 +27,15 @@ impl Vfs {
     ) -> Result<(Entry, Opened)> {
         self.writable()?;
         let name = Name::new(name)?;
-        if self.client.metadata.is_being_removed(dir, &name) {
+        let is_being_removed = self.client.metadata.is_being_removed(dir, &name);
+        if is_being_removed {
             interrupt::wait(self.client.wait_for_changes_in(&[dir])).await?;
-            if let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags) {
-                return made;
-            }
+        }
+        let has_fetched = self.may_defer(flags) && self.client.fetch_acls(dir).await?;
+        if (is_being_removed || has_fetched)
+            && let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags)
+        {
+            return made;
         }
         let request = v1::CreateReq {
             caller: None,
@@ -82,9 +86,7 @@ impl Vfs {
         mode: NewMode,
         flags: OpenFlags,
     ) -> Option<Result<(Entry, Opened)>> {
-        let squash = self.client.session.root_squash();
-        let config = &self.client.config;
-        if !flags.write || config.read_only || config.strict || squash {
+        if !self.may_defer(flags) {
             return None;
         }
         let name = Name::new(name).ok()?;
@@ -92,6 +94,12 @@ impl Vfs {
         let mode = NewMode { mode: mode.mode & MODE_MASK, ..mode };
         let made = self.content.opener.create_deferred(creds, dir, &name, mode, flags)?;
         Some(made.map(|(attr, opened)| (self.entry(dir, &name, attr), opened)))
+    }
+
+    /// Whether this mount defers the create of a file that is opened with `flags`.
+    fn may_defer(&self, flags: OpenFlags) -> bool {
+        let config = &self.client.config;
+        flags.write && !config.read_only && !config.strict && self.client.session.predicts_callers()
     }
 
     /// Opens a file at its current version (open(2)); see [`OpenFlags`].
@@ -107,11 +115,15 @@ impl Vfs {
     }
 
     /// Like [`open`](Vfs::open) without a request, for a reader of a cached file. `None` if it was
-    /// not opened. The server does not check `creds`.
+    /// not opened. The server does not check `creds`, which may lack supplementary groups.
     pub fn open_now(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
-        match self.client.session.root_squash() || self.is_strict_now(ino) != Some(false) {
-            true => None,
-            false => self.content.open_now(creds, ino, flags),
+        let Client { session, config, metadata, .. } = &*self.client;
+        let is_clear = |attr: Attr| permits_in_any_group(creds, &attr, wanted(flags));
+        let is_permitted =
+            !session.root_squash() || !config.multiuser && metadata.attr(ino).is_some_and(is_clear);
+        match is_permitted && self.is_strict_now(ino) == Some(false) {
+            true => self.content.open_now(creds, ino, flags),
+            false => None,
         }
     }
 
@@ -153,6 +165,14 @@ fn wanted(flags: OpenFlags) -> u32 {
     let read = if flags.read { read } else { 0 };
     let write = if flags.write || flags.truncate { access::WRITE } else { 0 };
     read | write
+}
+
+/// Whether the caller has the permissions `mask`, whatever its groups are.
+fn permits_in_any_group(creds: &Credentials, attr: &Attr, mask: u32) -> bool {
+    match creds.uid == attr.uid {
+        true => access::permits(creds, attr, None, mask),
+        false => !attr.has_xattrs && attr.mode & (attr.mode >> 3) & mask == mask,
+    }
 }
 
 fn check_kind(ino: Ino, kind: Kind) -> Result<()> {

@@ -4,9 +4,9 @@
 use super::Vfs;
 use crate::client::Client;
 use crate::client::early::{ChangeScope, EarlyChange};
-use crate::metadata::{Key, RequestStamp, Target};
+use crate::metadata::{Key, Parent, RequestStamp, Target};
 use crate::transport::Call;
-use dfs_core::access::{self, Credentials};
+use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -112,14 +112,12 @@ impl Vfs {
         };
         let mut dirs = vec![dir];
         dirs.extend(directory.then_some(victim));
-        let may = |dir: &Attr, child: &Attr| {
-            let access = access::WRITE | access::EXEC;
-            (child.kind == Kind::Directory) == directory
-                && access::permits(creds, dir, None, access)
-                && access::may_remove_entry(creds, dir, child)
+        client.fetch_acls(dir).await?;
+        let may = |dir: &Parent, child: &Attr| {
+            (child.kind == Kind::Directory) == directory && dir.may_remove(creds, child)
         };
         let known_here = |at| {
-            let number = client.metadata.begin_removal(dir, name, victim, at, open, may)?;
+            let number = client.metadata.remove_name_early(dir, name, victim, at, open, may)?;
             client.pending.creates.prune_journal();
             Some((request(at), PendingRemoval { dir, name: name.clone(), victim, number }))
         };

@@ -100,7 +100,10 @@ impl CommitSender {
             }
             Ok(())
         };
-        let creds = self.commit_credentials(ino).await?;
+        let creds = match request.create {
+            Some(_) => self.create_credentials(&request),
+            None => self.commit_credentials(ino).await?,
+        };
         let change = change::run(&self.client, &creds, touched, request, order, apply);
         let outcome = Box::pin(change).await;
         let Some(create_guard) = create_guard else { return outcome };
@@ -119,6 +122,17 @@ impl CommitSender {
         }
         let attr = self.client.attr(ino).await?;
         Ok(Credentials::new(attr.uid, attr.gid, Vec::new()))
+    }
+
+    /// The credentials for a commit that creates its file. With root squashing the owner is the
+    /// creator, in the group that a permitted chown(2) has chosen since.
+    fn create_credentials(&self, request: &v1::CommitReq) -> Credentials {
+        let creator = request.create.as_ref().and_then(|file| file.who.as_ref());
+        let Some(creator) = creator.filter(|_| self.client.session.root_squash()) else {
+            return system();
+        };
+        let gid = request.set.as_ref().and_then(|set| set.gid).unwrap_or(creator.gid);
+        Credentials::new(creator.uid, gid, creator.groups.clone())
     }
 
     /// Takes a preallocated inode number, and then reserves more if few are left. In this order
@@ -224,10 +238,12 @@ impl CommitSender {
     pub(crate) async fn send_recovered_creates(&self) {
         let mut left = self.left_over.lock().await;
         while let Some(request) = left.last().cloned() {
+            // Root squashing is known only once there is a lease. The call reports an error again.
+            let _ = self.client.session.gate().await;
             let mut request = v1::CommitReq { release: true, ..request };
             request.create.iter_mut().for_each(|file| file.left_over = true);
             let ino = request.ino;
-            match self.client.call(&system(), request).await {
+            match self.client.call(&self.create_credentials(&request), request).await {
                 Ok(_) => tracing::info!(ino, "sent a deferred create of the previous daemon"),
                 Err(error) => tracing::debug!(ino, %error, "create already sent or refused"),
             }

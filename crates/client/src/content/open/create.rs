@@ -3,6 +3,7 @@
 use super::{OpenGuard, Opener, bypass_page_cache};
 use crate::content::file::File;
 use crate::content::file::pages::Pages;
+use crate::metadata::Parent;
 use crate::pending::creates::PendingCreate;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::Credentials;
@@ -10,12 +11,12 @@ use dfs_core::attr::{Attr, Kind, NewMode};
 use dfs_core::inode_state::{Event, HeldLease};
 use dfs_core::limits::LEASE_HOLD_MIN;
 use dfs_core::name::Name;
-use dfs_core::{GrantId, Ino, Result, new_inode};
+use dfs_core::{GrantId, Ino, Result};
 use std::sync::Arc;
 
 impl Opener {
-    /// Creates a file and opens it for writing, if that needs no request; otherwise `None`. The
-    /// caller has checked the session lease.
+    /// Creates a file and opens it for writing, if that needs no request and `creds` permit it;
+    /// otherwise `None`. The caller has checked the session lease.
     pub(crate) fn create_deferred(
         &self,
         creds: &Credentials,
@@ -35,10 +36,8 @@ impl Opener {
             Arc::new(PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now));
         // Registered before the file is visible, so that a recall of the directory finds it.
         creates.add(Arc::clone(&file));
-        let child = |dir: &Attr| {
-            Some(new_inode::plain_child(reserved.ino, Kind::File, mode, dir, creds, at))
-        };
-        let Some(attr) = self.client.metadata.defer(dir, name, child) else {
+        let child = |dir: &Parent| dir.new_child(creds, reserved.ino, Kind::File, mode, at);
+        let Some(attr) = self.client.metadata.create_early(dir, name, child) else {
             creates.remove(reserved.ino);
             creates.put_back(reserved);
             return None;

@@ -4,6 +4,7 @@
 //! The link count changes early only for private files: those created here whose names have always
 //! been in one directory, which has been delegated to this client throughout.
 
+use super::parent::Parent;
 use crate::metadata::cache::Cache;
 use crate::metadata::unconfirmed::Effect;
 use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
@@ -28,14 +29,26 @@ pub struct Naming {
 }
 
 impl Metadata {
-    /// Links or renames a non-directory ahead of the server, if the new name is free and `may`
-    /// accepts the attributes of directory and file. Returns the change's number. Replies about it
-    /// are ignored until [`confirm_link`](Self::confirm_link) or [`undo_link`](Self::undo_link).
+    /// Links or renames a non-directory ahead of the server, if the directory has no extended
+    /// attributes, the new name is free and `may` accepts the attributes of directory and file.
+    /// Returns the change's number. Replies about it are ignored until
+    /// [`confirm_link`](Self::confirm_link) or [`undo_link`](Self::undo_link).
     pub fn name_early(
         &self,
         naming: &Naming,
         at: Timestamp,
         may: impl FnOnce(&Attr, &Attr) -> bool,
+    ) -> Option<u64> {
+        let may = |dir: &Parent, child: &Attr| dir.plain().is_some_and(|dir| may(dir, child));
+        self.add_name_early(naming, at, may)
+    }
+
+    /// Like [`name_early`](Self::name_early), in any directory whose extended attributes are known.
+    pub(crate) fn add_name_early(
+        &self,
+        naming: &Naming,
+        at: Timestamp,
+        may: impl FnOnce(&Parent, &Attr) -> bool,
     ) -> Option<u64> {
         let number = self.cache().name_early(naming, at, may)?;
         self.record_location(naming.dir, &naming.new, Target::Present(naming.ino));
@@ -97,7 +110,7 @@ impl Cache {
         &mut self,
         naming: &Naming,
         at: Timestamp,
-        may: impl FnOnce(&Attr, &Attr) -> bool,
+        may: impl FnOnce(&Parent, &Attr) -> bool,
     ) -> Option<u64> {
         let Naming { dir, ino, old, new } = naming;
         let (dir, ino) = (*dir, *ino);
@@ -116,10 +129,10 @@ impl Cache {
         if child.kind == Kind::Directory || child.nlink == 0 || full {
             return None;
         }
-        let parent = self.nodes.get_mut(&dir)?.attr.as_mut()?;
-        if parent.nlink == 0 || parent.has_xattrs || !may(parent, &child) {
+        if !may(&self.parent(dir)?, &child) {
             return None;
         }
+        let parent = self.nodes.get_mut(&dir)?.attr.as_mut()?;
         new_inode::named_at(parent, at);
         parent.size += u64::from(old.is_none());
         let dir_ver = parent.dir_ver;

@@ -4,6 +4,7 @@
 mod attributes;
 mod directory;
 mod links;
+mod parent;
 
 use crate::metadata::cache::{Cache, Node};
 use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
@@ -14,17 +15,30 @@ use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Ino, Seq, new_inode};
 use dfs_proto::v1;
 pub use links::Naming;
+pub(crate) use parent::{NewInode, Parent};
 
 impl Metadata {
-    /// Creates a file or directory ahead of the server, if `dir` is delegated and the name is free.
-    /// `child` derives the attributes from the directory's, or declines. Replies about it are
-    /// ignored until [`Self::confirm_create`] or [`Self::undo_create`], or their counterparts for
-    /// directories.
+    /// Creates a file or directory ahead of the server, if `dir` is delegated and has no extended
+    /// attributes, and the name is free. `child` derives the attributes from the directory's, or
+    /// declines. Replies about it are ignored until [`Self::confirm_create`] or
+    /// [`Self::undo_create`], or their counterparts for directories.
     pub fn defer(
         &self,
         dir: Ino,
         name: &Name,
         child: impl FnOnce(&Attr) -> Option<Attr>,
+    ) -> Option<Attr> {
+        let child =
+            |dir: &Parent| Some(NewInode { attr: child(dir.plain()?)?, xattrs: Vec::new() });
+        self.create_early(dir, name, child)
+    }
+
+    /// Like [`defer`](Self::defer), in any directory whose extended attributes are known.
+    pub(crate) fn create_early(
+        &self,
+        dir: Ino,
+        name: &Name,
+        child: impl FnOnce(&Parent) -> Option<NewInode>,
     ) -> Option<Attr> {
         let attr = self.cache().defer(dir, name, child)?;
         self.record_location(dir, name, Target::Present(attr.ino));
@@ -58,11 +72,11 @@ impl Metadata {
         self.cache().undo_create(dir, name, ino);
     }
 
-    /// Removes a name ahead of the server, if `dir` is delegated, `name` leads to `victim`, and
-    /// `may` accepts the attributes of both. The victim must be an empty directory, a file with one
-    /// link that is not `open`, or a private file with several links. Returns the change's number,
-    /// or 0 for a file's last link. Replies about it are ignored until
-    /// [`confirm_removal`](Self::confirm_removal) or [`undo_removal`](Self::undo_removal).
+    /// Removes a name ahead of the server, if `dir` is delegated and has no extended attributes,
+    /// `name` leads to `victim`, and `may` accepts the attributes of both. The victim must be an
+    /// empty directory, a file with one link that is not `open`, or a private file with several
+    /// links. Returns the change's number, or 0 for a file's last link. Replies about it are ignored
+    /// until [`confirm_removal`](Self::confirm_removal) or [`undo_removal`](Self::undo_removal).
     pub fn begin_removal(
         &self,
         dir: Ino,
@@ -71,6 +85,21 @@ impl Metadata {
         at: Timestamp,
         open: bool,
         may: impl FnOnce(&Attr, &Attr) -> bool,
+    ) -> Option<u64> {
+        let may = |dir: &Parent, child: &Attr| dir.plain().is_some_and(|dir| may(dir, child));
+        self.remove_name_early(dir, name, victim, at, open, may)
+    }
+
+    /// Like [`begin_removal`](Self::begin_removal), in any directory whose extended attributes are
+    /// known.
+    pub(crate) fn remove_name_early(
+        &self,
+        dir: Ino,
+        name: &Name,
+        victim: Ino,
+        at: Timestamp,
+        open: bool,
+        may: impl FnOnce(&Parent, &Attr) -> bool,
     ) -> Option<u64> {
         self.cache().begin_removal(dir, name, victim, at, open, may)
     }
@@ -134,7 +163,7 @@ impl Cache {
         &mut self,
         dir: Ino,
         name: &Name,
-        child: impl FnOnce(&Attr) -> Option<Attr>,
+        child: impl FnOnce(&Parent) -> Option<NewInode>,
     ) -> Option<Attr> {
         if !self.is_ours(dir)
             || self.name(dir, name) != Some(Target::Absent)
@@ -142,12 +171,8 @@ impl Cache {
         {
             return None;
         }
+        let NewInode { attr, xattrs } = child(&self.parent(dir)?)?;
         let parent = self.nodes.get_mut(&dir)?.attr.as_mut()?;
-        // Only the server computes inherited ACLs.
-        if parent.kind != Kind::Directory || parent.nlink == 0 || parent.has_xattrs {
-            return None;
-        }
-        let attr = child(parent)?;
         new_inode::named_at(parent, attr.btime);
         parent.size += 1;
         let directory = attr.kind == Kind::Directory;
@@ -160,7 +185,9 @@ impl Cache {
             self.unconfirmed.files.insert(attr.ino, attr.clone());
             home = self.dirs.peek(&dir).and_then(|known| Some((dir, known.delegated?)));
         }
-        self.nodes.put(attr.ino, Node { attr: Some(attr.clone()), home, ..Node::default() });
+        let xattrs = attr.has_xattrs.then(|| xattrs.into());
+        self.nodes
+            .put(attr.ino, Node { attr: Some(attr.clone()), xattrs, home, ..Node::default() });
         self.set_name(dir, name, Some(Target::Present(attr.ino)));
         self.edit_listing(true, dir, dir_ver, &Edit::Added(name.clone(), attr.ino, attr.kind));
         *self.unconfirmed.dirs.entry(dir).or_default() += 1;
@@ -187,7 +214,7 @@ impl Cache {
         victim: Ino,
         at: Timestamp,
         open: bool,
-        may: impl FnOnce(&Attr, &Attr) -> bool,
+        may: impl FnOnce(&Parent, &Attr) -> bool,
     ) -> Option<u64> {
         let known = self.is_ours(dir) && self.name(dir, name) == Some(Target::Present(victim));
         let child = self.attr(victim).cloned().filter(|_| known)?;
@@ -198,11 +225,10 @@ impl Cache {
             false if one_of_many => self.is_private(dir, victim),
             false => !open && child.nlink == 1 && !self.unconfirmed.files.contains_key(&victim),
         };
-        let parent = self.nodes.get_mut(&dir).and_then(|node| node.attr.as_mut());
-        let parent = parent.filter(|_| possible)?;
-        if parent.nlink == 0 || parent.has_xattrs || !may(parent, &child) {
+        if !possible || !may(&self.parent(dir)?, &child) {
             return None;
         }
+        let parent = self.nodes.get_mut(&dir)?.attr.as_mut()?;
         new_inode::named_at(parent, at);
         parent.size = parent.size.saturating_sub(1);
         parent.nlink = parent.nlink.saturating_sub(directory.into());
@@ -266,8 +292,14 @@ impl Cache {
         number: u64,
     ) {
         let (as_of, ino) = (Seq(mark.as_of), dir.ino);
-        self.end_deferral(ino, attr.ino);
+        // The first commit of a file leaves the ACL that it has inherited.
+        let (child, is_new) = (attr.ino, self.unconfirmed.files.contains_key(&attr.ino));
+        let inherited = self.nodes.peek(&child).filter(|_| is_new).and_then(|n| n.xattrs.clone());
+        self.end_deferral(ino, child);
         self.confirm_attr(stamp, as_of, mark.promised_attr, attr, number);
+        if let Some(node) = self.nodes.peek_mut(&child).filter(|node| node.attr.is_some()) {
+            node.xattrs = node.xattrs.take().or(inherited);
+        }
         self.changed_here(Key::Listing(ino), as_of);
         self.changed_here(Key::Name(ino, name.clone()), as_of);
         if !mark.promised_dir && self.dirs.contains(&ino) {
