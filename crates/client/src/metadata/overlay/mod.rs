@@ -75,8 +75,8 @@ impl Metadata {
     /// Removes a name ahead of the server, if `dir` is delegated and has no extended attributes,
     /// `name` leads to `victim`, and `may` accepts the attributes of both. The victim must be an
     /// empty directory, a file with one link that is not `open`, or a private file with several
-    /// links. Returns the change's number, or 0 for a file's last link. Replies about it are ignored
-    /// until [`confirm_removal`](Self::confirm_removal) or [`undo_removal`](Self::undo_removal).
+    /// links. Returns the change's number, or 0 for a file's last link. Replies about it are
+    /// ignored until [`Self::confirm_removal`] or [`Self::undo_removal`].
     pub fn begin_removal(
         &self,
         dir: Ino,
