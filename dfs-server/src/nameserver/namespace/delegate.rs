@@ -10,7 +10,8 @@ use dfs_core::{Code, FsError, Ino, Result, Seq};
 
 impl Mutator {
     /// Delegates those of `inos` that the caller may change and no other client is using. Returns
-    /// them, and the sequence number as of which they are delegated.
+    /// them, and the sequence number as of which they are delegated. Fails with `AccessDenied` if
+    /// the caller may request none.
     pub async fn delegate(&self, caller: &Caller, mut inos: Vec<Ino>) -> Result<(Vec<Ino>, Seq)> {
         self.state.may_change(caller)?;
         if inos.len() > DELEGATED_PER_REQUEST {
@@ -36,6 +37,10 @@ impl Mutator {
                 (_, 1) => wanted.push(Key::Attr(attr.ino)),
                 _ => {}
             }
+        }
+        if wanted.is_empty() {
+            let text = "none of the inodes is cached by this client and changeable by the caller";
+            return Err(FsError::new(Code::AccessDenied, text));
         }
         self.coherence.delegate(caller.sid, wanted).await
     }
