@@ -2,6 +2,7 @@
 
 mod backup;
 mod database;
+mod delegations;
 mod faults;
 mod rebuild;
 mod secured;

@@ -102,7 +102,7 @@ pub struct Settings {
     pub root: RootDir,
     /// Maximum number of concurrent persistent lock requests.
     pub lock_pool: usize,
-    /// A standby may take over, without knowing the directory delegations.
+    /// The metadata is in an external database, where a standby may take it over.
     pub followed: bool,
 }
 
@@ -306,8 +306,8 @@ impl NameServer {
         self.compactor.clone().run_compaction()
     }
 
-    /// Starts recording delegations in this file, and restores those of the previous run. Call this
-    /// before serving any client.
+    /// Moves the delegations that an earlier release recorded in this file to the metadata store.
+    /// Call this before serving any client.
     pub fn remember_delegations(&self, path: &Path) -> Result<()> {
         self.coherence.remember_delegations(path)
     }

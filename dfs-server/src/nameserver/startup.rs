@@ -1,5 +1,5 @@
-//! Starts a name server: raises the leader epoch, loads the journaled sessions, creates the root
-//! directory, and starts the committer (PROTOCOL 2.5, 6.6).
+//! Starts a name server: raises the leader epoch, loads the journaled sessions and their
+//! delegations, creates the root directory, and starts the committer (PROTOCOL 2.5, 6.6).
 
 use super::coherence::Coherence;
 use super::coherence::changes::Changes;
@@ -88,6 +88,7 @@ impl NameServer {
         let server = NameServer::assemble(state, Start { now, position, counted, has_lookups })?;
         server.load(recovered);
         reservations::restore(&server.state, &server.access);
+        server.coherence.restore_delegations()?;
         Ok(Arc::new(server))
     }
 

@@ -4,7 +4,7 @@
 //! DIR/lock      held with flock(2) by the process that uses the directory; contains its PID
 //! DIR/format    "dfs 1\n": the layout version; "dfs 2\n": the same with `security`
 //! DIR/meta.db   metadata (metastore/sqlite), with meta.db-wal and the log (metastore/logged)
-//! DIR/delegations  directory delegations (nameserver/coherence/delegations.rs)
+//! DIR/delegations  left by earlier releases (nameserver/coherence/delegations.rs)
 //! DIR/objects/  file data (filestore)
 //! DIR/security/ the CA and members (security); absent if authentication is disabled
 //! DIR/copies.db the replica index of a file store (stores/copies.rs)
@@ -150,7 +150,7 @@ impl DataDir {
         self.path.join("copies.db")
     }
 
-    /// The file of delegations.
+    /// The file in which earlier releases recorded delegations.
     pub fn delegations(&self) -> PathBuf {
         self.path.join(DELEGATIONS)
     }

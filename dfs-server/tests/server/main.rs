@@ -3,6 +3,7 @@
 mod cancelled;
 mod care;
 mod cluster;
+mod delegations;
 mod errors;
 mod exact;
 mod file_locks;

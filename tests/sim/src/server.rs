@@ -29,7 +29,7 @@ pub const HURRY_MAX: i32 = CLOCK_RATE_ERROR_PER_MILLE as i32;
 pub struct Disk {
     /// Metadata.
     pub metadata: Arc<MemoryStore>,
-    /// The directory with the objects and the record of delegations.
+    /// The directory with the objects.
     pub folder: PathBuf,
     /// The rate error of its clock, in thousandths.
     pub hurry: i32,
@@ -54,7 +54,6 @@ pub async fn run(disk: Arc<Disk>, running: Rc<Running>) -> turmoil::Result {
     let (store, clock) = (disk.metadata.clone(), Arc::new(Clock(disk.hurry)));
     let server = NameServer::start(store, objects, clock, settings())?;
     running.serves(&server);
-    server.remember_delegations(&disk.folder.join("data/delegations"))?;
     tokio::spawn(server.clone().run_timers());
     let collector = Collector::local(server.clone());
     serve(server, collector, None).await

@@ -1,128 +1,240 @@
-//! Records directory delegations for recovery after a crash
-//! (`docs/internals/design/delegated-directories.md`). A delegate may have changes that the server has not
-//! received, so the directory must stay blocked until the delegate reconnects and sends them, or
-//! expires.
+//! Records delegations in the metadata store, and restores them after a restart or failover
+//! (`docs/internals/design/delegated-directories.md`). A delegate may have changes that the server
+//! has not received, so the inode must stay blocked until the delegate reconnects and sends them,
+//! or expires.
 //!
-//! Each record in the file is a session and a directory. The last record of a directory wins, and
-//! session 0 means no delegate. Records are written on grant and recall and are never synced: they
-//! survive a crash but may be stale after a power loss. A delegation that ends on its own stays in
-//! the file until the next rewrite, which at worst causes a needless recall.
+//! A client learns of a delegation only when its record is as durable as a change. The batch of a
+//! change therefore records the directories that its reply is likely to delegate. Any other grant
+//! waits for a commit of its own. A record that outlives its delegation at worst causes a needless
+//! recall after a restart.
+//!
+//! Pages of the table enter a batch only while the committer builds it, so they are written in
+//! order, and before the end of their session.
 
 use super::Coherence;
-use crate::nameserver::state::NOBODY;
+use crate::nameserver::committer::Work;
+use crate::nameserver::op::{Flush, Op, Outcome, Txn, Verdict};
+use crate::nameserver::resolve::Context;
+use crate::nameserver::state::delegation_table::DelegationTable;
+use crate::nameserver::state::machines::Machines;
+use crate::nameserver::state::{NOBODY, State};
 use crate::storage::disk;
+use crate::storage::metadata::{Batch, Read};
+use dfs_core::access::Credentials;
+use dfs_core::callback::{self, Hold, IntentKey, Key};
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Ino, Result, SessionId, callback};
-use std::collections::{BTreeMap, HashMap};
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use dfs_core::{BootTime, Ino, Result, SessionId, negotiate};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
-/// The number of directories above which the file is compacted.
-const KNOWN_MAX: usize = 8192;
-
-/// The append-only file of directory delegations.
-pub(super) struct Delegations {
-    path: PathBuf,
-    file: File,
-    /// The contents of the file.
-    known: HashMap<Ino, SessionId>,
-    /// The number of directories that triggers the next rewrite.
-    rewrite_at: usize,
+/// An operation whose batch also saves the delegation table.
+pub struct RecordingOp {
+    /// `None` if only the table is saved.
+    op: Option<Arc<dyn Op>>,
+    /// The session to which the reply may delegate directories.
+    origin: SessionId,
+    flush: Flush,
+    state: Weak<State>,
+    /// The version of the table in the batch; 0 if there has never been a delegation.
+    version: AtomicU64,
 }
 
-impl Delegations {
-    fn open(path: &Path) -> io::Result<Delegations> {
-        let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        let numbers = bytes.as_chunks::<8>().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
-        let numbers: Vec<u64> = numbers.collect();
-        let records = numbers.as_chunks::<2>().0;
-        let known = records.iter().map(|[sid, dir]| (Ino(*dir), SessionId(*sid))).collect();
-        if bytes.len() > records.len() * 16 {
-            file.set_len(records.len() as u64 * 16)?;
+impl RecordingOp {
+    /// Must be called when the batch has been committed.
+    pub fn committed(&self) {
+        let version = self.version.load(Ordering::Relaxed);
+        if let Some(state) = self.state.upgrade().filter(|_| version != 0) {
+            state.lock().delegations.saved(version, self.flush != Flush::Later);
         }
-        Ok(Delegations { path: path.to_owned(), file, known, rewrite_at: KNOWN_MAX })
+    }
+}
+
+impl Op for RecordingOp {
+    fn verb(&self) -> &'static str {
+        self.op.as_ref().map_or("record delegations", |op| op.verb())
     }
 
-    fn append(&mut self, present: &[(Ino, SessionId)]) -> io::Result<()> {
-        let mut records = Vec::new();
-        for (dir, sid) in present {
-            if self.known.insert(*dir, *sid) != Some(*sid) {
-                records.extend(record(*sid, *dir));
+    fn flush(&self) -> Flush {
+        self.flush
+    }
+
+    fn is_large(&self) -> bool {
+        self.op.as_ref().is_some_and(|op| op.is_large())
+    }
+
+    fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
+        self.op.as_ref().map_or(Ok(Vec::new()), |op| op.intents(cx, view))
+    }
+
+    fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
+        self.op.as_ref().map_or(Ok(Verdict::Change(Vec::new())), |op| op.check(cx, view))
+    }
+
+    fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
+        let outcome = self.op.as_ref().map(|op| op.effect(cx, txn)).transpose()?;
+        let outcome = outcome.unwrap_or_default();
+        // Without the state, the server has stopped and sends no reply.
+        if let Some(state) = self.state.upgrade() {
+            let mut machines = state.lock();
+            for dir in directories_of(&outcome) {
+                if is_likely_delegated(&machines, self.origin, dir) {
+                    machines.delegations.set(dir, Some(self.origin));
+                }
             }
+            let version = machines.delegations.save(&mut txn.batch.answers);
+            self.version.store(version, Ordering::Relaxed);
         }
-        if records.is_empty() { Ok(()) } else { self.file.write_all(&records) }
-    }
-
-    /// Atomically replaces the file with one that holds only `present`, and appends to that.
-    fn rewrite(&mut self, present: HashMap<Ino, SessionId>) -> io::Result<()> {
-        self.rewrite_at = KNOWN_MAX.max(2 * present.len());
-        let records: Vec<u8> = present.iter().flat_map(|(dir, sid)| record(*sid, *dir)).collect();
-        let temp = self.path.with_extension("new");
-        std::fs::write(&temp, records)?;
-        let file = OpenOptions::new().append(true).open(&temp)?;
-        std::fs::rename(&temp, &self.path)?;
-        (self.file, self.known) = (file, present);
-        Ok(())
+        Ok(outcome)
     }
 }
 
-fn record(sid: SessionId, dir: Ino) -> [u8; 16] {
-    let mut record = [0; 16];
-    record[..8].copy_from_slice(&sid.0.to_le_bytes());
-    record[8..].copy_from_slice(&dir.0.to_le_bytes());
-    record
+/// The directories that the reply to a change can delegate.
+pub fn directories_of(outcome: &Outcome) -> impl Iterator<Item = Ino> + '_ {
+    let dirs = [outcome.dir.as_ref(), outcome.to_dir.as_ref(), outcome.made_directory()];
+    dirs.into_iter().flatten().map(|dir| dir.ino)
+}
+
+fn is_likely_delegated(machines: &Machines, session: SessionId, dir: Ino) -> bool {
+    machines.is_remembered(session)
+        && machines.outboxes.understands(session, negotiate::DELEGATION)
+        && machines.hub.delegate_of(dir).is_none()
+        && machines.hub.readers(session, Key::Dir(dir)).next().is_none()
+}
+
+/// Copies the current delegates of `inos` into the table.
+fn update_table(machines: &mut Machines, inos: &[Ino]) {
+    let Machines { delegations, hub, .. } = machines;
+    inos.iter().for_each(|ino| delegations.set(*ino, hub.delegate_of(*ino)));
+    delegations.sweep(|ino, session| hub.delegate_of(ino) == Some(session));
+}
+
+/// Reserves inodes for the sessions that held them before this start.
+fn restore(machines: &mut Machines, now: BootTime, holders: Vec<(Ino, SessionId)>) {
+    let mut by_session: BTreeMap<SessionId, Vec<Ino>> = BTreeMap::new();
+    for (ino, sid) in holders {
+        // A session that has already lapsed does not lapse again, so readers would wait forever.
+        let is_held = machines.rows.get(&sid).is_some_and(|row| !row.absent)
+            && !planted(Fault::DelegationsForgotten);
+        machines.delegations.set(ino, is_held.then_some(sid));
+        if is_held {
+            by_session.entry(sid).or_default().push(ino);
+        }
+    }
+    for (session, dirs) in by_session {
+        machines.hub(now, callback::Event::WasDelegated { session, dirs });
+    }
+}
+
+/// Decodes the delegation file of earlier releases. The last record of a directory applies.
+fn decode_file(bytes: &[u8]) -> BTreeMap<Ino, SessionId> {
+    let records = bytes.as_chunks::<8>().0.as_chunks::<2>().0;
+    let records = records.iter().map(|record| record.map(u64::from_le_bytes));
+    records.map(|[sid, dir]| (Ino(dir), SessionId(sid))).collect()
+}
+
+fn work_of(op: Arc<RecordingOp>) -> Work {
+    Work::Op { op, who: Credentials::root(), answer: None, rows: Batch::default() }
 }
 
 impl Coherence {
-    /// Starts recording delegations in this file, and restores those of the previous run, which
-    /// remain reserved for their sessions. Call this before serving any client.
-    pub fn remember_delegations(&self, path: &Path) -> Result<()> {
-        let failed = |e: io::Error| disk::failed(format_args!("open {}", path.display()), &e);
-        let mut delegations = Delegations::open(path).map_err(failed)?;
-        let mut present = std::mem::take(&mut delegations.known);
-        if planted(Fault::DelegationsForgotten) {
-            present.clear();
-        }
-        let mut of: BTreeMap<SessionId, Vec<Ino>> = BTreeMap::new();
-        {
-            let mut machines = self.state.lock();
-            // A session that has already lapsed does not lapse again, so readers would wait forever.
-            present.retain(|_, sid| machines.rows.get(sid).is_some_and(|row| !row.absent));
-            present.iter().for_each(|(dir, sid)| of.entry(*sid).or_default().push(*dir));
-            for (session, dirs) in of {
-                machines
-                    .hub(self.state.clock.now(), callback::Event::WasDelegated { session, dirs });
-            }
-        }
-        delegations.rewrite(present).map_err(failed)?;
-        let first = self.delegations.set(Mutex::new(delegations)).is_ok();
-        debug_assert!(first, "the file is opened once");
+    /// Restores the stored delegations. Call this after the sessions are loaded, and before any
+    /// client is served. Fails as the metadata store does.
+    pub(in crate::nameserver) fn restore_delegations(&self) -> Result<()> {
+        let sessions: Vec<SessionId> = self.state.inspect().rows.keys().copied().collect();
+        let table = DelegationTable::load(&*self.state.store, sessions)?;
+        let (holders, mut machines) = (table.holders().collect(), self.state.lock());
+        machines.delegations = table;
+        restore(&mut machines, self.state.clock.now(), holders);
         Ok(())
     }
 
-    /// Records the current delegates of these directories: before a grant is sent, and after a
-    /// release. After a failure, a crash may let other clients read the directory too early.
-    pub(crate) fn note_delegations(&self, dirs: &[Ino]) {
-        let Some(delegations) = self.delegations.get().filter(|_| !dirs.is_empty()) else { return };
-        let mut delegations = delegations.lock().unwrap_or_else(PoisonError::into_inner);
-        // Read under the `delegations` lock, so that the last record reflects the latest state.
-        let present: Vec<_> = {
-            let machines = self.state.lock();
-            let holder = |dir: &Ino| machines.hub.delegate_of(*dir).unwrap_or(NOBODY);
-            dirs.iter().map(|dir| (*dir, holder(dir))).collect()
+    /// Restores the delegations in the file of an earlier release, if it exists. The file is
+    /// removed when the store has them. Call this before serving any client.
+    pub fn remember_delegations(&self, path: &Path) -> Result<()> {
+        let mut holders = match std::fs::read(path) {
+            Ok(bytes) => decode_file(&bytes),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(error) => {
+                return Err(disk::failed(format_args!("read {}", path.display()), &error));
+            }
         };
-        let mut noted = delegations.append(&present);
-        if delegations.known.len() > delegations.rewrite_at {
-            let present = self.state.lock().hub.delegations().into_iter().collect();
-            noted = noted.and_then(|()| delegations.rewrite(present));
+        {
+            let mut machines = self.state.lock();
+            // The store is newer than a file whose removal failed or was lost.
+            holders.retain(|ino, _| machines.delegations.holder(*ino).is_none());
+            restore(&mut machines, self.state.clock.now(), holders.into_iter().collect());
         }
-        if let Err(error) = noted {
-            tracing::warn!(%error, "cannot record delegations for crash recovery");
+        let path = path.to_owned();
+        self.save_in_background(Flush::Always, move || {
+            if let Err(error) = std::fs::remove_file(&path) {
+                tracing::warn!(%error, path = %path.display(), "cannot remove the delegation file");
+            }
+        });
+        Ok(())
+    }
+
+    /// Wraps a change by `origin`, so that its batch records the delegations of its reply.
+    pub(crate) fn recording(&self, origin: SessionId, op: Arc<dyn Op>) -> Arc<RecordingOp> {
+        self.recording_op(origin, op.flush(), Some(op))
+    }
+
+    fn recording_op(
+        &self,
+        origin: SessionId,
+        flush: Flush,
+        op: Option<Arc<dyn Op>>,
+    ) -> Arc<RecordingOp> {
+        let (state, version) = (Arc::downgrade(&self.state), AtomicU64::new(0));
+        Arc::new(RecordingOp { op, origin, flush, state, version })
+    }
+
+    /// Records the current delegates of `inos`, and returns when a new leader would find them.
+    /// After an error, no client may be told of these delegations.
+    pub(crate) async fn record_delegations(&self, inos: &[Ino]) -> Result<()> {
+        let (is_held, is_pending) = {
+            let mut machines = self.state.lock();
+            update_table(&mut machines, inos);
+            let table = &machines.delegations;
+            let is_held = inos.iter().any(|ino| table.holder(*ino).is_some());
+            (is_held, inos.iter().any(|ino| table.is_pending(*ino)))
+        };
+        if is_pending {
+            let op = self.recording_op(NOBODY, Flush::AsSet, None);
+            Box::pin(self.state.commit_work(work_of(op.clone()))).await?;
+            op.committed();
         }
+        // A new leader ignores the delegations of a lapsed session until its return is journaled.
+        if is_held && self.state.is_journal_behind() {
+            self.state.journal_settled().await?;
+        }
+        Ok(())
+    }
+
+    /// Records the end of recalled delegations, without waiting for the store.
+    pub(super) fn record_recall(&self, inos: &[Ino]) {
+        let is_modified = {
+            let mut machines = self.state.lock();
+            update_table(&mut machines, inos);
+            machines.delegations.is_modified()
+        };
+        if is_modified {
+            self.save_in_background(Flush::Later, || ());
+        }
+    }
+
+    /// Calls `then` if the commit succeeds. Otherwise the next change saves the table.
+    fn save_in_background(&self, flush: Flush, then: impl FnOnce() + Send + 'static) {
+        let op = self.recording_op(NOBODY, flush, None);
+        self.state.committer.submit(work_of(op.clone()), move |done| match done {
+            Ok(_) => {
+                op.committed();
+                then();
+            }
+            Err(error) => tracing::warn!(%error, "cannot record delegations"),
+        });
     }
 }
 
@@ -130,41 +242,13 @@ impl Coherence {
 mod tests {
     use super::*;
 
-    fn sessions<const N: usize>(of: [(u64, u64); N]) -> HashMap<Ino, SessionId> {
-        of.into_iter().map(|(dir, sid)| (Ino(dir), SessionId(sid))).collect()
-    }
-
     #[test]
-    fn latest_delegations_are_read_back_despite_a_torn_record() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("delegations");
-        let mut file = Delegations::open(&path).unwrap();
-        file.append(&[(Ino(5), SessionId(1)), (Ino(6), SessionId(1))]).unwrap();
-        file.append(&[(Ino(6), SessionId(2))]).unwrap();
-        let len = std::fs::metadata(&path).unwrap().len();
-        file.append(&[(Ino(6), SessionId(2))]).unwrap();
-        assert_eq!(std::fs::metadata(&path).unwrap().len(), len, "it is known");
-        let want = sessions([(5, 1), (6, 2)]);
+    fn latest_delegations_of_a_file_are_read_despite_a_torn_record() {
+        let records = [1u64, 5, 1, 6, 2, 6, 3, 7, 0, 7].map(u64::to_le_bytes).concat();
+        let want = [(5, 1), (6, 2), (7, 0)].map(|(dir, sid)| (Ino(dir), SessionId(sid)));
         for torn in [0, 1, 8, 15] {
-            file.file.write_all(&vec![0xff; torn]).unwrap();
-            let mut again = Delegations::open(&path).unwrap();
-            assert_eq!(again.known, want, "{torn}");
-            again.append(&[(Ino(7), SessionId(3))]).unwrap();
-            assert_eq!(Delegations::open(&path).unwrap().known.len(), 3);
-            again.rewrite(want.clone()).unwrap();
-            again.append(&[(Ino(5), NOBODY)]).unwrap();
-            assert_eq!(Delegations::open(&path).unwrap().known, sessions([(5, 0), (6, 2)]));
-            again.rewrite(want.clone()).unwrap();
-            file = again;
+            let bytes = [records.clone(), vec![0xff; torn]].concat();
+            assert_eq!(decode_file(&bytes), want.into(), "{torn}");
         }
-    }
-
-    #[test]
-    fn large_delegation_file_is_not_rewritten_on_every_append() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut file = Delegations::open(&dir.path().join("delegations")).unwrap();
-        let many = 1..=KNOWN_MAX as u64 + 1;
-        file.rewrite(many.map(|dir| (Ino(dir), SessionId(1))).collect()).unwrap();
-        assert!(file.known.len() * 2 <= file.rewrite_at);
     }
 }

@@ -55,7 +55,7 @@ impl Coherence {
         for inos in inos.chunks(limits::DELEGATED_PER_REQUEST) {
             let items = inos.iter().map(|&dir| callback::Item::Undelegate { dir });
             self.invalidate(NOBODY, Vec::new(), items.collect()).await?;
-            self.note_delegations(inos);
+            self.record_recall(inos);
         }
         Ok(())
     }

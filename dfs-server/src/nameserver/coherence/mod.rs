@@ -5,10 +5,8 @@
 //!
 //! Reads obtain their promises here. A mutation registers its intents, sends its invalidations and
 //! waits; after the commit, its items go to the watchers through `changes`. `delegations` records
-//! the delegates for crash recovery, `eviction` delegates on request, and `holders` reports which
+//! the delegates for the next leader, `eviction` delegates on request, and `holders` reports which
 //! clients cache a file.
-//!
-//! Lock order: the delegation file, then the state machines.
 
 pub(crate) mod changes;
 pub(crate) mod delegations;
@@ -20,12 +18,11 @@ pub(crate) mod promises;
 use super::op::recent::RecentChanges;
 use super::state::State;
 use changes::{ChangedItems, Changes};
-use delegations::Delegations;
 use dfs_core::callback::Key;
 use dfs_core::time::Timestamp;
 use dfs_core::{Result, Seq, SessionId};
 use holders::Watchers;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
 
 /// Keeps the caches of clients coherent.
 pub struct Coherence {
@@ -34,14 +31,13 @@ pub struct Coherence {
     pub recent: Arc<RecentChanges>,
     changes: Changes,
     watchers: Arc<Watchers>,
-    delegations: OnceLock<Mutex<Delegations>>,
 }
 
 impl Coherence {
     /// The callback manager of a server that starts at `now` and broadcasts to `changes`.
     pub(super) fn new(state: Arc<State>, changes: Changes, now: Timestamp) -> Coherence {
         let recent = Arc::new(RecentChanges::new(now));
-        Coherence { state, recent, changes, watchers: Arc::default(), delegations: OnceLock::new() }
+        Coherence { state, recent, changes, watchers: Arc::default() }
     }
 
     /// Sends a completed change to the watchers.

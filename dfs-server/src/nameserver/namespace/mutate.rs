@@ -9,6 +9,7 @@ use super::lookups::FIRST_PAGE;
 use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::changes::ChangedItems;
+use crate::nameserver::coherence::delegations::directories_of;
 use crate::nameserver::coherence::invalidation::Running;
 use crate::nameserver::committer::{AnswerKey, Done, Turn, Work};
 use crate::nameserver::mutation::{Applied, GrantedPromises, Guard, Mutation, Signal};
@@ -239,14 +240,19 @@ impl Mutator {
         };
         let Ok(Signal::Ready(kept)) = ready.await else { return Err(stopping()) };
         self.pin(kept)?;
-        let (turn, done) = self.submit(caller, mutation)?;
+        let (turn, done) = self.submit(caller, mutation, running.origin)?;
         turn.take().await;
         let done = done.await.map_err(|_| stopping())?;
         // Also after an error, which can leave the outcome unknown.
         self.coherence.recent.record(&changed, self.state.clock.wall());
         let done = done?;
-        let applied = self.applied(running, done)?;
+        let mut applied = self.applied(running, done)?;
         self.coherence.announce(changed);
+        let dirs: Vec<Ino> = directories_of(&applied.outcome).collect();
+        if let Err(error) = self.coherence.record_delegations(&dirs).await {
+            tracing::warn!(%error, "cannot record delegations, so the reply grants none");
+            applied.kept.delegated.clear();
+        }
         for &dir in &applied.outcome.moved_from {
             // Sent after the commit, so an acknowledging client's kernel has seen the new name.
             let item = callback::Item::DirNames { dir, names: Vec::new() };
@@ -261,6 +267,7 @@ impl Mutator {
         &self,
         caller: &Caller,
         mutation: &Mutation,
+        origin: SessionId,
     ) -> Result<(Turn<'_>, oneshot::Receiver<Result<Done>>)> {
         let machines = self.state.lock();
         machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
@@ -269,11 +276,14 @@ impl Mutator {
         let answer = machines.is_remembered(caller.sid).then_some(answer);
         // This change may remove the only path to a file that a session has open.
         let lookups = self.access.begin_save(&machines);
-        let (op, who) = (mutation.op.clone(), caller.who.clone());
-        let work = Work::Op { op, who, answer, rows: lookups.rows() };
+        let (op, who) = (self.coherence.recording(origin, mutation.op.clone()), caller.who.clone());
+        let work = Work::Op { op: op.clone(), who, answer, rows: lookups.rows() };
         let (tx, rx) = oneshot::channel();
         let turn = self.state.committer.enqueue(work, move |done| {
             lookups.end(done.is_ok());
+            if done.is_ok() {
+                op.committed();
+            }
             // The receiver is gone if the server is stopping.
             let _ = tx.send(done);
         });
@@ -320,7 +330,6 @@ impl Mutator {
         self.track_unnamed(running.origin, &outcome);
         let keep = promises_for(&outcome);
         let (kept, as_of) = running.committed(keep);
-        self.coherence.note_delegations(&kept.delegated);
         let made = outcome.made_directory().is_some();
         let made = if made { &mut outcome.object } else { &mut None };
         let shared = [&mut outcome.dir, &mut outcome.to_dir, made];

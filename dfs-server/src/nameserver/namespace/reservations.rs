@@ -14,8 +14,8 @@ use crate::storage::metadata::Batch;
 use dfs_core::{Fence, Ino, OpId, Result, SessionId, limits};
 use tokio::sync::oneshot;
 
-/// The operation number of the record, above all pages of lookups.
-const RECORD: OpId = OpId(FIRST_PAGE.0 + (1 << 61));
+/// The operation number of the record, between the pages of lookups and of delegations.
+const RECORD: OpId = OpId(FIRST_PAGE.0 + (1 << 60));
 /// The first inode number, the first fence and the length, each in 8 little-endian bytes.
 const RANGE_BYTES: usize = 24;
 const RANGES_MAX: usize = limits::RESERVED_PER_SESSION / limits::RESERVED_PER_REQUEST as usize;

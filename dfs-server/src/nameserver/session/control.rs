@@ -99,10 +99,7 @@ impl Sessions {
             Some(Effect::Refused(error)) => return Err(error),
             _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
         };
-        let mut features = negotiate::common(&attach.features);
-        if self.state.settings.followed {
-            features.retain(|feature| *feature != negotiate::DELEGATION);
-        }
+        let features = negotiate::common(&attach.features);
         let delegates = features.contains(&negotiate::DELEGATION);
         let (stream, queue) = machines.outboxes.open(sid, features);
         let attached = v1::Attached {

@@ -8,6 +8,7 @@
 
 mod sessions;
 
+use super::delegation_table::DelegationTable;
 use super::journal::{Continuation, Entry, Record};
 use super::outbox::Outboxes;
 use super::preallocated::Reserved;
@@ -41,6 +42,8 @@ pub struct Machines {
     pub uploads: Uploads,
     /// Inode numbers preallocated to clients.
     pub reserved: Reserved,
+    /// The delegations that the next leader restores.
+    pub delegations: DelegationTable,
     /// Operations in flight, for duplicate detection.
     pub replay: Replay,
     /// Outgoing message queues of the clients.
@@ -87,6 +90,7 @@ impl Machines {
             locks: LockTable::new(lock::Config::default()),
             uploads: Uploads::default(),
             reserved: Reserved::default(),
+            delegations: DelegationTable::default(),
             replay: Replay::default(),
             outboxes: Outboxes::default(),
             seq,

@@ -1,12 +1,14 @@
 //! The state that all components share: the state machines, the journal and the stores.
 //!
 //! The state machines of `dfs-core` and the tables that their effects update (`uploads`,
-//! `preallocated`, `replay`, `outbox`) are behind one mutex, which is never held across a wait.
+//! `preallocated`, `delegation_table`, `replay`, `outbox`) are behind one mutex, which is never
+//! held across a wait.
 //!
 //! A component locks the machines, steps them and unlocks them. Before the mutex is released, the
 //! resulting records are queued for the `journal`, so they become durable in decision order. A
 //! record takes effect only when it and all earlier ones are durable (I3).
 
+pub(crate) mod delegation_table;
 pub(crate) mod journal;
 pub(crate) mod machines;
 pub(crate) mod outbox;
@@ -152,6 +154,11 @@ impl State {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.journal(vec![Record { fact: Entry::Nothing, then: Continuation::Wake(tx) }]);
         rx.await.map_err(|_| FsError::new(Code::Io, "the server is stopping"))
+    }
+
+    /// Whether journal records are waiting that the committer does not have yet.
+    pub fn is_journal_behind(&self) -> bool {
+        self.pending().is_waiting()
     }
 
     /// The caller as operations see it.

@@ -85,7 +85,6 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
     let settings = Settings { followed: true, ..server::settings() };
     let server = NameServer::start_with(database, objects, clock, settings)?;
     site.running.serves(&server);
-    server.remember_delegations(&disk.join("data/delegations"))?;
     tokio::spawn(server.clone().run_timers());
     if let Some(reason) = rolled_back {
         server.history.suspend_deletion(&reason).await?;

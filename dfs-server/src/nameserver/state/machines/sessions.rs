@@ -53,6 +53,7 @@ impl Machines {
                 self.queue_lock(now, lock::Event::Gone { session: sid }, queue);
                 self.uploads.forget(sid);
                 self.reserved.forget(sid);
+                self.delegations.forget(sid);
                 self.replay.forget(sid);
                 self.outboxes.close(sid);
             }
