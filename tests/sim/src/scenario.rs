@@ -88,6 +88,8 @@ pub enum Trouble {
     Drain,
     /// An older dump of the database is loaded and used, and then the right one.
     Rollback,
+    /// The leader is killed while a client changes names.
+    Ambushes,
 }
 
 const GENERAL: Scenario = Scenario {
@@ -404,6 +406,15 @@ const FOCUSED: &[Scenario] = &[
             ..NO_AMBUSH
         }),
         ..TOKENS
+    },
+    // A seed in `regressions.txt` has this position.
+    GENERAL,
+    Scenario {
+        name: "failover-delegations",
+        mix: &[(Replace, 3), (Unlink, 2), (Race, 2), (Stat, 3), (List, 2)],
+        homes: Homes::Own(Some(0.3)),
+        faults: Faults::Cluster(Trouble::Ambushes),
+        ..CONTENDED
     },
     // A writer evicts readers that keep returning, and changes the attributes of files early.
     Scenario {

@@ -42,7 +42,11 @@ pub struct Fault {
 /// The faults of one simulation, the last one first.
 pub fn plan(trouble: Trouble, random: &mut StdRng, stores: &[String]) -> Vec<Fault> {
     let mut faults = Vec::new();
-    let failures = if trouble == Trouble::Failures { 2..6 } else { 0..3 };
+    let failures = match trouble {
+        Trouble::Failures => 2..6,
+        Trouble::Drain | Trouble::Rollback => 0..3,
+        Trouble::Ambushes => return faults,
+    };
     for _ in 0..random.random_range(failures) {
         let store = Target::Store(stores.choose(random).expect("there are stores").clone());
         let (target, kinds) = match random.random_bool(0.4) {

@@ -36,6 +36,10 @@ const TICK: Duration = Duration::from_millis(10);
 const CHECK: Duration = Duration::from_millis(500);
 /// Commits that were sent before a call returned are durable after this time.
 const SETTLE: Duration = Duration::from_secs(3);
+/// The most leaders that ambushes kill in one simulation.
+const AMBUSHES: usize = 4;
+/// The share of changes that an ambush hits; the others build up state.
+const AMBUSHED: f64 = 0.3;
 /// The machine that works on a database that was rolled back.
 const VISITOR: &str = "visitor";
 
@@ -52,6 +56,8 @@ struct Run<'a> {
     /// All machines but the visitor.
     machines: Vec<String>,
     planned: Vec<Fault>,
+    /// The number of leaders that may still be killed during a change.
+    ambushes: usize,
     /// Faults in progress: their end, machine and kind.
     active: Vec<(Duration, String, Kind)>,
     orders: Orders,
@@ -92,11 +98,12 @@ pub fn run(
     match trouble {
         Trouble::Rollback => run.roll_back(older)?,
         Trouble::Failures | Trouble::Drain => run.wait(timers().audit() + SETTLE)?,
+        Trouble::Ambushes => {}
     }
     world.heal();
     run.until("the files cannot be read", |run| run.world.has_looked())?;
     run.check_storage()?;
-    if !run.disks.has_seen_objects() {
+    if trouble != Trouble::Ambushes && !run.disks.has_seen_objects() {
         return Err("no file data ever reached a file store".into());
     }
     Ok(if run.leader_was_isolated { Vec::new() } else { world.clients.clone() })
@@ -139,6 +146,7 @@ impl<'a> Run<'a> {
             world: world.clone(),
             site,
             planned: fault::plan(trouble, &mut random, &stores),
+            ambushes: if trouble == Trouble::Ambushes { AMBUSHES } else { 0 },
             random,
             active: Vec::new(),
             orders,
@@ -179,12 +187,27 @@ impl<'a> Run<'a> {
             self.world.history.note(format_args!("{name} restarts as a standby"));
             self.sim.bounce(name);
         }
+        let before = self.world.history.last();
         self.world.step(&mut self.sim)?;
+        if self.ambushes > 0 && self.active.is_empty() {
+            self.ambush(now, before);
+        }
         if now >= self.checked + CHECK {
             self.checked = now;
             self.check_storage()?;
         }
         Ok(())
+    }
+
+    /// May plan to kill the leader now, if a client has begun a change since the event `before`.
+    fn ambush(&mut self, now: Duration, before: u64) {
+        let calls = self.world.history.begun_after(before);
+        let is_change = |text: &str| ["write", "make"].iter().any(|verb| text.starts_with(verb));
+        if calls.iter().any(|call| is_change(&call.text)) && self.random.random_bool(AMBUSHED) {
+            self.ambushes -= 1;
+            let lasts = Duration::from_secs(1);
+            self.planned.push(Fault { at: now, lasts, target: Target::Leader, kind: Kind::Kill });
+        }
     }
 
     fn referenced(&self) -> BTreeSet<dfs_core::extent::ObjectName> {
