@@ -113,11 +113,12 @@ impl Batches {
                 Ok(Done { number, ..Done::default() })
             }
             Work::Inos(count) => {
-                let first = self.setup.numbers.new_ino(batch).0;
+                let first = self.setup.numbers.new_ino(batch);
                 for _ in 1..*count {
                     self.setup.numbers.new_ino(batch);
                 }
-                Ok(Done { number: first, ..Done::default() })
+                self.setup.store.note_unused(first, *count);
+                Ok(Done { number: first.0, ..Done::default() })
             }
             Work::VersionsAbove(floor) => {
                 self.setup.numbers.skip_versions(*floor, batch);

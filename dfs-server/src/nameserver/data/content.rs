@@ -146,6 +146,10 @@ impl FileReader {
         let data_max = REPLY_DATA_MAX.into();
         let wanted = ContentRequest { have_ver: 0, data_max, range: Range::ALL, opened: true };
         let (mut contents, mut bytes) = (Vec::new(), 0);
+        if self.state.settings.followed {
+            // The read of each file reports its own error.
+            let _ = self.preload(&inos[..inos.len().min(CONTENTS_MAX)]);
+        }
         for ino in inos.into_iter().take(CONTENTS_MAX) {
             let found = self.found(caller, ino, wanted).await;
             bytes += found.as_ref().map_or(0, |found| found.attr.size);
@@ -155,6 +159,19 @@ impl FileReader {
             }
         }
         Ok(contents)
+    }
+
+    /// Caches the rows of the files that fit into one reply, in two round trips to the database.
+    fn preload(&self, inos: &[Ino]) -> Result<()> {
+        let (mut files, mut bytes) = (Vec::new(), 0);
+        for row in self.state.store.inode_batch(inos)?.into_iter().flatten() {
+            files.extend((1..=INLINE_MAX).contains(&row.attr.size).then_some(row.attr.ino));
+            bytes += row.attr.size;
+            if bytes >= REPLY_DATA_MAX.into() {
+                break;
+            }
+        }
+        self.state.store.first_stripes(&files).map(drop)
     }
 
     /// Reads the size, and the extents of a range that the caller's tokens keep from changing.

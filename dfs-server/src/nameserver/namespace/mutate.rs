@@ -18,6 +18,7 @@ use crate::nameserver::replies::stopping;
 use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::replay::Arrival;
 use crate::nameserver::state::{NOBODY, State};
+use crate::storage::metadata::BeforeCommit;
 use dfs_core::callback::{self, Hold, IntentKey, Key};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, GrantId, Ino, OpId, Result, SessionId, grant};
@@ -196,7 +197,8 @@ impl Mutator {
             return Ok(None);
         }
         let verdict = self.dry_run(is_large, caller, &mutation.op, |this, caller, op| {
-            let verdict = op.check(&this.state.context(caller), &*this.state.store)?;
+            let verdict =
+                op.check(&this.state.context(caller), &BeforeCommit(&*this.state.store))?;
             this.lock_check.check_displaced(caller, &**op).map(|()| verdict)
         });
         let items = match verdict.await? {
@@ -334,7 +336,7 @@ impl Mutator {
         let made = if made { &mut outcome.object } else { &mut None };
         let shared = [&mut outcome.dir, &mut outcome.to_dir, made];
         for attr in shared.into_iter().flatten() {
-            if let Some(row) = self.state.store.inode(attr.ino)? {
+            if let Some(row) = self.state.store.inode_before_commit(attr.ino)? {
                 *attr = row.attr;
             }
         }

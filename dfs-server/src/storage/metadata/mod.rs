@@ -8,6 +8,7 @@
 //! to [`SqliteStore`]. [`PostgresStore`] keeps the rows in an external database.
 
 mod batch;
+mod before_commit;
 pub mod checksum;
 pub(crate) mod codec;
 mod files;
@@ -24,6 +25,7 @@ mod sqlite;
 pub(crate) mod suite;
 
 pub use batch::{Batch, Overlay};
+pub(crate) use before_commit::BeforeCommit;
 pub use logged::Logged;
 pub use memory::MemoryStore;
 pub use postgres::{Divergence, PostgresControl, PostgresStore, redact};
@@ -114,6 +116,22 @@ pub trait MetaStore: Read + Send + Sync {
     /// Makes every applied batch durable and leaves no recovery work for the next start.
     fn finish(&self) -> Result<()> {
         self.flush()
+    }
+    /// Like [`Read::inode`], but may ignore a commit that has not returned, even if other reads
+    /// already see it. That saves a query for a directory whose entries change in quick succession.
+    fn inode_before_commit(&self, ino: Ino) -> Result<Option<Inode>> {
+        self.inode(ino)
+    }
+    /// Stripe 0 of each of these inodes, in the same order. A remote store reads them in one round
+    /// trip.
+    fn first_stripes(&self, inos: &[Ino]) -> Result<Vec<Option<Stripe>>> {
+        let first = |ino: &Ino| Ok(self.stripes(*ino, 0, 0)?.pop().map(|(_, stripe)| stripe));
+        inos.iter().map(first).collect()
+    }
+    /// Reports that `count` inode numbers from `first` on have just been allocated, so that reads
+    /// of them need no query until a batch uses them.
+    fn note_unused(&self, first: Ino, count: u32) {
+        let _ = (first, count);
     }
     /// Creates the index that makes [`Read::names_of`] fast, at a small cost per entry change.
     fn index_names(&self) -> Result<()> {

@@ -12,7 +12,7 @@ use dfs_core::limits::INLINE_MAX;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, Seq, SessionId};
 use lru::LruCache;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -44,6 +44,10 @@ struct Rows {
     whole: LruCache<Ino, HashSet<u64>>,
     /// The number of hashes in `whole`, plus one per directory.
     whole_names: usize,
+    /// Allocated inode numbers that no row refers to yet.
+    unused: LruCache<Ino, ()>,
+    /// The cached directories that the running commit changes, as they were before it.
+    before_commit: HashMap<Ino, Inode>,
     /// The number of commits started. Reads are not cached while one is running.
     begun: u64,
     ended: u64,
@@ -52,15 +56,19 @@ struct Rows {
 impl<S> Recent<S> {
     /// Wraps `store`, which must have no other writer.
     pub fn new(store: S) -> Recent<S> {
-        let rows = Rows {
+        let mut rows = Rows {
             inodes: LruCache::new(KEPT),
             names: LruCache::new(KEPT),
             stripes: LruCache::new(STRIPES),
             whole: LruCache::unbounded(),
             whole_names: 0,
+            unused: LruCache::unbounded(),
+            before_commit: HashMap::new(),
             begun: 0,
             ended: 0,
         };
+        // `new` would allocate the whole table.
+        rows.unused.resize(KEPT);
         Recent { store, rows: Mutex::new(rows) }
     }
 
@@ -91,6 +99,34 @@ impl<S> Recent<S> {
         }
         Ok(value)
     }
+
+    /// Like `get` for several keys. `read` gets those that are not cached.
+    fn get_all<K: Copy + Eq + Hash, V: Clone>(
+        &self,
+        of: impl Fn(&mut Rows) -> &mut LruCache<K, Option<V>>,
+        keys: &[K],
+        read: impl FnOnce(&[K]) -> Result<Vec<Option<V>>>,
+        is_kept: impl Fn(&V) -> bool,
+    ) -> Result<Vec<Option<V>>> {
+        let (kept, begun) = {
+            let mut rows = self.rows();
+            let kept: Vec<_> = keys.iter().map(|key| of(&mut rows).get(key).cloned()).collect();
+            (kept, (rows.begun == rows.ended).then_some(rows.begun))
+        };
+        let missing = keys.iter().zip(&kept).filter(|(_, row)| row.is_none());
+        let missing: Vec<K> = missing.map(|(key, _)| *key).collect();
+        let read = read(&missing)?;
+        let mut rows = self.rows();
+        if begun == Some(rows.begun) {
+            for (key, row) in missing.iter().zip(&read) {
+                if row.as_ref().is_none_or(&is_kept) {
+                    of(&mut rows).put(*key, row.clone());
+                }
+            }
+        }
+        let mut read = read.into_iter();
+        Ok(kept.into_iter().map(|row| row.or_else(|| read.next()).flatten()).collect())
+    }
 }
 
 impl Rows {
@@ -98,9 +134,13 @@ impl Rows {
     fn begin(&mut self, batch: &Batch) {
         self.begun += 1;
         for ino in batch.inodes.keys() {
-            self.inodes.pop(ino);
+            self.unused.pop(ino);
+            let row = self.inodes.pop(ino).flatten();
+            let dir = row.filter(|row| row.attr.kind == Kind::Directory);
+            self.before_commit.extend(dir.map(|dir| (*ino, dir)));
         }
         for stripe in batch.stripes.keys() {
+            self.unused.pop(&stripe.0);
             self.stripes.pop(stripe);
         }
         for ((dir, cookie), row) in &batch.dentries {
@@ -147,6 +187,7 @@ impl Rows {
 
     fn end(&mut self, committed: Option<&Batch>) {
         self.ended += 1;
+        self.before_commit.clear();
         for (ino, row) in committed.into_iter().flat_map(|batch| &batch.inodes) {
             self.inodes.put(*ino, row.clone());
             self.made(*ino, row.as_ref());
@@ -171,26 +212,14 @@ fn first_of(cookie: u64) -> u64 {
 
 impl<S: MetaStore> Read for Recent<S> {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
+        if self.rows().unused.contains(&ino) {
+            return Ok(None);
+        }
         self.get(|rows| &mut rows.inodes, ino, || self.store.inode(ino), |_| true)
     }
 
     fn inode_batch(&self, inos: &[Ino]) -> Result<Vec<Option<Inode>>> {
-        let (kept, begun) = {
-            let mut rows = self.rows();
-            let kept: Vec<_> = inos.iter().map(|ino| rows.inodes.get(ino).cloned()).collect();
-            (kept, (rows.begun == rows.ended).then_some(rows.begun))
-        };
-        let missing = inos.iter().zip(&kept).filter(|(_, row)| row.is_none());
-        let missing: Vec<Ino> = missing.map(|(ino, _)| *ino).collect();
-        let read = self.store.inode_batch(&missing)?;
-        let mut rows = self.rows();
-        if begun == Some(rows.begun) {
-            for (ino, row) in missing.iter().zip(&read) {
-                rows.inodes.put(*ino, row.clone());
-            }
-        }
-        let mut read = read.into_iter();
-        Ok(kept.into_iter().map(|row| row.or_else(|| read.next()).flatten()).collect())
+        self.get_all(|rows| &mut rows.inodes, inos, |inos| self.store.inode_batch(inos), |_| true)
     }
 
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>> {
@@ -218,6 +247,9 @@ impl<S: MetaStore> Read for Recent<S> {
     }
 
     fn stripes(&self, ino: Ino, first: u64, last: u64) -> Result<Vec<(u64, Stripe)>> {
+        if self.rows().unused.contains(&ino) {
+            return Ok(Vec::new());
+        }
         if first != last {
             return self.store.stripes(ino, first, last);
         }
@@ -255,6 +287,26 @@ impl<S: MetaStore> MetaStore for Recent<S> {
 
     fn inodes(&self) -> Result<u64> {
         self.store.inodes()
+    }
+
+    fn inode_before_commit(&self, ino: Ino) -> Result<Option<Inode>> {
+        let before = self.rows().before_commit.get(&ino).cloned();
+        before.map_or_else(|| self.inode(ino), |row| Ok(Some(row)))
+    }
+
+    fn first_stripes(&self, inos: &[Ino]) -> Result<Vec<Option<Stripe>>> {
+        let keys: Vec<_> = inos.iter().map(|ino| (*ino, 0)).collect();
+        let read = |keys: &[(Ino, u64)]| {
+            self.store.first_stripes(&Vec::from_iter(keys.iter().map(|(ino, _)| *ino)))
+        };
+        self.get_all(|rows| &mut rows.stripes, &keys, read, is_small)
+    }
+
+    fn note_unused(&self, first: Ino, count: u32) {
+        let mut rows = self.rows();
+        for ino in first.0..first.0 + u64::from(count) {
+            rows.unused.put(Ino(ino), ());
+        }
     }
 
     fn index_names(&self) -> Result<()> {
@@ -314,164 +366,4 @@ impl<S: MetaStore> MetaStore for Recent<S> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::{MemoryStore, suite};
-    use super::*;
-    use dfs_core::extent::Source;
-    use dfs_core::range::Range;
-
-    #[test]
-    fn recent_rows_pass_the_suite() {
-        suite::run(|| (Box::new(Recent::new(MemoryStore::new())), ()));
-    }
-
-    /// A store that fails all reads of directory entries and stripes.
-    struct Unasked(MemoryStore);
-
-    impl Read for Unasked {
-        fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
-            self.0.inode(ino)
-        }
-        fn dentries(&self, _: Ino, _: u64, _: u64, _: usize) -> Result<Vec<Dentry>> {
-            Err(dfs_core::FsError::from(dfs_core::Code::Io))
-        }
-        fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
-            self.0.names_of(ino)
-        }
-        fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-            self.0.xattrs(ino)
-        }
-        fn stripes(&self, _: Ino, _: u64, _: u64) -> Result<Vec<(u64, Stripe)>> {
-            Err(dfs_core::FsError::from(dfs_core::Code::Io))
-        }
-        fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>> {
-            self.0.answer(sid, op)
-        }
-        fn number(&self, name: &str) -> Result<Option<u64>> {
-            self.0.number(name)
-        }
-    }
-
-    impl MetaStore for Unasked {
-        fn epoch(&self) -> Result<u16> {
-            self.0.epoch()
-        }
-        fn raise_epoch(&self) -> Result<u16> {
-            self.0.raise_epoch()
-        }
-        fn recover(&self) -> Result<Recovered> {
-            self.0.recover()
-        }
-        fn inodes(&self) -> Result<u64> {
-            self.0.inodes()
-        }
-        fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, how: Durability) -> Result<()> {
-            self.0.commit(epoch, seq, batch, how)
-        }
-        fn flush(&self) -> Result<()> {
-            self.0.flush()
-        }
-        fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
-            self.0.each_object(each)
-        }
-        fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
-            self.0.counts(names)
-        }
-        fn garbage(
-            &self,
-            after: Option<ObjectName>,
-            limit: usize,
-        ) -> Result<Vec<(ObjectName, RefCount)>> {
-            self.0.garbage(after, limit)
-        }
-        fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
-            self.0.each_reference(each)
-        }
-        fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
-            self.0.each_name(each)
-        }
-        fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
-            self.0.each_row(each)
-        }
-    }
-
-    #[test]
-    fn negative_lookups_in_a_new_directory_are_cached() {
-        let recent = Recent::new(Unasked(MemoryStore::new()));
-        let epoch = recent.raise_epoch().unwrap();
-        let commit = |n, batch: &Batch| recent.commit(epoch, Seq(n), batch, Durability::Strict);
-        let hash = |n: u64| n * COOKIES_PER_HASH;
-        let look = |dir, n| recent.dentries(dir, hash(n), hash(n + 1) - 1, usize::MAX);
-        let dir = |ino, dir_ver| {
-            let mut row = suite::inode(ino, 1);
-            (row.attr.kind, row.attr.dir_ver) = (Kind::Directory, dir_ver);
-            Some(row)
-        };
-        let (new, old) = (Ino(5), Ino(6));
-        let mut batch = Batch::default();
-        batch.inodes.extend([(new, dir(new, 0)), (old, dir(old, 3))]);
-        commit(1, &batch).unwrap();
-        assert_eq!(look(new, 1), Ok(Vec::new()));
-        assert!(look(old, 1).is_err(), "it may have names");
-        let list = |dir| recent.dentries(dir, 0, u64::MAX, 1);
-        assert_eq!(list(new), Ok(Vec::new()), "the emptiness check of rmdir");
-        assert!(list(old).is_err());
-        let mut batch = Batch::default();
-        let name = dfs_core::name::Name::new(b"a").unwrap();
-        let dentry = Dentry { dir: new, cookie: hash(1), name, ino: old, kind: Kind::Directory };
-        batch.dentries.insert((new, hash(1)), Some(dentry));
-        batch.inodes.insert(new, dir(new, 1));
-        commit(2, &batch).unwrap();
-        assert!(look(new, 1).is_err(), "it has a name of this hash");
-        assert!(list(new).is_err());
-        assert_eq!(look(new, 2), Ok(Vec::new()));
-        let mut batch = Batch::default();
-        batch.inodes.insert(new, None);
-        commit(3, &batch).unwrap();
-        assert!(look(new, 2).is_err(), "a deleted directory is not tracked");
-        assert_eq!(recent.rows().whole_names, 0);
-    }
-
-    #[test]
-    fn committed_stripes_are_cached_unless_large() {
-        let recent = Recent::new(Unasked(MemoryStore::new()));
-        let epoch = recent.raise_epoch().unwrap();
-        let stripe = |len: u64| {
-            let source = Source::Inline(vec![1; len as usize].into());
-            vec![Extent { range: Range::new(0, len), source }]
-        };
-        for (n, len) in [(1, INLINE_MAX), (2, INLINE_MAX + 1), (3, 0)] {
-            let row = (len > 0).then(|| stripe(len));
-            let mut batch = Batch::default();
-            batch.stripes.insert((Ino(5), 7), row.clone());
-            recent.commit(epoch, Seq(n), &batch, Durability::Strict).unwrap();
-            let known = recent.stripes(Ino(5), 7, 7).ok();
-            let want = row.map(|row| (7, row)).into_iter().collect::<Vec<_>>();
-            assert_eq!(known, (len <= INLINE_MAX).then_some(want), "of {len} bytes");
-        }
-        assert!(recent.stripes(Ino(5), 7, 8).is_err() && recent.stripes(Ino(5), 6, 6).is_err());
-    }
-
-    /// A row read before a commit must not be cached in place of the committed one.
-    #[test]
-    fn row_read_during_a_commit_is_not_cached() {
-        let recent = Recent::new(MemoryStore::new());
-        let epoch = recent.raise_epoch().unwrap();
-        let ino = Ino(5);
-        let mut batch = Batch::default();
-        batch.inodes.insert(ino, Some(suite::inode(ino, 1)));
-        let read = recent.get(
-            |rows| &mut rows.inodes,
-            ino,
-            || {
-                let old = recent.store.inode(ino);
-                recent.commit(epoch, Seq(1), &batch, Durability::Strict).unwrap();
-                recent.rows().inodes.clear();
-                old
-            },
-            |_| true,
-        );
-        assert_eq!(read, Ok(None), "it was read before");
-        assert_eq!(recent.inode(ino), Ok(Some(suite::inode(ino, 1))));
-    }
-}
+mod tests;

@@ -191,6 +191,7 @@ fn assert_counts_equal(a: &dyn MetaStore, b: &dyn MetaStore) {
 pub(crate) fn assert_equal(a: &dyn MetaStore, b: &dyn MetaStore) {
     assert_reads_equal(a, b);
     assert_counts_equal(a, b);
+    assert_eq!(a.first_stripes(&NUMBERS.map(Ino)), b.first_stripes(&NUMBERS.map(Ino)));
     let (one, two) = (a.recover().unwrap(), b.recover().unwrap());
     assert_eq!(one.sessions, two.sessions);
     assert_eq!(one.lost, two.lost);

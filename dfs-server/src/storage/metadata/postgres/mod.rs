@@ -30,7 +30,7 @@ pub use address::redact;
 pub use database::Divergence;
 
 use super::codec::stripe;
-use super::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row};
+use super::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row, Stripe};
 use address::Address;
 use connection::{Failure, Query};
 use database::{Database, Primary, State};
@@ -224,6 +224,10 @@ impl MetaStore for PostgresStore {
             let created = database.query(&index).await;
             created.map(drop).map_err(|failure| database.failed("index the names", failure))
         })
+    }
+
+    fn first_stripes(&self, inos: &[Ino]) -> Result<Vec<Option<Stripe>>> {
+        self.read_first_stripes(inos)
     }
 
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {

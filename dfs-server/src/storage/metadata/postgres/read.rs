@@ -98,6 +98,20 @@ impl PostgresStore {
         Ok(recovered)
     }
 
+    /// See [`MetaStore::first_stripes`](crate::storage::metadata::MetaStore::first_stripes).
+    pub(super) fn read_first_stripes(&self, inos: &[Ino]) -> Result<Vec<Option<Stripe>>> {
+        let mut found = BTreeMap::new();
+        for inos in inos.chunks(KEYS_MAX) {
+            let keys: Vec<_> = inos.iter().map(|ino| stored(ino.0)).collect();
+            let query = select(&table::STRIPE, "WHERE ino = ANY($1) AND idx = 0").with(keys);
+            for row in self.rows(&table::STRIPE, query)? {
+                let (ino, _, stripe) = table::stripe_of(&row)?;
+                found.insert(ino, stripe);
+            }
+        }
+        Ok(inos.iter().map(|ino| found.get(ino).cloned()).collect())
+    }
+
     /// See [`MetaStore::counts`](crate::storage::metadata::MetaStore::counts).
     pub(super) fn read_counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
         let mut found = BTreeMap::new();

@@ -1,0 +1,205 @@
+use super::super::{MemoryStore, suite};
+use super::*;
+use dfs_core::extent::Source;
+use dfs_core::range::Range;
+
+#[test]
+fn recent_rows_pass_the_suite() {
+    suite::run(|| (Box::new(Recent::new(MemoryStore::new())), ()));
+}
+
+/// A store that fails all reads of directory entries and stripes.
+struct Unasked(MemoryStore);
+
+impl Read for Unasked {
+    fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
+        self.0.inode(ino)
+    }
+    fn dentries(&self, _: Ino, _: u64, _: u64, _: usize) -> Result<Vec<Dentry>> {
+        Err(dfs_core::FsError::from(dfs_core::Code::Io))
+    }
+    fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
+        self.0.names_of(ino)
+    }
+    fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        self.0.xattrs(ino)
+    }
+    fn stripes(&self, _: Ino, _: u64, _: u64) -> Result<Vec<(u64, Stripe)>> {
+        Err(dfs_core::FsError::from(dfs_core::Code::Io))
+    }
+    fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>> {
+        self.0.answer(sid, op)
+    }
+    fn number(&self, name: &str) -> Result<Option<u64>> {
+        self.0.number(name)
+    }
+}
+
+impl MetaStore for Unasked {
+    fn epoch(&self) -> Result<u16> {
+        self.0.epoch()
+    }
+    fn raise_epoch(&self) -> Result<u16> {
+        self.0.raise_epoch()
+    }
+    fn recover(&self) -> Result<Recovered> {
+        self.0.recover()
+    }
+    fn inodes(&self) -> Result<u64> {
+        self.0.inodes()
+    }
+    fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, how: Durability) -> Result<()> {
+        self.0.commit(epoch, seq, batch, how)
+    }
+    fn flush(&self) -> Result<()> {
+        self.0.flush()
+    }
+    fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        self.0.each_object(each)
+    }
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        self.0.counts(names)
+    }
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        self.0.garbage(after, limit)
+    }
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        self.0.each_reference(each)
+    }
+    fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
+        self.0.each_name(each)
+    }
+    fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
+        self.0.each_row(each)
+    }
+}
+
+#[test]
+fn negative_lookups_in_a_new_directory_are_cached() {
+    let recent = Recent::new(Unasked(MemoryStore::new()));
+    let epoch = recent.raise_epoch().unwrap();
+    let commit = |n, batch: &Batch| recent.commit(epoch, Seq(n), batch, Durability::Strict);
+    let hash = |n: u64| n * COOKIES_PER_HASH;
+    let look = |dir, n| recent.dentries(dir, hash(n), hash(n + 1) - 1, usize::MAX);
+    let dir = |ino, dir_ver| {
+        let mut row = suite::inode(ino, 1);
+        (row.attr.kind, row.attr.dir_ver) = (Kind::Directory, dir_ver);
+        Some(row)
+    };
+    let (new, old) = (Ino(5), Ino(6));
+    let mut batch = Batch::default();
+    batch.inodes.extend([(new, dir(new, 0)), (old, dir(old, 3))]);
+    commit(1, &batch).unwrap();
+    assert_eq!(look(new, 1), Ok(Vec::new()));
+    assert!(look(old, 1).is_err(), "it may have names");
+    let list = |dir| recent.dentries(dir, 0, u64::MAX, 1);
+    assert_eq!(list(new), Ok(Vec::new()), "the emptiness check of rmdir");
+    assert!(list(old).is_err());
+    let mut batch = Batch::default();
+    let name = dfs_core::name::Name::new(b"a").unwrap();
+    let dentry = Dentry { dir: new, cookie: hash(1), name, ino: old, kind: Kind::Directory };
+    batch.dentries.insert((new, hash(1)), Some(dentry));
+    batch.inodes.insert(new, dir(new, 1));
+    commit(2, &batch).unwrap();
+    assert!(look(new, 1).is_err(), "it has a name of this hash");
+    assert!(list(new).is_err());
+    assert_eq!(look(new, 2), Ok(Vec::new()));
+    let mut batch = Batch::default();
+    batch.inodes.insert(new, None);
+    commit(3, &batch).unwrap();
+    assert!(look(new, 2).is_err(), "a deleted directory is not tracked");
+    assert_eq!(recent.rows().whole_names, 0);
+}
+
+#[test]
+fn committed_stripes_are_cached_unless_large() {
+    let recent = Recent::new(Unasked(MemoryStore::new()));
+    let epoch = recent.raise_epoch().unwrap();
+    let stripe = |len: u64| {
+        let source = Source::Inline(vec![1; len as usize].into());
+        vec![Extent { range: Range::new(0, len), source }]
+    };
+    for (n, len) in [(1, INLINE_MAX), (2, INLINE_MAX + 1), (3, 0)] {
+        let row = (len > 0).then(|| stripe(len));
+        let mut batch = Batch::default();
+        batch.stripes.insert((Ino(5), 7), row.clone());
+        recent.commit(epoch, Seq(n), &batch, Durability::Strict).unwrap();
+        let known = recent.stripes(Ino(5), 7, 7).ok();
+        let want = row.map(|row| (7, row)).into_iter().collect::<Vec<_>>();
+        assert_eq!(known, (len <= INLINE_MAX).then_some(want), "of {len} bytes");
+    }
+    assert!(recent.stripes(Ino(5), 7, 8).is_err() && recent.stripes(Ino(5), 6, 6).is_err());
+}
+
+/// A row read before a commit must not be cached in place of the committed one.
+#[test]
+fn row_read_during_a_commit_is_not_cached() {
+    let recent = Recent::new(MemoryStore::new());
+    let epoch = recent.raise_epoch().unwrap();
+    let ino = Ino(5);
+    let mut batch = Batch::default();
+    batch.inodes.insert(ino, Some(suite::inode(ino, 1)));
+    let read = recent.get(
+        |rows| &mut rows.inodes,
+        ino,
+        || {
+            let old = recent.store.inode(ino);
+            recent.commit(epoch, Seq(1), &batch, Durability::Strict).unwrap();
+            recent.rows().inodes.clear();
+            old
+        },
+        |_| true,
+    );
+    assert_eq!(read, Ok(None), "it was read before");
+    assert_eq!(recent.inode(ino), Ok(Some(suite::inode(ino, 1))));
+}
+
+#[test]
+fn unused_inode_numbers_need_no_read_until_a_batch_uses_them() {
+    let recent = Recent::new(Unasked(MemoryStore::new()));
+    recent.note_unused(Ino(5), 2);
+    let stripes = |ino| recent.stripes(Ino(ino), 0, 9).ok();
+    assert_eq!([4, 5, 6, 7].map(stripes), [None, Some(vec![]), Some(vec![]), None]);
+    assert_eq!(recent.inode(Ino(5)), Ok(None));
+    assert!(recent.rows().inodes.is_empty(), "the store was not read");
+    let mut batch = Batch::default();
+    batch.inodes.insert(Ino(5), Some(suite::inode(Ino(5), 1)));
+    batch.stripes.insert((Ino(6), 0), None);
+    recent.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
+    assert_eq!([5, 6].map(stripes), [None, None]);
+    assert_eq!(recent.inode(Ino(5)), Ok(Some(suite::inode(Ino(5), 1))));
+}
+
+#[test]
+fn directory_is_known_as_it_was_before_the_running_commit() {
+    let (recent, ino) = (Recent::new(MemoryStore::new()), Ino(5));
+    let [old, new] = [1, 2].map(|dir_ver| {
+        let mut row = suite::inode(ino, 2);
+        (row.attr.kind, row.attr.dir_ver) = (Kind::Directory, dir_ver);
+        Batch { inodes: [(ino, Some(row))].into(), ..Batch::default() }
+    });
+    recent.commit(0, Seq(1), &old, Durability::Strict).unwrap();
+    recent.rows().begin(&new);
+    recent.store.commit(0, Seq(2), &new, Durability::Strict).unwrap();
+    assert_eq!(recent.inode_before_commit(ino).unwrap(), old.inodes[&ino]);
+    assert_eq!(recent.inode(ino).unwrap(), new.inodes[&ino]);
+    recent.rows().end(Some(&new));
+    assert_eq!(recent.inode_before_commit(ino).unwrap(), new.inodes[&ino]);
+}
+
+#[test]
+fn first_stripes_are_read_together_and_cached() {
+    let recent = Recent::new(MemoryStore::new());
+    let source = Source::Inline(vec![1; 3].into());
+    let stripe = vec![Extent { range: Range::new(0, 3), source }];
+    let batch = Batch { stripes: [((Ino(5), 0), Some(stripe.clone()))].into(), ..Batch::default() };
+    recent.store.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
+    for _ in 0..2 {
+        assert_eq!(recent.first_stripes(&[Ino(6), Ino(5)]), Ok(vec![None, Some(stripe.clone())]));
+        assert_eq!(recent.rows().stripes.peek(&(Ino(5), 0)), Some(&Some(stripe.clone())));
+    }
+}
