@@ -48,6 +48,8 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "crates/client/src/cache/mod.rs",
             "crates/client/src/metadata/cache.rs",
+            "crates/client/src/metadata/demand.rs",
+            "crates/client/src/metadata/kernel.rs",
             "crates/client/src/metadata/locations.rs",
             "crates/client/src/metadata/prefetch.rs",
             "crates/client/src/content/read/prefetch.rs",
