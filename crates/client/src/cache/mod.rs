@@ -282,6 +282,14 @@ impl Cache {
         self.lock().entries.contains(&ino)
     }
 
+    /// The version of an inode's working file, if there is one. Does not count as a use.
+    pub(crate) fn version(&self, ino: Ino) -> Option<u64> {
+        let files = self.lock();
+        let (cold, warm) = (files.entries.peek(&ino)?.ver, files.warm.get(&ino).cloned());
+        drop(files);
+        Some(warm.map_or(cold, |file| file.version()))
+    }
+
     /// Removes the spare journals at shutdown.
     pub fn clear_spares(&self) {
         self.shared.spares.clear();

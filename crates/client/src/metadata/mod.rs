@@ -29,6 +29,7 @@ pub use listing::{Edit, FIRST_COOKIE, Item, LISTING_MAX, Listing};
 use locations::Locations;
 pub use overlay::Naming;
 pub(crate) use overlay::{AttrChange, Parent};
+pub(crate) use prefetch::ENTRIES_PER_LOOKUP;
 use prefetch::Prefetch;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use std::num::NonZeroUsize;
 /// Lookups before a directory is listed.
 const LOOKUPS_MIN: u64 = 4;
 /// Entries that one lookup pays for.
-const ENTRIES_PER_LOOKUP: u64 = 32;
+pub(crate) const ENTRIES_PER_LOOKUP: u64 = 32;
 /// Larger directories are not listed, because their entries would evict too much.
 pub const ENTRIES_MAX: u64 = 16_384;
 /// Directories whose lookups are counted.

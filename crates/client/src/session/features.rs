@@ -12,6 +12,7 @@ pub(super) struct ServerFeatures {
     tokens: bool,
     delegates: bool,
     pub(super) defers_squashed: bool,
+    prefetches: bool,
 }
 
 impl ServerFeatures {
@@ -23,6 +24,7 @@ impl ServerFeatures {
             tokens: attached.tokens,
             delegates: attached.delegates,
             defers_squashed: attached.defers_squashed,
+            prefetches: attached.prefetches,
         }
     }
 }
@@ -46,6 +48,11 @@ impl Session {
     /// Whether the server delegates inodes on request, and accepts early changes of files.
     pub fn delegates(&self) -> bool {
         self.state().features.delegates
+    }
+
+    /// Whether the server can list a directory without recalling delegations.
+    pub(crate) fn prefetches(&self) -> bool {
+        self.state().features.prefetches
     }
 
     /// Whether the server grants byte-range tokens.

@@ -64,6 +64,10 @@ pub(super) struct Store {
     pub(super) refused: u64,
     /// Number of files that fit into one `GetContents` reply.
     pub(super) fit: usize,
+    /// If not 0, `GetContents` omits the data, and object reads wait until this many have begun.
+    pub(super) concurrent_reads: usize,
+    /// Object reads that have begun.
+    pub(super) reads: usize,
     /// The inodes of each `GetContents` request.
     pub(super) asked_together: Vec<Vec<u64>>,
 }
@@ -296,7 +300,8 @@ impl Coherence for Fake {
         self.answer(|s| {
             let fit = &inos[..inos.len().min(s.fit)];
             let mut whole = |ino: &u64| {
-                let content = s.content(*ino, 0, u32::MAX, 0);
+                let content =
+                    s.content(*ino, 0, if s.concurrent_reads > 0 { 0 } else { u32::MAX }, 0);
                 content.unwrap_or_else(|e| ContentRep::refuse(&e))
             };
             let contents = fit.iter().map(&mut whole).collect();

@@ -34,6 +34,11 @@ impl FileStore for Fake {
     async fn read(&self, r: Request<ReadObjectReq>) -> Answer<Self::ReadStream> {
         let r = r.into_inner();
         let name = r.name.unwrap();
+        self.lock().reads += 1;
+        let is_early = |s: &super::Store| s.reads < s.concurrent_reads;
+        while is_early(&self.lock()) {
+            tokio::task::yield_now().await;
+        }
         let reply = match self.lock().objects.get(&(name.ino, name.born, name.n)) {
             None => ReadObjectRep::refuse(&FsError::from(Code::NotFound)),
             Some(object) => {
