@@ -19,6 +19,7 @@ pub struct Pages {
     creds: Credentials,
     dir: Ino,
     want_attrs: bool,
+    prefetch: bool,
     /// The last cookie received.
     cookie: u64,
     stream: Option<tonic::Streaming<v1::ReadDirRep>>,
@@ -34,6 +35,7 @@ impl Rpc {
             creds: creds.clone(),
             dir,
             want_attrs,
+            prefetch: false,
             cookie,
             stream: None,
             ended: false,
@@ -42,6 +44,11 @@ impl Rpc {
 }
 
 impl Pages {
+    /// Makes the listing recall no delegation (`ReadDirReq.prefetch`).
+    pub(crate) fn for_prefetch(self) -> Pages {
+        Pages { prefetch: true, ..self }
+    }
+
     /// The next page; none after the last. After an error the next call tries the same page again.
     pub async fn next(&mut self) -> Result<Option<v1::ReadDirRep>> {
         if self.ended {
@@ -77,7 +84,7 @@ impl Pages {
                 dir: self.dir.0,
                 cookie: self.cookie,
                 want_attrs: self.want_attrs,
-                prefetch: false,
+                prefetch: self.prefetch,
             };
             self.rpc.metrics.sent(Verb::ReadDir);
             let mut meta = self.rpc.channels.meta();

@@ -154,8 +154,18 @@ impl Vfs {
         max: usize,
         want_attrs: bool,
     ) -> Result<Vec<Listed>> {
+        let Handle { dir, creds, .. } = handle;
+        if after == 0 {
+            self.prefetcher.before_listing(creds, *dir).await?;
+        }
         if walk.seek(&self.client, handle.dir, after) && handle.kept {
             self.dirs.mode(handle.dir, DirMode::restarted);
+        }
+        if want_attrs
+            && !walk.has_requested_attrs()
+            && self.prefetcher.complete_attributes(creds, *dir, after, max).await?
+        {
+            walk.mark_attrs_requested();
         }
         let mut out = Vec::new();
         for (cookie, name) in [(SELF, &b"."[..]), (PARENT, b"..")] {
@@ -178,6 +188,9 @@ impl Vfs {
                 continue;
             }
             out.extend(items.iter().map(|item| self.listed(handle.dir, item, want_attrs)));
+        }
+        if let Some(items) = walk.take_fetched() {
+            self.prefetcher.after_listing(creds, *dir, items);
         }
         if out.is_empty() && handle.kept {
             self.ended(handle.dir, walk.listing());

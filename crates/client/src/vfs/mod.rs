@@ -61,6 +61,7 @@ pub struct Vfs {
     pub(crate) content: Arc<Content>,
     root: Ino,
     dirs: dir::Handles,
+    prefetcher: Arc<prefetch::ListingPrefetcher>,
     totals: statfs::Totals,
     root_cache: mount_point::RootCache,
     strict: strict::Handles,
@@ -97,7 +98,8 @@ impl Vfs {
         let root = subtree(&client).await?;
         client.metadata.paths_begin_at(root);
         let (dirs, totals, root_cache, strict) = Default::default();
-        Ok(Vfs { client, content, root, dirs, totals, root_cache, strict })
+        let prefetcher = prefetch::ListingPrefetcher::new(&client);
+        Ok(Vfs { client, content, root, dirs, prefetcher, totals, root_cache, strict })
     }
 
     /// The directory that is the root here.

@@ -27,14 +27,33 @@ impl Vfs {
 
     async fn find(&self, creds: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
         self.client.session.gate().await?;
-        if let Some(found) = self.known(creds, dir, name)? {
+        let mut known = self.known(creds, dir, name)?;
+        if known.is_none() && self.prefetcher.before_lookup(creds, dir).await? {
+            known = self.known(creds, dir, name)?;
+        }
+        if let Some(found) = known {
             self.client.metrics.hits.inc();
+            self.prefetcher.lookup_hit(creds, dir);
             return Ok(found);
         }
         self.client.metrics.misses.inc();
         let found = self.lookup_at_server(creds, dir, name).await?;
-        self.asked_for_a_name(creds, dir);
+        self.prefetch_after_lookup(creds, dir, &found);
         Ok(found)
+    }
+
+    fn prefetch_after_lookup(&self, creds: &Credentials, dir: Ino, found: &Found) {
+        if let Found::Entry(Entry { attr, .. }) = found
+            && attr.kind == Kind::Directory
+        {
+            self.prefetcher.found_subdirectory(creds, dir, attr.ino);
+        }
+        if let Some(attr) = self.client.metadata.attr(dir)
+            && attr.kind == Kind::Directory
+            && self.permits(creds, &attr, access::READ) == Some(true)
+        {
+            self.prefetcher.after_lookup(creds, dir, attr.size);
+        }
     }
 
     /// Returns the last known entry instead of an error that says nothing about the name (no
@@ -58,6 +77,7 @@ impl Vfs {
         self.client.session.lease_left()?;
         let found = self.known(creds, dir, &name).transpose()?;
         self.client.metrics.hits.inc();
+        self.prefetcher.lookup_hit(creds, dir);
         Some(found.or_else(|error| self.entry_or_error(dir, &name, error)))
     }
 

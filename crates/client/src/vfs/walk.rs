@@ -24,6 +24,24 @@ pub(super) struct Walk {
     /// The ID of the cached listing being shown, if any.
     listing: Option<u64>,
     fresh: Option<IncomingListing>,
+    purpose: Purpose,
+    /// No handle shows the items.
+    fills_cache: bool,
+    /// The items came from the server, and [`take_fetched`](Walk::take_fetched) has not returned
+    /// them yet.
+    fetched: bool,
+    requested_attrs: bool,
+}
+
+/// Whether a program is waiting for a listing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The listing reflects all completed changes, of this client and of others.
+    #[default]
+    Demand,
+    /// The listing only fills the cache. It recalls no delegation. It does not wait for pending
+    /// changes either, because the cache rejects the parts of a reply that they make outdated.
+    Prefetch,
 }
 
 /// A listing being received, which may be cached if it stays consistent.
@@ -61,6 +79,21 @@ impl Walk {
         self.listing
     }
 
+    /// Whether the pass has requested attributes from the server, which is not worth repeating.
+    pub(super) fn has_requested_attrs(&self) -> bool {
+        self.requested_attrs
+    }
+
+    /// Records a request for the attributes of the items that was made outside this pass.
+    pub(super) fn mark_attrs_requested(&mut self) {
+        self.requested_attrs = true;
+    }
+
+    /// Returns all items once, after a complete listing has arrived from the server.
+    pub(super) fn take_fetched(&mut self) -> Option<&[Item]> {
+        std::mem::take(&mut self.fetched).then_some(&self.items)
+    }
+
     /// Up to `max` buffered items after `cookie`.
     pub(super) fn after(&self, cookie: u64, max: usize) -> &[Item] {
         let start = self.items.partition_point(|item| item.cookie <= cookie);
@@ -96,8 +129,9 @@ impl Walk {
         creds: &Credentials,
         dir: Ino,
         entries: u64,
+        purpose: Purpose,
     ) -> Result<()> {
-        let mut walk = Walk::default();
+        let mut walk = Walk { purpose, fills_cache: true, ..Walk::default() };
         walk.begin(client, creds, dir, true);
         // Stops if the directory has grown much meanwhile.
         while (walk.items.len() as u64) <= entries && walk.next_page(client, dir).await? {}
@@ -107,14 +141,20 @@ impl Walk {
     fn begin(&mut self, client: &Client, creds: &Credentials, dir: Ino, want_attrs: bool) {
         let stamp = client.metadata.stamp();
         self.fresh = (self.from == 0).then_some(IncomingListing { stamp, version: None });
-        self.pages = Some(client.rpc.read_dir(creds, dir, self.from, want_attrs));
-        self.begun = true;
+        let pages = client.rpc.read_dir(creds, dir, self.from, want_attrs);
+        self.pages = Some(match self.purpose {
+            Purpose::Demand => pages,
+            Purpose::Prefetch => pages.for_prefetch(),
+        });
+        (self.begun, self.requested_attrs) = (true, want_attrs);
     }
 
     async fn next_page(&mut self, client: &Client, dir: Ino) -> Result<bool> {
         loop {
             let Some(pages) = &mut self.pages else { return Ok(false) };
-            interrupt::wait(client.send_pending_changes()).await?;
+            if self.purpose == Purpose::Demand {
+                interrupt::wait(client.send_pending_changes()).await?;
+            }
             let stamp = client.metadata.stamp();
             let Some(page) = pages.next().await? else { return Ok(false) };
             let end = page.end;
@@ -188,7 +228,13 @@ impl Walk {
         if let Some(IncomingListing { stamp, version: Some((Some(dir_ver), as_of)) }) =
             self.fresh.take()
         {
+            // Open handles and the kernel know a cached listing by its ID.
+            let cached = client.metadata.listing(dir);
+            if self.fills_cache && cached.is_some_and(|cached| cached.dir_ver == dir_ver) {
+                return;
+            }
             let listing = Listing::new(dir_ver, Arc::clone(&self.items));
+            self.fetched = true;
             self.listing = Some(listing.id);
             client.metadata.store_listing(stamp, Seq(as_of), dir, listing);
         }
