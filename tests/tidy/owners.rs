@@ -52,7 +52,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/metadata/kernel.rs",
             "crates/client/src/metadata/locations.rs",
             "crates/client/src/metadata/prefetch.rs",
-            "crates/client/src/content/read/prefetch.rs",
+            "crates/client/src/content/read/prefetch/policy.rs",
             "crates/client/src/content/file/pages.rs",
             "crates/library/src/memory.rs",
             "dfs-server/src/storage/objects/once.rs",

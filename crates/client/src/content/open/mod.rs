@@ -101,6 +101,9 @@ impl Opener {
             self.writer.set_size(creds, ino, None, 0).await?;
         }
         if flags.read && is_known {
+            if !flags.strict {
+                self.prefetcher.before_revalidation(&file).await?;
+            }
             self.revalidator.current(creds, ino, false, data_max(flags)).await?;
         }
         if flags.read && self.client.config.rwlock {

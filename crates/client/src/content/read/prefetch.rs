@@ -1,5 +1,8 @@
-//! Prefetches small files. A program that reads some files of a directory usually reads the others
-//! too, so up to twice as many as were read are fetched in the background.
+//! Prefetches small files in batches (`docs/internals/design/client-cache.md`). [`policy`] selects
+//! them. A selected file is claimed immediately, so that its readers wait for the batch instead of
+//! fetching it again.
+
+mod policy;
 
 use crate::cache::Cache;
 use crate::client::Client;
@@ -8,127 +11,26 @@ use crate::content::file::File;
 use crate::content::file::table::FileTable;
 use crate::content::file::view::{Claim, View};
 use crate::content::read::fetch::Fetcher;
-use crate::content::remote::{Remote, Update};
+use crate::content::remote::Remote;
 use crate::content::services::Services;
+use crate::content::task::joined;
 use crate::content::version::VersionTracker;
+use crate::interrupt;
 use crate::metadata::Item;
-use dfs_core::attr::Kind;
 use dfs_core::limits::{CHECKSUM_BLOCK, CONTENTS_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
-use lru::LruCache;
-use std::collections::VecDeque;
-use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use policy::{CachedTree, Read, ReadHistory};
+use std::future::Future;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::task::JoinSet;
 
-/// Files read in a directory before others are fetched.
-const READ_MIN: usize = 3;
-/// Files fetched for each one read.
-const PER_READ: usize = 2;
-/// Maximum number of prefetched, unread files per directory.
-const AHEAD_MAX: usize = 32;
-/// Maximum number of listing entries scanned per selection.
-const SCAN_MAX: usize = 256;
-/// Minimum batch size; smaller batches are postponed.
-const BATCH_MIN: usize = 4;
+/// Maximum size of a prefetched file, in bytes.
+const FILE_MAX: u64 = 256 * 1024;
 /// Bytes at which a batch ends, because an open of any of its files waits for all of it.
 const BATCH_BYTES: u64 = 256 * 1024;
-/// Number of directories that are tracked.
-const DIRS_MAX: usize = 256;
 /// Minimum cache size for prefetching.
 const CACHE_MIN: u64 = 64 * 1024 * 1024;
-
-/// Recent reads per directory. Does no I/O.
-#[derive(Debug)]
-struct Prefetch {
-    dirs: LruCache<Ino, DirReads>,
-    /// Fetched and not read yet, with the directory.
-    ahead: LruCache<Ino, Ino>,
-    /// Credit: prefetch hits minus the files prefetched since. It lets a program that reads
-    /// directory after directory start prefetching at the first read of the next one.
-    earned: usize,
-}
-
-#[derive(Debug, Default)]
-struct DirReads {
-    /// Reads of files that were fetched on demand or prefetched.
-    read: usize,
-    /// Prefetched files, and those of them not read yet.
-    fetched: usize,
-    unread: usize,
-    /// The next position in the listing, and the number of entries scanned.
-    next: usize,
-    seen: usize,
-}
-
-impl Prefetch {
-    fn new() -> Prefetch {
-        let lru = |max| NonZeroUsize::new(max).map_or_else(LruCache::unbounded, LruCache::new);
-        Prefetch {
-            dirs: lru(DIRS_MAX),
-            ahead: LruCache::new(NonZeroUsize::MIN.saturating_add(DIRS_MAX * AHEAD_MAX)),
-            earned: 0,
-        }
-    }
-
-    /// Records that `ino` is opened for reading. Returns its directory if it was prefetched.
-    fn opened(&mut self, ino: Ino) -> Option<Ino> {
-        let dir = self.ahead.pop(&ino)?;
-        self.earned = AHEAD_MAX.min(self.earned + 1);
-        if let Some(reader) = self.dirs.get_mut(&dir) {
-            reader.unread = reader.unread.saturating_sub(1);
-        }
-        Some(dir)
-    }
-
-    /// Records a read of a fetched or prefetched file of `dir`. Returns how many to prefetch now.
-    fn read(&mut self, dir: Ino) -> usize {
-        let reader = self.dirs.get_or_insert_mut(dir, DirReads::default);
-        reader.read += 1;
-        let here = if reader.read < READ_MIN { 0 } else { PER_READ * reader.read };
-        let allowed = here.saturating_sub(reader.fetched).max(self.earned);
-        let room = AHEAD_MAX.saturating_sub(reader.unread);
-        // Prefetch in batches.
-        if room < AHEAD_MAX / 2 || allowed < BATCH_MIN { 0 } else { allowed.min(room) }
-    }
-
-    /// Selects up to `count` `wanted` files after `ino` in the listing. Each entry is scanned once
-    /// per pass through the listing.
-    fn choose(
-        &mut self,
-        dir: Ino,
-        ino: Ino,
-        items: &[Item],
-        count: usize,
-        wanted: impl Fn(Ino) -> bool,
-    ) -> Vec<Ino> {
-        let Some(reader) = self.dirs.get_mut(&dir) else { return Vec::new() };
-        if reader.seen >= items.len() {
-            *reader = DirReads { read: 1, ..DirReads::default() };
-            return Vec::new();
-        }
-        if reader.seen == 0 {
-            reader.next = items.iter().position(|item| item.ino == ino).unwrap_or(0);
-        }
-        let mut chosen = Vec::new();
-        let last = items.len().min(reader.seen + SCAN_MAX);
-        while chosen.len() < count && reader.seen < last {
-            let item = &items[reader.next % items.len()];
-            (reader.next, reader.seen) = (reader.next + 1, reader.seen + 1);
-            let other = item.kind == Kind::File && item.ino != ino;
-            if other && !self.ahead.contains(&item.ino) && wanted(item.ino) {
-                chosen.push(item.ino);
-            }
-        }
-        reader.fetched += chosen.len();
-        reader.unread += chosen.len();
-        self.earned = self.earned.saturating_sub(chosen.len());
-        for ino in &chosen {
-            self.ahead.put(*ino, dir);
-        }
-        chosen
-    }
-}
 
 /// Fetches small files before they are read.
 pub(crate) struct Prefetcher {
@@ -140,7 +42,7 @@ pub(crate) struct Prefetcher {
     versions: Arc<VersionTracker>,
     fetcher: Arc<Fetcher>,
     /// Taken before any other lock, and only briefly.
-    prefetch: Mutex<Prefetch>,
+    history: Mutex<ReadHistory>,
 }
 
 impl Prefetcher {
@@ -153,20 +55,20 @@ impl Prefetcher {
             dispatcher: Arc::clone(&services.dispatcher),
             versions: Arc::clone(&services.versions),
             fetcher: Arc::clone(fetcher),
-            prefetch: Mutex::new(Prefetch::new()),
+            history: Mutex::new(ReadHistory::new()),
         })
     }
 
-    /// At an open for reading, fetches the file if it is small and uncached, and prefetches others
-    /// of its directory.
+    /// At an open for reading, fetches the file if it is small and uncached, and prefetches the
+    /// files that are likely to follow.
     pub(crate) fn fetch_early(self: &Arc<Self>, file: &Arc<File>) {
         let view = file.view();
         let whole = Range::new(0, view.working.size());
-        if whole.end > CHECKSUM_BLOCK {
+        if whole.end > FILE_MAX {
             return;
         }
         let missing = !view.working.is_in_index() && !view.working.missing(whole).is_empty();
-        if missing {
+        if missing && whole.end <= CHECKSUM_BLOCK {
             let (prefetcher, file) = (self.dispatcher.retain(self), Arc::clone(file));
             self.client.runtime.spawn(async move {
                 if let Err(error) = prefetcher.fetcher.ensure(&file, &view, whole).await {
@@ -175,74 +77,55 @@ impl Prefetcher {
                 }
             });
         }
-        let ahead = self.prefetch().opened(file.ino);
-        if missing || ahead.is_some() {
-            self.prefetch_siblings(file.ino, ahead);
-        }
+        self.record_read(file.ino, whole.end, missing);
     }
 
-    fn prefetch_siblings(self: &Arc<Self>, ino: Ino, dir: Option<Ino>) {
-        let metadata = &self.client.metadata;
-        let Some(dir) = dir.or_else(|| metadata.last_dir(ino)) else { return };
-        if self.cache.limit() < CACHE_MIN {
+    /// Before an open for reading revalidates a small, outdated file, prefetches the files that are
+    /// likely to follow, and waits for a prefetch of this one. Errors: `Interrupted`.
+    pub(crate) async fn before_revalidation(self: &Arc<Self>, file: &File) -> Result<()> {
+        let attr = self.client.metadata.attr(file.ino);
+        let Some(attr) = attr.filter(|attr| attr.size <= FILE_MAX && !file.is_current(attr)) else {
+            return Ok(());
+        };
+        self.record_read(file.ino, attr.size, true);
+        interrupt::wait(file.view().wait_for_fetch(&[Range::new(0, attr.size)])).await
+    }
+
+    fn record_read(self: &Arc<Self>, ino: Ino, size: u64, missing: bool) {
+        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        if !(missing || history.is_unread(ino)) || self.cache.limit() < CACHE_MIN {
             return;
         }
-        let count = self.prefetch().read(dir);
-        if count == 0 {
-            return;
-        }
-        let Some(listing) = metadata.listing(dir) else { return };
-        let small =
-            |ino| metadata.attr(ino).is_some_and(|a| (1..=CHECKSUM_BLOCK).contains(&a.size));
-        let wanted = |ino| small(ino) && !self.cache.knows(ino);
-        let chosen = self.prefetch().choose(dir, ino, &listing.items, count, wanted);
+        let Some(dir) = self.client.metadata.last_dir(ino) else { return };
+        let chosen = history.read(self.client.clock.now(), &**self, Read { dir, ino, size });
+        drop(history);
         if !chosen.is_empty() {
-            let prefetcher = self.dispatcher.retain(self);
+            let fetch = self.fetch_all(chosen);
             self.client.runtime.spawn(async move {
                 // A reader of one of them fetches it again.
-                if let Err(error) = prefetcher.fetch_all(chosen).await {
+                if let Err(error) = fetch.await {
                     tracing::debug!(%dir, %error, "cannot prefetch files");
                 }
             });
         }
     }
 
-    /// Fetches small files in batches.
-    pub(crate) async fn fetch_all(&self, inos: Vec<Ino>) -> Result<()> {
-        let mut left = VecDeque::from(inos);
-        loop {
-            let batch = self.next_batch(&mut left);
-            if batch.is_empty() {
-                return Ok(());
+    /// Claims small files. The future fetches them in concurrent batches.
+    pub(crate) fn fetch_all(
+        self: &Arc<Self>,
+        inos: Vec<Ino>,
+    ) -> impl Future<Output = Result<()>> + use<> {
+        let claimed = inos.into_iter().filter_map(|ino| self.claim_file(ino)).collect();
+        let prefetcher = self.dispatcher.retain(self);
+        async move {
+            let mut running = JoinSet::new();
+            for batch in batches(claimed) {
+                let worker = prefetcher.dispatcher.retain(&*prefetcher);
+                let task = async move { worker.fetch_batch(batch).await };
+                running.spawn_on(task, &prefetcher.client.runtime);
             }
-            let inos: Vec<Ino> = batch.iter().map(|one| one.file.ino).collect();
-            let updates = self.remote.get_contents(&inos).await?;
-            if updates.is_empty() {
-                return Err(FsError::new(Code::Invalid, "reply without contents"));
-            }
-            // Files that did not fit into the reply are requested again.
-            left.extend(inos.into_iter().skip(updates.len()));
-            for (one, update) in batch.into_iter().zip(updates) {
-                let ino = one.file.ino;
-                if let Err(error) = self.apply_prefetched(one, update).await {
-                    tracing::debug!(%ino, %error, "cannot prefetch a file");
-                }
-            }
+            join_all(running).await
         }
-    }
-
-    /// Claims the next batch of files. An open of one of them waits for the batch.
-    fn next_batch(&self, left: &mut VecDeque<Ino>) -> Vec<ClaimedFile> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < CONTENTS_MAX
-            && bytes < BATCH_BYTES
-            && let Some(ino) = left.pop_front()
-        {
-            let one = self.claim_file(ino);
-            bytes += one.as_ref().map_or(0, |one| one.view.working.size());
-            batch.extend(one);
-        }
-        batch
     }
 
     /// Claims a file. `None` if it is fully cached or another task is fetching it.
@@ -250,18 +133,61 @@ impl Prefetcher {
         let attr = self.client.metadata.attr(ino)?;
         let file = self.files.file(ino, attr.content_ver, attr.size).ok()?;
         let view = file.view();
-        let claim = view.claim(&view.working.missing(Range::ALL))?;
-        Some(ClaimedFile { file, view, claim })
+        let claim = match file.is_current(&attr) {
+            true => view.claim(&view.working.missing(Range::ALL)),
+            false if file.lock().is_idle() => view.claim(&[Range::new(0, attr.size)]),
+            // A file in use follows new versions by itself.
+            false => None,
+        }?;
+        Some(ClaimedFile { file, view, claim, size: attr.size })
     }
 
-    async fn apply_prefetched(&self, one: ClaimedFile, update: Result<Update>) -> Result<()> {
-        let ClaimedFile { file, view, claim } = one;
-        self.versions.adopt(&file, update?).await?;
-        self.fetcher.fetch(&file, &view, &claim).await
+    /// Fetches a batch from the name server, and concurrently from the file stores whatever data
+    /// its replies do not contain.
+    async fn fetch_batch(self: &Arc<Self>, mut batch: Vec<ClaimedFile>) -> Result<()> {
+        let mut running = JoinSet::new();
+        // Files that did not fit into a reply are requested again.
+        while !batch.is_empty() {
+            let inos: Vec<Ino> = batch.iter().map(|one| one.file.ino).collect();
+            let updates = self.remote.get_contents(&inos).await?;
+            if updates.is_empty() {
+                return Err(FsError::new(Code::Invalid, "reply without contents"));
+            }
+            let rest = batch.split_off(updates.len().min(batch.len()));
+            for (one, update) in std::mem::replace(&mut batch, rest).into_iter().zip(updates) {
+                let adopted = async { self.versions.adopt(&one.file, update?).await }.await;
+                match adopted {
+                    Ok(true) if !one.view.working.missing(Range::ALL).is_empty() => {
+                        let fetcher = self.dispatcher.retain(&self.fetcher);
+                        let task =
+                            async move { fetcher.fetch(&one.file, &one.view, &one.claim).await };
+                        running.spawn_on(task, &self.client.runtime);
+                    }
+                    Ok(_) => {}
+                    Err(error) => {
+                        tracing::debug!(ino = %one.file.ino, %error, "cannot prefetch a file");
+                    }
+                }
+            }
+        }
+        join_all(running).await
+    }
+}
+
+impl CachedTree for Prefetcher {
+    fn listing(&self, dir: Ino) -> Option<Arc<Vec<Item>>> {
+        Some(self.client.metadata.listing(dir)?.items)
     }
 
-    fn prefetch(&self) -> MutexGuard<'_, Prefetch> {
-        self.prefetch.lock().unwrap_or_else(PoisonError::into_inner)
+    fn parent(&self, dir: Ino) -> Option<Ino> {
+        Some(self.client.metadata.attr(dir)?.parent)
+    }
+
+    fn uncached_size(&self, ino: Ino) -> Option<u64> {
+        // A file whose attributes are cached is not delegated to another client.
+        let attr = self.client.metadata.attr(ino)?;
+        let is_small = (1..=FILE_MAX).contains(&attr.size);
+        (is_small && self.cache.version(ino) != Some(attr.content_ver)).then_some(attr.size)
     }
 }
 
@@ -270,87 +196,32 @@ struct ClaimedFile {
     file: Arc<File>,
     view: Arc<View>,
     claim: Claim,
+    size: u64,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_core::name::Name;
-    use std::collections::HashSet;
-
-    const DIR: Ino = Ino(1000);
-
-    fn items(count: u64) -> Vec<Item> {
-        let item = |n: u64| Item {
-            name: Name::new(n.to_string().as_bytes()).unwrap(),
-            ino: Ino(n),
-            kind: if n % 10 == 9 { Kind::Directory } else { Kind::File },
-            cookie: 256 + n,
-        };
-        (0..count).map(item).collect()
-    }
-
-    #[test]
-    fn directory_read_in_order_is_fetched_before_it_is_read() {
-        let (items, mut prefetch) = (items(100), Prefetch::new());
-        let (mut waited, mut fetched) = (0, 0);
-        for item in items.iter().filter(|item| item.kind == Kind::File) {
-            waited += u32::from(prefetch.opened(item.ino).is_none());
-            let count = prefetch.read(DIR);
-            fetched += prefetch.choose(DIR, item.ino, &items, count, |ino| ino > item.ino).len();
-        }
-        assert_eq!((waited, fetched), (READ_MIN as u32, 90 - READ_MIN));
-    }
-
-    #[test]
-    fn next_directory_is_prefetched_from_the_first_read() {
-        let (mut prefetch, count) = (Prefetch::new(), 20);
-        // Listings of different directories name different files.
-        let listing = |dir: Ino| -> Vec<Item> {
-            let named = |item: Item| Item { ino: Ino(dir.0 + item.ino.0), ..item };
-            items(count).into_iter().map(named).collect()
-        };
-        let mut read_all = |dir: Ino| {
-            let (listing, mut waited) = (listing(dir), 0);
-            for item in listing.iter().filter(|item| item.kind == Kind::File) {
-                waited += u32::from(prefetch.opened(item.ino).is_none());
-                let count = prefetch.read(dir);
-                prefetch.choose(dir, item.ino, &listing, count, |ino| ino > item.ino);
+/// Splits files into the batches of one request each.
+fn batches(files: Vec<ClaimedFile>) -> Vec<Vec<ClaimedFile>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<ClaimedFile>>::new(), 0);
+    for file in files {
+        match batches.last_mut().filter(|last| last.len() < CONTENTS_MAX && bytes < BATCH_BYTES) {
+            Some(last) => {
+                bytes += file.size;
+                last.push(file);
             }
-            waited
-        };
-        let waited = [DIR, Ino(2000), Ino(3000)].map(&mut read_all);
-        assert_eq!(waited, [READ_MIN as u32, 1, 1]);
-        // The credit runs out if only one file per directory is read.
-        let mut fetched = 0;
-        for dir in (0..1000).map(|n| Ino(10_000 + n * count)) {
-            let allowed = prefetch.read(dir);
-            fetched += prefetch.choose(dir, Ino(0), &listing(dir), allowed, |_| true).len();
+            None => {
+                bytes = file.size;
+                batches.push(vec![file]);
+            }
         }
-        assert!((1..=AHEAD_MAX).contains(&fetched), "{fetched}");
     }
+    batches
+}
 
-    #[test]
-    fn useless_prefetches_are_bounded() {
-        let (items, mut prefetch) = (items(10_000), Prefetch::new());
-        let mut fetched = HashSet::new();
-        let mut choose = |prefetch: &mut Prefetch| {
-            let count = prefetch.read(DIR);
-            let chosen =
-                prefetch.choose(DIR, Ino(5000), &items, count, |ino| !fetched.contains(&ino));
-            fetched.extend(chosen);
-            fetched.len()
-        };
-        for reads in 1..=1000 {
-            assert!(choose(&mut prefetch) <= AHEAD_MAX.min(PER_READ * reads));
-        }
-        // Files that are read make room for others, until all entries are scanned.
-        for _ in 0..4000 {
-            let unread: Vec<Ino> = prefetch.ahead.iter().map(|(ino, _)| *ino).collect();
-            assert!(unread.len() <= AHEAD_MAX);
-            unread.into_iter().for_each(|ino| assert_eq!(prefetch.opened(ino), Some(DIR)));
-            choose(&mut prefetch);
-        }
-        assert_eq!(choose(&mut prefetch), 8999);
+/// Waits for all tasks, and returns the first error.
+async fn join_all(mut running: JoinSet<Result<()>>) -> Result<()> {
+    let mut outcome = Ok(());
+    while let Some(ended) = running.join_next().await {
+        outcome = outcome.and(joined(Some(ended)).map(drop));
     }
+    outcome
 }

@@ -67,3 +67,43 @@ fn empty_reply_ends_the_prefetch() {
         assert_eq!(rig.content.read(fh, 0, 10).await.unwrap(), b"100", "the claim is released");
     });
 }
+
+#[test]
+fn files_in_file_stores_are_fetched_concurrently() {
+    run(async {
+        let rig = with_files(&[100, 101, 102]).await;
+        rig.fake.lock().fit = 3;
+        rig.fake.lock().concurrent_reads = 3;
+        let fetch = rig.content.internals.prefetcher.fetch_all([100, 101, 102].map(Ino).into());
+        let fetch = tokio::spawn(fetch);
+        rig.until("three reads are in flight", |rig| rig.fake.lock().reads == 3).await;
+        fetch.await.unwrap().unwrap();
+        let begun = rig.calls();
+        let fh = rig.open(102, "r").await;
+        let read = rig.content.read(fh, 0, 10).await.unwrap();
+        assert_eq!((read, rig.calls() - begun), (b"102".to_vec(), 0));
+    });
+}
+
+#[test]
+fn outdated_file_is_prefetched_and_its_open_waits_for_that() {
+    run(async {
+        let rig = with_files(&[100]).await;
+        rig.fake.lock().fit = 1;
+        let fh = rig.open(100, "r").await;
+        assert_eq!(rig.content.read(fh, 0, 10).await.unwrap(), b"100");
+        rig.content.release(fh).unwrap();
+        rig.fake.lock().put(100, b"changed");
+        rig.promise(100);
+        let begun = rig.calls();
+        let fetch = rig.content.internals.prefetcher.fetch_all(vec![Ino(100)]);
+        let read = async {
+            let fh = rig.open(100, "r").await;
+            rig.content.read(fh, 0, 10).await.unwrap()
+        };
+        let (read, fetched) = tokio::join!(read, fetch);
+        fetched.unwrap();
+        assert_eq!((read, rig.calls() - begun), (b"changed".to_vec(), 1));
+        assert_eq!(rig.fake.lock().asked_together, [[100]]);
+    });
+}
