@@ -22,6 +22,7 @@ mod mistakes;
 mod names;
 mod options;
 mod permissions;
+mod prefetch;
 mod programs;
 mod secured;
 mod server;
