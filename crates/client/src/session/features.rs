@@ -9,6 +9,7 @@ pub(super) struct ServerFeatures {
     ordered_calls: bool,
     made_directories: bool,
     calls_in_turn: bool,
+    batched_releases: bool,
     tokens: bool,
     delegates: bool,
     pub(super) defers_squashed: bool,
@@ -21,6 +22,7 @@ impl ServerFeatures {
             ordered_calls: attached.ordered_calls,
             made_directories: attached.made_directories,
             calls_in_turn: attached.calls_in_turn,
+            batched_releases: attached.batched_releases,
             tokens: attached.tokens,
             delegates: attached.delegates,
             defers_squashed: attached.defers_squashed,
@@ -43,6 +45,11 @@ impl Session {
     /// Whether the server can order a call after all earlier ones.
     pub fn calls_in_turn(&self) -> bool {
         self.state().features.calls_in_turn
+    }
+
+    /// Whether the server releases several leases in one call (`ReleaseReq.more`).
+    pub fn batched_releases(&self) -> bool {
+        self.state().features.batched_releases
     }
 
     /// Whether the server delegates inodes on request, and accepts early changes of files.
