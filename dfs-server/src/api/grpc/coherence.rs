@@ -262,6 +262,8 @@ impl Coherence for Services {
         let req = req.into_inner();
         self.answer("release", req.identity(), async {
             let (caller, grant) = (self.caller(&req), guard(req.ino, req.grant, req.fence));
+            let more = req.more.iter().map(|lease| guard(lease.ino, lease.grant, lease.fence));
+            self.server.leases.release_all(&caller, more)?;
             match req.part {
                 None => self.server.leases.release(&caller, grant)?,
                 part => self.server.leases.release_part(&caller, grant, nonempty_range(part)?)?,

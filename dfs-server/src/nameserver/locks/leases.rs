@@ -201,6 +201,27 @@ impl Leases {
         self.give_up(caller, guard, release_event(caller, guard))
     }
 
+    /// Releases several grants, skipping those that are gone. Errors: `Invalid` if they are more
+    /// than a session can hold.
+    pub fn release_all(
+        &self,
+        caller: &Caller,
+        guards: impl ExactSizeIterator<Item = Guard>,
+    ) -> Result<()> {
+        if guards.len() > limits::GRANTS_PER_SESSION {
+            let text = format!("cannot release {} grants in one call", guards.len());
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        // The lock is taken per grant, so that a long batch delays no other request.
+        for guard in guards {
+            match self.release(caller, guard) {
+                Err(error) if error.code != Code::Fenced => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Releases a part of a token.
     pub fn release_part(&self, caller: &Caller, guard: Guard, range: Range) -> Result<()> {
         let Guard { ino, grant: id, .. } = guard;
