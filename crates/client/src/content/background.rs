@@ -6,8 +6,9 @@ use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::table::Wakeups;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
-use dfs_core::Result;
+use dfs_core::inode_state::{Effect, HeldLease};
 use dfs_core::limits::COMMIT_EVERY;
+use dfs_core::{Ino, Result};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,9 +21,9 @@ const TICK: Duration = Duration::from_millis(250);
 /// Interval between index writes; shorter with many pending changes, longer with none.
 const PERSIST_EVERY: Duration = Duration::from_secs(1);
 const PERSIST_IDLE: Duration = Duration::from_secs(4);
-/// Number of leases released concurrently at shutdown.
+/// Number of concurrent commits or release calls at shutdown.
 const STOP_CONCURRENCY: usize = 16;
-/// Timeout for releasing a lease. The server releases the remaining ones with the session.
+/// Timeout for a release call. The server releases the remaining leases with the session.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Due {
@@ -114,13 +115,19 @@ impl Content {
             let content = self.arc();
             self.client.runtime.spawn(async move { content.orphans.drop_unlinked(removed).await });
         }
+        let mut expired = Vec::new();
         for ino in self.files.watched() {
             let Some(file) = self.files.find(ino) else {
                 self.files.unwatch(ino);
                 continue;
             };
-            self.dispatcher.tick_file(&file);
+            match self.dispatcher.due_effect(&file) {
+                Some(Effect::Return) => expired.push(file),
+                Some(effect) => self.dispatcher.dispatch(&file, effect),
+                None => {}
+            }
         }
+        self.committer.return_leases(expired);
         self.files.wakeups.deadlines.set_idle();
         self.files.has_deadlines()
     }
@@ -131,42 +138,55 @@ impl Content {
         if let Err(error) = self.tokens.flush_all().await {
             tracing::error!(%error, "cannot commit buffered writes; they are lost");
         }
-        let files = self.files.all();
-        let mut running = JoinSet::new();
-        for file in files {
-            if running.len() >= STOP_CONCURRENCY {
-                running.join_next().await;
-            }
+        let commits = self.files.all().into_iter().map(|file| {
             let content = self.arc();
-            running.spawn_on(async move { content.stop_file(&file).await }, &self.client.runtime);
-        }
-        while running.join_next().await.is_some() {}
+            async move { Box::pin(content.stop_file(&file)).await }
+        });
+        let leases = self.run_concurrently(commits.collect()).await.concat();
+        let releases = leases.chunks(self.remote.releases_per_call()).map(|batch| {
+            let (content, batch) = (self.arc(), batch.to_vec());
+            async move {
+                if !content.client.is_away() {
+                    let release = Box::pin(content.remote.release_leases(&batch));
+                    let _ = timeout(RELEASE_TIMEOUT, release).await;
+                }
+            }
+        });
+        self.run_concurrently(releases.collect()).await;
         self.client.pending.creates.rewrite_journal();
         self.files.persist().await;
         self.cache.clear_spares();
     }
 
-    async fn stop_file(&self, file: &Arc<File>) {
+    /// Runs `STOP_CONCURRENCY` tasks at a time. Returns their results in any order.
+    async fn run_concurrently<T: Send + 'static>(
+        &self,
+        tasks: Vec<impl Future<Output = T> + Send + 'static>,
+    ) -> Vec<T> {
+        let (mut running, mut results) = (JoinSet::new(), Vec::new());
+        for task in tasks {
+            if running.len() >= STOP_CONCURRENCY {
+                results.extend(running.join_next().await.and_then(|joined| joined.ok()));
+            }
+            running.spawn_on(task, &self.client.runtime);
+        }
+        while let Some(joined) = running.join_next().await {
+            results.extend(joined.ok());
+        }
+        results
+    }
+
+    /// Commits a file. Returns the leases that can be released.
+    async fn stop_file(&self, file: &Arc<File>) -> Vec<(Ino, HeldLease)> {
         if let Err(error) = self.committer.commit(file).await {
             tracing::error!(path = self.client.metadata.named(file.ino), %error, "unsaved work stays in the cache");
-            return;
+            return Vec::new();
         }
         if let Err(error) = file.view().working.end_stores() {
             tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove the passthrough marker");
         }
-        let leases = {
-            let state = file.lock();
-            [state.machine.committable(), state.readers.committable()]
-        };
-        for held in leases.into_iter().flatten() {
-            if self.client.is_away() {
-                return;
-            }
-            let _ = timeout(
-                RELEASE_TIMEOUT,
-                self.remote.release_grant(file.ino, held.grant, held.fence),
-            )
-            .await;
-        }
+        let state = file.lock();
+        let leases = [state.machine.committable(), state.readers.committable()];
+        leases.into_iter().flatten().map(|held| (file.ino, held)).collect()
     }
 }

@@ -133,6 +133,13 @@ impl Dispatcher {
 
     /// Runs the commits and lease releases of one file that are due.
     pub(crate) fn tick_file(self: &Arc<Self>, file: &Arc<File>) {
+        if let Some(effect) = self.due_effect(file) {
+            self.dispatch(file, effect);
+        }
+    }
+
+    /// Like [`tick_file`](Self::tick_file), but the caller executes the write lease's effect.
+    pub(crate) fn due_effect(self: &Arc<Self>, file: &Arc<File>) -> Option<Effect> {
         self.step_reader(file, Event::Tick);
         let mut state = file.lock();
         let effect = state.machine.step(self.client.clock.now(), Event::Tick);
@@ -143,12 +150,8 @@ impl Dispatcher {
         if !watched {
             self.files.unwatch(file.ino);
         }
-        match effect {
-            // A running commit also picks up the current dirty data.
-            Some(Effect::Commit) if file.commit_queue.try_lock().is_err() => {}
-            Some(effect) => self.dispatch(file, effect),
-            None => {}
-        }
+        // A running commit also picks up the current dirty data.
+        effect.filter(|effect| *effect != Effect::Commit || file.commit_queue.try_lock().is_ok())
     }
 
     /// A newer version was announced (row I11, I12).

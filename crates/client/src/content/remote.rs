@@ -18,6 +18,9 @@ use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Maximum number of leases that one call releases.
+const RELEASES_MAX: usize = 1024;
+
 /// The server's atomic description of a file's data.
 #[derive(Debug)]
 pub(crate) struct Update {
@@ -216,9 +219,36 @@ impl Remote {
 
     /// Releases a grant that is no longer used. An already expired grant is not an error.
     pub(crate) async fn release_grant(&self, ino: Ino, grant: GrantId, fence: Fence) {
-        let request =
-            v1::ReleaseReq { ino: ino.0, grant: grant.0, fence: fence.0, ..Default::default() };
-        match self.client.call_about(&[ino], &system(), request).await {
+        self.release((ino, grant, fence), &[]).await;
+    }
+
+    /// The number of leases that [`release_leases`](Self::release_leases) accepts.
+    pub(crate) fn releases_per_call(&self) -> usize {
+        if self.client.session.batched_releases() { RELEASES_MAX } else { 1 }
+    }
+
+    /// Like [`release_grant`](Self::release_grant), for several leases in one call.
+    pub(crate) async fn release_leases(&self, leases: &[(Ino, HeldLease)]) {
+        if let Some(((ino, held), more)) = leases.split_first() {
+            self.release((*ino, held.grant, held.fence), more).await;
+        }
+    }
+
+    async fn release(&self, (ino, grant, fence): (Ino, GrantId, Fence), more: &[(Ino, HeldLease)]) {
+        let inos: Vec<Ino> = more.iter().map(|(ino, _)| *ino).chain([ino]).collect();
+        let to_wire = |(ino, held): &(Ino, HeldLease)| v1::ReleasedLease {
+            ino: ino.0,
+            grant: held.grant.0,
+            fence: held.fence.0,
+        };
+        let request = v1::ReleaseReq {
+            ino: ino.0,
+            grant: grant.0,
+            fence: fence.0,
+            more: more.iter().map(to_wire).collect(),
+            ..Default::default()
+        };
+        match self.client.call_about(&inos, &system(), request).await {
             Ok(_) => {}
             Err(e) if e.code == Code::Fenced => {}
             // The server eventually revokes it.

@@ -1,9 +1,12 @@
 //! Releases the write lease after a recall or an idle period, with a final commit (PROTOCOL 4.1).
+//!
+//! Leases that expire at the same deadline check share a call. No release waits for a batch to
+//! fill, because a recall of a lease that is being released has no further effect.
 
 use super::{CommitPurpose, Committer};
 use crate::content::file::File;
 use dfs_core::Result;
-use dfs_core::inode_state::Event;
+use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::planted::{Fault, planted};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,40 @@ impl Committer {
                 }
             }
         }
+        self.returned(file);
+    }
+
+    /// Like [`return_lease`](Self::return_lease) for each file, in the background and with few
+    /// calls. A file that must wait for something is released separately.
+    pub(crate) fn return_leases(self: &Arc<Self>, files: Vec<Arc<File>>) {
+        let mut ready = Vec::new();
+        for file in files {
+            match self.ready_for_release(&file) {
+                Some(held) => ready.push((file, held)),
+                None => self.dispatcher.dispatch(&file, Effect::Return),
+            }
+        }
+        for batch in ready.chunks(self.remote.releases_per_call()) {
+            let (committer, batch) = (self.dispatcher.retain(self), batch.to_vec());
+            self.client.runtime.spawn(async move {
+                let leases: Vec<_> = batch.iter().map(|(file, held)| (file.ino, *held)).collect();
+                committer.remote.release_leases(&leases).await;
+                batch.iter().for_each(|(file, _)| committer.returned(file));
+            });
+        }
+    }
+
+    /// The lease, if no write, store, commit or create must precede its release.
+    fn ready_for_release(&self, file: &File) -> Option<HeldLease> {
+        if self.client.pending.creates.has(file.ino) {
+            return None;
+        }
+        let _gate = file.gate.try_write().ok()?;
+        let state = file.lock();
+        state.machine.committable().filter(|_| !state.has_work() && state.mapped_by.is_none())
+    }
+
+    fn returned(&self, file: &Arc<File>) {
         self.dispatcher.step(file, Event::Returned);
         if file.lock().open > 0 {
             self.dispatcher.keep_promise(file);
