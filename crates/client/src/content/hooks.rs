@@ -57,6 +57,12 @@ impl ContentHooks for Content {
             });
             return;
         };
+        let hold = {
+            // An appender's guaranteed time starts when the grant arrives.
+            let state = file.lock();
+            let awaits_grant = state.appenders > 0 && state.machine.is_waiting();
+            if awaits_grant { hold.max(LEASE_HOLD_MIN_APPEND) } else { hold }
+        };
         let event = Event::Recall { grant, fence, hold };
         let (is_written, is_read) = {
             let state = file.lock();
@@ -123,12 +129,8 @@ impl ContentHooks for Content {
     }
 
     fn resumed(&self) {
-        // Callback promises are gone, so open files must be revalidated.
-        for file in self.files.all() {
-            if file.lock().open > 0 {
-                self.dispatcher.dispatch(&file, Effect::Advance);
-            }
-        }
+        // Callback promises are gone, so open files must be revalidated or held.
+        self.files.all().iter().for_each(|file| self.attr_changed(file.ino));
     }
 
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>> {

@@ -14,7 +14,7 @@ use crate::content::version::{VersionTracker, have_ver};
 use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::inode_state::{Effect, Event, HeldLease};
-use dfs_core::limits::REPLY_DATA_MAX;
+use dfs_core::limits::{LEASE_HOLD_MIN_APPEND, REPLY_DATA_MAX};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1;
 use std::sync::Arc;
@@ -133,6 +133,10 @@ impl LeaseManager {
             self.dispatcher.dispatch(file, Effect::Advance);
         }
         self.record_owner(file, &lease_request.creds, held)?;
+        // The server counts the guaranteed time from the grant, and an appender's may be over
+        // before the reply arrives. The lease would then pass from client to client unused.
+        let least = if lease_request.append { LEASE_HOLD_MIN_APPEND } else { Duration::ZERO };
+        let held = HeldLease { hold: held.hold.max(least), ..held };
         waiting.done = true;
         file.lock().appends_under = lease_request.append.then_some(held.fence);
         self.dispatcher.step(file, Event::Granted(held));

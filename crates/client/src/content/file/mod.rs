@@ -57,8 +57,8 @@ pub(crate) struct State {
     pub(crate) view: Arc<View>,
     /// Open handles.
     pub(crate) open: u32,
-    /// Open handles that bypass the cache (strict mode).
-    pub(crate) strict: u32,
+    /// Open handles that need no current version: those in strict mode, and those that only append.
+    pub(crate) non_readers: u32,
     /// A writing handle was closed since the file was first opened; a mapping may remain.
     pub(crate) closed: bool,
     /// Open handles that append.
@@ -150,7 +150,7 @@ impl File {
                 readers: InodeState::new(Duration::MAX),
                 view: View::new(working, Manifest::new(ver, size)),
                 open: 0,
-                strict: 0,
+                non_readers: 0,
                 closed: false,
                 appenders: 0,
                 read_writers: 0,
@@ -240,6 +240,12 @@ impl State {
             && self.pins.is_empty()
             && !self.refreshing
             && self.mapped_by.is_none()
+    }
+
+    /// Whether an open handle depends on the cached data, so that the file must follow the commits
+    /// of other clients.
+    pub(crate) fn has_readers(&self) -> bool {
+        self.open > self.non_readers
     }
 
     /// The unsaved bytes are going to the recovery area, so existing handles fail from now on.

@@ -36,7 +36,7 @@ impl State {
     pub(crate) fn is_behind(&self, attr: &Attr) -> bool {
         let ours = self.machine.committable().is_some() || self.machine.is_dirty();
         let moves = self.invalidations > 0 || self.view.working.version() != attr.content_ver;
-        self.open > self.strict && !ours && (moves || self.lags())
+        self.has_readers() && !ours && (moves || self.lags())
     }
 
     /// The file size that matches the kernel's pages.

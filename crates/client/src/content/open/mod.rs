@@ -331,7 +331,7 @@ impl Opener {
     fn uncount(&self, file: &Arc<File>, flags: OpenFlags) {
         let mut state = file.lock();
         state.open -= 1;
-        state.strict -= u32::from(flags.strict);
+        state.non_readers -= u32::from(is_non_reader(flags));
         state.appenders -= u32::from(flags.append && flags.write);
         state.read_writers -= u32::from(flags.read && flags.write);
         state.set_pace();
@@ -358,6 +358,12 @@ impl Opener {
 /// (`docs/internals/design/kernel.md`).
 fn bypass_page_cache(flags: OpenFlags) -> OpenFlags {
     OpenFlags { direct: flags.direct || (flags.write && !flags.read), ..flags }
+}
+
+/// Whether a handle never sees cached data. One that only appends bypasses the page cache and
+/// receives the current version with each lease.
+fn is_non_reader(flags: OpenFlags) -> bool {
+    flags.strict || flags.append && flags.write && !flags.read
 }
 
 fn lease_request(creds: &Credentials, flags: OpenFlags) -> LeaseRequest {
@@ -388,7 +394,7 @@ impl<'a> OpenGuard<'a> {
         }
         let mut state = file.lock();
         state.open += 1;
-        state.strict += u32::from(flags.strict);
+        state.non_readers += u32::from(is_non_reader(flags));
         state.appenders += u32::from(flags.append && flags.write);
         state.read_writers += u32::from(flags.read && flags.write);
         state.set_pace();

@@ -1,8 +1,8 @@
 //! Keeps files on the server's current version (PROTOCOL 4.3).
 //!
 //! A file is current if it matches attributes cached under a callback promise, or if this client
-//! holds its write lease. Otherwise the server is queried. An open file is revalidated in the
-//! background after every invalidation, by at most one task at a time.
+//! holds its write lease. Otherwise the server is queried. A file with readers is revalidated in
+//! the background after every invalidation, by at most one task at a time.
 
 use crate::cache::Cache;
 use crate::client::Client;
@@ -164,10 +164,10 @@ impl Revalidator {
     }
 }
 
-/// Starts a refresh if the file is open through the cache and none is running.
+/// Starts a refresh if the file has readers and none is running.
 fn begin_refresh(file: &File) -> bool {
     let mut state = file.lock();
-    let begin = state.open > state.strict && !state.refreshing;
+    let begin = state.has_readers() && !state.refreshing;
     state.refreshing |= begin;
     begin
 }

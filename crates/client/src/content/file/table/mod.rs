@@ -234,11 +234,7 @@ impl FileTable {
 
     /// Whether a handle reads the file through the cache.
     pub(crate) fn is_read_here(&self, ino: Ino) -> bool {
-        let reads = |file: Arc<File>| {
-            let state = file.lock();
-            state.open > state.strict
-        };
-        self.find(ino).is_some_and(reads)
+        self.find(ino).is_some_and(|file| file.lock().has_readers())
     }
 
     /// Whether `attr` cannot be shown yet to programs that have the file open.
