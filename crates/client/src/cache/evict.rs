@@ -94,9 +94,31 @@ impl Cache {
 
     fn evict(&self, target: u64) -> Result<Plan> {
         let mut files = self.lock();
-        let plan = cache::plan(files.coldest_first(), |ino| self.parts(&files, ino), target);
+        let mut first = self.plan_around_read_ahead(&files, target);
+        self.execute_plan(&mut files, &first)?;
+        let left = target.saturating_sub(first.freed);
+        let plan = cache::plan(files.coldest_first(), |ino| self.parts(&files, ino), left);
         self.execute_plan(&mut files, &plan)?;
-        Ok(plan)
+        first.drop.extend(plan.drop);
+        first.punch.extend(plan.punch);
+        Ok(Plan { flush: plan.flush, freed: first.freed + plan.freed, ..first })
+    }
+
+    /// Plans the eviction of unpinned clean data that no sequential reader is about to read. The
+    /// plan is empty if no range is reserved.
+    fn plan_around_read_ahead(&self, files: &Files, target: u64) -> Plan {
+        let reserved = self.reserved_ranges();
+        if reserved.is_empty() {
+            return Plan::default();
+        }
+        let parts = |ino| {
+            let mut parts = self.parts(files, ino);
+            if let Some(reserved) = reserved.get(&ino) {
+                parts.clean = parts.clean.iter().flat_map(|range| reserved.gaps(*range)).collect();
+            }
+            parts
+        };
+        cache::plan(files.coldest_first().filter(|file| !file.pinned), parts, target)
     }
 
     fn space(&self) -> Result<Space> {

@@ -20,6 +20,7 @@ mod map;
 mod monitor;
 mod overwritten;
 mod persist;
+mod read_ahead;
 mod recovery;
 mod spare;
 mod sums;
@@ -37,6 +38,7 @@ pub use working::{ReadOutcome, Snapshot, UploadedRange, WorkingFile};
 
 pub(crate) use directory::make_dir;
 pub(crate) use disk::{allocated, io_error, remove as remove_file, replace};
+pub(crate) use read_ahead::Reservation;
 pub(crate) use unusable::Unusable;
 pub(crate) use working::PreservedWork;
 
@@ -46,6 +48,7 @@ use directory::CacheDir;
 use index::Index;
 use lru::LruCache;
 use persist::OpenFileLimits;
+use read_ahead::Windows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -65,6 +68,8 @@ pub struct Cache {
     /// Measured free space that has not been requested since.
     free_budget: AtomicU64,
     files: Mutex<Files>,
+    /// The ranges that sequential readers are about to read.
+    read_ahead: Arc<Mutex<Windows>>,
     /// Held while the index is written.
     persisting: Mutex<()>,
 }
@@ -186,6 +191,7 @@ impl Cache {
             open_limits,
             free_budget: AtomicU64::new(0),
             files: Mutex::new(files),
+            read_ahead: Arc::new(Mutex::new(Windows::new(limit_bytes))),
             persisting: Mutex::new(()),
         };
         cache.find_unsaved()?;

@@ -1,6 +1,7 @@
 //! Open file handles.
 
 use super::view::View;
+use crate::cache::Reservation;
 use crate::content::file::File;
 use crate::content::file::pages::Pages;
 use crate::types::OpenFlags;
@@ -10,7 +11,7 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Minimum read-ahead window.
 const AHEAD_MIN: u64 = 256 * 1024;
@@ -32,6 +33,8 @@ pub(crate) struct Handle {
     pub(crate) creds: Credentials,
     /// The version a handle with `reads=snapshot` stays on.
     pub(crate) snapshot: Option<Arc<View>>,
+    /// Its share of the cache for read-ahead, from the first sequential read on.
+    pub(crate) read_ahead: OnceLock<Reservation>,
     /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
     born: (u64, u64, u64),
     recent: Mutex<Recent>,
@@ -61,7 +64,8 @@ impl Handle {
         let born = (state.losses, state.lock_losses, state.lock_breaks);
         let recent = Recent { reported: state.failures, ..Recent::default() };
         drop(state);
-        Handle { file, flags, creds, snapshot, born, recent: Mutex::new(recent) }
+        let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
+        Handle { file, flags, creds, snapshot, read_ahead, born, recent }
     }
 
     /// The kind of access, which determines how the kernel opens the handle.

@@ -92,6 +92,23 @@ impl Fetcher {
         Err(FsError::new(Code::Io, text))
     }
 
+    /// Fetches the missing parts of `range` that no other task is fetching. Unlike
+    /// [`ensure`](Self::ensure), it does not fetch again what was read and evicted meanwhile.
+    pub(crate) async fn fetch_once(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        view: &Arc<View>,
+        range: Range,
+    ) -> Result<()> {
+        if file.lock().is_passthrough() {
+            return self.ensure(file, view, range).await;
+        }
+        match view.claim(&view.working.missing(range)) {
+            Some(claim) => Box::pin(self.fetch(file, view, &claim)).await,
+            None => Ok(()),
+        }
+    }
+
     /// Whether a handle stays on `view`, which is not the current one any more.
     fn is_kept(&self, file: &File, view: &View) -> bool {
         file.lock().pins.contains_key(&view.working.version())

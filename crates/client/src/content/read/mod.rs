@@ -29,9 +29,6 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
-/// One reader's read-ahead takes at most 1/`AHEAD_PART` of the cache.
-const AHEAD_PART: u64 = 8;
-
 /// Serves reads.
 pub(crate) struct Reader {
     client: Arc<Client>,
@@ -141,11 +138,16 @@ impl Reader {
 
     /// Fetches in the background what a sequential reader will want next.
     fn read_ahead(self: &Arc<Self>, handle: &Handle, view: &Arc<View>, off: u64, end: u64) {
-        let window = handle.ahead(off, end).min(self.cache.limit() / AHEAD_PART);
+        let mut window = handle.ahead(off, end);
         if window == 0 {
             return;
         }
-        let next = whole_requests(end, window);
+        let whole_file = Range::new(0, view.working.size());
+        let reserve = || self.cache.reserve_read_ahead(handle.file.ino);
+        let next = handle.read_ahead.get_or_init(reserve).advance(Range::new(off, end), |most| {
+            window = window.min(most);
+            whole_requests(end, window).intersect(whole_file)
+        });
         let missing = view.working.missing(next);
         let Some(first) = missing.first() else { return };
         // Half of the window is still cached, and one larger request later is cheaper.
@@ -155,7 +157,7 @@ impl Reader {
         let (reader, file, view) =
             (self.dispatcher.retain(self), Arc::clone(&handle.file), Arc::clone(view));
         self.client.runtime.spawn(async move {
-            if let Err(error) = reader.fetcher.ensure(&file, &view, next).await {
+            if let Err(error) = reader.fetcher.fetch_once(&file, &view, next).await {
                 // The reader retries and gets the error itself.
                 tracing::debug!(ino = %file.ino, %error, "cannot read ahead");
             }
