@@ -2,6 +2,7 @@
 
 use super::demand::Demand;
 use super::listing::{Edit, LISTING_MAX, Listing};
+use super::long_listing::Headroom;
 use super::recent::Recent;
 use super::unconfirmed::{Delegation, UnconfirmedChanges};
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
@@ -43,6 +44,8 @@ pub(super) struct Dir {
     pub(super) names: HashMap<Name, Entry>,
     /// With a listing, a name that is not in `names` does not exist.
     pub(super) listing: Option<Listing>,
+    /// The listing is long and was cached without the attributes of its entries.
+    pub(super) names_only: bool,
     /// The kernel may have a listing.
     pub(super) in_kernel: bool,
     /// The directory is delegated: no other client has anything of it cached.
@@ -67,6 +70,7 @@ pub(super) struct Cache {
     pub(super) demand: Demand,
     /// Sum of the weights of `dirs`.
     pub(super) weight: usize,
+    pub(super) headroom: Headroom,
     pub(super) recent: Recent,
     pub(super) era: u64,
     /// Keys touched by running local changes.
@@ -87,6 +91,7 @@ impl Cache {
             evicted: LruCache::unbounded(),
             demand: Demand::new(),
             weight: 0,
+            headroom: Headroom::default(),
             recent: Recent::default(),
             era: 0,
             changing: HashMap::new(),
@@ -125,6 +130,7 @@ impl Cache {
     }
 
     pub(super) fn listing(&mut self, dir: Ino) -> Option<Listing> {
+        self.drop_listing_without_attrs(dir);
         let hidden = self.hidden(&Key::Listing(dir));
         self.dirs.get(&dir).filter(|_| !hidden)?.listing.clone()
     }
@@ -362,7 +368,7 @@ impl Cache {
         }
     }
 
-    fn drop_listing(&mut self, dir: Ino) {
+    pub(super) fn drop_listing(&mut self, dir: Ino) {
         if let Some(dir) = self.dirs.get_mut(&dir) {
             self.weight -= dir.listing.take().map_or(0, |listing| listing.items.len());
         }

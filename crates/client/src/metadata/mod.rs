@@ -10,6 +10,7 @@ mod demand;
 mod kernel;
 mod listing;
 mod locations;
+mod long_listing;
 mod overlay;
 mod prefetch;
 mod recent;
@@ -334,7 +335,8 @@ impl Metadata {
         let mark = v1::Mark { as_of: as_of.0, promised_dir: true, ..v1::Mark::default() };
         let mut cache = self.cache();
         let promised = room(cache.weight, NAMES_MAX, listing.items.len() <= LISTING_MAX, &mark);
-        cache.store_listing(stamp, promised, dir, listing);
+        cache.store_listing(stamp, promised, dir, listing.clone());
+        cache.after_listing(dir, &listing);
     }
 
     /// Caches all extended attributes and the matching attributes from a read reply.
@@ -455,12 +457,13 @@ impl Metadata {
         let now = self.clock.now();
         let mut out = ReleasedPromises::default();
         let mut cache = self.cache();
+        let headroom = std::mem::take(&mut cache.headroom);
         loop {
             let before = out.len();
             // For the server's request, inodes and directories are released alternately.
             let more = before < count;
-            let nodes = if more { 0 } else { NODES_MAX };
-            let weight = if more { 0 } else { NAMES_MAX };
+            let nodes = if more { 0 } else { NODES_MAX - headroom.nodes };
+            let weight = if more { 0 } else { NAMES_MAX - headroom.weight };
             cache.release_promises(nodes, weight, now, &mut out);
             if out.len() == before {
                 return out;
