@@ -34,11 +34,14 @@ pub(super) struct Stored {
 pub(super) struct Store {
     pub(super) files: BTreeMap<u64, Stored>,
     pub(super) objects: HashMap<(u64, u64, u32), Vec<u8>>,
-    next: u64,
+    /// The last version or grant number.
+    pub(super) next: u64,
     /// Refuse commits with this.
     pub(super) refuse: Option<Code>,
     /// Another client holds the lease.
     pub(super) taken: bool,
+    /// The guaranteed time of a grant is over when it is sent.
+    pub(super) late_grants: bool,
     /// Names created by commits.
     pub(super) names: Vec<Vec<u8>>,
     /// The length of `names` at each content request.
@@ -46,6 +49,8 @@ pub(super) struct Store {
     /// All commit requests.
     pub(super) commits: Vec<CommitReq>,
     pub(super) releases: usize,
+    /// The server announces and supports `ReleaseReq.more`.
+    pub(super) batched_releases: bool,
     /// Replies to releases and rescues are withheld.
     pub(super) slow_releases: bool,
     /// Commits are executed, but their replies are withheld.
@@ -60,6 +65,8 @@ pub(super) struct Store {
     pub(super) roomy: bool,
     /// There is no space for objects.
     pub(super) full: bool,
+    /// Bytes read from objects.
+    pub(super) fetched_bytes: u64,
     /// Objects refused.
     pub(super) refused: u64,
     /// Number of files that fit into one `GetContents` reply.
@@ -178,7 +185,8 @@ impl Store {
     pub(super) fn grant(&mut self, ino: u64) -> Grant {
         let n = self.number();
         self.files.get_mut(&ino).unwrap().held = Some(n);
-        Grant { id: n, fence: n, min_hold_ms: 5000, range: None, write: true, token: false }
+        let min_hold_ms = if self.late_grants { 0 } else { 5000 };
+        Grant { id: n, fence: n, min_hold_ms, range: None, write: true, token: false }
     }
 
     fn acquire(&mut self, r: &AcquireReq) -> Result<AcquireRep> {
@@ -317,6 +325,9 @@ impl Coherence for Fake {
             tokio::task::yield_now().await;
         }
         self.answer(|s| {
+            for lease in r.get_ref().more.iter().filter(|_| s.batched_releases) {
+                s.files.get_mut(&lease.ino).unwrap().held.take_if(|fence| *fence == lease.fence);
+            }
             s.check(r.get_ref().ino, r.get_ref().fence)?;
             s.files.get_mut(&r.get_ref().ino).unwrap().held = None;
             s.releases += 1;
@@ -433,6 +444,7 @@ impl Session for Fake {
     async fn control(&self, r: Request<Streaming<FromClient>>) -> Answer<Self::ControlStream> {
         let (to, from) = tokio::sync::mpsc::channel(16);
         let (mut stream, relaxed) = (r.into_inner(), self.lock().relaxed);
+        let batched_releases = self.lock().batched_releases;
         tokio::spawn(async move {
             while let Ok(Some(message)) = stream.message().await {
                 let kind = match message.kind {
@@ -440,6 +452,7 @@ impl Session for Fake {
                         ordered_calls: true,
                         leader_epoch: 1,
                         relaxed,
+                        batched_releases,
                         ..Default::default()
                     }),
                     Some(from_client::Kind::Renew(renew)) => {

@@ -1,3 +1,4 @@
+mod appends;
 mod barrier;
 mod bytes;
 mod close;
@@ -7,8 +8,10 @@ mod fake;
 mod passthrough;
 mod prefetch;
 mod preload;
+mod read_ahead;
 mod recalls;
 mod reclaim;
+mod releases;
 mod returning;
 mod rig;
 mod sparse;

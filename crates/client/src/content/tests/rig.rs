@@ -148,7 +148,7 @@ impl Rig {
         Rig::start(Arc::new(NoKernel), clock, change, |_, _| {}).await
     }
 
-    async fn start(
+    pub(super) async fn start(
         kernel: Arc<dyn KernelCache>,
         clock: Arc<dyn Clock>,
         change: impl FnOnce(&mut Config),

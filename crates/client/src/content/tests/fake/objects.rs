@@ -39,6 +39,7 @@ impl FileStore for Fake {
         while is_early(&self.lock()) {
             tokio::task::yield_now().await;
         }
+        self.lock().fetched_bytes += r.len;
         let reply = match self.lock().objects.get(&(name.ino, name.born, name.n)) {
             None => ReadObjectRep::refuse(&FsError::from(Code::NotFound)),
             Some(object) => {
