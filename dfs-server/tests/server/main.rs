@@ -23,6 +23,7 @@ mod page;
 mod paths;
 mod persistent_locks;
 mod protocol;
+mod releases;
 mod request_memory;
 mod safety;
 mod secured;
