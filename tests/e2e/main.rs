@@ -12,6 +12,7 @@ mod edges;
 mod exercise;
 mod garbage;
 mod gone;
+mod growth;
 mod hosts;
 mod install;
 mod kills;
