@@ -2,7 +2,7 @@
 //! clients that create files locally under a delegation (`docs/internals/design/delegated-directories.md`).
 
 use crate::Ino;
-use crate::access::Credentials;
+use crate::access::{ACL_ACCESS, ACL_DEFAULT, Acl, Credentials};
 use crate::attr::{Attr, Kind, MODE_MASK, NewMode, S_ISGID, S_IXGRP};
 use crate::time::Timestamp;
 
@@ -73,6 +73,17 @@ pub fn plain_child(
 ) -> Attr {
     let attr = child(ino, kind, mode.mode, dir, who, now);
     Attr { mode: NewMode { mode: attr.mode, ..mode }.masked(), ..attr }
+}
+
+/// Applies a directory's default ACL to the mode of a new [`child`], and returns the child's ACLs
+/// by attribute name (acl(5), "object creation and default ACLs"). An access ACL that is equivalent
+/// to the mode is left out.
+pub fn inherit_acl(attr: &mut Attr, default: &Acl) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let acl = default.inherited(attr.mode);
+    attr.mode = attr.mode & !0o777 | acl.mode();
+    let access = (!acl.is_mode()).then(|| (ACL_ACCESS.to_vec(), acl.encode()));
+    let default = (attr.kind == Kind::Directory).then(|| (ACL_DEFAULT.to_vec(), default.encode()));
+    access.into_iter().chain(default).collect()
 }
 
 /// Updates a directory's times and versions after a change to an entry. Concurrent changes may be

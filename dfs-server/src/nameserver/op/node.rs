@@ -3,16 +3,12 @@
 use super::{Context, Outcome, Txn, xattr};
 use crate::nameserver::{RootDir, resolve};
 use crate::storage::metadata::Inode;
-use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::{Attr, Kind, NewMode};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::name::Name;
 use dfs_core::new_inode;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
-
-/// The read, write and execute bits of owner, group and others.
-const PERMISSIONS: u32 = 0o777;
 
 /// The root directory of a new file system.
 pub fn root(root: RootDir, now: Timestamp) -> Inode {
@@ -102,23 +98,11 @@ impl NewNode<'_> {
         attr.size = self.link_target.len() as u64;
         attr.link_target = self.link_target.to_vec();
         if let Some(acl) = default {
-            inherit_acl(txn, &mut attr, &acl)?;
+            for (name, value) in new_inode::inherit_acl(&mut attr, &acl) {
+                xattr::put(txn, &mut attr, &name, Some(value))?;
+            }
         }
         txn.put(Inode { attr: attr.clone(), unit: STRIPE_UNIT });
         Ok(attr)
     }
-}
-
-/// Sets the ACLs and mode of a new inode from its directory's default ACL (acl(5), "object creation
-/// and default ACLs"). An ACL that is equivalent to the mode is not stored.
-fn inherit_acl(txn: &mut Txn<'_>, attr: &mut Attr, default: &Acl) -> Result<()> {
-    let acl = default.inherited(attr.mode);
-    attr.mode = attr.mode & !PERMISSIONS | acl.mode();
-    if !acl.is_mode() {
-        xattr::put(txn, attr, ACL_ACCESS, Some(acl.encode()))?;
-    }
-    if attr.kind == Kind::Directory {
-        xattr::put(txn, attr, ACL_DEFAULT, Some(default.encode()))?;
-    }
-    Ok(())
 }

@@ -60,8 +60,7 @@ impl Parent {
         mode: NewMode,
         at: Timestamp,
     ) -> Option<NewInode> {
-        let is_directory = kind == Kind::Directory;
-        if !self.may_change(who) || is_directory && self.attr.nlink == u32::MAX {
+        if !self.may_change(who) || kind == Kind::Directory && self.attr.nlink == u32::MAX {
             return None;
         }
         let Some(default) = &self.default else {
@@ -69,11 +68,8 @@ impl Parent {
             return Some(NewInode { attr, xattrs: Vec::new() });
         };
         let mut attr = new_inode::child(ino, kind, mode.mode, &self.attr, who, at);
-        let acl = default.inherited(attr.mode);
-        let access = (!acl.is_mode()).then(|| (ACL_ACCESS.to_vec(), acl.encode()));
-        let default = is_directory.then(|| (ACL_DEFAULT.to_vec(), default.encode()));
-        let xattrs: Xattrs = access.into_iter().chain(default).collect();
-        (attr.mode, attr.has_xattrs) = (attr.mode & !0o777 | acl.mode(), !xattrs.is_empty());
+        let xattrs = new_inode::inherit_acl(&mut attr, default);
+        attr.has_xattrs = !xattrs.is_empty();
         Some(NewInode { attr, xattrs })
     }
 }
