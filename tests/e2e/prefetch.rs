@@ -189,7 +189,7 @@ fn prefetch_recalls_no_delegation() {
 
         // The prefetched listings lack the attributes of the delegated subdirectories.
         let look_at_all = |dir: &str| {
-            (0..12).for_each(|n| drop(sys::look(&reader.at(format!("{dir}/{n}"))).unwrap()));
+            (0..12).for_each(|n| _ = sys::look(&reader.at(format!("{dir}/{n}"))).unwrap());
         };
         let ls = || {
             list(&reader, &["t/b"]);

@@ -34,6 +34,8 @@ pub(crate) use prefetch::ENTRIES_PER_LOOKUP;
 use prefetch::Prefetch;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+#[cfg(test)]
+pub(crate) use tests::plain_attr;
 
 deprecated_names!(metadata);
 
@@ -493,12 +495,4 @@ impl Metadata {
 /// A promise, unless there is no room to keep what is promised.
 fn room(used: usize, bound: usize, promised: bool, mark: &v1::Mark) -> PromiseSeq {
     PromiseSeq((promised && used < bound + EXCESS).then_some(Seq(mark.as_of)))
-}
-
-/// Plain attributes, for tests to change.
-#[cfg(test)]
-pub(crate) fn plain_attr(ino: Ino, kind: dfs_core::attr::Kind) -> Attr {
-    let attr = v1::Attr { ino: ino.0, mode: 0o755, nlink: 1, attr_ver: 1, ..v1::Attr::default() };
-    let attr = v1::Attr { kind: dfs_proto::convert::kind_to(kind).into(), ..attr };
-    dfs_proto::convert::attr_from(attr).expect("the attributes are valid")
 }

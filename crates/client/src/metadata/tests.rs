@@ -28,6 +28,13 @@ enum Step {
     DropAll,
 }
 
+/// Plain attributes, for tests to change.
+pub(crate) fn plain_attr(ino: Ino, kind: dfs_core::attr::Kind) -> Attr {
+    let attr = v1::Attr { ino: ino.0, mode: 0o755, nlink: 1, attr_ver: 1, ..v1::Attr::default() };
+    let attr = v1::Attr { kind: dfs_proto::convert::kind_to(kind).into(), ..attr };
+    dfs_proto::convert::attr_from(attr).expect("the attributes are valid")
+}
+
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let ino = 1..=INODES;
     let name = 0..NAMES;
