@@ -47,6 +47,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         "lru",
         &[
             "crates/client/src/cache/mod.rs",
+            "crates/client/src/cache/read_ahead.rs",
             "crates/client/src/metadata/cache.rs",
             "crates/client/src/metadata/demand.rs",
             "crates/client/src/metadata/kernel.rs",

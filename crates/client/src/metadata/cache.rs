@@ -2,7 +2,6 @@
 
 use super::demand::Demand;
 use super::listing::{Edit, LISTING_MAX, Listing};
-use super::long_listing::Headroom;
 use super::recent::Recent;
 use super::unconfirmed::{Delegation, UnconfirmedChanges};
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
@@ -57,6 +56,13 @@ impl Dir {
     pub(super) fn weight(&self) -> usize {
         self.names.len() + self.listing.as_ref().map_or(0, |l| l.items.len())
     }
+}
+
+/// Room that the next eviction frees below the limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Headroom {
+    pub(super) nodes: usize,
+    pub(super) weight: usize,
 }
 
 /// Attributes and names cached under callback promises, in LRU order.

@@ -3,7 +3,7 @@
 //! A long listing needs room that a full cache does not free while the pages arrive. Once cached,
 //! it may outlive its attributes, and `ls -l` would then look up the entries one by one.
 
-use super::cache::Cache;
+use super::cache::{Cache, Headroom};
 use super::listing::{Item, LISTING_MAX, Listing};
 use super::{EXCESS, NAMES_MAX, NODES_MAX};
 use dfs_core::Ino;
@@ -14,13 +14,6 @@ const SAMPLES: usize = 128;
 const MISSING_MAX: usize = SAMPLES / 16;
 
 const _: () = assert!(LISTING_MAX + EXCESS <= NODES_MAX && 2 * LISTING_MAX <= NAMES_MAX);
-
-/// Room that the next eviction frees below the limits.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Headroom {
-    pub(super) nodes: usize,
-    pub(super) weight: usize,
-}
 
 impl Cache {
     /// Follows each attempt to store a listing. If a long one was refused, makes room for the next
