@@ -74,6 +74,11 @@ impl Pages {
         }
     }
 
+    /// Drops the pages that the server has sent ahead. The next one is requested again.
+    pub(crate) fn discard_received(&mut self) {
+        self.stream = None;
+    }
+
     async fn page(&mut self) -> Result<Result<v1::ReadDirRep, FsError>> {
         let late = || FsError::new(Code::Unavailable, "directory listing timed out");
         let link = self.rpc.channels.link().clone();

@@ -16,8 +16,9 @@ pub(super) struct Walk {
     items: Arc<Vec<Item>>,
     /// Items after this cookie are buffered or still to come.
     from: u64,
-    /// The remaining pages; `None` before the first request and after the last page.
-    pages: Option<Pages>,
+    /// The remaining pages and the era in which they were requested; `None` before the first
+    /// request and after the last page.
+    pages: Option<(Pages, RequestStamp)>,
     begun: bool,
     /// No item has been returned yet.
     unread: bool,
@@ -142,20 +143,26 @@ impl Walk {
         let stamp = client.metadata.stamp();
         self.fresh = (self.from == 0).then_some(IncomingListing { stamp, version: None });
         let pages = client.rpc.read_dir(creds, dir, self.from, want_attrs);
-        self.pages = Some(match self.purpose {
+        let pages = match self.purpose {
             Purpose::Demand => pages,
             Purpose::Prefetch => pages.for_prefetch(),
-        });
+        };
+        self.pages = Some((pages, stamp));
         (self.begun, self.requested_attrs) = (true, want_attrs);
     }
 
     async fn next_page(&mut self, client: &Client, dir: Ino) -> Result<bool> {
         loop {
-            let Some(pages) = &mut self.pages else { return Ok(false) };
+            let Some((pages, requested)) = &mut self.pages else { return Ok(false) };
             if self.purpose == Purpose::Demand {
                 interrupt::wait(client.send_pending_changes()).await?;
             }
-            let stamp = client.metadata.stamp();
+            let now = client.metadata.stamp();
+            if self.fresh.is_none() && std::mem::replace(requested, now) != now {
+                // The pages that were sent ahead could not be cached: their promises may have ended.
+                pages.discard_received();
+            }
+            let stamp = *requested;
             let Some(page) = pages.next().await? else { return Ok(false) };
             let end = page.end;
             let added = self.take(client, stamp, dir, page)?;
@@ -179,8 +186,6 @@ impl Walk {
     ) -> Result<bool> {
         let mark = page.mark.unwrap_or_default();
         self.check_whole(&mark, page.dir.as_ref());
-        // Names and attributes are as of the request for the whole listing, or later.
-        let stamp = self.fresh.as_ref().map_or(stamp, |fresh| fresh.stamp);
         if let Some(attr) = page.dir {
             client.metadata.store_attr(stamp, &mark, convert::attr_from(attr)?);
         }

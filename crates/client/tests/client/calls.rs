@@ -218,6 +218,26 @@ fn listing_survives_a_broken_connection_and_is_then_cached() {
     });
 }
 
+/// The server sends pages ahead, and may drop their promises before a program reads them.
+#[test]
+fn regression_pages_from_before_a_release_of_promises_are_requested_again() {
+    run(async {
+        let fake = Fake::new();
+        fake.with(|s| s.names = (0..7).map(|i| (format!("f{i}").into_bytes(), 10 + i)).collect());
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fh, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
+        // The fake numbers its names from 256, and sends two on each page.
+        let cookies = async |after| -> Vec<u64> {
+            let page = vfs.readdir(fh, after, 2, true).await.unwrap();
+            page.iter().map(|listed| listed.cookie).collect()
+        };
+        assert_eq!(cookies(256).await, [257, 258]);
+        vfs.client().metadata.release_confirmed(&[], &[]);
+        assert_eq!(cookies(258).await, [259, 260]);
+        assert_eq!(vfs.client().rpc.counts()["read_dir"], 2);
+    });
+}
+
 #[test]
 fn regression_seek_back_in_an_uncacheable_listing_omits_nothing() {
     run(async {
