@@ -225,15 +225,16 @@ fn regression_pages_from_before_a_release_of_promises_are_requested_again() {
         let fake = Fake::new();
         fake.with(|s| s.names = (0..7).map(|i| (format!("f{i}").into_bytes(), 10 + i)).collect());
         let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        fake.with(|s| s.promises_names = false);
         let (fh, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         // The fake numbers its names from 256, and sends two on each page.
         let cookies = async |after| -> Vec<u64> {
             let page = vfs.readdir(fh, after, 2, true).await.unwrap();
             page.iter().map(|listed| listed.cookie).collect()
         };
-        assert_eq!(cookies(256).await, [257, 258]);
+        assert_eq!(cookies(255).await, [256, 257]);
         vfs.client().metadata.release_confirmed(&[], &[]);
-        assert_eq!(cookies(258).await, [259, 260]);
+        assert_eq!(cookies(257).await, [258, 259]);
         assert_eq!(vfs.client().rpc.counts()["read_dir"], 2);
     });
 }

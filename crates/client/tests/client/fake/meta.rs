@@ -36,7 +36,7 @@ fn mark(s: &State) -> Option<Mark> {
         appended: false,
         as_of: s.seq,
         promised_attr: true,
-        promised_dir: true,
+        promised_dir: s.promises_names,
         promised_dir_attr: s.delegates,
         delegated_dir: s.delegates,
         delegated_made: s.delegates,

@@ -65,6 +65,8 @@ pub struct State {
     pub forgotten: bool,
     /// The directory is delegated with every change of it.
     pub delegates: bool,
+    /// Replies promise the names of the directory.
+    pub promises_names: bool,
     /// Client-chosen inode numbers are accepted for directories, and free space is reported.
     pub makes: bool,
     /// Calls whose fate is `Held` wait.
@@ -116,6 +118,7 @@ impl Fake {
             relaxed: false,
             forgotten: false,
             delegates: false,
+            promises_names: true,
             makes: false,
             held: false,
             seq: 100,
