@@ -59,6 +59,9 @@ pub(crate) struct State {
     pub(crate) open: u32,
     /// Open handles that need no current version: those in strict mode, and those that only append.
     pub(crate) non_readers: u32,
+    /// The handle whose open makes the kernel drop outdated pages, until a request shows that the
+    /// open is complete. Another open must not keep the pages meanwhile.
+    pub(crate) dropping_pages: Option<u64>,
     /// A writing handle was closed since the file was first opened; a mapping may remain.
     pub(crate) closed: bool,
     /// Open handles that append.
@@ -151,6 +154,7 @@ impl File {
                 view: View::new(working, Manifest::new(ver, size)),
                 open: 0,
                 non_readers: 0,
+                dropping_pages: None,
                 closed: false,
                 appenders: 0,
                 read_writers: 0,
@@ -240,6 +244,11 @@ impl State {
             && self.pins.is_empty()
             && !self.refreshing
             && self.mapped_by.is_none()
+    }
+
+    /// Records a request through a handle, whose open is therefore complete in the kernel.
+    pub(crate) fn handle_used(&mut self, fh: u64) {
+        self.dropping_pages.take_if(|dropping| *dropping == fh);
     }
 
     /// Whether an open handle depends on the cached data, so that the file must follow the commits

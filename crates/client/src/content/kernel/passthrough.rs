@@ -150,10 +150,10 @@ impl Passthrough {
         let keep_cache = match opened_as {
             OpenAs::Cached => {
                 let ver = state.view.working.version();
-                let keep = state.pages.show(ver);
+                let keep = state.pages.show(ver) && state.dropping_pages.is_none();
                 if !keep {
-                    // Without `keep_cache` the kernel drops its pages now.
-                    state.pages = Pages::Of(ver);
+                    // Without `keep_cache` the kernel drops its pages when it gets the reply.
+                    (state.pages, state.dropping_pages) = (Pages::Of(ver), Some(fh));
                 }
                 keep
             }

@@ -305,6 +305,7 @@ impl Opener {
         }
         let flags = handle.flags;
         drop(handle);
+        file.lock().handle_used(fh);
         self.passthrough.handle_closed(&file, fh);
         self.uncount(&file, flags);
         if !file.lock().closing {

@@ -80,6 +80,7 @@ impl Reader {
         let handle = self.files.handles.get(fh)?;
         self.page_cache.pages_requested();
         handle.file.pages_requested();
+        handle.file.lock().handle_used(fh);
         self.read_for(&handle, off, len, true).await
     }
 

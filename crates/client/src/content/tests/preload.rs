@@ -61,6 +61,21 @@ fn pages_are_preloaded_once_and_again_after_eviction() {
     });
 }
 
+/// The kernel drops the pages only when it gets the reply to the first open.
+#[test]
+fn regression_concurrent_open_does_not_keep_stale_pages() {
+    run(async {
+        let (rig, kernel) = with_files().await;
+        of_others(&rig, &kernel).await;
+        open_and_close(&rig, 12, "r").await;
+        rig.publish(12, b"shorter");
+        let (first, second) = (rig.opened(12, "r").await, rig.opened(12, "r").await);
+        assert!(!first.keep_cache && !second.keep_cache);
+        assert_eq!(rig.content.read_pages(second.fh, 0, 99).await.unwrap(), b"shorter");
+        assert!(rig.opened(12, "r").await.keep_cache);
+    });
+}
+
 #[test]
 fn stale_pages_are_dropped_before_preloading() {
     run(async {
