@@ -81,7 +81,7 @@ fn watched_changes_of_the_other_mount_show_only_deletions() {
         shell::script(STEP, a.path(), make);
         let watch = Watch::start(a.path(), w.dir().join("events"), "w w/*");
         let change = "touch w/new; echo 1 >> w/old; chmod 600 w/old; mv w/moved w/renamed
-             mv w/from w/to; mkdir w/late; rm w/gone; rmdir w/dir";
+             mv w/from w/to; mkdir w/late; rm w/gone; sync w; rmdir w/dir";
         shell::script(STEP, b.path(), change);
         watch.until("w/gone DELETE_SELF");
         watch.until("w/dir/ DELETE_SELF");

@@ -71,7 +71,7 @@ pub(super) struct Cache {
     pub(super) dirs: LruCache<Ino, Dir>,
     /// `nodes` and `dirs` as they were when all promises were last dropped.
     pub(super) before: Option<(LruCache<Ino, Node>, LruCache<Ino, Dir>)>,
-    /// The subdirectories that the kernel knows in directories whose promise was broken.
+    /// The names that the kernel knows in directories whose promise was broken.
     pub(super) evicted: LruCache<(Ino, Name), Attr>,
     pub(super) demand: Demand,
     /// Sum of the weights of `dirs`.
@@ -405,11 +405,13 @@ impl Cache {
         }
         for name in names {
             self.recent.raise(Key::Name(dir, name.clone()), seq);
-            self.evicted.pop(&(dir, name.clone()));
-            let Some(known) = self.dirs.get_mut(&dir) else { continue };
-            let Some(entry) = known.names.remove(name) else { continue };
-            self.weight -= 1;
-            stale.entry(dir, name, &entry, now);
+            let cached = self.dirs.get_mut(&dir).and_then(|known| known.names.remove(name));
+            self.weight -= usize::from(cached.is_some());
+            match (self.evicted.pop(&(dir, name.clone())), cached) {
+                (Some(_), _) => stale.changed(dir, name),
+                (None, Some(entry)) => stale.entry(dir, name, &entry, now),
+                (None, None) => {}
+            }
         }
     }
 

@@ -10,7 +10,7 @@ use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
 use lru::LruCache;
 
-/// Subdirectories that are remembered after the promise on their parent was broken.
+/// Names that are remembered after the promise on their directory was broken.
 const EVICTED_MAX: usize = 16_384;
 
 /// The target of a name, if it was ever reported to the kernel.
@@ -38,14 +38,13 @@ impl Cache {
         among(&self.nodes, &self.dirs).or_else(evicted).or_else(before)
     }
 
-    /// Before a push drops directories, remembers their subdirectories that the kernel knows, so
-    /// that a later move of one is still followed.
-    pub(in crate::metadata) fn remember_subdirectories(&mut self, push: &v1::Inval) {
+    /// Before a push drops directories, remembers their names that the kernel knows, so that a
+    /// later move or removal of one is still passed on.
+    pub(in crate::metadata) fn remember_reported_names(&mut self, push: &v1::Inval) {
         for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
             let What::DirAll(dir) = *what else { continue };
             for (name, entry) in self.dirs.peek(&Ino(dir)).iter().flat_map(|known| &known.names) {
-                let attr = reported(&self.nodes, entry);
-                if let Some(attr) = attr.filter(|attr| attr.kind == Kind::Directory) {
+                if let Some(attr) = reported(&self.nodes, entry) {
                     self.evicted.put((Ino(dir), name.clone()), attr.clone());
                 }
             }
@@ -167,9 +166,12 @@ impl Stale {
         now: BootTime,
     ) {
         if entry.kernel_until > now {
-            let name = name.clone();
-            self.entries.push(StaleEntry { dir, name, deleted: None, lapsed: false });
+            self.changed(dir, name);
         }
+    }
+
+    pub(in crate::metadata) fn changed(&mut self, dir: Ino, name: &Name) {
+        self.entries.push(StaleEntry { dir, name: name.clone(), deleted: None, lapsed: false });
     }
 }
 

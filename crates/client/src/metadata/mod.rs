@@ -415,7 +415,7 @@ impl Metadata {
         let (seq, now) = (Seq(push.seq), self.clock.now());
         let mut stale = Stale::default();
         let mut cache = self.cache();
-        cache.remember_subdirectories(push);
+        cache.remember_reported_names(push);
         for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
             match what {
                 What::Attr(ino) | What::Nlink0(ino) => {

@@ -83,6 +83,22 @@ impl CallbackManager {
         }
     }
 
+    /// If `items` remove one name and its inode, what the sessions evicted from its directory need
+    /// to tell programs that watch the inode. The change does not wait for them.
+    pub(super) fn removal_notices(
+        &self,
+        origin: SessionId,
+        items: &[Item],
+    ) -> Vec<(SessionId, Vec<Item>)> {
+        let is_part = |item: &&Item| matches!(item, Item::DirNames { .. } | Item::Nlink0 { .. });
+        let notice: Vec<&Item> = items.iter().filter(is_part).take(3).collect();
+        let [Item::DirNames { dir, names }, Item::Nlink0 { .. }] = notice[..] else {
+            return Vec::new();
+        };
+        let sessions = self.evicted.of(*dir).filter(|other| *other != origin && names.len() == 1);
+        sessions.map(|session| (session, notice.iter().copied().cloned().collect())).collect()
+    }
+
     /// Whether sessions were evicted from a directory. Their programs may still work below it.
     pub fn has_evicted(&self, dir: Ino) -> bool {
         self.evicted.claimed(dir)

@@ -77,6 +77,15 @@ impl CallbackManager {
                 shares.entry(session).or_default().push(item.clone());
             }
         }
+        for (session, notice) in self.removal_notices(origin, &items) {
+            match shares.get_mut(&session) {
+                Some(share) => {
+                    share.retain(|item| !notice.contains(item));
+                    share.extend(notice);
+                }
+                None => self.queue(now, session, notice, number, None, out),
+            }
+        }
         self.send_shares(now, m, (items, origin_open), shares, number, out);
     }
 

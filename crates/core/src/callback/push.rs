@@ -30,7 +30,10 @@ impl CallbackManager {
         }
         let number = line.next_number();
         for item in items.iter().filter(|item| item.uses_up()) {
-            self.promises.consume(session, item.key(), number);
+            // The notice of a removal goes to sessions without a promise too.
+            if self.promises.has(session, item.key()) {
+                self.promises.consume(session, item.key(), number);
+            }
         }
         let push = Push::Inval { number, seq, items };
         out.push(Effect::Send { session, push: push.clone() });

@@ -3,6 +3,7 @@
 use crate::callback::{
     CallbackManager, Config, Effect, Event, Hold, IntentKey, Item, Key, MutationId, Push,
 };
+use crate::name::Name;
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, SessionId};
 
@@ -149,4 +150,21 @@ fn evicted_reader_is_readmitted_only_after_the_recall() {
     rig.step(Event::Void { session: WRITER });
     rig.hub.readmit(DIR);
     assert!(!rig.hub.has_evicted(DIR) && rig.hub.promised(READER, Key::Dir(DIR)));
+}
+
+#[test]
+fn evicted_reader_is_told_of_a_removal_that_does_not_wait_for_it() {
+    let (mut rig, name) = (Rig::delegated(), Name::new(b"f").unwrap());
+    let keys = [IntentKey::Name(DIR, name.clone()), IntentKey::Attr(FILE)];
+    let m = rig.begin(WRITER, keys.map(|key| (key, Hold::Exclusive)).into());
+    let items = vec![Item::DirNames { dir: DIR, names: vec![name] }, Item::Nlink0 { ino: FILE }];
+    let effects = rig.step(Event::Push { m, items: items.clone(), origin_open: Vec::new() });
+    let [
+        Effect::Send { session: READER, push: Push::Inval { items: sent, .. } },
+        Effect::Ready { .. },
+    ] = &effects[..]
+    else {
+        panic!("{effects:?}");
+    };
+    assert_eq!(*sent, items);
 }
