@@ -4,7 +4,8 @@ use crate::server::Server;
 use std::collections::BTreeMap;
 
 /// RPCs that no system call causes: session management, release of idle leases, inode number
-/// preallocation, requests for delegations, and file store registration and heartbeats.
+/// preallocation, and file store registration and heartbeats. Requests for delegations depend on the
+/// pace of earlier calls.
 const BACKGROUND: &[&str] = &[
     "control",
     "establish",

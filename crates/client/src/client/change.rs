@@ -63,7 +63,7 @@ pub(crate) async fn run<Q: Call>(
         }
         let outcome = outcome.and_then(|reply| apply(client, &reply).map(|()| reply));
         match &outcome {
-            Ok(_) => client.changed_names_synchronously(&creds, &running.touched),
+            Ok(_) => client.changed_names_synchronously(&creds, &running.touched).await,
             Err(error) => handle_failure(client, &running.touched, error),
         }
         outcome

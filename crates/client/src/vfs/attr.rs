@@ -87,7 +87,7 @@ impl Vfs {
             return Ok(self.client.entry(self.client.attr(ino).await?));
         }
         let attr = self.set_at_server(creds, ino, fh, &set).await?;
-        self.changed_attr_synchronously(creds, ino);
+        self.changed_attr_synchronously(creds, ino).await;
         Ok(self.client.entry(attr))
     }
 

@@ -49,9 +49,9 @@ impl Vfs {
     }
 
     /// Reports a change of attributes that waited for the server.
-    pub(super) fn changed_attr_synchronously(&self, creds: &Credentials, ino: Ino) {
+    pub(super) async fn changed_attr_synchronously(&self, creds: &Credentials, ino: Ino) {
         if !self.client.metadata.is_exclusive(ino) && !self.client.is_open(ino) {
-            self.client.missed_delegation(creds, ino);
+            self.client.missed_delegation(creds, ino).await;
         }
     }
 }

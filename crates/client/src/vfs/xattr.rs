@@ -171,7 +171,7 @@ impl Vfs {
             Ok(())
         };
         self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
-        self.changed_attr_synchronously(creds, ino);
+        self.changed_attr_synchronously(creds, ino).await;
         Ok(())
     }
 
