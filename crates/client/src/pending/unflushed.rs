@@ -26,6 +26,12 @@ impl Unflushed {
         self.flushed.fetch_max(answered, Ordering::AcqRel);
     }
 
+    /// Records the reply to a commit that was sent after `answered` changes. It has flushed them,
+    /// unless it `is_unflushed` itself.
+    pub(crate) fn committed(&self, answered: u64, is_unflushed: bool) {
+        if is_unflushed { self.add() } else { self.flushed(answered) }
+    }
+
     /// Whether all are known to be flushed.
     pub(crate) fn is_flushed(&self) -> bool {
         self.flushed.load(Ordering::Acquire) >= self.answered()

@@ -173,6 +173,11 @@ impl Kernel {
         code(serve(self.vfs.fsync(open.opened.fh)).await)
     }
 
+    /// close(2) of one of several descriptors of a file without locks or mappings.
+    pub async fn close_duplicate(&self, open: &Open) -> Outcome<()> {
+        code(serve(self.vfs.flush(open.opened.fh)).await)
+    }
+
     /// close(2) of the only descriptor, and munmap(2) of what is mapped.
     pub async fn close(self: &Arc<Self>, mut open: Open) -> Outcome<()> {
         let closed = match open.closed {

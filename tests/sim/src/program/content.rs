@@ -85,6 +85,10 @@ impl Program {
             self.linger(2 * LEASE_HOLD_MIN).await;
         }
         let tag = self.history.now();
+        if ino.0.is_multiple_of(2) {
+            // A shell redirection closes the empty file and writes through a duplicate.
+            let _ = self.kernel.close_duplicate(&open).await;
+        }
         let writing =
             self.history.write(&self.machine, Register::Content(ino), Value::Written(tag));
         let bytes = content(tag, self.size);

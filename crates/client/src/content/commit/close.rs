@@ -1,6 +1,7 @@
 //! Commits at and after a close. The close of a new file returns once its commit is sent
 //! (`docs/internals/design/delegated-directories.md`).
 
+use super::early::EarlyClose;
 use super::{CommitPurpose, Committer};
 use crate::config::RetryPolicy;
 use crate::content::file::File;
@@ -10,29 +11,25 @@ use dfs_core::{Code, FsError, Result};
 use std::pin::Pin;
 use std::sync::Arc;
 
-impl CommitPurpose {
-    /// The signal that a close waits for, if it need not wait for the reply.
-    pub(crate) fn sent(&self) -> Option<Sent> {
-        match self {
-            CommitPurpose::Close(sent) => Some(sent.clone()),
-            CommitPurpose::Show | CommitPurpose::Return | CommitPurpose::Sync => None,
-        }
-    }
-}
-
 impl Committer {
     /// What close(2) must wait for. For a deferred create, sending is enough because no other
     /// client can look the file up earlier, unless the server might refuse it.
     pub(crate) fn close_purpose(&self, fh: u64) -> CommitPurpose {
         let client = &self.client;
-        let unconfirmed = |ino| client.pending.creates.has(ino);
+        let Ok(ino) = self.files.handles.get(fh).map(|handle| handle.file.ino) else {
+            return CommitPurpose::Show;
+        };
         let enough = sending::may()
-            && self.files.handles.get(fh).is_ok_and(|handle| unconfirmed(handle.file.ino))
+            && client.pending.creates.has(ino)
             // A soft mount can time out.
             && client.config.patience == RetryPolicy::Hard
             && client.session.lease_left().is_some()
             && client.pending.creates.has_room(self.client.clock.now());
-        if enough { CommitPurpose::Close(Sent::default()) } else { CommitPurpose::Show }
+        if !enough {
+            return CommitPurpose::Show;
+        }
+        let after = client.pending.order.last(ino).filter(|step| step.sent().is_set());
+        CommitPurpose::Close(EarlyClose { sent: Sent::default(), after })
     }
 
     /// Starts `work` for a close. Returns `None` if it is `sent` immediately and continues in the
@@ -44,17 +41,23 @@ impl Committer {
         work: Pin<Box<impl Future<Output = Result<T>> + Send + 'static>>,
     ) -> Result<Option<T>> {
         let (committer, file, its) = (self.dispatcher.retain(self), Arc::clone(file), sent.clone());
-        file.lock().closing = true;
+        file.lock().closing += 1;
         let under_way = self.client.pending.order.begin(file.ino, sent.clone());
         let task = sending::begin(&self.client.runtime, async move {
             let result = work.await;
             drop(under_way);
-            file.lock().closing = false;
+            let is_last = {
+                let mut state = file.lock();
+                state.closing -= 1;
+                state.closing == 0
+            };
             if its.is_set() {
                 if let Err(error) = &result {
                     tracing::warn!(path = committer.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
                 }
-                committer.clean_up_closed(&file);
+                if is_last {
+                    committer.clean_up_closed(&file);
+                }
             }
             result
         });
@@ -65,15 +68,17 @@ impl Committer {
         self.client.wait_for_save(task).await?.unwrap_or_else(cut).map(Some)
     }
 
-    /// Returns when a deferred create is confirmed or, with `sent`, when it is sent.
+    /// Returns when a deferred create is confirmed or, if `purpose` allows, when it is sent.
     pub(crate) async fn send_create_for_close(
         self: &Arc<Self>,
         file: &Arc<File>,
-        sent: Option<Sent>,
+        purpose: &CommitPurpose,
     ) -> Result<()> {
         let ino = file.ino;
-        let Some(sent) = sent.filter(|_| self.client.pending.creates.has(ino)) else {
-            return self.sender.send_create(ino).await;
+        let sent = match purpose.early().filter(|_| self.client.pending.creates.has(ino)) {
+            None => return self.sender.send_create(ino).await,
+            Some(EarlyClose { after: Some(_), .. }) => return Ok(()),
+            Some(EarlyClose { sent, .. }) => sent.clone(),
         };
         let (committer, its) = (self.dispatcher.retain(self), sent.clone());
         let work = Box::pin(async move { committer.sender.send_create_only(ino, Some(its)).await });

@@ -10,6 +10,7 @@
 //! [`rescue::Rescuer`] takes over.
 
 mod close;
+mod early;
 mod mapped;
 mod overwritten;
 mod plan;
@@ -20,6 +21,7 @@ pub(super) mod upload;
 
 use crate::cache::{Cache, Snapshot};
 use crate::client::Client;
+use crate::content::commit::early::EarlyClose;
 use crate::content::commit::plan::{Piece, data_of, plan, restrict};
 use crate::content::commit::sender::CommitSender;
 use crate::content::commit::upload::Uploader;
@@ -36,7 +38,6 @@ use crate::content::orphans::OrphanReaper;
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
 use crate::content::version::VersionTracker;
-use crate::transport::Sent;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
 use dfs_core::inode_state::{Event, HeldLease};
@@ -71,11 +72,21 @@ pub(crate) enum CommitPurpose {
     /// Visibility to other clients, with the server's configured durability.
     Show,
     /// Like `Show`, but sending is enough (`docs/internals/design/delegated-directories.md`).
-    Close(Sent),
+    Close(EarlyClose),
     /// Like `Show`, and also releases the lease.
     Return,
     /// fsync(2) or a synchronous write: the data survives a power loss once acknowledged.
     Sync,
+}
+
+impl CommitPurpose {
+    /// The close that need not wait for the reply, if this is one.
+    fn early(&self) -> Option<&EarlyClose> {
+        match self {
+            CommitPurpose::Close(close) => Some(close),
+            CommitPurpose::Show | CommitPurpose::Return | CommitPurpose::Sync => None,
+        }
+    }
 }
 
 /// The inputs of one commit.
@@ -169,7 +180,7 @@ impl Committer {
         file: &Arc<File>,
         purpose: CommitPurpose,
     ) -> Result<bool> {
-        let sent = purpose.sent();
+        let early = purpose.early().cloned();
         let (committer, its) = (self.dispatcher.retain(self), Arc::clone(file));
         let work = Box::pin(async move {
             committer.keep_overwritten(&its).await;
@@ -189,7 +200,7 @@ impl Committer {
             }
             result
         });
-        if let Some(sent) = sent {
+        if let Some(EarlyClose { sent, .. }) = early {
             return self.run_for_close(file, &sent, work).await.map(|done| done.unwrap_or(true));
         }
         match self.client.wait_for_save(self.client.runtime.spawn(work)).await? {

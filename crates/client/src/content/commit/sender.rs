@@ -55,8 +55,16 @@ impl CommitSender {
         request: v1::CommitReq,
         purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
+        if let Some(close) = purpose.early().filter(|close| close.after.is_some()) {
+            let creds = self.commit_credentials(file.ino).await?;
+            let following = close.follow_create(&self.client, &creds, &request);
+            if let Some(outcome) = Box::pin(following).await {
+                return outcome;
+            }
+        }
         let create_guard = self.client.pending.creates.begin(file.ino).await;
-        self.send_with_create(file.ino, Some(file), create_guard, request, purpose.sent()).await
+        let sent = purpose.early().map(|close| close.sent.clone());
+        self.send_with_create(file.ino, Some(file), create_guard, request, sent).await
     }
 
     /// Sends a commit, with the deferred create `create_guard` if there is one.
@@ -84,10 +92,7 @@ impl CommitSender {
         let early = request.attrs_only && create.is_some()
             || request.later && self.client.session.relaxed();
         let apply = move |client: &Client, reply: &v1::CommitRep| {
-            match early {
-                true => client.pending.unflushed.add(),
-                false => client.pending.unflushed.flushed(late),
-            }
+            client.pending.unflushed.committed(late, early);
             let (attr, mark) = (convert::need_attr(reply.attr.clone())?, reply.mark);
             let mark = mark.unwrap_or_default();
             match create {

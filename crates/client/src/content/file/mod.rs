@@ -127,8 +127,8 @@ pub(crate) struct State {
     pub(crate) batch: Option<Arc<Batch>>,
     /// A commit is about to take its snapshot.
     pub(crate) committing: bool,
-    /// A close returned when its commit was sent, and the reply is outstanding.
-    pub(crate) closing: bool,
+    /// The closes that may return when their request is sent, and whose reply is outstanding.
+    pub(crate) closing: u32,
     /// The final commit, which releases the lease, is in flight.
     pub(crate) leaving: bool,
 }
@@ -187,7 +187,7 @@ impl File {
                 ahead: EarlyUploads::default(),
                 batch: None,
                 committing: false,
-                closing: false,
+                closing: 0,
                 leaving: false,
             }),
         }

@@ -278,8 +278,7 @@ impl Opener {
         }
         // The handle may have other descriptors, for example in a child process, so the guaranteed
         // hold time continues until the kernel releases the handle.
-        let sent = purpose.sent();
-        let committed = match self.committer.commit_for(&handle.file, purpose).await {
+        let committed = match self.committer.commit_for(&handle.file, purpose.clone()).await {
             Err(error) if error.code == Code::Interrupted => return Err(error),
             Err(error) => {
                 handle.reported();
@@ -289,7 +288,7 @@ impl Opener {
         };
         if !committed {
             // An empty new file still needs its create.
-            self.committer.send_create_for_close(&handle.file, sent).await?;
+            self.committer.send_create_for_close(&handle.file, &purpose).await?;
         }
         handle.usable(handle.flags.write)?;
         handle.unreported()?;
@@ -308,7 +307,7 @@ impl Opener {
         file.lock().handle_used(fh);
         self.passthrough.handle_closed(&file, fh);
         self.uncount(&file, flags);
-        if !file.lock().closing {
+        if file.lock().closing == 0 {
             self.committer.clean_up_closed(&file);
         }
         Ok(())

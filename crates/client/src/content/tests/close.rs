@@ -146,6 +146,59 @@ fn close_of_an_empty_new_file_returns_when_its_create_is_sent() {
     });
 }
 
+/// A shell redirection closes the empty file and writes through a duplicate descriptor.
+async fn redirect(rig: &Rig, name: &str) -> (Ino, u64) {
+    let (ino, fh) = make(rig, name).unwrap();
+    rig.fake.lock().slow_commits = true;
+    let closed = tokio::time::timeout(DEADLINE, close(rig, fh)).await;
+    closed.expect("the first close returns").unwrap().unwrap();
+    (ino, fh)
+}
+
+#[test]
+fn second_close_of_a_new_file_follows_its_create_without_waiting() {
+    for content in [&b"content"[..], b""] {
+        run(async {
+            let rig = sending().await;
+            let (ino, fh) = redirect(&rig, "a").await;
+            // The fake does not order its calls.
+            rig.until("the create has arrived", |rig| commits(rig) == 3).await;
+            rig.content.write(fh, 0, content, false).await.unwrap();
+            let closed = tokio::time::timeout(DEADLINE, close(&rig, fh)).await;
+            closed.expect("the second close returns").unwrap().unwrap();
+            rig.content.release(fh).unwrap();
+            let has_data = !content.is_empty();
+            assert_eq!(rig.client.pending.in_flight.touch(&[DIR]), has_data, "a recall waits");
+            rig.fake.lock().slow_commits = false;
+            rig.client.send_pending_changes().await;
+            assert_eq!(rig.fake.lock().bytes(ino.0), content);
+            let file = rig.content.files.find(ino).unwrap();
+            rig.until("it is saved", |_| !file.lock().has_work()).await;
+            assert_eq!(commits(&rig), 3 + usize::from(has_data));
+            assert_eq!(rig.client.metadata.attr(ino).unwrap().size, content.len() as u64);
+        });
+    }
+}
+
+#[test]
+fn data_that_follows_a_postponed_create_is_saved_later() {
+    run(async {
+        let rig = sending().await;
+        rig.fake.lock().refuse = Some(Code::NoSpace);
+        let (ino, fh) = redirect(&rig, "a").await;
+        rig.content.write(fh, 0, b"precious", false).await.unwrap();
+        close(&rig, fh).await.unwrap().unwrap();
+        rig.fake.lock().slow_commits = false;
+        let file = rig.content.files.find(ino).unwrap();
+        rig.until("both requests end", |_| file.lock().closing == 0).await;
+        assert!(rig.client.pending.creates.has(ino) && file.lock().has_work());
+        rig.fake.lock().refuse = None;
+        assert_eq!(rig.content.fsync(fh).await.unwrap_err().code, Code::NoSpace);
+        rig.content.fsync(fh).await.unwrap();
+        assert_eq!(rig.fake.lock().bytes(ino.0), b"precious");
+    });
+}
+
 #[test]
 fn close_waits_where_its_commit_may_be_refused_or_cannot_be_sent() {
     run(async {
@@ -208,7 +261,7 @@ fn closed_file_that_is_refused_is_not_lost() {
         rig.fake.lock().refuse = Some(Code::NoSpace);
         close(&rig, fh).await.unwrap().unwrap();
         let file = rig.content.files.find(ino).unwrap();
-        rig.until("the commit ends", |_| !file.lock().closing).await;
+        rig.until("the commit ends", |_| file.lock().closing == 0).await;
         assert!(rig.client.pending.creates.has(ino) && file.lock().has_work());
         let next = close(&rig, other).await.unwrap();
         assert_eq!(

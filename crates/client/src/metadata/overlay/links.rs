@@ -73,6 +73,11 @@ impl Metadata {
         self.cache().undo_link(naming, number);
     }
 
+    /// The directory of a private file.
+    pub(crate) fn home(&self, ino: Ino) -> Option<Ino> {
+        self.cache().home(ino)
+    }
+
     /// Marks a file as no longer private, because it gets a name that other clients can find.
     pub fn mark_shared(&self, ino: Ino) {
         self.cache().mark_shared(ino);
