@@ -16,6 +16,7 @@ mod http_limits;
 mod import;
 mod insight;
 mod killed;
+mod late_changes;
 mod many;
 mod mutated;
 mod negotiation;

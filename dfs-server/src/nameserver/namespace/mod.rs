@@ -4,14 +4,15 @@
 //! client is used only after `access` has checked it.
 //!
 //! A read (`reads`) checks the session and the access, registers a promise, and then reads the
-//! store. A change takes its intents, is checked by its operation and by `lock_check`, invalidates
-//! other clients, and is queued for the committer. `history` records the position of the metadata,
-//! so that a rollback is detected.
+//! store. A change takes its intents, is checked by its operation, by `lock_check` and by
+//! `late_changes`, invalidates other clients, and is queued for the committer. `history` records
+//! the position of the metadata, so that a rollback is detected.
 
 pub(crate) mod access;
 pub(crate) mod delegate;
 pub(crate) mod dry_runs;
 pub(crate) mod history;
+mod late_changes;
 pub(crate) mod lock_check;
 pub(crate) mod lookups;
 pub(crate) mod mutate;

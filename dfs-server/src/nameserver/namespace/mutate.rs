@@ -4,6 +4,7 @@
 //! retransmitted request attaches to it (PROTOCOL 2.7).
 
 use super::access::Access;
+use super::late_changes;
 use super::lock_check::LockCheck;
 use super::lookups::FIRST_PAGE;
 use crate::nameserver::Caller;
@@ -201,7 +202,8 @@ impl Mutator {
                 op.check(&this.state.context(caller), &BeforeCommit(&*this.state.store))?;
             this.lock_check.check_displaced(caller, &**op).map(|()| verdict)
         });
-        let items = match verdict.await? {
+        let (state, sid, verdict) = (&self.state, caller.sid, verdict.await);
+        let items = match late_changes::check(state, sid, &*mutation.op, &intents, verdict)? {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),
             Verdict::Change(items) => items,
         };
@@ -210,6 +212,7 @@ impl Mutator {
             drop(running);
             return self.coherence.readmit(&unnoticed).await.map(|()| None);
         }
+        late_changes::record(state, sid, &intents, mutation.drawn.map(|(ino, _)| ino));
         self.apply(caller, mutation, running, items).await.map(Some)
     }
 

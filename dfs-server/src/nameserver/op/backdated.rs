@@ -25,6 +25,10 @@ impl<O: Op> Op for Backdated<O> {
         self.op.grows()
     }
 
+    fn acknowledged_at(&self) -> Option<Timestamp> {
+        self.at
+    }
+
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         self.op.intents(cx, view)
     }

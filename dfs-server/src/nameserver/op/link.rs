@@ -29,6 +29,10 @@ impl Op for Link {
         "link"
     }
 
+    fn acknowledged_at(&self) -> Option<Timestamp> {
+        self.at
+    }
+
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_name(self.dir, &self.name).attr(self.ino).done())
     }

@@ -148,6 +148,10 @@ pub trait Op: Send + Sync {
     fn is_large(&self) -> bool {
         false
     }
+    /// The time at which its client acknowledged it to a program, if that has already happened.
+    fn acknowledged_at(&self) -> Option<Timestamp> {
+        None
+    }
     /// The keys it touches in the current view. Called again once they are held; if the result
     /// differs, the pipeline starts over.
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>>;

@@ -33,6 +33,10 @@ impl Op for SetAttributes {
         false
     }
 
+    fn acknowledged_at(&self) -> Option<Timestamp> {
+        self.at
+    }
+
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())
     }

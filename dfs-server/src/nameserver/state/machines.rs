@@ -8,6 +8,7 @@
 
 mod sessions;
 
+use super::absences::Absences;
 use super::delegation_table::DelegationTable;
 use super::journal::{Continuation, Entry, Record};
 use super::outbox::Outboxes;
@@ -44,6 +45,8 @@ pub struct Machines {
     pub reserved: Reserved,
     /// The delegations that the next leader restores.
     pub delegations: DelegationTable,
+    /// The sessions that have returned after a lapse.
+    pub absences: Absences,
     /// Operations in flight, for duplicate detection.
     pub replay: Replay,
     /// Outgoing message queues of the clients.
@@ -91,6 +94,7 @@ impl Machines {
             uploads: Uploads::default(),
             reserved: Reserved::default(),
             delegations: DelegationTable::default(),
+            absences: Absences::default(),
             replay: Replay::default(),
             outboxes: Outboxes::default(),
             seq,

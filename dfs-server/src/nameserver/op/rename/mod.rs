@@ -67,6 +67,10 @@ impl Op for Rename {
         self.whiteout
     }
 
+    fn acknowledged_at(&self) -> Option<Timestamp> {
+        self.at
+    }
+
     fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         let mut intents = Intents::of_name(self.from_dir, &self.from_name);
         intents = intents.name(self.to_dir, &self.to_name);

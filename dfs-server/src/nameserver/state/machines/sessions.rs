@@ -30,6 +30,7 @@ impl Machines {
             }
             session::Effect::Back { sid } => {
                 tracing::info!(session = %sid, "session is back");
+                self.absences.returned(now, sid);
                 self.queue_hub(now, callback::Event::Activate { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Back { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Back { session: sid }, queue);
@@ -54,6 +55,7 @@ impl Machines {
                 self.uploads.forget(sid);
                 self.reserved.forget(sid);
                 self.delegations.forget(sid);
+                self.absences.forget(sid);
                 self.replay.forget(sid);
                 self.outboxes.close(sid);
             }

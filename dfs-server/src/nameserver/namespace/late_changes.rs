@@ -1,0 +1,74 @@
+//! Refuses a change that its client acknowledged before a lapse, if it would overwrite newer work
+//! of another client (`docs/internals/design/delegated-directories.md`).
+
+use crate::nameserver::op::Op;
+use crate::nameserver::state::State;
+use crate::nameserver::state::absences::is_newer;
+use dfs_core::callback::{Hold, IntentKey};
+use dfs_core::time::Timestamp;
+use dfs_core::{Code, FsError, Ino, Result, SessionId};
+
+/// The inodes that an operation changes itself, as opposed to the directories of its names.
+fn targets(intents: &[(IntentKey, Hold)]) -> impl Iterator<Item = Ino> {
+    intents.iter().filter_map(|intent| match intent {
+        (IntentKey::Attr(ino), Hold::Exclusive) => Some(*ino),
+        _ => None,
+    })
+}
+
+/// Checks an operation whose intents are held. `checked` is the result of its own checks, which is
+/// returned unless there is a conflict.
+///
+/// Errors: those of `checked`; `Stale` for a conflict.
+pub(super) fn check<T>(
+    state: &State,
+    sid: SessionId,
+    op: &dyn Op,
+    intents: &[(IntentKey, Hold)],
+    checked: Result<T>,
+) -> Result<T> {
+    let now = (state.clock.now(), state.clock.wall());
+    let late = {
+        let absences = &state.inspect().absences;
+        let late = op.acknowledged_at().filter(|at| absences.is_late(now, sid, *at));
+        if late.is_none() && (!absences.has_just_returned(now.0, sid) || op.is_large()) {
+            return checked;
+        }
+        late
+    };
+    let mut conflict = None;
+    for (key, hold) in intents {
+        let IntentKey::Attr(ino) = *key else { continue };
+        let ctime = state.store.inode(ino)?.map(|row| row.attr.ctime).unwrap_or_default();
+        let mut machines = state.lock();
+        let ctime = machines.absences.touch(sid, ino, ctime);
+        // Another client's lease may cover data that is not committed yet.
+        let is_leased = machines.grants.holders(ino).any(|grant| grant.session != sid);
+        if *hold == Hold::Exclusive && late.is_some_and(|at| is_leased || is_newer(ctime, at)) {
+            conflict = Some(ino);
+        }
+    }
+    let checked = checked.and_then(|value| {
+        let Some(ino) = conflict else { return Ok(value) };
+        let text = format!("{}: inode {ino} changed while the session was lapsed", op.verb());
+        Err(FsError::new(Code::Stale, text))
+    });
+    if late.is_some() && checked.is_err() {
+        targets(intents).for_each(|ino| state.lock().absences.refused(sid, ino));
+    }
+    checked
+}
+
+/// Records a change that has passed its checks. `created` is its preallocated inode, if any.
+pub(super) fn record(
+    state: &State,
+    sid: SessionId,
+    intents: &[(IntentKey, Hold)],
+    created: Option<Ino>,
+) {
+    let (now, mut machines) = (state.clock.now(), state.lock());
+    machines.absences.changed(now, sid, targets(intents));
+    if let Some(ino) = created.filter(|_| machines.absences.has_just_returned(now, sid)) {
+        machines.absences.touch(sid, ino, Timestamp::default());
+    }
+}
