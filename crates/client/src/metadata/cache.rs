@@ -1,9 +1,10 @@
 //! The metadata cache's state, including what the kernel may have cached. No clock and no locks.
 
 use super::demand::Demand;
+use super::entries::{Dir, Entry, Node, Reported};
 use super::listing::{Edit, LISTING_MAX, Listing};
 use super::recent::Recent;
-use super::unconfirmed::{Delegation, UnconfirmedChanges};
+use super::unconfirmed::UnconfirmedChanges;
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
 use dfs_core::name::Name;
@@ -14,49 +15,6 @@ use std::sync::Arc;
 
 /// A local removal drops a longer listing, since searching it costs more than fetching it again.
 const SEARCHED_MAX: usize = 4096;
-
-/// An inode under a callback promise. `attr` is missing after a local change with a partly unknown
-/// outcome; the kernel's cache time must still be remembered then.
-#[derive(Default)]
-pub(super) struct Node {
-    pub(super) attr: Option<Attr>,
-    pub(super) xattrs: Option<Arc<Xattrs>>,
-    pub(super) kernel_until: BootTime,
-    /// Another client appends to it.
-    pub(super) appended: bool,
-    /// The directory that contains all its names, valid while this delegation lasts.
-    pub(super) home: Option<(Ino, Delegation)>,
-    /// A file that is delegated to this client.
-    pub(super) delegated: bool,
-}
-
-/// A name of a directory under promise; `target` may be missing as in [`Node`].
-#[derive(Default)]
-pub(super) struct Entry {
-    pub(super) target: Option<Target>,
-    pub(super) kernel_until: BootTime,
-}
-
-/// The names of a directory under promise.
-#[derive(Default)]
-pub(super) struct Dir {
-    pub(super) names: HashMap<Name, Entry>,
-    /// With a listing, a name that is not in `names` does not exist.
-    pub(super) listing: Option<Listing>,
-    /// The listing is long and was cached without the attributes of its entries.
-    pub(super) names_only: bool,
-    /// The kernel may have a listing.
-    pub(super) in_kernel: bool,
-    /// The directory is delegated: no other client has anything of it cached.
-    pub(super) delegated: Option<Delegation>,
-}
-
-impl Dir {
-    /// Its cost against the limit on cached names.
-    pub(super) fn weight(&self) -> usize {
-        self.names.len() + self.listing.as_ref().map_or(0, |l| l.items.len())
-    }
-}
 
 /// Room that the next eviction frees below the limits.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,7 +30,7 @@ pub(super) struct Cache {
     /// `nodes` and `dirs` as they were when all promises were last dropped.
     pub(super) before: Option<(LruCache<Ino, Node>, LruCache<Ino, Dir>)>,
     /// The names that the kernel knows in directories whose promise was broken.
-    pub(super) evicted: LruCache<(Ino, Name), Attr>,
+    pub(super) evicted: LruCache<(Ino, Name), Reported>,
     pub(super) demand: Demand,
     /// Sum of the weights of `dirs`.
     pub(super) weight: usize,

@@ -1,6 +1,7 @@
 //! Tracks what the kernel has cached, for how long, and what it must invalidate.
 
-use super::cache::{Cache, Dir, Entry, Node};
+use super::cache::Cache;
+use super::entries::{Dir, Entry, Node, Reported};
 use super::{Key, Metadata, Stale, Target};
 use crate::kernel::StaleEntry;
 use dfs_core::attr::{Attr, Kind};
@@ -14,28 +15,29 @@ use lru::LruCache;
 const EVICTED_MAX: usize = 16_384;
 
 /// The target of a name, if it was ever reported to the kernel.
-fn reported<'a>(nodes: &'a LruCache<Ino, Node>, entry: &Entry) -> Option<&'a Attr> {
-    match entry.target {
-        Some(Target::Present(ino)) if entry.kernel_until > BootTime::default() => {
-            nodes.peek(&ino)?.attr.as_ref()
-        }
-        _ => None,
-    }
+fn reported(nodes: &LruCache<Ino, Node>, entry: &Entry) -> Option<Reported> {
+    let Some(Target::Present(ino)) = entry.target else { return None };
+    (entry.kernel_until > BootTime::default()).then(|| {
+        let attr = nodes.peek(&ino).and_then(|node| node.attr.clone());
+        let is_dir = attr.as_ref().map_or(entry.is_directory, |attr| attr.kind == Kind::Directory);
+        Reported { directory: is_dir.then_some(ino), attr }
+    })
 }
 
 impl Cache {
-    /// The target of a name as last reported to the kernel, even if the promise has ended.
-    pub(in crate::metadata) fn last_reported(&self, dir: Ino, name: &Name) -> Option<Attr> {
+    /// The target of a name as last reported to the kernel, even if the promise has ended. Older
+    /// records follow.
+    fn last_reported(&self, dir: Ino, name: &Name) -> impl Iterator<Item = Reported> + use<> {
         let among = |nodes: &LruCache<Ino, Node>, dirs: &LruCache<Ino, Dir>| {
-            reported(nodes, dirs.peek(&dir)?.names.get(name)?).cloned()
+            reported(nodes, dirs.peek(&dir)?.names.get(name)?)
         };
         let is_absent = || {
             let entry = self.dirs.peek(&dir).and_then(|known| known.names.get(name));
             entry.is_some_and(|entry| entry.target == Some(Target::Absent))
         };
-        let evicted = || self.evicted.peek(&(dir, name.clone())).filter(|_| !is_absent()).cloned();
-        let before = || self.before.as_ref().and_then(|(nodes, dirs)| among(nodes, dirs));
-        among(&self.nodes, &self.dirs).or_else(evicted).or_else(before)
+        let evicted = self.evicted.peek(&(dir, name.clone())).filter(|_| !is_absent()).cloned();
+        let before = self.before.as_ref().and_then(|(nodes, dirs)| among(nodes, dirs));
+        [among(&self.nodes, &self.dirs), evicted, before].into_iter().flatten()
     }
 
     /// Before a push drops directories, remembers their names that the kernel knows, so that a
@@ -44,8 +46,8 @@ impl Cache {
         for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
             let What::DirAll(dir) = *what else { continue };
             for (name, entry) in self.dirs.peek(&Ino(dir)).iter().flat_map(|known| &known.names) {
-                if let Some(attr) = reported(&self.nodes, entry) {
-                    self.evicted.put((Ino(dir), name.clone()), attr.clone());
+                if let Some(target) = reported(&self.nodes, entry) {
+                    self.evicted.put((Ino(dir), name.clone()), target);
                 }
             }
         }
@@ -88,6 +90,11 @@ impl Cache {
         }
         let entry = dir.names.entry(name.clone()).or_default();
         entry.target = Some(target);
+        if let Target::Present(ino) = target
+            && let Some(attr) = self.nodes.peek(&ino).and_then(|node| node.attr.as_ref())
+        {
+            entry.is_directory = attr.kind == Kind::Directory;
+        }
         entry.kernel_until = entry.kernel_until.max(until);
         true
     }
@@ -126,7 +133,7 @@ impl Cache {
 impl Metadata {
     /// The target of a name as last reported to the kernel.
     pub fn reported_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
-        self.cache().last_reported(dir, name)
+        self.cache().last_reported(dir, name).find_map(|target| target.attr)
     }
 
     /// Returns the surviving directories that the kernel knows by a name that another client is
@@ -144,9 +151,9 @@ impl Metadata {
                 _ => {}
             }
         }
-        let stays = |attr: &Attr| attr.kind == Kind::Directory && !removed.contains(&attr.ino);
-        let reported = all.iter().filter_map(|(dir, name)| cache.last_reported(*dir, name));
-        let found = reported.filter(stays).map(|attr| attr.ino).collect();
+        let reported = all.iter().filter_map(|(dir, name)| cache.last_reported(*dir, name).next());
+        let directories = reported.filter_map(|target| target.directory);
+        let found = directories.filter(|ino| !removed.contains(ino)).collect();
         (found, all)
     }
 }
@@ -216,5 +223,27 @@ mod tests {
         assert!(metadata.share_name(dir, &name(1), Target::Present(inside), Duration::ZERO));
         assert_eq!(metadata.reported_directories(&push).0, [inside]);
         assert!(metadata.push(&push).is_empty(), "nothing to invalidate");
+    }
+
+    #[test]
+    fn regression_directory_is_followed_after_its_attributes_were_invalidated() {
+        for is_evicted in [false, true] {
+            let metadata = Metadata::new(Arc::new(ManualClock::new(Duration::from_secs(100))));
+            let (stamp, dir, inside) = (metadata.stamp(), Ino(5), Ino(7));
+            metadata.store_attr(stamp, &promised(1), plain_attr(inside, Kind::Directory));
+            metadata.store_name(stamp, &promised(1), dir, &name(1), Target::Present(inside));
+            let ttl = Duration::from_secs(10);
+            assert!(metadata.share_name(dir, &name(1), Target::Present(inside), ttl));
+            let push =
+                |seq, what| v1::Inval { seq, items: vec![v1::InvalItem { what: Some(what) }] };
+            metadata.push(&push(2, What::Attr(inside.0)));
+            if is_evicted {
+                metadata.push(&push(3, What::DirAll(dir.0)));
+            }
+            let names = vec![name(1).as_bytes().to_vec().into()];
+            let moved = push(4, What::DirNames(v1::DirNames { ino: dir.0, names }));
+            assert_eq!(metadata.reported_directories(&moved).0, [inside]);
+            assert_eq!(metadata.push(&moved).entries.len(), 1, "watchers learn of the change");
+        }
     }
 }

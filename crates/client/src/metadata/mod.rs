@@ -7,6 +7,7 @@
 
 mod cache;
 mod demand;
+mod entries;
 mod kernel;
 mod listing;
 mod locations;

@@ -2,7 +2,8 @@
 //! (`docs/internals/design/delegated-directories.md`). A new directory is delegated to this client
 //! from the start, as are the directories created in it.
 
-use crate::metadata::cache::{Cache, Dir};
+use crate::metadata::cache::Cache;
+use crate::metadata::entries::Dir;
 use crate::metadata::{Listing, Metadata, RequestStamp, Stale};
 use dfs_core::attr::Attr;
 use dfs_core::name::Name;

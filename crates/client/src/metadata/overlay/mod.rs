@@ -6,7 +6,8 @@ mod directory;
 mod links;
 mod parent;
 
-use crate::metadata::cache::{Cache, Node};
+use crate::metadata::cache::Cache;
+use crate::metadata::entries::Node;
 use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
 pub(crate) use attributes::AttrChange;
 use dfs_core::attr::{Attr, Kind};
