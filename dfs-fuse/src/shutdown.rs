@@ -142,15 +142,15 @@ impl Shutdown {
     /// Describes the unsaved data in one line. `ended`: the client has finished its shutdown.
     fn left(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
-        let mut what = match unsaved.len() {
-            0 if ended => return None,
-            0 => "metadata changes".to_owned(),
-            _ => unsaved.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", "),
-        };
+        let why = if self.vfs.is_away() { "the server does not answer; " } else { "" };
+        if unsaved.is_empty() {
+            let fate = "they are lost if the daemon is stopped before the server has them";
+            return (!ended).then(|| format!("metadata changes: {why}{fate}"));
+        }
+        let mut what = unsaved.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
         if unsaved.len() > NAMED {
             what += &format!(" and {} more", unsaved.len() - NAMED);
         }
-        let why = if self.vfs.is_away() { "the server does not answer; " } else { "" };
         Some(format!("{what}: {why}it stays in the cache directory, and the next mount saves it"))
     }
 }

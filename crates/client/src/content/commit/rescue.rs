@@ -145,6 +145,8 @@ impl Rescuer {
             file.changed.notify_waiters();
             match saved {
                 Ok(()) => break,
+                // The file was removed meanwhile, and its data with it.
+                Err(e) if e.code == Code::Stale && file.view().working.unsaved().is_none() => break,
                 Err(error) => {
                     tracing::error!(path = self.client.metadata.named(file.ino), %error, "cannot move unsaved work to the recovery area");
                     tokio::time::sleep(RETRY).await;
