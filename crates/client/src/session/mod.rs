@@ -36,8 +36,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// Interval between the control thread's clock checks; shorter with a short term. A timer due at a
-/// multiple of 64 ms after the runtime's start wakes the thread once rather than twice.
-const BEAT: Duration = Duration::from_millis(1024);
+/// multiple of 64 ms after the runtime's start wakes the thread once rather than twice. Every fourth
+/// check renews the lease.
+const BEAT: Duration = Duration::from_millis(1280);
 /// A longer gap between clock checks means that the process or machine was suspended.
 const STOPPED: Duration = Duration::from_secs(4);
 
@@ -418,7 +419,7 @@ impl Session {
     }
 
     fn beat_period(&self) -> Duration {
-        (self.state().term / 12).clamp(Duration::from_millis(5), BEAT)
+        (self.state().term / 11).clamp(Duration::from_millis(5), BEAT)
     }
 
     /// Counts beats from now on. Called just before the runtime of the control thread begins.

@@ -18,8 +18,8 @@ impl State {
         let (me, rest) = (Arc::downgrade(&self), self.rest.clone());
         drop(self);
         let mut checked = Instant::now();
+        sleep(TICK).await;
         loop {
-            sleep(TICK).await;
             let Some(this) = me.upgrade() else { return };
             if checked.elapsed() >= ORPHAN_CHECK {
                 // Renewals do the same, but a server without mounts receives none.
@@ -28,8 +28,9 @@ impl State {
             }
             let pause = this.pass_time();
             drop(this);
-            if timeout(pause, rest.woken()).await.is_err() {
-                rest.clear_idle();
+            match timeout(pause.max(TICK), rest.woken()).await {
+                Ok(()) => sleep(TICK).await,
+                Err(_) => rest.clear_idle(),
             }
         }
     }
