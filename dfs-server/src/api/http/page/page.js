@@ -105,11 +105,18 @@ function draw() {
   $("empty").hidden = rows.length > 0 || !$("more").hidden;
 }
 
+// For each listing in flight, the changes since its request, which it may not contain.
+const listings = new Set();
+
 async function showFiles(directory, after = "") {
-  const page = await ask("GET", "list" + directory + "?limit=500&after=" + after);
+  const since = [];
+  listings.add(since);
+  const page = await ask("GET", "list" + directory + "?limit=500&after=" + after)
+    .finally(() => listings.delete(since));
   if (place() !== directory) return;
   if (!after) entries = [];
   learn(page.entries);
+  since.forEach((apply) => apply());
   $("way").replaceChildren(...way(directory));
   $("more").hidden = !page.after;
   $("more").onclick = () => showFiles(directory, page.after).catch((error) => say(error.message));
@@ -131,7 +138,9 @@ function listen() {
   changes.directory = directory;
   const hear = (name, take) => changes.addEventListener(name, (event) => {
     if (place() !== directory) return;
-    take(JSON.parse(event.data));
+    const apply = () => { if (place() === directory) take(JSON.parse(event.data)); };
+    apply();
+    listings.forEach((since) => since.push(apply));
     drawing ??= requestAnimationFrame(() => { drawing = undefined; draw(); });
   });
   // Once more: something may have changed since it was listed.
