@@ -28,7 +28,9 @@ impl Vfs {
     async fn find(&self, creds: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
         self.client.session.gate().await?;
         let mut known = self.known(creds, dir, name)?;
-        if known.is_none() && self.prefetcher.before_lookup(creds, dir).await? {
+        if known.is_none() {
+            self.prefetcher.before_lookup(creds, dir).await?;
+            // A listing may have arrived even if there was none to wait for.
             known = self.known(creds, dir, name)?;
         }
         if let Some(found) = known {

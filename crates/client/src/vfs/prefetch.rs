@@ -135,13 +135,12 @@ impl ListingPrefetcher {
         }
     }
 
-    /// Called when the cache cannot answer a lookup in `dir`. Returns true after waiting for a
-    /// listing of it.
+    /// Called when the cache cannot answer a lookup in `dir`. Waits for its listing in flight.
     pub(super) async fn before_lookup(
         self: &Arc<Self>,
         creds: &Credentials,
         dir: Ino,
-    ) -> Result<bool> {
+    ) -> Result<()> {
         let completion = {
             let mut state = self.state();
             if !state.in_flight.contains_key(&dir) && self.client.metadata.listing(dir).is_none() {
@@ -150,8 +149,8 @@ impl ListingPrefetcher {
             }
             state.in_flight.get(&dir).cloned()
         };
-        let Some(completion) = completion else { return Ok(false) };
-        Box::pin(self.join(completion)).await.map(|()| true)
+        let Some(completion) = completion else { return Ok(()) };
+        Box::pin(self.join(completion)).await
     }
 
     /// Called when a lookup at the server has found a directory, which is therefore not delegated
