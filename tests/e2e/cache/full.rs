@@ -3,13 +3,14 @@
 use super::MIB;
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
-use dfs_tests::{sys, tree, wait, world};
+use dfs_tests::{programs, shell, sys, tree, wait, world};
 use nix::libc;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(600);
@@ -42,6 +43,13 @@ fn fill(disk: &Path, left: u64) -> PathBuf {
             _ => return filler,
         }
     }
+}
+
+fn drop_clean_data(mount: &Mount) {
+    let mut command = Command::new(programs::ours("dfs"));
+    command.args(["cache", "drop"]).arg(mount.path());
+    let output = shell::output_within(LIMIT, command);
+    assert!(output.status.success(), "{}", shell::describe(&output));
 }
 
 fn write(mount: &Mount, name: &str, ver: u64) -> std::io::Result<()> {
@@ -102,7 +110,10 @@ fn cache_disk_exhausted_serves_reads_and_fails_writes_with_enospc() {
             write(&b, &format!("far{file}"), 50 + file).unwrap();
         }
         let filler = fill(&disk, 0);
+        // The daemon may free more space later, for example when the kernel releases a handle. The
+        // filler then takes that too, so no write can reuse the space of the previous one.
         let refused = wait::until(Duration::from_secs(60), "a write to be refused", || {
+            drop_clean_data(&a);
             fill(&disk, 0);
             write(&a, "refused", 99).err()
         });
