@@ -9,9 +9,11 @@ use std::fs::DirEntry;
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(180);
+/// The create of a file that stays open for this long may be sent ahead of its data.
+const DEFERRED_FOR: Duration = Duration::from_millis(10);
 
 /// Starts a server and a mount, and creates an empty directory whose listing is cached.
 fn prepared(w: &World) -> (Server, Mount, PathBuf) {
@@ -35,22 +37,42 @@ fn draw_numbers(server: &Server, mount: &Mount) {
         !calls.contains_key("create")
     });
     // The last unlink is asynchronous (`docs/internals/design/delegated-directories.md`).
-    std::fs::File::open(&folder).unwrap().sync_all().unwrap();
+    sync(&folder);
 }
 
-/// Asserts that creating and immediately closing small files costs one commit each, plus one for a
-/// file that stayed open for 10 ms.
-fn one_commit_each((server, folder): (&Server, &Path), files: u64, work: impl FnOnce()) {
-    let before = budget::calls(server);
-    work();
-    let commits = || budget::since(server, &before).get("commit").copied().unwrap_or(0);
-    // `close` returns before the server counts its commit.
-    wait::until_true(LIMIT, "commits of all files", || commits() >= files);
-    let calls = budget::since(server, &before);
-    // After this, the server has received everything.
+/// Returns when the server has received and counted all changes of names and all new files.
+fn sync(folder: &Path) {
     std::fs::File::open(folder).unwrap().sync_all().unwrap();
-    let (commits, slow) = (commits(), files + files / 2);
-    assert!(calls.len() == 1 && (files..=slow).contains(&commits), "{files} files: {calls:?}");
+}
+
+/// Asserts that `files` small files cost one commit each and no other call. `create` creates and
+/// closes the file with a given number, and is called for two files in a row.
+///
+/// A file that stays open for [`DEFERRED_FOR`] may cost a second commit, and calls for its
+/// attributes. Its pair does not count towards `files`.
+fn one_commit_each((server, folder): (&Server, &Path), files: u64, create: impl Fn(u64)) {
+    let is_slow = |n: &u64| {
+        let begun = Instant::now();
+        create(*n);
+        begun.elapsed() >= DEFERRED_FOR
+    };
+    let (mut next, mut exact) = (0, 0);
+    sync(folder);
+    wait::until_true(LIMIT / 2, "files that are closed within 10 ms", || {
+        let before = budget::calls(server);
+        let slow = (next..next + 2).filter(is_slow).count() as u64;
+        next += 2;
+        assert_eq!(count(&budget::since(server, &before), "flush"), 0);
+        sync(folder);
+        let mut calls = budget::since(server, &before);
+        calls.remove("flush");
+        let commits = calls.remove("commit").unwrap_or(0);
+        assert!((2..=2 + slow).contains(&commits), "{commits} commits, {slow} slow files");
+        let is_allowed = |op: &str| slow > 0 && ["getattr", "getxattrs", "setattr"].contains(&op);
+        assert!(calls.keys().all(|op| is_allowed(op)), "{calls:?}, {slow} slow files");
+        exact += if slow == 0 { 2 } else { 0 };
+        exact >= files
+    });
 }
 
 fn costs(server: &Server, what: &str, want: &[(&str, u64)], work: impl FnOnce()) {
@@ -258,27 +280,25 @@ fn budget_create_write_close_costs_one_call() {
         let (server, mount, d) = prepared(w);
         draw_numbers(&server, &mount);
         let files = 40;
-        one_commit_each((&server, &d), files, || {
-            for name in 0..files {
-                let mut file = std::fs::File::create_new(d.join(name.to_string())).unwrap();
-                file.write_all(&[7; 3_000]).unwrap();
-            }
+        one_commit_each((&server, &d), files, |n| {
+            let mut file = std::fs::File::create_new(d.join(n.to_string())).unwrap();
+            file.write_all(&[7; 3_000]).unwrap();
         });
-        one_commit_each((&server, &d), 2, || {
-            std::fs::write(d.join("beside"), b"x").unwrap();
+        one_commit_each((&server, &d), 2, |n| {
+            if n.is_multiple_of(2) {
+                return std::fs::write(d.join(format!("beside{n}")), b"x").unwrap();
+            }
             let from = std::fs::File::open(d.join("0")).unwrap();
-            let to = std::fs::File::create_new(d.join("copy")).unwrap();
+            let to = std::fs::File::create_new(d.join(format!("copy{n}"))).unwrap();
             assert_eq!(rustix::fs::copy_file_range(from, None, to, None, 9_000).unwrap(), 3_000);
         });
-        let ((), calls) =
-            budget::of(&server, || (0..files).for_each(|n| make_with_attributes(&d, n)));
-        let count = |call| count(&calls, call);
-        // On a busy machine a create may be sent early; each later change then costs a call.
-        assert!(count("commit") <= files + files / 2, "{calls:?}");
-        assert!(count("setattr") <= files && count("create") == 0, "{calls:?}");
+        one_commit_each((&server, &d), files, |n| make_with_attributes(&d, n));
+        // The leases of the earlier files may have been released by now.
+        std::fs::write(d.join("known"), [7; 3_000]).unwrap();
+        sync(&d);
         let calls = &[("setattr", 2), ("commit", 1)];
         costs(&server, "write, chmod, chown, utimens, close of a known file", calls, || {
-            let mut file = std::fs::OpenOptions::new().write(true).open(d.join("0")).unwrap();
+            let mut file = std::fs::OpenOptions::new().write(true).open(d.join("known")).unwrap();
             file.write_all(b"x").unwrap();
             file.set_permissions(std::fs::Permissions::from_mode(0o600)).unwrap();
             std::os::unix::fs::fchown(&file, Some(7), Some(8)).unwrap();
@@ -308,8 +328,8 @@ fn budget_new_directory_needs_no_lookups() {
             std::fs::create_dir(&new).unwrap();
             std::fs::create_dir(new.join("sub")).unwrap();
         });
-        one_commit_each((&server, &d), files, || {
-            (0..files).for_each(|name| std::fs::write(new.join(name.to_string()), b"x").unwrap());
+        one_commit_each((&server, &d), files, |n| {
+            std::fs::write(new.join(n.to_string()), b"x").unwrap();
         });
         let other = w.mount(&server, "b");
         std::fs::write(other.at("d/new/sub/of-b"), b"by b").unwrap();
