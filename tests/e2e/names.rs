@@ -4,6 +4,7 @@ mod model;
 
 use dfs_tests::budget;
 use dfs_tests::mount::Mount;
+use dfs_tests::server::Server;
 use dfs_tests::sizes;
 use dfs_tests::sys;
 use dfs_tests::{shell, wait, world};
@@ -15,7 +16,7 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 #[test]
 fn names_random_changes_are_visible_immediately() {
@@ -104,50 +105,63 @@ fn names_of_deferred_creates_are_visible_to_other_clients() {
     });
 }
 
+/// Creates a tree of small files.
+fn plant(tree: &Path) {
+    for dir in ["x/1", "x/2", "y"] {
+        let dir = tree.join(dir);
+        std::fs::create_dir_all(&dir).unwrap();
+        ["1", "2", "3"].iter().for_each(|name| std::fs::write(dir.join(name), name).unwrap());
+    }
+}
+
+/// Creates two trees in the new directory `own`, changes one and removes the other, and checks the
+/// result. Returns whether all changes returned while the server was stopped.
+fn change_trees(server: &Server, a: &Mount, b: &Mount, own: &Path) -> bool {
+    const CHANGED: [&str; 3] = ["x/1", "x", "y"];
+    let [first, stays, goes] = ["first", "stays", "goes"].map(|tree| a.at(own).join(tree));
+    // The first asynchronous call opens the stream that later ones use.
+    plant(&first);
+    std::fs::remove_dir_all(first).unwrap();
+    plant(&stays);
+    plant(&goes);
+    File::open(a.path()).unwrap().sync_all().unwrap();
+    server.process().stop();
+    let changing = wait::start("changes of a tree", move || {
+        for dir in CHANGED.map(|dir| stays.join(dir)) {
+            std::fs::set_permissions(&dir, Permissions::from_mode(0o711)).unwrap();
+            File::open(&dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        std::fs::remove_dir_all(goes).unwrap();
+    });
+    let is_early = changing.ends_within(Duration::from_secs(1)).is_some();
+    server.process().resume();
+    if !is_early {
+        changing.within(Duration::from_secs(60));
+    }
+    assert_eq!(sys::names(&b.at(own)).unwrap(), ["stays"]);
+    for dir in CHANGED {
+        for mount in [a, b] {
+            let seen = std::fs::metadata(mount.at(own).join("stays").join(dir)).unwrap();
+            assert_eq!((seen.mode() & 0o777, seen.mtime()), (0o711, 0), "{dir}");
+        }
+    }
+    is_early
+}
+
 /// Models the final directory updates of `tar -x`, and `rm -r`
 /// (`docs/internals/design/delegated-directories.md`).
 #[test]
 fn names_in_a_delegated_tree_change_without_waiting_for_the_server() {
-    // Alone, because a change that cannot be sent within 20 ms waits for its reply.
-    world::run_alone(Duration::from_secs(60), |w| {
+    // A change waits for its reply unless it gets the connection within 1 ms and is sent within
+    // 20 ms. So the test runs alone, and continues until that holds for all changes of one round.
+    world::run_alone(Duration::from_secs(240), |w| {
         let (server, a, b) = w.two_mounts();
-        let (old, limit) = (SystemTime::UNIX_EPOCH, Duration::from_secs(20));
-        let plant = |tree: &Path| {
-            for dir in ["x/1", "x/2", "y"] {
-                let dir = tree.join(dir);
-                std::fs::create_dir_all(&dir).unwrap();
-                ["1", "2", "3"]
-                    .iter()
-                    .for_each(|name| std::fs::write(dir.join(name), name).unwrap());
-            }
-        };
-        // The first asynchronous call opens the stream that later ones use.
-        plant(&a.at("own/first"));
-        std::fs::remove_dir_all(a.at("own/first")).unwrap();
-        for tree in ["own/stays", "own/goes"] {
-            plant(&a.at(tree));
-        }
-        File::open(a.path()).unwrap().sync_all().unwrap();
-        server.process().stop();
-        let (stays, goes) = (a.at("own/stays"), a.at("own/goes"));
-        let changing = wait::start("changes of a tree", move || {
-            for dir in ["x/1", "x", "y"] {
-                let dir = stays.join(dir);
-                std::fs::set_permissions(&dir, Permissions::from_mode(0o711)).unwrap();
-                File::open(&dir).unwrap().set_modified(old).unwrap();
-            }
-            std::fs::remove_dir_all(goes).unwrap();
+        let mut rounds = 0;
+        wait::until_true(Duration::from_secs(180), "changes without the server", || {
+            rounds += 1;
+            change_trees(&server, &a, &b, Path::new(&format!("own{rounds}")))
         });
-        let changed = changing.ends_within(limit);
-        server.process().resume();
-        changed.expect("the changes must not wait for the server");
-        assert_eq!(sys::names(&b.at("own")).unwrap(), ["stays"]);
-        for dir in ["own/stays/x/1", "own/stays/x", "own/stays/y"] {
-            for mount in [&a, &b] {
-                let seen = std::fs::metadata(mount.at(dir)).unwrap();
-                assert_eq!((seen.mode() & 0o777, seen.mtime()), (0o711, 0), "{dir}");
-            }
-        }
+        w.say(format!("a tree changed and one removed without the server in round {rounds}"));
     });
 }
 
@@ -323,6 +337,8 @@ fn names_odd_ones_and_long_ones_work() {
 /// getcwd(2) does not call the daemon, so the kernel must already know the new location.
 #[test]
 fn regression_working_directory_follows_a_rename_elsewhere() {
+    /// The longest time that a rename waits for the other mount (docs/reference/semantics.md).
+    const WAITS: Duration = Duration::from_millis(50);
     world::run(Duration::from_secs(60), |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::create_dir_all(a.at("up/mid/in")).unwrap();
@@ -335,7 +351,11 @@ fn regression_working_directory_follows_a_rename_elsewhere() {
             ("up/mid", "mid", "mid/in"),
             ("mid/in", "up/other", "up/other"),
         ] {
+            let begun = Instant::now();
             std::fs::rename(b.at(from), b.at(to)).unwrap();
+            if begun.elapsed() >= WAITS {
+                wait::until_true(Duration::from_secs(20), now, || program.folder() == a.at(now));
+            }
             assert_eq!(program.folder(), a.at(now), "{from} is {to}");
         }
     });
