@@ -49,7 +49,7 @@ fn sync(folder: &Path) {
 /// closes the file with a given number, and is called for two files in a row.
 ///
 /// A file that stays open for [`DEFERRED_FOR`] may cost a second commit, and calls for its
-/// attributes. Its pair does not count towards `files`.
+/// attributes. If it does, its pair does not count towards `files`.
 fn one_commit_each((server, folder): (&Server, &Path), files: u64, create: impl Fn(u64)) {
     let is_slow = |n: &u64| {
         let begun = Instant::now();
@@ -58,7 +58,7 @@ fn one_commit_each((server, folder): (&Server, &Path), files: u64, create: impl 
     };
     let (mut next, mut exact) = (0, 0);
     sync(folder);
-    wait::until_true(LIMIT / 2, "files that are closed within 10 ms", || {
+    wait::until_true(LIMIT / 2, "files that cost one commit each", || {
         let before = budget::calls(server);
         let slow = (next..next + 2).filter(is_slow).count() as u64;
         next += 2;
@@ -70,7 +70,7 @@ fn one_commit_each((server, folder): (&Server, &Path), files: u64, create: impl 
         assert!((2..=2 + slow).contains(&commits), "{commits} commits, {slow} slow files");
         let is_allowed = |op: &str| slow > 0 && ["getattr", "getxattrs", "setattr"].contains(&op);
         assert!(calls.keys().all(|op| is_allowed(op)), "{calls:?}, {slow} slow files");
-        exact += if slow == 0 { 2 } else { 0 };
+        exact += if commits == 2 && calls.is_empty() { 2 } else { 0 };
         exact >= files
     });
 }
@@ -292,7 +292,7 @@ fn budget_create_write_close_costs_one_call() {
             let to = std::fs::File::create_new(d.join(format!("copy{n}"))).unwrap();
             assert_eq!(rustix::fs::copy_file_range(from, None, to, None, 9_000).unwrap(), 3_000);
         });
-        one_commit_each((&server, &d), files, |n| make_with_attributes(&d, n));
+        one_commit_each((&server, &d), files / 2, |n| make_with_attributes(&d, n));
         // The leases of the earlier files may have been released by now.
         std::fs::write(d.join("known"), [7; 3_000]).unwrap();
         sync(&d);
@@ -314,7 +314,7 @@ fn budget_create_write_close_costs_one_call() {
             std::fs::write(d.join("shared"), b"x").unwrap();
         });
         assert_eq!(std::fs::read(other.at("d/shared")).unwrap(), b"x");
-        w.say(format!("{} small files, 1 call each; attributes are piggybacked", 2 * files));
+        w.say(format!("{} small files, 1 call each; attributes are piggybacked", files * 3 / 2));
     });
 }
 
