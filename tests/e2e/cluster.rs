@@ -25,7 +25,8 @@ const LIMIT: Duration = Duration::from_secs(240);
 /// Sizes below and above the inline data limit and the stripe size.
 const SIZES: [usize; 4] = [10, 70_000, 5 << 20, 13 << 20];
 
-/// Starts a file store for a name server, enrolling it first if authentication is enabled.
+/// Starts a file store for a name server and waits until it has registered. Enrolls it first if
+/// authentication is enabled.
 pub fn store(w: &World, names: &Server, name: &str) -> Server {
     let data = w.dir().join(name);
     if names.data().join("security").exists() {
@@ -33,7 +34,11 @@ pub fn store(w: &World, names: &Server, name: &str) -> Server {
         administer(&data, &format!("join {line}"));
     }
     let builder = w.server_builder().data(&data);
-    builder.arg("--role=store").arg(format!("--name-server={}", names.source())).start()
+    let leader = format!("--name-server={}", names.source());
+    let store = builder.arg("--role=store").arg(leader).start();
+    // A store reports that it is ready before it registers.
+    services::until_metric(&store, "dfs_filestore_registered 1");
+    store
 }
 
 /// The coordination service and the metadata database of a cluster.
