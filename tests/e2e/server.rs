@@ -3,7 +3,6 @@
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
 use dfs_tests::{shell, sys, tree, wait, world};
-use nix::sys::signal::Signal;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
@@ -78,11 +77,11 @@ fn server_on_new_data_does_not_confuse_an_old_client_with_a_new_one() {
 /// Pauses a running server and copies its data, as a disk snapshot would.
 fn copy_of_running(server: &Server, to: &Path) {
     let process = server.process();
-    process.signal(Signal::SIGSTOP);
+    process.stop();
     let mut command = Command::new("cp");
     command.arg("-a").arg(server.data()).arg(to);
     let output = shell::output_within(Duration::from_secs(30), command);
-    process.signal(Signal::SIGCONT);
+    process.resume();
     assert!(output.status.success(), "{}", shell::describe(&output));
 }
 
@@ -116,6 +115,14 @@ fn regression_server_on_an_older_copy_of_its_data_shows_that_copy() {
                 std::fs::write(new.at(format!("new{n}")), format!("new {n}")).unwrap();
             }
             away.again();
+            if from.is_none() {
+                // A server without the old sessions cannot wait for a mount to reconnect, and the
+                // mount uses its cache until then.
+                std::fs::create_dir(new.at("empty start")).unwrap();
+                wait::until_true(Duration::from_secs(60), "the mount to reconnect", || {
+                    there.at("empty start").exists()
+                });
+            }
             for mount in [&away, &there] {
                 assert_eq!(std::fs::read_to_string(mount.at("f")).unwrap_or_default(), f);
                 tree::compare(mount.path(), new.path());

@@ -8,7 +8,6 @@ use dfs_tests::server::Server;
 use dfs_tests::world::{self, World};
 use dfs_tests::{programs, shell, sys, wait};
 use nix::libc;
-use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
@@ -182,9 +181,9 @@ fn tokens_of_a_stopped_client_expire_and_are_fenced() {
         let reader = File::open(a.at("f")).unwrap();
         assert_eq!(read(&reader, 4, 3), b"old");
         stopped.write_all_at(b"aaa", 0).unwrap();
-        a.daemon().signal(Signal::SIGSTOP);
+        a.daemon().stop();
         other.write_all_at(b"new new", 0).unwrap();
-        a.daemon().signal(Signal::SIGCONT);
+        a.daemon().resume();
         assert_eq!(read(&reader, 4, 3), b"new", "the cache ends with the session lease");
         // The close of an inherited descriptor must not consume the error.
         drop(stopped.try_clone().unwrap());
