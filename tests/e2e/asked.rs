@@ -86,9 +86,11 @@ fn asked_mount_reports_unsaved_files_and_what_blocks_a_process() {
         ends(holder);
         ends(blocked);
 
+        let opened = w.dir().join("opened");
+        let open = format!("exec 3>\"$0\"; : >'{}'", opened.display());
         let mut writer =
-            shell_with(&a.at("g"), "exec 3>\"$0\"; read go; printf 'only here' >&3; read end");
-        wait::until_true(LIMIT, "the file to be created", || b.at("g").exists());
+            shell_with(&a.at("g"), &format!("{open}; read go; printf 'only here' >&3; read end"));
+        wait::until_true(LIMIT, "the file to be open", || opened.exists() && b.at("g").exists());
         server.kill();
         writer.stdin.as_mut().unwrap().write_all(b"go\n").unwrap();
         wait::until_true(LIMIT, "the unsaved file to be reported", || {
