@@ -1,9 +1,11 @@
 //! The client's daemon is killed with unsaved files, alone or together with the server.
 
-use dfs_tests::{sizes, sys, tree, wait, world};
+use dfs_tests::mount::Mount;
+use dfs_tests::world::{self, World};
+use dfs_tests::{shell, sizes, sys, tree, wait};
 use nix::libc;
-use std::os::unix::fs::FileExt;
-use std::time::{Duration, Instant};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(600);
 const BACK_WITHIN: Duration = Duration::from_secs(90);
@@ -117,6 +119,23 @@ fn client_killed_during_uploads_recovers_its_data() {
     });
 }
 
+/// Waits until the cache's index on disk has the file at its current size.
+fn until_indexed(w: &World, mount: &Mount, name: &str) {
+    dfs_fixtures::require_program("python3");
+    let file = std::fs::metadata(mount.at(name)).unwrap();
+    let (ino, size) = (file.ino(), file.len());
+    // The daemon locks the database, so a copy is read. A torn copy fails and is made again.
+    let (cache, copy) = (mount.cache().display(), w.folder("index"));
+    let script = format!(
+        "rm -f index.db*; cp '{cache}'/index.db* .\n\
+         python3 -c 'import sqlite3; index = sqlite3.connect(\"index.db\")\n\
+         print(*index.execute(\"SELECT size FROM file WHERE ino = {ino}\"))'"
+    );
+    wait::until_true(BACK_WITHIN, "the cache's index to be written", || {
+        shell::try_script(BACK_WITHIN, &copy, &script).stdout == format!("({size},)\n").as_bytes()
+    });
+}
+
 #[test]
 fn killed_client_with_a_conflict_saves_its_data_to_the_recovery_area() {
     world::run(LIMIT, |w| {
@@ -127,12 +146,9 @@ fn killed_client_with_a_conflict_saves_its_data_to_the_recovery_area() {
         base.extend_from_slice(b"end of the base");
         std::fs::create_dir(a.at("d")).unwrap();
         std::fs::write(a.at("d/f"), &base).unwrap();
-        // The cached ranges of the base version are persisted once a second. Other ranges appear as
-        // zeros in the recovered file and are identified in the manifest.
-        let written = Instant::now();
-        wait::until_true(BACK_WITHIN, "the cache's index to be written", || {
-            written.elapsed() > Duration::from_millis(2500)
-        });
+        // The cached ranges of the base version are persisted in the background. Other ranges
+        // appear as zeros in the recovered file and are identified in the manifest.
+        until_indexed(w, &a, "d/f");
         let dirty = sys::open(&a.at("d/f"), libc::O_WRONLY).unwrap();
         dirty.write_all_at(b"lost?", 0).unwrap();
         a.kill();
