@@ -185,10 +185,15 @@ fn locks_are_released_with_the_descriptor_the_process_and_the_mount() {
 #[test]
 fn locks_of_random_processes_equal_those_of_ext4() {
     world::run(Duration::from_secs(3600), |w| {
-        let (_server, a, b) = w.two_mounts();
+        let (server, a, b) = w.two_mounts();
         let (local, out) = (w.folder("local"), w.folder("out"));
-        let mut play =
-            processes::ProcessLockComparison::new(&local, [a.path(), b.path()], &out, w.random(1));
+        let mut play = processes::ProcessLockComparison::new(
+            &server,
+            &local,
+            [a.path(), b.path()],
+            &out,
+            w.random(1),
+        );
         let steps = sizes::lock_calls();
         for number in 0..steps {
             play.step(number);

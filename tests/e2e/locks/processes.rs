@@ -4,7 +4,8 @@
 use super::model::{BYTES, LockRequest, Model};
 use super::random;
 use super::worker::{Order, Worker};
-use dfs_tests::{sys, wait};
+use dfs_tests::server::Server;
+use dfs_tests::{admin, sys, wait};
 use nix::libc;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -104,22 +105,26 @@ pub struct Counts {
 }
 
 /// Runs the same calls on the local disk and on the mounts.
-pub struct ProcessLockComparison {
+pub struct ProcessLockComparison<'s> {
+    server: &'s Server,
+    /// The local disk, then the mounts.
     sides: [Side; 2],
     model: Model,
     random: StdRng,
     pub counts: Counts,
 }
 
-impl ProcessLockComparison {
+impl<'s> ProcessLockComparison<'s> {
     pub fn new(
+        server: &'s Server,
         local: &Path,
         mounts: [&Path; 2],
         out: &Path,
         random: StdRng,
-    ) -> ProcessLockComparison {
+    ) -> Self {
         let sides = [Side::new("local", [local, local], out), Side::new("mounts", mounts, out)];
-        ProcessLockComparison { sides, model: Model::default(), random, counts: Counts::default() }
+        let (model, counts) = (Model::default(), Counts::default());
+        ProcessLockComparison { server, sides, model, random, counts }
     }
 
     /// Performs one call, signal or kill, and checks its consequences.
@@ -203,8 +208,19 @@ impl ProcessLockComparison {
                     let what = format!("call {number}, {order:?} of {worker} on {}", side.name);
                     side.workers[worker].waits(&what);
                 }
+                self.until_queued(worker, number);
             }
         }
+    }
+
+    /// Waits until the server has the request of a blocked worker. Only then has a conversion
+    /// released its flock, and only then can another request complete a deadlock.
+    fn until_queued(&self, worker: usize, number: usize) {
+        let pid = self.sides[1].workers[worker].pid() as u32;
+        wait::until_true(SETTLED, &format!("call {number} to reach the server"), || {
+            let waiting = admin::locks(self.server).into_iter().filter(|l| l.waiting_ms.is_some());
+            waiting.filter_map(|info| info.lock).any(|lock| lock.pid == pid)
+        });
     }
 
     fn expect(&mut self, worker: usize, order: Order, wanted: i32, number: usize) {
