@@ -76,14 +76,12 @@ fn all_requests_sent_by_a_killed_client_are_executed() {
         dying.await.unwrap();
         let mut b = Client::connect(&server, 2).await;
         let mut control = b.attach().await;
-        let name = "the-last-one";
-        if b.lookup(name).await.attr.is_none() {
-            // This client has a callback promise on the missing name, so an invalidation comes
-            // first.
-            let push = tokio::time::timeout(DEADLINE, control.push()).await;
-            control.ack(push.expect("the last request is executed").0).await;
-            let change = b.lookup(name);
-            assert!(change.await.attr.is_some());
-        }
+        let executed = async {
+            while b.lookup("the-last-one").await.attr.is_none() {
+                // This acknowledges the invalidation, if the missing name was promised.
+                control.renew().await;
+            }
+        };
+        tokio::time::timeout(DEADLINE, executed).await.expect("the last request is executed");
     });
 }
