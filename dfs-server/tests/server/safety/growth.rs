@@ -91,10 +91,10 @@ async fn move_keeps_the_old_replica_if_another_one_is_missing_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (names, mut stores) = cluster(dir.path(), 2, &["--replicas", "2"]).await;
     write_large(&names, 40).await;
-    // The table still lists these replicas.
+    // The table still lists these replicas. An obsolete metadata record may vanish meanwhile.
     let mut removal = Command::new("sh");
-    removal.args(["-c", r#"rm "$1"/objects/*/*/*"#, "sh"]).arg(&stores[1].folder);
-    assert!(removal.status().unwrap().success());
+    removal.args(["-c", r#"rm -f "$1"/objects/*/*/*"#, "sh"]).arg(&stores[1].folder);
+    assert!(removal.status().unwrap().success() && objects(&stores[1]).is_empty());
     stores.push(store(dir.path(), "new", &names));
     let has_moved = |stores: &StoresRep| progress(stores).moved_bytes >= MIB as u64;
     until_stores(&names, "a move from the intact store has ended", has_moved).await;
