@@ -6,6 +6,22 @@ use dfs_core::Code;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_proto::call::Reply;
 use dfs_proto::v1::*;
+use std::path::Path;
+
+/// A cluster in which every store knows all others. A store learns of those that registered after
+/// it only with its next heartbeat.
+async fn converged_site(folder: &Path, count: usize) -> (Server, Vec<Server>) {
+    let (names, stores) = site(folder, count).await;
+    for store in &stores {
+        until("the store knows its peers", async || {
+            let listed = store.store().list_files_and_tombstones(ListCopiesReq::default()).await;
+            let first = listed.ok()?.into_inner().message().await.ok()??;
+            (first.cluster?.stores.len() == count).then_some(())
+        })
+        .await;
+    }
+    (names, stores)
+}
 
 async fn knows_deletion(store: &Server, path: &str) -> bool {
     store.listed().await.iter().any(|copy| copy.name == path && copy.tombstone)
@@ -14,7 +30,7 @@ async fn knows_deletion(store: &Server, path: &str) -> bool {
 #[tokio::test]
 async fn deletion_reaches_all_stores_while_no_name_server_leads() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut names, mut stores) = site(folder.path(), 4).await;
+    let (mut names, mut stores) = converged_site(folder.path(), 4).await;
     let place = put(&names, "/f", b"deleted").await;
     put(&names, "/g", b"kept").await;
     let at = |address: &str| stores.iter().position(|store| store.address == address).unwrap();
@@ -54,7 +70,7 @@ async fn deletion_reaches_all_stores_while_no_name_server_leads() {
 #[tokio::test]
 async fn replicas_are_restored_while_no_name_server_leads() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut names, mut stores) = site(folder.path(), 4).await;
+    let (mut names, mut stores) = converged_site(folder.path(), 4).await;
     let written = bytes(STRIPE_UNIT + 3, 9);
     let place = put(&names, "/kept", &written).await;
     names.kill();
@@ -66,7 +82,7 @@ async fn replicas_are_restored_while_no_name_server_leads() {
 #[tokio::test]
 async fn corrupt_and_lost_replicas_are_repaired_without_a_reader() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut names, mut stores) = site(folder.path(), 3).await;
+    let (mut names, mut stores) = converged_site(folder.path(), 3).await;
     put(&names, "/f", &bytes(STRIPE_UNIT, 5)).await;
     put(&names, "/g", &bytes(100, 6)).await;
     let files = object_files(&folder.path().join("store1/objects"));
