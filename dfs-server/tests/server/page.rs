@@ -135,6 +135,17 @@ impl Browser {
         self.tell(&format!("{element}/click"), json!({})).await;
     }
 
+    /// Finds an element, checks that a pointer would hit it, and clicks it, all in one script.
+    /// Every listing and every change event replaces the rows, so references to them go stale.
+    async fn click_in_row(&self, selector: &str) {
+        let script = "const target = document.querySelector(arguments[0]);
+            const { x, y, width, height } = target.getClientRects()[0];
+            const hit = document.elementFromPoint(x + width / 2, y + height / 2);
+            if (hit !== target) throw new Error('the element is not clickable');
+            target.click();";
+        self.tell("execute/sync", json!({"script": script, "args": [selector]})).await;
+    }
+
     /// Accepts a dialog, after entering `text` if given.
     async fn answer(&self, text: Option<&str>) {
         if let Some(text) = text {
@@ -181,7 +192,7 @@ fn page_manages_files_and_shows_what_others_change() {
         browser.click("#make").await;
         browser.answer(Some("a b")).await;
         browser.until_names(&[evil, "a b/"]).await;
-        browser.click("#entries a[href='#/a%20b']").await;
+        browser.click_in_row("#entries a[href='#/a%20b']").await;
         browser.until("!document.getElementById('empty').hidden").await;
 
         let bytes: Vec<u8> = (0..300_000_u32).map(|at| (at >> 5) as u8).collect();
@@ -191,7 +202,7 @@ fn page_manages_files_and_shows_what_others_change() {
         browser.tell(&format!("{chosen}/value"), json!({"text": path})).await;
         browser.until_names(&["f.bin"]).await;
         assert!(site.ask("GET /v1/files/a%20b/f.bin").await.body == bytes);
-        browser.click("#entries a").await;
+        browser.click_in_row("#entries a").await;
         let (saved, began) = (folder.path().join("saved/f.bin"), Instant::now());
         while std::fs::read(&saved).unwrap_or_default() != bytes {
             assert!(began.elapsed() < DEADLINE, "the file was not saved");
@@ -199,11 +210,11 @@ fn page_manages_files_and_shows_what_others_change() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
 
-        browser.click("[aria-label='Rename f.bin']").await;
+        browser.click_in_row("[aria-label='Rename f.bin']").await;
         browser.answer(Some("g")).await;
         browser.until_names(&["g"]).await;
         assert!(site.ask("GET /v1/files/a%20b/g").await.body == bytes);
-        browser.click("[aria-label='Delete g']").await;
+        browser.click_in_row("[aria-label='Delete g']").await;
         browser.answer(None).await;
         browser.until_names(&[]).await;
         assert_eq!(site.ask("GET /v1/files/a%20b/g").await.status, 404);
