@@ -4,8 +4,9 @@ use dfs_core::Code;
 use dfs_fixtures::zookeeper;
 use dfs_oracle::{LeaderLookup, ZooKeeper, leader_of};
 use std::sync::Arc;
-use std::sync::mpsc::channel;
 use std::time::Duration;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::timeout;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 #[tokio::test]
@@ -17,15 +18,15 @@ async fn one_server_leads_and_the_standby_takes_over() {
     let (first, second) = (connect().await, Arc::new(connect().await));
     first.lead("a:1", "one", |_| panic!("nobody else leads")).await.unwrap();
     assert!(first.leads().await.unwrap() && !second.leads().await.unwrap());
-    let (tell, told) = channel();
+    let (tell, mut told) = unbounded_channel();
     let next = second.clone();
     let waiting = tokio::spawn(async move {
         next.lead("b:1", "two", |leader| tell.send(leader.to_owned()).unwrap()).await
     });
+    assert_eq!(timeout(Duration::from_secs(30), told.recv()).await.unwrap().unwrap(), "a:1");
     assert_eq!(leader_of(&cluster).await.unwrap(), "a:1");
     drop(first);
-    tokio::time::timeout(Duration::from_secs(30), waiting).await.unwrap().unwrap().unwrap();
-    assert_eq!(told.try_recv().unwrap(), "a:1");
+    timeout(Duration::from_secs(30), waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(second.leader().await.unwrap().as_deref(), Some("b:1"));
 }
 
