@@ -166,10 +166,19 @@ fn file_whose_copy_is_interrupted_is_the_old_or_the_new_one() {
     let world = World::new();
     file(&world.folder.join("old/f"), b"old", 0o644);
     file(&world.folder.join("new/f"), &vec![7; 96 << 20], 0o644);
-    world.ok("put old/f /");
-    let mut put = world.dfs("put new/f /");
-    let put = put.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    until("the lease of the copy", || world.ok("leases").contains("dfs put"));
+    let start = || {
+        world.ok("put old/f /");
+        world.dfs("put new/f /").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let mut put = start();
+    until("the lease of the copy", || {
+        // The copy may begin and end between two listings.
+        if let Some(status) = put.try_wait().unwrap() {
+            assert!(status.success(), "{status}");
+            put = start();
+        }
+        world.ok("leases").contains("dfs put")
+    });
     kill(Pid::from_raw(put.id() as i32), Signal::SIGINT).unwrap();
     end_of(put);
     let size = world.ok("cat f").len();

@@ -132,16 +132,19 @@ fn watch_of_a_file_prints_json_and_ends_on_a_closed_pipe() {
 fn top_shows_write_throughput_per_client() {
     let world = World::new();
     std::fs::write(world.folder.join("f"), vec![7; 3_000_000]).unwrap();
-    std::thread::scope(|scope| {
-        let top = scope.spawn(|| world.ok("top --json"));
-        while !top.is_finished() {
-            run(&mut world.shell("touch f; \"$0\" put f f"));
-        }
-        let top: serde_json::Value = serde_json::from_str(&top.join().unwrap()).unwrap();
+    // A sample covers one second, which an upload can spend waiting for the disk.
+    until("a sample covers a write", || {
+        let top = std::thread::scope(|scope| {
+            let top = scope.spawn(|| world.ok("top --json"));
+            while !top.is_finished() {
+                run(&mut world.shell("touch f; \"$0\" put f f"));
+            }
+            top.join().unwrap()
+        });
+        let top: serde_json::Value = serde_json::from_str(&top).unwrap();
         let put = |c: &&serde_json::Value| c["client"].as_str().unwrap().starts_with("dfs put");
         let written = top.as_array().unwrap().iter().filter(put);
-        let written = written.map(|client| client["written_bytes_per_second"].as_u64().unwrap());
-        assert!(written.sum::<u64>() > 0, "{top}");
+        written.map(|client| client["written_bytes_per_second"].as_u64().unwrap()).sum::<u64>() > 0
     });
     assert!(world.ok("top --once").ends_with("total\n"));
 }
