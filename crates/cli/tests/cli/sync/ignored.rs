@@ -75,7 +75,9 @@ fn regression_invalid_line_is_named_and_pauses_the_sync() {
     a.until_says("1 cannot be synced\n.dfsignore: line 3: ");
     assert_eq!(world.ok("ls"), "1\n2\n3\n");
     let utf16: Vec<u8> = "\u{feff}secret\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(a.at(".dfsignore"), utf16).unwrap();
+    // Atomically: a truncated file has no rules, so the daemon would upload the secret.
+    fs::write(world.folder.join("rules"), utf16).unwrap();
+    fs::rename(world.folder.join("rules"), a.at(".dfsignore")).unwrap();
     a.until_says("in step");
     assert_eq!(world.ok("ls"), ".dfsignore\n1\n2\n3\n");
 }
