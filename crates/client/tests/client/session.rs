@@ -147,8 +147,10 @@ fn expired_lease_closes_the_gate_and_invalidates_the_caches() {
         let (vfs, kernel, _dir) = tree(&fake, patience).await;
         vfs.lookup(&root(), DIR, b"a").await.unwrap();
         let asked = vfs.client().rpc.counts()["lookup"];
+        // The short lease may have expired once already, while the client opened its cache.
+        let bumps = *kernel.epochs.borrow();
         fake.with(|s| s.renew = false);
-        kernel.until_bumped(1).await;
+        kernel.until_bumped(bumps + 1).await;
         assert_eq!(vfs.client().session.lease_left(), None);
         assert_eq!(vfs.client().ttl(), Duration::ZERO);
         let error = vfs.lookup(&root(), DIR, b"b").await.unwrap_err();
