@@ -23,7 +23,7 @@ def ensemble() -> Iterator[Services]:
         pytest.skip("requires ZooKeeper and PostgreSQL (Debian: libzookeeper-java, postgresql-15)")
     with new_site() as site:
         address, postgresql = site.zookeeper(), site.postgresql()
-        client = KazooClient(address, timeout=2, connection_retry={"max_tries": -1, "backoff": 1})
+        client = KazooClient(address, timeout=10, connection_retry={"max_tries": -1, "backoff": 1})
         client.start(TIMEOUT_S)
         yield address, client, postgresql
         client.stop()
