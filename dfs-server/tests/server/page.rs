@@ -1,7 +1,7 @@
 //! The page in a browser: Chromium, driven over WebDriver (<https://www.w3.org/TR/webdriver2/>).
 
 use crate::harness::site::Site;
-use crate::harness::{DEADLINE, run};
+use crate::harness::{DEADLINE, run_within};
 use dfs_core::access::Credentials;
 use dfs_fixtures::require_program;
 use serde_json::{Value, json};
@@ -172,7 +172,8 @@ impl Drop for Browser {
 
 #[test]
 fn page_manages_files_and_shows_what_others_change() {
-    run(async {
+    // Each step has its own deadline. On a busy machine they add up to half a minute.
+    run_within(DEADLINE * 9, async {
         let folder = tempfile::tempdir().unwrap();
         let browser = Browser::start(folder.path()).await;
         let site = Site::of(Credentials::root()).await;
