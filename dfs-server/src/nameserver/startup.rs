@@ -97,7 +97,7 @@ impl NameServer {
         let has_locks = state.store.number(PERSISTENT_LOCKS_USED_KEY)?.is_some();
         let changes = Changes::default();
         let coherence = Arc::new(Coherence::new(state.clone(), changes.clone(), start.now));
-        let access = Arc::new(Access::new(&state, start.has_lookups));
+        let access = Arc::new(Access::new(&state, &coherence, start.has_lookups));
         let lock_check = Arc::new(LockCheck::new(&state, has_locks));
         let mutator = Arc::new(Mutator::new(&state, &coherence, &access, &lock_check));
         let slots = Arc::new(LockSlots::new(lock_check.clone(), state.settings.lock_pool));

@@ -24,7 +24,7 @@ impl Paths {
     /// `Invalid` if the range is too long, `Busy` if a writer keeps the lease.
     pub async fn read_range(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Vec<u8>> {
         check_len(range.len())?;
-        let session = self.session_of(caller, ino)?;
+        let session = self.session_of(caller, ino).await?;
         // The lease ends with the session.
         self.server
             .leases
@@ -72,13 +72,13 @@ impl Paths {
         (data, invalidate_caller): (Bytes, bool),
     ) -> Result<Applied> {
         check_len(data.len() as u64)?;
-        let session = self.session_of(&caller, ino)?;
+        let session = self.session_of(&caller, ino).await?;
         let write = RangeWrite { ino, at, data, invalidate_caller };
         self.server.writer.write_range(caller, session, write).await
     }
 
-    fn session_of(&self, caller: &Caller, ino: Ino) -> Result<EphemeralSession> {
-        self.server.access.reaches(caller, ino)?;
+    async fn session_of(&self, caller: &Caller, ino: Ino) -> Result<EphemeralSession> {
+        self.server.access.reaches_undelegated(caller, ino).await?;
         let name = self.server.description(caller.sid);
         EphemeralSession::open_unsquashed(&self.server, caller.who.clone(), &name)
     }

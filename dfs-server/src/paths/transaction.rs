@@ -110,9 +110,12 @@ impl Paths {
         let upload = gathered.store_uploaded().await?;
         let Gathered { conditions, changes, .. } = gathered;
         let places = conditions.iter().map(|condition| &condition.place);
-        let mut places = places.chain(changes.iter().flat_map(Change::places));
-        if places.any(|place| matches!(place, Place::File(_))) {
-            self.server.access.prepare_path_checks(&session.caller()).await;
+        let number = |place: &Place| if let Place::File(ino) = place { Some(*ino) } else { None };
+        let places = places.chain(changes.iter().flat_map(Change::places));
+        let numbers: Vec<_> = places.filter_map(number).collect();
+        for ino in numbers {
+            self.server.access.prepare_path_check(&session.caller(), ino).await?;
+            tokio::task::consume_budget().await;
         }
         let (conditions, changes) = (conditions.into(), changes.into());
         let recent = self.server.coherence.recent.clone();

@@ -379,7 +379,8 @@ impl Coherence for Services {
             let span = (req.start, req.end);
             let lock = record_lock(caller.sid, req.owner, req.kind(), req.exclusive, span)?;
             let lock = RecordLock { one_client: req.one_client, ..lock };
-            let held = self.server.record_locks.test_lock(&caller, ino, &lock)?;
+            let test = || self.server.record_locks.test_lock(&caller, ino, &lock);
+            let held = self.server.access.recheck_denial(&caller, ino, test).await?;
             Ok(TestLockRep { fail: None, held: held.as_ref().map(held_to) })
         })
         .await

@@ -103,7 +103,7 @@ impl FileReader {
     }
 
     async fn found(&self, caller: &Caller, ino: Ino, wanted: ContentRequest) -> Result<Found> {
-        self.access.reaches(caller, ino)?;
+        self.access.reaches_undelegated(caller, ino).await?;
         for _ in 0..REREADS {
             let promised = self.coherence.promise_attr(caller, ino);
             if promised.delegated.is_some() {

@@ -91,7 +91,7 @@ impl Leases {
         caller: &Caller,
         request: LeaseRequest,
     ) -> Result<Grant> {
-        self.access.reaches(caller, request.ino)?;
+        self.access.reaches_undelegated(caller, request.ino).await?;
         // The delegate may have changed the permissions.
         self.coherence.recall_for(caller.sid, request.ino).await?;
         let attr = resolve::attr(&*self.state.store, request.ino)?;
@@ -250,9 +250,13 @@ impl Leases {
         old_fence: Fence,
     ) -> Result<Grant> {
         self.state.may_change(caller)?;
-        self.access.reaches(caller, ino)?;
-        let attr = resolve::attr(&*self.state.store, ino)?;
-        resolve::demand_open(&self.state.context(caller), &*self.state.store, &attr, WRITE, true)?;
+        let writable = || {
+            self.access.reaches(caller, ino)?;
+            let (cx, store) = (self.state.context(caller), &*self.state.store);
+            let attr = resolve::attr(store, ino)?;
+            resolve::demand_open(&cx, store, &attr, WRITE, true).map(|()| attr)
+        };
+        let attr = self.access.recheck_denial(caller, ino, writable).await?;
         if attr.content_ver != base_ver && !planted(Fault::NoBaseCheck) {
             let text = format!("inode {ino} has changed since version {base_ver}");
             return Err(FsError::new(Code::Fenced, text));

@@ -69,7 +69,8 @@ impl RecordLocks {
     }
 
     async fn take_lock(&self, caller: &Caller, request: RecordLockRequest) -> Result<()> {
-        self.may_lock(caller, request.ino)?;
+        let may_lock = || self.may_lock(caller, request.ino);
+        self.access.recheck_denial(caller, request.ino, may_lock).await?;
         let now = self.state.clock.now();
         let RecordLockRequest { ino, lock, wait } = request;
         let waiting = {

@@ -7,9 +7,13 @@
 //!
 //! An ephemeral session gets its numbers from the server's own lookups, so it is checked only where
 //! a request supplies one ([`Access::demand_path`]).
+//!
+//! The permissions of a delegated inode may have a pending change. A denial is therefore final only
+//! if the check is repeated after a recall.
 
 use super::lookups::{Lookups, Saving};
 use crate::nameserver::Caller;
+use crate::nameserver::coherence::Coherence;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::resolve::{self, Context, objects_of};
@@ -18,7 +22,7 @@ use crate::nameserver::state::machines::Machines;
 use crate::storage::metadata::Inode;
 use dfs_core::access::{Credentials, Openers, WRITE};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::callback::{Hold, IntentKey};
+use dfs_core::callback::{Hold, IntentKey, Key};
 use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
@@ -38,6 +42,7 @@ impl Caller {
 /// Decides which inodes a caller may use, and records the lookups of sessions.
 pub struct Access {
     state: Arc<State>,
+    coherence: Arc<Coherence>,
     lookups: Lookups,
     /// Whether the server before this start recorded lookups.
     has_lookups: bool,
@@ -46,9 +51,14 @@ pub struct Access {
 }
 
 impl Access {
-    pub(in crate::nameserver) fn new(state: &Arc<State>, has_lookups: bool) -> Access {
+    pub(in crate::nameserver) fn new(
+        state: &Arc<State>,
+        coherence: &Arc<Coherence>,
+        has_lookups: bool,
+    ) -> Access {
         Access {
             state: state.clone(),
+            coherence: coherence.clone(),
             lookups: Lookups::default(),
             has_lookups,
             has_name_index: AtomicBool::new(false),
@@ -60,6 +70,60 @@ impl Access {
     pub fn reaches(&self, caller: &Caller, ino: Ino) -> Result<()> {
         self.demand_below_root(caller, ino)?;
         self.demand_lookup(caller, ino)
+    }
+
+    /// Like [`reaches`](Access::reaches), but recalls the directories above before it denies.
+    pub(crate) async fn reaches_undelegated(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        let reached = self.reaches(caller, ino);
+        if !is_denied(&reached) {
+            return reached;
+        }
+        Box::pin(self.recall_above(caller, ino)).await?;
+        self.reaches(caller, ino)
+    }
+
+    /// Runs `check`, which depends on the permissions of `ino` and of its path. After a denial, it
+    /// recalls the delegations that may hide a change of them, and runs `check` again.
+    pub(crate) async fn recheck_denial<T>(
+        &self,
+        caller: &Caller,
+        ino: Ino,
+        check: impl Fn() -> Result<T>,
+    ) -> Result<T> {
+        match check() {
+            denied if is_denied(&denied) => {}
+            checked => return checked,
+        }
+        self.reaches_undelegated(caller, ino).await?;
+        Box::pin(self.coherence.recall_for(caller.sid, ino)).await?;
+        check()
+    }
+
+    /// Recalls the directories on the paths to an inode from other sessions.
+    async fn recall_above(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        let Some(row) = self.state.store.inode(ino)? else { return Ok(()) };
+        let above = resolve::ancestors(&*self.state.store, &row.attr, caller.who.reach.root)?;
+        let delegated: Vec<Ino> = {
+            let machines = self.state.lock();
+            let delegated = |dir| machines.hub.delegated_from(caller.sid, Key::Dir(dir));
+            above.into_iter().filter_map(delegated).collect()
+        };
+        self.coherence.end_delegations(&delegated).await
+    }
+
+    /// Repeats [`reaches_all`](Access::reaches_all) after a denial and the recalls that it needs.
+    pub(crate) async fn recheck_all(
+        &self,
+        caller: &Caller,
+        mutation: &Mutation,
+        intents: &[(IntentKey, Hold)],
+    ) -> Result<()> {
+        for (key, _) in intents {
+            if is_denied(&self.reaches(caller, key.ino())) {
+                self.recall_above(caller, key.ino()).await?;
+            }
+        }
+        self.reaches_all(caller, mutation, intents)
     }
 
     /// Applies [`reaches`](Access::reaches) to every inode that a change touches.
@@ -136,7 +200,32 @@ impl Access {
         if attr.kind != Kind::Directory {
             self.prepare_path_checks(caller).await;
         }
-        resolve::demand_path(&self.state.context(caller), &*self.state.store, attr)
+        let check = || resolve::demand_path(&self.state.context(caller), &*self.state.store, attr);
+        let checked = check();
+        if !is_denied(&checked) {
+            return checked;
+        }
+        Box::pin(self.recall_above(caller, attr.ino)).await?;
+        check()
+    }
+
+    /// Makes the recalls of [`demand_path`](Access::demand_path) for an operation that checks the
+    /// number itself, and reports its own refusal.
+    pub(crate) async fn prepare_path_check(
+        self: &Arc<Self>,
+        caller: &Caller,
+        ino: Ino,
+    ) -> Result<()> {
+        if resolve::searches_all(&self.state.context(caller)) {
+            return Ok(());
+        }
+        self.prepare_path_checks(caller).await;
+        if let Some(row) = self.state.store.inode(ino)?
+            && is_permitted(self.demand_below_root(caller, ino))?
+        {
+            is_permitted(self.demand_path(caller, &row.attr).await)?;
+        }
+        Ok(())
     }
 
     /// Checks a number for the calling user of a client that may also act as others.
@@ -306,6 +395,11 @@ impl Access {
     pub(super) fn begin_save(&self, machines: &Machines) -> Saving {
         self.lookups.begin_save(machines)
     }
+}
+
+/// Whether permissions have refused a request.
+pub(super) fn is_denied<T>(checked: &Result<T>) -> bool {
+    checked.as_ref().is_err_and(|error| error.code == Code::AccessDenied)
 }
 
 /// Separates a refusal from a failure.

@@ -19,3 +19,5 @@ pub(crate) mod mutate;
 pub(crate) mod preallocation;
 pub(crate) mod reads;
 pub(crate) mod reservations;
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 //! Each mutation runs in its own task. A client disconnect does not interrupt it, and a
 //! retransmitted request attaches to it (PROTOCOL 2.7).
 
-use super::access::Access;
+use super::access::{Access, is_denied};
 use super::late_changes;
 use super::lock_check::LockCheck;
 use super::lookups::FIRST_PAGE;
@@ -177,11 +177,7 @@ impl Mutator {
     ) -> Result<Option<Applied>> {
         let is_large = mutation.op.is_large();
         let _committing = Committing::begin(&self.state, caller.sid, &mutation.guards);
-        let intents = self.dry_run(is_large, caller, mutation, |this, caller, mutation| {
-            let intents = mutation.op.intents(&this.state.context(caller), &*this.state.store)?;
-            this.access.reaches_all(caller, mutation, &intents).map(|()| intents)
-        });
-        let intents = intents.await?;
+        let intents = self.reached_intents(caller, mutation).await?;
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) = Running::begin(self.state.clone(), origin, intents.clone());
         granted.await.map_err(|_| stopping())?;
@@ -214,6 +210,24 @@ impl Mutator {
         }
         late_changes::record(state, sid, &intents, mutation.drawn.map(|(ino, _)| ino));
         self.apply(caller, mutation, running, items).await.map(Some)
+    }
+
+    /// The intents of a mutation, if the caller may use all of their inodes.
+    async fn reached_intents(
+        self: &Arc<Self>,
+        caller: &Caller,
+        mutation: &Mutation,
+    ) -> Result<Vec<(IntentKey, Hold)>> {
+        let is_large = mutation.op.is_large();
+        let planned = self.dry_run(is_large, caller, mutation, |this, caller, mutation| {
+            let intents = mutation.op.intents(&this.state.context(caller), &*this.state.store)?;
+            Ok((this.access.reaches_all(caller, mutation, &intents), intents))
+        });
+        let (mut reached, intents) = planned.await?;
+        if is_denied(&reached) {
+            reached = Box::pin(self.access.recheck_all(caller, mutation, &intents)).await;
+        }
+        reached.map(|()| intents)
     }
 
     /// The inodes among `intents` that are delegated to other sessions.

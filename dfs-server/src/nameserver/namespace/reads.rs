@@ -4,7 +4,7 @@
 //! an invalidation with a higher sequence number than the reply's, so the client discards what it
 //! read. During the grace period, replies carry no promises (PROTOCOL 2.5).
 
-use super::access::Access;
+use super::access::{Access, is_denied};
 use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::promises::Promised;
@@ -34,19 +34,26 @@ impl Reader {
         Reader { state: state.clone(), coherence: coherence.clone(), access: access.clone() }
     }
 
-    /// Repeats a read, recalling delegations, until no other client's delegation covers it.
+    /// Repeats a read of `ino`, recalling delegations, until no other client's delegation applies.
     async fn undelegated<T>(
         &self,
+        caller: &Caller,
+        ino: Ino,
         read: impl Fn() -> Result<(T, Promised)>,
     ) -> Result<(T, Promised)> {
         for _ in 0..REREADS {
-            let (found, promised) = read()?;
+            let (found, promised) = self.access.recheck_denial(caller, ino, &read).await?;
             match promised.delegated {
                 None => return Ok((found, promised)),
                 Some(ino) => self.coherence.end_delegations(&[ino]).await?,
             }
         }
         Err(busy("directory"))
+    }
+
+    /// `ino`, if it is delegated to another session. Valid for state that is read afterwards.
+    fn delegated(&self, caller: &Caller, ino: Ino) -> Option<Ino> {
+        self.state.inspect().hub.delegated_from(caller.sid, Key::Attr(ino))
     }
 
     /// Looks a name up; `None`: absent.
@@ -56,7 +63,7 @@ impl Reader {
         dir: Ino,
         name: &Name,
     ) -> Result<(Option<Attr>, Promised)> {
-        self.undelegated(|| self.read_name(caller, dir, name)).await
+        self.undelegated(caller, dir, || self.read_name(caller, dir, name)).await
     }
 
     fn read_name(
@@ -92,25 +99,39 @@ impl Reader {
         dir: Ino,
         path: &[Name],
     ) -> Result<Option<Attr>> {
-        let walk = |dir, path: &[Name]| {
-            self.state.may_read(caller)?;
-            self.access.reaches(caller, dir)?;
-            // No promise is given, because this reply cannot carry one.
-            let delegated = self.state.lock().hub.delegated_from(caller.sid, Key::Dir(dir));
-            let found =
-                resolve::lookup_path(&self.state.context(caller), &*self.state.store, dir, path)?;
-            found.iter().try_for_each(|attr| self.access.record_lookup(caller, attr.ino))?;
-            Ok((found, Promised { delegated, ..Promised::default() }))
-        };
-        let (mut at, _) = self.undelegated(|| walk(dir, &[])).await?;
+        let (mut at, _) = self.undelegated(caller, dir, || self.step(caller, dir, None)).await?;
         for name in path {
-            let Some(dir) = at else { break };
-            at = self.undelegated(|| walk(dir.ino, std::slice::from_ref(name))).await?.0;
+            let Some((Attr { ino: dir, .. }, _)) = at else { break };
+            at = self.undelegated(caller, dir, || self.step(caller, dir, Some(name))).await?.0;
         }
-        // The last inode was read without regard to its own delegation.
-        let Some(last) = at else { return Ok(None) };
+        let Some((last, true)) = at else { return Ok(at.map(|(last, _)| last)) };
         self.coherence.recall_for(caller.sid, last.ino).await?;
         Ok(self.state.store.inode(last.ino)?.map(|inode| inode.attr))
+    }
+
+    /// The inode that `name` refers to, or else `dir` itself, and whether it is delegated to
+    /// another session. No promise is given, because the reply of a walk cannot carry one.
+    fn step(
+        &self,
+        caller: &Caller,
+        dir: Ino,
+        name: Option<&Name>,
+    ) -> Result<(Option<(Attr, bool)>, Promised)> {
+        self.state.may_read(caller)?;
+        self.access.reaches(caller, dir)?;
+        let promised = Promised { delegated: self.delegated(caller, dir), ..Promised::default() };
+        let (store, mut ino) = (&*self.state.store, dir);
+        if let Some(name) = name {
+            resolve::search(&self.state.context(caller), store, dir)?;
+            let Some(entry) = resolve::entry(&self.state.cookie_key, store, dir, name)? else {
+                return Ok((None, promised));
+            };
+            ino = entry.ino;
+        }
+        let is_delegated = self.delegated(caller, ino).is_some();
+        let attr = resolve::attr(store, ino)?;
+        self.access.record_lookup(caller, ino)?;
+        Ok((Some((attr, is_delegated)), promised))
     }
 
     /// Attributes of an inode.
@@ -121,7 +142,7 @@ impl Reader {
             let promised = self.coherence.promise_attr(caller, ino);
             Ok((resolve::attr(&*self.state.store, ino)?, promised))
         };
-        self.undelegated(read).await
+        self.undelegated(caller, ino, read).await
     }
 
     /// The attributes and all extended attributes of an inode.
@@ -148,7 +169,7 @@ impl Reader {
             }
             Err(busy("inode"))
         };
-        self.undelegated(read).await
+        self.undelegated(caller, ino, read).await
     }
 
     /// The extended attributes that the caller may read. If the client acts on behalf of its users,
@@ -176,7 +197,7 @@ impl Reader {
     /// Like [`access`](Reader::access), after the changes of the inode's delegate have arrived.
     pub async fn access_undelegated(&self, caller: &Caller, ino: Ino, mask: u32) -> Result<()> {
         self.state.may_read(caller)?;
-        self.access.reaches(caller, ino)?;
+        self.access.reaches_undelegated(caller, ino).await?;
         self.coherence.recall_for(caller.sid, ino).await?;
         self.access(caller, ino, mask)
     }
@@ -191,9 +212,10 @@ impl Reader {
         limit: usize,
         want_attrs: bool,
     ) -> Result<(Page, Promised)> {
+        let read = || self.read_page(caller, dir, cookie, limit, want_attrs);
         for _ in 0..REREADS {
             let (page, promised, mut delegated) =
-                self.read_page(caller, dir, cookie, limit, want_attrs)?;
+                self.access.recheck_denial(caller, dir, read).await?;
             delegated.extend(promised.delegated);
             if delegated.is_empty() {
                 return Ok((page, promised));
@@ -213,11 +235,17 @@ impl Reader {
         limit: usize,
         want_attrs: bool,
     ) -> Result<(Page, Promised)> {
-        let (page, promised, _) = self.read_page(caller, dir, cookie, limit, want_attrs)?;
-        match promised.delegated {
-            None => Ok((page, promised)),
-            Some(_) => Err(FsError::new(Code::WouldBlock, format!("directory {dir} is delegated"))),
+        let was_delegated = self.delegated(caller, dir).is_some();
+        let read = self.read_page(caller, dir, cookie, limit, want_attrs);
+        let is_delegated = match &read {
+            Ok((_, promised, _)) => promised.delegated.is_some(),
+            // The delegate may have changed the permissions.
+            Err(_) => was_delegated && is_denied(&read) && self.access.reaches(caller, dir).is_ok(),
+        };
+        if is_delegated {
+            return Err(FsError::new(Code::WouldBlock, format!("directory {dir} is delegated")));
         }
+        read.map(|(page, promised, _)| (page, promised))
     }
 
     /// Also returns the entries whose attributes are left out because they are delegated.

@@ -15,6 +15,7 @@ pub use content::{Content, content};
 pub(super) use content::{blocks_of, demand_all_stripes, demand_file, objects_of};
 pub use entry::{entry, free_cookie};
 pub use list::{Page, list};
+pub(super) use number::ancestors;
 pub use number::{demand_path, demand_session_path, searches_all};
 pub use place::{Place, no_directory};
 

@@ -36,6 +36,29 @@ pub fn demand_session_path(
     walk_up(cx, view, attr, may_search, was_looked_up)
 }
 
+/// The directories on all paths from `root` to an inode.
+pub(in crate::nameserver) fn ancestors(
+    view: &dyn Read,
+    attr: &Attr,
+    root: Ino,
+) -> Result<BTreeSet<Ino>> {
+    let (mut next, mut found) = (parents(view, attr)?, BTreeSet::new());
+    while let Some(dir) = next.pop() {
+        if found.insert(dir) && dir != root {
+            next.extend(view.inode(dir)?.map(|row| row.attr.parent));
+        }
+    }
+    Ok(found)
+}
+
+/// The directories that have an entry for an inode.
+fn parents(view: &dyn Read, attr: &Attr) -> Result<Vec<Ino>> {
+    Ok(match attr.kind {
+        Kind::Directory => vec![attr.parent],
+        _ => view.names_of(attr.ino)?.into_iter().map(|entry| entry.dir).collect(),
+    })
+}
+
 fn walk_up(
     cx: &Context<'_>,
     view: &dyn Read,
@@ -50,10 +73,7 @@ fn walk_up(
     if attr.nlink == 0 {
         return Err(stale(attr.ino));
     }
-    let mut next = match attr.kind {
-        Kind::Directory => vec![attr.parent],
-        _ => view.names_of(attr.ino)?.into_iter().map(|entry| entry.dir).collect(),
-    };
+    let mut next = parents(view, attr)?;
     // Hard links share ancestors, and each is checked once.
     let mut checked = BTreeSet::new();
     while let Some(dir) = next.pop() {
