@@ -8,7 +8,7 @@ use crate::nameserver::op::Outcome;
 use dfs_core::limits::REPLAY_SLOTS;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, OpId, Result, SessionId};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -44,9 +44,32 @@ struct Slots {
     kept: BTreeMap<OpId, Answer>,
     /// The client has received the replies of all operations below this one.
     done_below: OpId,
-    /// The highest operation ID seen, if the session was opened since this server started. An older
-    /// session may repeat any ID.
-    highest: Option<OpId>,
+    /// `None` if the session was opened before this server started. It may then repeat any ID.
+    seen: Option<SeenOps>,
+}
+
+/// The operations of a session that have arrived. They arrive out of order, because some are held
+/// until an earlier one has been answered.
+#[derive(Default)]
+struct SeenOps {
+    /// Any operation below this one may have arrived.
+    first: OpId,
+    /// The others that have arrived, at most [`KEPT`].
+    ops: BTreeSet<OpId>,
+}
+
+impl SeenOps {
+    /// Records an arrival, and returns whether it is certainly the first of this operation.
+    fn insert(&mut self, op: OpId, done_below: OpId) -> bool {
+        let is_new = op >= self.first && self.ops.insert(op);
+        while let Some(&oldest) = self.ops.first()
+            && (oldest < done_below || self.ops.len() > KEPT)
+        {
+            self.ops.pop_first();
+            self.first = OpId(oldest.0 + 1);
+        }
+        is_new
+    }
 }
 
 impl Replay {
@@ -81,14 +104,14 @@ impl Replay {
             return Err(FsError::new(Code::Retry(Duration::from_millis(20)), text));
         }
         slots.running.insert(op, Vec::new());
-        let may_be_repeat = slots.highest.is_none_or(|highest| op <= highest);
-        slots.highest = slots.highest.map(|highest| highest.max(op));
+        let may_be_repeat =
+            !slots.seen.as_mut().is_some_and(|seen| seen.insert(op, slots.done_below));
         Ok(Arrival::Run { may_be_repeat })
     }
 
     /// Registers a new session, which has sent no operations yet.
     pub fn opened(&mut self, sid: SessionId) {
-        self.sessions.entry(sid).or_default().highest = Some(OpId(0));
+        self.sessions.entry(sid).or_default().seen = Some(SeenOps::default());
     }
 
     /// Completes an operation and wakes all its waiters. `stored`: the store has the reply.
@@ -168,6 +191,24 @@ mod tests {
         assert_eq!(replay.admit(SID, OpId(1), OpId(1)).unwrap_err().code, Code::Io);
         assert_eq!(replay.admit(SID, OpId(3), OpId(1)).unwrap_err().code, Code::Io);
         replay.admit(SessionId(2), OpId(1), OpId(1)).unwrap();
+    }
+
+    #[test]
+    fn replay_first_arrival_out_of_order_needs_no_stored_reply() {
+        let mut replay = opened();
+        let mut may_be_repeat = |op, done_below| {
+            replay.admit(SID, OpId(op), OpId(done_below)).unwrap();
+            let arrival = replay.arrive(SID, OpId(op)).unwrap();
+            replay.finish(SID, OpId(op), &Ok(Outcome::default()), true);
+            matches!(arrival, Arrival::Run { may_be_repeat: true })
+        };
+        let repeats = [5, 3, 4, 3, 5].map(|op| may_be_repeat(op, 1));
+        assert_eq!(repeats, [false, false, false, true, true]);
+        assert_eq!([7, 6, 5].map(|op| may_be_repeat(op, 5)), [false, false, true]);
+        let many = 10..10 + 2 * KEPT as u64;
+        assert!(many.clone().all(|op| !may_be_repeat(op, 5)));
+        assert!(many.clone().all(|op| may_be_repeat(op, 5)), "also beyond the limit");
+        assert_eq!(replay.sessions[&SID].seen.as_ref().unwrap().ops.len(), KEPT);
     }
 
     #[test]
