@@ -74,6 +74,8 @@ impl Changes {
                 .map(|number| query.bind(number));
         let synchronous = if durability == Durability::Strict { SYNCHRONOUS } else { "'off'" };
         let parts = parts.iter().enumerate().map(|(n, part)| format!(", part{n} AS ({part})"));
+        // The row of the leader.
+        query.rows += 1;
         // Parts that the main query does not read run after it, so the fence is first.
         query.sql = format!(
             "WITH fence AS (
@@ -140,6 +142,7 @@ impl Changes {
 
     /// Binds one array for each column, and returns the placeholders.
     fn arrays(&mut self, columns: &[(&str, Kind)], rows: Vec<Vec<Value>>) -> String {
+        self.query.rows += rows.len();
         let mut rows: Vec<_> = rows.into_iter().map(Vec::into_iter).collect();
         let mut placeholders = Vec::new();
         for (_, kind) in columns {

@@ -24,6 +24,17 @@ SET statement_timeout = 0; SET lock_timeout = 0; SET idle_in_transaction_session
 SELECT set_config(name, 'force_custom_plan', false)
 FROM pg_settings WHERE name = 'plan_cache_mode'";
 
+/// Planning a commit costs as much as executing it, so its plan is reused. Each of its parts finds
+/// rows by their primary key, and no other method is considered.
+const COMMIT_SETTINGS: &str = "
+SELECT set_config(name, wanted, false) FROM pg_settings JOIN (VALUES
+  ('plan_cache_mode', 'force_generic_plan'), ('jit', 'off'), ('enable_seqscan', 'off'),
+  ('enable_bitmapscan', 'off'), ('enable_hashjoin', 'off'), ('enable_mergejoin', 'off')
+) AS settings (name, wanted) USING (name)";
+/// Commits are planned again after they have changed this many rows. Otherwise a plan that walks
+/// the whole index of a small table would stay while the table grows.
+const REPLAN_ROWS: usize = 1024;
+
 /// Why a statement or a connection attempt failed.
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -99,6 +110,8 @@ fn io_kind(error: &tokio_postgres::Error) -> Option<io::ErrorKind> {
 /// A statement with its parameters.
 pub(super) struct Query {
     pub sql: String,
+    /// The number of rows that a commit changes.
+    pub rows: usize,
     parameters: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
 }
 
@@ -120,7 +133,7 @@ parameters!(
 
 impl Query {
     pub(super) fn new(sql: impl Into<String>) -> Query {
-        Query { sql: sql.into(), parameters: Vec::new() }
+        Query { sql: sql.into(), rows: 0, parameters: Vec::new() }
     }
 
     /// Adds the next parameter.
@@ -142,6 +155,8 @@ pub(super) struct Connection {
     driver: AbortHandle,
     /// `None` behind a pooler, where the next statement may run in another server process.
     prepared: Option<HashMap<String, Statement>>,
+    /// The rows changed since the plans were discarded; `None` before the first commit.
+    changed_rows: Option<usize>,
 }
 
 impl Drop for Connection {
@@ -203,7 +218,8 @@ impl Connection {
                 other => other,
             }
         })?;
-        Ok(Connection { client, driver: tokio::spawn(driver).abort_handle(), prepared: None })
+        let driver = tokio::spawn(driver).abort_handle();
+        Ok(Connection { client, driver, prepared: None, changed_rows: None })
     }
 
     /// Whether the peer is the server itself, not a connection pooler.
@@ -225,6 +241,19 @@ impl Connection {
         let values: Vec<&(dyn ToSql + Sync)> =
             query.parameters.iter().map(|(value, _)| &**value as _).collect();
         Ok(self.client.query(&prepared[&query.sql], &values).await?)
+    }
+
+    /// Runs a commit. From then on a direct connection has settings that do not suit reads.
+    pub(super) async fn commit(&mut self, query: &Query) -> Result<Vec<Row>, Failure> {
+        if self.is_direct() {
+            let before = match self.changed_rows {
+                None => self.execute(COMMIT_SETTINGS).await.map(|()| 0)?,
+                Some(REPLAN_ROWS..) => self.execute("DISCARD PLANS").await.map(|()| 0)?,
+                Some(rows) => rows,
+            };
+            self.changed_rows = Some(before + query.rows);
+        }
+        self.query(query).await
     }
 
     /// Runs a statement in one round trip, without keeping it prepared.

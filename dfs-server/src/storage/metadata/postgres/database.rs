@@ -64,6 +64,8 @@ pub(super) struct Database {
     /// `None` until this store has raised the leader epoch.
     expected: Mutex<Option<Expected>>,
     idle: Mutex<Vec<(Primary, Connection)>>,
+    /// The idle connection that has the settings and plans for commits.
+    idle_for_commits: Mutex<Vec<(Primary, Connection)>>,
 }
 
 impl Database {
@@ -76,6 +78,7 @@ impl Database {
             readers: Semaphore::new(READERS),
             expected: Mutex::default(),
             idle: Mutex::default(),
+            idle_for_commits: Mutex::default(),
         }
     }
 
@@ -191,7 +194,7 @@ impl Database {
     /// Runs a statement on a connection of the pool.
     pub(super) async fn query(&self, query: &Query) -> Result<Vec<Row>, Failure> {
         self.retry(|primary| async move {
-            let mut connection = match self.take_idle(primary) {
+            let mut connection = match take_idle(&self.idle, primary) {
                 Some(connection) => connection,
                 None => self.connect(primary).await?,
             };
@@ -208,11 +211,27 @@ impl Database {
         self.query(query).await
     }
 
-    fn take_idle(&self, primary: Primary) -> Option<Connection> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.retain(|(server, _)| *server == primary);
-        idle.pop().map(|(_, connection)| connection)
+    /// As [`query`](Database::query), for a commit. The caller holds `writer`.
+    pub(super) async fn commit(&self, query: &Query) -> Result<Vec<Row>, Failure> {
+        self.retry(|primary| async move {
+            let idle = take_idle(&self.idle_for_commits, primary);
+            let mut connection = match idle.or_else(|| take_idle(&self.idle, primary)) {
+                Some(connection) => connection,
+                None => self.connect(primary).await?,
+            };
+            let rows = connection.commit(query).await?;
+            let idle = if connection.is_direct() { &self.idle_for_commits } else { &self.idle };
+            idle.lock().unwrap_or_else(PoisonError::into_inner).push((primary, connection));
+            Ok(rows)
+        })
+        .await
     }
+}
+
+fn take_idle(idle: &Mutex<Vec<(Primary, Connection)>>, primary: Primary) -> Option<Connection> {
+    let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+    idle.retain(|(server, _)| *server == primary);
+    idle.pop().map(|(_, connection)| connection)
 }
 
 fn diverged() -> FsError {

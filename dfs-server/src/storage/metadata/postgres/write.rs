@@ -166,12 +166,12 @@ async fn send(
     durability: Durability,
 ) -> Result<u64> {
     let to = (from.epoch, seq);
-    let mut sent = database.query(&changes.fenced(from, to, durability)).await;
+    let mut sent = database.commit(&changes.fenced(from, to, durability)).await;
     if matches!(sent, Err(Failure::Mismatch(_))) {
         // An attempt whose connection broke may have taken effect, but without reaching a
         // synchronous standby. Reading the position would not wait for the standby; a write does.
         let confirm = Changes::none().fenced(&Position { seq, ..*from }, to, durability);
-        sent = database.query(&confirm).await.map_err(|_| {
+        sent = database.commit(&confirm).await.map_err(|_| {
             Failure::Mismatch(format!("commit {seq} was refused: the database has left {from}"))
         });
     }
