@@ -7,7 +7,7 @@
 //! metadata than this name server, so no record is written and none is obsolete.
 
 use super::Cluster;
-use crate::storage::metadata::{self, Batch, Read, Row};
+use crate::storage::metadata::{self, Batch, MetaStore, Row};
 use crate::storage::objects::ObjectStore;
 use crate::timers::timers;
 use dfs_core::callback::Item;
@@ -83,20 +83,9 @@ impl Records {
 }
 
 /// All rows about the inodes of a group.
-fn rows_of(store: &dyn Read, cookie_key: [u8; 16], group: u64) -> Result<Batch> {
-    let mut batch = Batch::default();
-    for ino in (group * GROUP..(group + 1) * GROUP).map(Ino) {
-        let Some(row) = store.inode(ino)? else { continue };
-        if row.attr.has_xattrs {
-            let xattrs = store.xattrs(ino)?.into_iter();
-            batch.xattrs.extend(xattrs.map(|(name, value)| ((ino, name), Some(value))));
-        }
-        let stripes = store.stripes(ino, 0, u64::MAX)?.into_iter();
-        batch.stripes.extend(stripes.map(|(index, stripe)| ((ino, index), Some(stripe))));
-        let names = store.names_of(ino)?.into_iter();
-        batch.dentries.extend(names.map(|name| ((name.dir, name.cookie), Some(name))));
-        batch.inodes.insert(ino, Some(row));
-    }
+fn rows_of(store: &dyn MetaStore, cookie_key: [u8; 16], group: u64) -> Result<Batch> {
+    let inos: Vec<Ino> = (group * GROUP..(group + 1) * GROUP).map(Ino).collect();
+    let mut batch = store.rows_about(&inos)?;
     metadata::note_key(&mut batch, cookie_key);
     Ok(batch)
 }

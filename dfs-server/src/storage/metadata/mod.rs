@@ -128,8 +128,27 @@ pub trait MetaStore: Read + Send + Sync {
         let first = |ino: &Ino| Ok(self.stripes(*ino, 0, 0)?.pop().map(|(_, stripe)| stripe));
         inos.iter().map(first).collect()
     }
+    /// The rows of those of `inos` that exist, with their stripes and the entries that refer to
+    /// them, and with their extended attributes if `has_xattrs` is set. They are not a snapshot. A
+    /// remote store reads each table in one round trip.
+    fn rows_about(&self, inos: &[Ino]) -> Result<Batch> {
+        let mut batch = Batch::default();
+        for &ino in inos {
+            let Some(row) = self.inode(ino)? else { continue };
+            if row.attr.has_xattrs {
+                let xattrs = self.xattrs(ino)?.into_iter();
+                batch.xattrs.extend(xattrs.map(|(name, value)| ((ino, name), Some(value))));
+            }
+            let stripes = self.stripes(ino, 0, u64::MAX)?.into_iter();
+            batch.stripes.extend(stripes.map(|(index, stripe)| ((ino, index), Some(stripe))));
+            let names = self.names_of(ino)?.into_iter();
+            batch.dentries.extend(names.map(|name| ((name.dir, name.cookie), Some(name))));
+            batch.inodes.insert(ino, Some(row));
+        }
+        Ok(batch)
+    }
     /// Reports that `count` inode numbers from `first` on have just been allocated, so that reads
-    /// of them need no query until a batch uses them.
+    /// of their rows need no query until a batch writes such a row.
     fn note_unused(&self, first: Ino, count: u32) {
         let _ = (first, count);
     }

@@ -1,8 +1,9 @@
 //! An LRU cache of rows in front of a store. Lookups and changes read the same few rows repeatedly,
 //! and each read of the store costs a transaction.
 //!
-//! Only this process writes. A commit evicts the rows it changes before it starts, and caches the
-//! new ones on success. Rows read during a commit may be stale and are not cached.
+//! Only this process writes, one commit at a time. A commit evicts the rows it changes before it
+//! starts, and caches the new ones on success. A row that is read while a commit changes it may be
+//! stale and is not cached.
 
 use super::rows::{COOKIES_PER_HASH, Dentry, Inode, Row, Stripe};
 use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
@@ -12,8 +13,8 @@ use dfs_core::limits::INLINE_MAX;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, Seq, SessionId};
 use lru::LruCache;
-use std::collections::{HashMap, HashSet};
-use std::hash::Hash;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
@@ -21,11 +22,16 @@ use std::sync::{Mutex, MutexGuard};
 /// Cache capacity for each kind of row; on the order of 10 MB.
 const KEPT: NonZeroUsize = NonZeroUsize::new(32 * 1024).unwrap();
 
-/// Cached stripes, each with at most [`INLINE_MAX`] inline bytes; about 16 MB.
-const STRIPES: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+/// The memory for cached stripes, each of which has at most [`INLINE_MAX`] inline bytes.
+const STRIPES_BYTES: usize = 16 << 20;
+/// A cached stripe counts as at least this large: its inline data may be part of a larger buffer.
+const STRIPE_BYTES_MIN: usize = 8 << 10;
 
 /// Maximum number of name hashes for fully known directories, which are evicted in LRU order.
 const WHOLE_NAMES: usize = 1024 * 1024;
+
+/// Keys share this many records of their last change. A collision only costs a store read.
+const SLOTS: usize = 4096;
 
 /// A store with its recently used rows in memory.
 pub struct Recent<S> {
@@ -34,41 +40,50 @@ pub struct Recent<S> {
 }
 
 struct Rows {
-    inodes: LruCache<Ino, Option<Inode>>,
+    inodes: Cache<Ino, Option<Inode>>,
     /// The entries of a directory that share a name hash, keyed by the hash's first cookie.
-    names: LruCache<(Ino, u64), Vec<Dentry>>,
-    /// Appends to a file commit to the same stripe repeatedly.
-    stripes: LruCache<(Ino, u64), Option<Stripe>>,
+    names: Cache<(Ino, u64), Vec<Dentry>>,
+    /// Appends, compaction and removal read the stripes that were just written.
+    stripes: Cache<(Ino, u64), Option<Stripe>>,
     /// For recently created directories, a superset of their name hashes. A name whose hash is
     /// missing does not exist, which saves the store read for nearly every create.
     whole: LruCache<Ino, HashSet<u64>>,
     /// The number of hashes in `whole`, plus one per directory.
     whole_names: usize,
-    /// Allocated inode numbers that no row refers to yet.
-    unused: LruCache<Ino, ()>,
+    /// The rows that may exist for each recently allocated inode number.
+    allocated: LruCache<Ino, Written>,
     /// The cached directories that the running commit changes, as they were before it.
     before_commit: HashMap<Ino, Inode>,
-    /// The number of commits started. Reads are not cached while one is running.
-    begun: u64,
+    /// The known values of `names` that the running commit changes, as they will be after it.
+    new_names: BTreeMap<(Ino, u64), Vec<Dentry>>,
+    /// The number of commits that have ended, which is one less than that of a running commit.
     ended: u64,
+}
+
+/// The rows of an inode that any commit has tried to write. No others exist.
+#[derive(Clone, Copy, Default)]
+struct Written {
+    inode: bool,
+    xattrs: bool,
+    last_stripe: Option<u64>,
 }
 
 impl<S> Recent<S> {
     /// Wraps `store`, which must have no other writer.
     pub fn new(store: S) -> Recent<S> {
         let mut rows = Rows {
-            inodes: LruCache::new(KEPT),
-            names: LruCache::new(KEPT),
-            stripes: LruCache::new(STRIPES),
+            inodes: Cache::new(KEPT.get(), |_| 1),
+            names: Cache::new(KEPT.get(), |_| 1),
+            stripes: Cache::new(STRIPES_BYTES, |row| stripe_bytes(row.as_deref())),
             whole: LruCache::unbounded(),
             whole_names: 0,
-            unused: LruCache::unbounded(),
+            allocated: LruCache::unbounded(),
             before_commit: HashMap::new(),
-            begun: 0,
+            new_names: BTreeMap::new(),
             ended: 0,
         };
         // `new` would allocate the whole table.
-        rows.unused.resize(KEPT);
+        rows.allocated.resize(KEPT);
         Recent { store, rows: Mutex::new(rows) }
     }
 
@@ -77,25 +92,24 @@ impl<S> Recent<S> {
     }
 
     /// Returns the cached value of `key`, or else the result of `read`. That result is cached if
-    /// `is_kept` accepts it and no commit ran concurrently.
+    /// `is_kept` accepts it and no commit changed the row concurrently.
     fn get<K: Eq + Hash, V: Clone>(
         &self,
-        of: impl Fn(&mut Rows) -> &mut LruCache<K, V>,
+        of: impl Fn(&mut Rows) -> &mut Cache<K, V>,
         key: K,
         read: impl FnOnce() -> Result<V>,
         is_kept: impl FnOnce(&V) -> bool,
     ) -> Result<V> {
-        let begun = {
+        let ended = {
             let mut rows = self.rows();
             if let Some(value) = of(&mut rows).get(&key) {
                 return Ok(value.clone());
             }
-            (rows.begun == rows.ended).then_some(rows.begun)
+            rows.ended
         };
         let value = read()?;
-        let mut rows = self.rows();
-        if begun == Some(rows.begun) && is_kept(&value) {
-            of(&mut rows).put(key, value.clone());
+        if is_kept(&value) {
+            of(&mut self.rows()).put_read(key, value.clone(), ended);
         }
         Ok(value)
     }
@@ -103,25 +117,23 @@ impl<S> Recent<S> {
     /// Like `get` for several keys. `read` gets those that are not cached.
     fn get_all<K: Copy + Eq + Hash, V: Clone>(
         &self,
-        of: impl Fn(&mut Rows) -> &mut LruCache<K, Option<V>>,
+        of: impl Fn(&mut Rows) -> &mut Cache<K, Option<V>>,
         keys: &[K],
         read: impl FnOnce(&[K]) -> Result<Vec<Option<V>>>,
         is_kept: impl Fn(&V) -> bool,
     ) -> Result<Vec<Option<V>>> {
-        let (kept, begun) = {
+        let (kept, ended) = {
             let mut rows = self.rows();
             let kept: Vec<_> = keys.iter().map(|key| of(&mut rows).get(key).cloned()).collect();
-            (kept, (rows.begun == rows.ended).then_some(rows.begun))
+            (kept, rows.ended)
         };
         let missing = keys.iter().zip(&kept).filter(|(_, row)| row.is_none());
         let missing: Vec<K> = missing.map(|(key, _)| *key).collect();
         let read = read(&missing)?;
         let mut rows = self.rows();
-        if begun == Some(rows.begun) {
-            for (key, row) in missing.iter().zip(&read) {
-                if row.as_ref().is_none_or(&is_kept) {
-                    of(&mut rows).put(*key, row.clone());
-                }
+        for (key, row) in missing.iter().zip(&read) {
+            if row.as_ref().is_none_or(&is_kept) {
+                of(&mut rows).put_read(*key, row.clone(), ended);
             }
         }
         let mut read = read.into_iter();
@@ -129,26 +141,59 @@ impl<S> Recent<S> {
     }
 }
 
+impl<S: MetaStore> Recent<S> {
+    /// The stripe with this index, as [`Read::stripes`] returns it.
+    fn one_stripe(&self, ino: Ino, index: u64) -> Result<Vec<(u64, Stripe)>> {
+        let read = || Ok(self.store.stripes(ino, index, index)?.pop().map(|(_, stripe)| stripe));
+        let is_kept = |stripe: &Option<Stripe>| stripe.as_ref().is_none_or(is_small);
+        let stripe = self.get(|rows| &mut rows.stripes, (ino, index), read, is_kept)?;
+        Ok(stripe.map(|stripe| (index, stripe)).into_iter().collect())
+    }
+}
+
 impl Rows {
     /// Starts a commit of `batch` by evicting the rows that it changes.
     fn begin(&mut self, batch: &Batch) {
-        self.begun += 1;
+        let commit = self.ended + 1;
         for ino in batch.inodes.keys() {
-            self.unused.pop(ino);
-            let row = self.inodes.pop(ino).flatten();
+            self.note_written(*ino, |written| written.inode = true);
+            let row = self.inodes.evict(ino, commit).flatten();
             let dir = row.filter(|row| row.attr.kind == Kind::Directory);
             self.before_commit.extend(dir.map(|dir| (*ino, dir)));
         }
-        for stripe in batch.stripes.keys() {
-            self.unused.pop(&stripe.0);
-            self.stripes.pop(stripe);
+        for (ino, _) in batch.xattrs.keys() {
+            self.note_written(*ino, |written| written.xattrs = true);
         }
-        for ((dir, cookie), row) in &batch.dentries {
-            self.names.pop(&(*dir, first_of(*cookie)));
+        for &(ino, index) in batch.stripes.keys() {
+            self.note_written(ino, |rows| rows.last_stripe = rows.last_stripe.max(Some(index)));
+            self.stripes.evict(&(ino, index), commit);
+        }
+        for (&(dir, cookie), row) in &batch.dentries {
+            let key = (dir, first_of(cookie));
+            let known = self.names.evict(&key, commit).or_else(|| self.new_names.remove(&key));
+            if let Some(mut entries) = known.or_else(|| self.is_absent(dir, key.1).then(Vec::new)) {
+                entries.retain(|entry| entry.cookie != cookie);
+                entries.extend(row.clone());
+                entries.sort_by_key(|entry| entry.cookie);
+                entries.shrink_to_fit();
+                self.new_names.insert(key, entries);
+            }
             if row.is_some() {
-                self.named(*dir, first_of(*cookie));
+                self.named(dir, key.1);
             }
         }
+    }
+
+    fn note_written(&mut self, ino: Ino, note: impl FnOnce(&mut Written)) {
+        if let Some(written) = self.allocated.get_mut(&ino) {
+            note(written);
+        }
+    }
+
+    /// The rows of an inode that may exist.
+    fn written(&self, ino: Ino) -> Written {
+        let all = Written { inode: true, xattrs: true, last_stripe: Some(u64::MAX) };
+        self.allocated.peek(&ino).copied().unwrap_or(all)
     }
 
     /// Records that `dir` is about to get a name with this hash. If the commit fails, the extra
@@ -188,6 +233,10 @@ impl Rows {
     fn end(&mut self, committed: Option<&Batch>) {
         self.ended += 1;
         self.before_commit.clear();
+        let new_names = std::mem::take(&mut self.new_names);
+        if committed.is_some() {
+            new_names.into_iter().for_each(|(key, entries)| self.names.put(key, entries));
+        }
         for (ino, row) in committed.into_iter().flat_map(|batch| &batch.inodes) {
             self.inodes.put(*ino, row.clone());
             self.made(*ino, row.as_ref());
@@ -200,9 +249,68 @@ impl Rows {
     }
 }
 
+/// The cached rows of one table, bounded by their total weight.
+struct Cache<K, V> {
+    rows: LruCache<K, V>,
+    weigh: fn(&V) -> usize,
+    weight: usize,
+    weight_max: usize,
+    /// For each slot, the number of the last commit that began to change one of its keys.
+    changed: Vec<u64>,
+}
+
+impl<K: Eq + Hash, V> Cache<K, V> {
+    fn new(weight_max: usize, weigh: fn(&V) -> usize) -> Cache<K, V> {
+        Cache { rows: LruCache::unbounded(), weigh, weight: 0, weight_max, changed: vec![0; SLOTS] }
+    }
+
+    fn get(&mut self, key: &K) -> Option<&V> {
+        self.rows.get(key)
+    }
+
+    /// Removes a row that commit number `commit` is about to change.
+    fn evict(&mut self, key: &K, commit: u64) -> Option<V> {
+        self.changed[slot(key)] = commit;
+        let old = self.rows.pop(key);
+        self.weight -= old.as_ref().map_or(0, self.weigh);
+        old
+    }
+
+    /// Caches the current value of a row.
+    fn put(&mut self, key: K, value: V) {
+        self.weight += (self.weigh)(&value);
+        self.weight -= self.rows.put(key, value).as_ref().map_or(0, self.weigh);
+        while self.weight > self.weight_max
+            && let Some((_, oldest)) = self.rows.pop_lru()
+        {
+            self.weight -= (self.weigh)(&oldest);
+        }
+    }
+
+    /// Caches the result of a read that began when `ended` commits had ended, unless a later commit
+    /// may have changed the row.
+    fn put_read(&mut self, key: K, value: V, ended: u64) {
+        if self.changed[slot(&key)] <= ended {
+            self.put(key, value);
+        }
+    }
+}
+
+fn slot(key: &impl Hash) -> usize {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish() as usize % SLOTS
+}
+
 /// Whether a stripe is small enough to cache.
 fn is_small(stripe: &Stripe) -> bool {
     stripe.iter().map(Extent::inline_len).sum::<u64>() <= INLINE_MAX
+}
+
+/// The memory that a cached stripe counts as.
+fn stripe_bytes(stripe: Option<&[Extent]>) -> usize {
+    let bytes = |extent: &Extent| size_of::<Extent>() + extent.inline_len() as usize;
+    stripe.into_iter().flatten().map(bytes).sum::<usize>().max(STRIPE_BYTES_MIN)
 }
 
 /// The first cookie of the hash bucket that contains `cookie`.
@@ -212,7 +320,7 @@ fn first_of(cookie: u64) -> u64 {
 
 impl<S: MetaStore> Read for Recent<S> {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
-        if self.rows().unused.contains(&ino) {
+        if !self.rows().written(ino).inode {
             return Ok(None);
         }
         self.get(|rows| &mut rows.inodes, ino, || self.store.inode(ino), |_| true)
@@ -243,20 +351,28 @@ impl<S: MetaStore> Read for Recent<S> {
     }
 
     fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        if !self.rows().written(ino).xattrs {
+            return Ok(Vec::new());
+        }
         self.store.xattrs(ino)
     }
 
     fn stripes(&self, ino: Ino, first: u64, last: u64) -> Result<Vec<(u64, Stripe)>> {
-        if self.rows().unused.contains(&ino) {
+        let last_written = self.rows().written(ino).last_stripe;
+        if last_written.is_none_or(|last_written| last_written < first) {
             return Ok(Vec::new());
         }
-        if first != last {
-            return self.store.stripes(ino, first, last);
+        if first == last {
+            return self.one_stripe(ino, first);
         }
-        let read = || Ok(self.store.stripes(ino, first, first)?.pop().map(|(_, stripe)| stripe));
-        let is_kept = |stripe: &Option<Stripe>| stripe.as_ref().is_none_or(is_small);
-        let stripe = self.get(|rows| &mut rows.stripes, (ino, first), read, is_kept)?;
-        Ok(stripe.map(|stripe| (first, stripe)).into_iter().collect())
+        if first < last && last_written == Some(first) {
+            let found = self.one_stripe(ino, first)?;
+            // Otherwise the stripe may be from a commit that has also added later ones.
+            if self.rows().written(ino).last_stripe == last_written {
+                return Ok(found);
+            }
+        }
+        self.store.stripes(ino, first, last)
     }
 
     fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>> {
@@ -302,10 +418,14 @@ impl<S: MetaStore> MetaStore for Recent<S> {
         self.get_all(|rows| &mut rows.stripes, &keys, read, is_small)
     }
 
+    fn rows_about(&self, inos: &[Ino]) -> Result<Batch> {
+        self.store.rows_about(inos)
+    }
+
     fn note_unused(&self, first: Ino, count: u32) {
         let mut rows = self.rows();
         for ino in first.0..first.0 + u64::from(count) {
-            rows.unused.put(Ino(ino), ());
+            rows.allocated.put(Ino(ino), Written::default());
         }
     }
 

@@ -192,6 +192,11 @@ pub(crate) fn assert_equal(a: &dyn MetaStore, b: &dyn MetaStore) {
     assert_reads_equal(a, b);
     assert_counts_equal(a, b);
     assert_eq!(a.first_stripes(&NUMBERS.map(Ino)), b.first_stripes(&NUMBERS.map(Ino)));
+    let about = |store: &dyn MetaStore| {
+        let rows = store.rows_about(&NUMBERS.map(Ino)).unwrap();
+        (rows.inodes, rows.dentries, rows.xattrs, rows.stripes)
+    };
+    assert_eq!(about(a), about(b));
     let (one, two) = (a.recover().unwrap(), b.recover().unwrap());
     assert_eq!(one.sessions, two.sessions);
     assert_eq!(one.lost, two.lost);

@@ -230,6 +230,10 @@ impl MetaStore for PostgresStore {
         self.read_first_stripes(inos)
     }
 
+    fn rows_about(&self, inos: &[Ino]) -> Result<Batch> {
+        self.read_rows_about(inos)
+    }
+
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
         self.read_counts(names)
     }

@@ -6,7 +6,7 @@ use super::position::{self, Position};
 use super::table::{self, Table};
 use crate::storage::metadata::rows::object_key;
 use crate::storage::metadata::sqlite::schema::{runs, stored};
-use crate::storage::metadata::{Dentry, Inode, Read, Recovered, Stripe};
+use crate::storage::metadata::{Batch, Dentry, Inode, Read, Recovered, Stripe};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, SessionId};
@@ -112,6 +112,41 @@ impl PostgresStore {
         Ok(inos.iter().map(|ino| found.get(ino).cloned()).collect())
     }
 
+    /// See [`MetaStore::rows_about`](crate::storage::metadata::MetaStore::rows_about).
+    pub(super) fn read_rows_about(&self, inos: &[Ino]) -> Result<Batch> {
+        let mut batch = Batch::default();
+        let (mut found, mut with_xattrs) = (Vec::new(), Vec::new());
+        for row in self.rows_of_inodes(&table::INODE, inos)? {
+            let (ino, inode) = table::inode_of(&row)?;
+            found.push(ino);
+            with_xattrs.extend(inode.attr.has_xattrs.then_some(ino));
+            batch.inodes.insert(ino, Some(inode));
+        }
+        for row in self.rows_of_inodes(&table::XATTR, &with_xattrs)? {
+            let (ino, name, value) = table::xattr_of(&row);
+            batch.xattrs.insert((ino, name), Some(value));
+        }
+        for row in self.rows_of_inodes(&table::STRIPE, &found)? {
+            let (ino, index, stripe) = table::stripe_of(&row)?;
+            batch.stripes.insert((ino, index), Some(stripe));
+        }
+        for row in self.rows_of_inodes(&table::DENTRY, &found)? {
+            let entry = table::dentry_of(&row)?;
+            batch.dentries.insert((entry.dir, entry.cookie), Some(entry));
+        }
+        Ok(batch)
+    }
+
+    /// The rows whose column `ino` is one of `inos`, in no particular order.
+    fn rows_of_inodes(&self, table: &Table, inos: &[Ino]) -> Result<Vec<Row>> {
+        let mut rows = Vec::new();
+        for inos in inos.chunks(KEYS_MAX) {
+            let keys: Vec<_> = inos.iter().map(|ino| stored(ino.0)).collect();
+            rows.extend(self.rows(table, select(table, "WHERE ino = ANY($1)").with(keys))?);
+        }
+        Ok(rows)
+    }
+
     /// See [`MetaStore::counts`](crate::storage::metadata::MetaStore::counts).
     pub(super) fn read_counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
         let mut found = BTreeMap::new();
@@ -163,14 +198,8 @@ impl Read for PostgresStore {
     }
 
     fn inode_batch(&self, inos: &[Ino]) -> Result<Vec<Option<Inode>>> {
-        let mut found = BTreeMap::new();
-        for inos in inos.chunks(KEYS_MAX) {
-            let keys: Vec<_> = inos.iter().map(|ino| stored(ino.0)).collect();
-            let query = select(&table::INODE, "WHERE ino = ANY($1)").with(keys);
-            for row in self.rows(&table::INODE, query)? {
-                found.extend([table::inode_of(&row)?]);
-            }
-        }
+        let rows = self.rows_of_inodes(&table::INODE, inos)?;
+        let found = rows.iter().map(table::inode_of).collect::<Result<BTreeMap<_, _>>>()?;
         Ok(inos.iter().map(|ino| found.get(ino).cloned()).collect())
     }
 

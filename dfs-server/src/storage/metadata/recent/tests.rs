@@ -8,7 +8,16 @@ fn recent_rows_pass_the_suite() {
     suite::run(|| (Box::new(Recent::new(MemoryStore::new())), ()));
 }
 
-/// A store that fails all reads of directory entries and stripes.
+#[test]
+fn newly_allocated_inodes_pass_the_suite() {
+    suite::run_with(8, || {
+        let recent = Recent::new(MemoryStore::new());
+        recent.note_unused(Ino(0), 8);
+        (Box::new(recent), ())
+    });
+}
+
+/// A store that fails all reads of directory entries, extended attributes and stripes.
 struct Unasked(MemoryStore);
 
 impl Read for Unasked {
@@ -21,8 +30,8 @@ impl Read for Unasked {
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
         self.0.names_of(ino)
     }
-    fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        self.0.xattrs(ino)
+    fn xattrs(&self, _: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        Err(dfs_core::FsError::from(dfs_core::Code::Io))
     }
     fn stripes(&self, _: Ino, _: u64, _: u64) -> Result<Vec<(u64, Stripe)>> {
         Err(dfs_core::FsError::from(dfs_core::Code::Io))
@@ -102,9 +111,11 @@ fn negative_lookups_in_a_new_directory_are_cached() {
     let mut batch = Batch::default();
     let name = dfs_core::name::Name::new(b"a").unwrap();
     let dentry = Dentry { dir: new, cookie: hash(1), name, ino: old, kind: Kind::Directory };
-    batch.dentries.insert((new, hash(1)), Some(dentry));
+    batch.dentries.insert((new, hash(1)), Some(dentry.clone()));
     batch.inodes.insert(new, dir(new, 1));
     commit(2, &batch).unwrap();
+    assert_eq!(look(new, 1), Ok(vec![dentry]), "the committed entry is cached");
+    recent.rows().names.evict(&(new, hash(1)), 0);
     assert!(look(new, 1).is_err(), "it has a name of this hash");
     assert!(list(new).is_err());
     assert_eq!(look(new, 2), Ok(Vec::new()));
@@ -149,13 +160,75 @@ fn row_read_during_a_commit_is_not_cached() {
         || {
             let old = recent.store.inode(ino);
             recent.commit(epoch, Seq(1), &batch, Durability::Strict).unwrap();
-            recent.rows().inodes.clear();
+            recent.rows().inodes.evict(&ino, 1);
             old
         },
         |_| true,
     );
     assert_eq!(read, Ok(None), "it was read before");
     assert_eq!(recent.inode(ino), Ok(Some(suite::inode(ino, 1))));
+}
+
+/// While a client sends changes without waiting, some commit is always running.
+#[test]
+fn row_read_during_a_commit_of_other_rows_is_cached() {
+    let recent = Recent::new(MemoryStore::new());
+    let batch = Batch { inodes: [(Ino(5), None)].into(), ..Batch::default() };
+    recent.rows().begin(&batch);
+    assert_eq!(recent.inode(Ino(5)), Ok(None));
+    assert_eq!(recent.inode_batch(&[Ino(5), Ino(6)]), Ok(vec![None, None]));
+    assert_eq!(recent.inode(Ino(7)), Ok(None));
+    recent.rows().end(None);
+    let is_cached = |ino| recent.rows().inodes.get(&Ino(ino)).is_some();
+    assert_eq!([5, 6, 7].map(is_cached), [false, true, true]);
+}
+
+#[test]
+fn new_files_are_read_and_removed_without_a_store_read() {
+    let (recent, dir, files) = (Recent::new(Unasked(MemoryStore::new())), Ino(5), 10..1010);
+    let commit = |n, batch: &Batch| recent.commit(0, Seq(n), batch, Durability::Strict).unwrap();
+    let mut row = suite::inode(dir, 1);
+    (row.attr.kind, row.attr.dir_ver) = (Kind::Directory, 0);
+    commit(1, &Batch { inodes: [(dir, Some(row))].into(), ..Batch::default() });
+    recent.note_unused(Ino(10), 1000);
+    let name = dfs_core::name::Name::new(b"a").unwrap();
+    // Two names have each hash.
+    let entry = |n| {
+        let cookie = n / 2 * COOKIES_PER_HASH + n % 2;
+        Dentry { dir, cookie, name: name.clone(), ino: Ino(n), kind: Kind::File }
+    };
+    let look = |n| {
+        let first = first_of(entry(n).cookie);
+        recent.dentries(dir, first, first + COOKIES_PER_HASH - 1, usize::MAX).unwrap()
+    };
+    let (mut created, mut removed) = (Batch::default(), Batch::default());
+    for n in files.clone() {
+        created.inodes.insert(Ino(n), Some(suite::inode(Ino(n), 5)));
+        created.dentries.insert((dir, entry(n).cookie), Some(entry(n)));
+        created.stripes.insert((Ino(n), 0), Some(suite::stripe(n)));
+    }
+    commit(2, &created);
+    for n in files.clone().step_by(2) {
+        assert_eq!(look(n), [entry(n), entry(n + 1)]);
+        assert_eq!(recent.stripes(Ino(n), 0, u64::MAX), Ok(vec![(0, suite::stripe(n))]));
+        assert_eq!(recent.xattrs(Ino(n)), Ok(Vec::new()));
+        removed.dentries.insert((dir, entry(n).cookie), None);
+    }
+    commit(3, &removed);
+    files.step_by(2).for_each(|n| assert_eq!(look(n), [entry(n + 1)]));
+}
+
+#[test]
+fn entries_of_a_failed_commit_are_not_cached() {
+    let recent = Recent::new(MemoryStore::new());
+    let look = || recent.dentries(Ino(1), 512, 511 + COOKIES_PER_HASH, usize::MAX).unwrap().len();
+    assert_eq!(look(), 0);
+    recent.commit(9, Seq(1), &suite::whole_tree(), Durability::Strict).unwrap_err();
+    assert_eq!(look(), 0);
+    recent.commit(0, Seq(1), &Batch::default(), Durability::Strict).unwrap();
+    assert_eq!(look(), 0);
+    recent.commit(0, Seq(2), &suite::whole_tree(), Durability::Strict).unwrap();
+    assert_eq!(look(), 1);
 }
 
 #[test]
@@ -165,12 +238,17 @@ fn unused_inode_numbers_need_no_read_until_a_batch_uses_them() {
     let stripes = |ino| recent.stripes(Ino(ino), 0, 9).ok();
     assert_eq!([4, 5, 6, 7].map(stripes), [None, Some(vec![]), Some(vec![]), None]);
     assert_eq!(recent.inode(Ino(5)), Ok(None));
-    assert!(recent.rows().inodes.is_empty(), "the store was not read");
+    assert!(recent.rows().inodes.get(&Ino(5)).is_none(), "the store was not read");
     let mut batch = Batch::default();
     batch.inodes.insert(Ino(5), Some(suite::inode(Ino(5), 1)));
     batch.stripes.insert((Ino(6), 0), None);
     recent.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
-    assert_eq!([5, 6].map(stripes), [None, None]);
+    assert_eq!([5, 6].map(stripes), [Some(vec![]), Some(vec![])], "no stripe was stored");
+    batch.stripes.insert((Ino(6), 1), Some(suite::stripe(1)));
+    batch.xattrs.insert((Ino(6), b"user.a".to_vec()), Some(Vec::new()));
+    recent.commit(0, Seq(2), &batch, Durability::Strict).unwrap();
+    assert_eq!([5, 6].map(stripes), [Some(vec![]), None]);
+    assert_eq!([5, 6].map(|ino| recent.xattrs(Ino(ino)).ok()), [Some(vec![]), None]);
     assert_eq!(recent.inode(Ino(5)), Ok(Some(suite::inode(Ino(5), 1))));
 }
 
@@ -200,6 +278,16 @@ fn first_stripes_are_read_together_and_cached() {
     recent.store.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
     for _ in 0..2 {
         assert_eq!(recent.first_stripes(&[Ino(6), Ino(5)]), Ok(vec![None, Some(stripe.clone())]));
-        assert_eq!(recent.rows().stripes.peek(&(Ino(5), 0)), Some(&Some(stripe.clone())));
+        assert_eq!(recent.rows().stripes.get(&(Ino(5), 0)), Some(&Some(stripe.clone())));
     }
+}
+
+#[test]
+fn cache_drops_the_oldest_rows_beyond_its_weight() {
+    let mut cache = Cache::new(10, |weight: &usize| *weight);
+    for (key, weight) in [(1, 4), (2, 9), (2, 3), (3, 3), (4, 4)] {
+        cache.put(key, weight);
+    }
+    assert_eq!([1, 2, 3, 4].map(|key| cache.get(&key).is_some()), [false, true, true, true]);
+    assert_eq!((cache.evict(&4, 1), cache.weight), (Some(4), 6));
 }

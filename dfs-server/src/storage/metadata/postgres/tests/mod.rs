@@ -103,6 +103,36 @@ fn regression_attributes_of_a_listing_take_one_prepared_statement() {
 }
 
 #[test]
+fn rows_about_many_inodes_take_no_statement_for_each() {
+    let server = Server::start_on_loopback();
+    let relay = Relay::to(server.port());
+    let (store, epoch) = leader(&relay.url());
+    let mut batch = suite::whole_tree();
+    let entry = batch.dentries.values_mut().flatten().next().unwrap();
+    entry.ino = Ino(5);
+    batch.append(inodes(10..64));
+    store.commit(epoch, Seq(1), &batch, Durability::Strict).unwrap();
+    let found = Recent::new(store).rows_about(&Vec::from_iter((0..64).map(Ino))).unwrap();
+    assert_eq!((found.inodes, found.dentries), (batch.inodes, batch.dentries));
+    assert_eq!((found.xattrs, found.stripes), (batch.xattrs, batch.stripes));
+    assert_eq!(relay.count("WHERE ino = $1"), 0);
+}
+
+#[test]
+fn commits_reuse_their_plans_until_the_tables_have_grown() {
+    let server = Server::start_on_loopback();
+    let relay = Relay::to(server.port());
+    let (store, epoch) = leader(&relay.url());
+    let is_reused = "current_setting('plan_cache_mode') = 'force_generic_plan'";
+    sql(&relay.url(), &format!("ALTER TABLE inode ADD CHECK ({is_reused})"));
+    (1..10).for_each(|n| commit(&store, epoch, n).unwrap());
+    assert_eq!(relay.count("DISCARD PLANS"), 0);
+    store.commit(epoch, Seq(10), &inodes(100..2100), Durability::Strict).unwrap();
+    (11..20).for_each(|n| commit(&store, epoch, n).unwrap());
+    assert_eq!(relay.count("DISCARD PLANS"), 1);
+}
+
+#[test]
 fn corrupt_row_is_an_error_and_rows_of_an_earlier_release_are_not() {
     let server = Server::start();
     let url = server.database();
