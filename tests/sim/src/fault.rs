@@ -21,8 +21,6 @@ const SHAKES_MAX: usize = 10;
 const UNHEARD: Duration = Duration::from_millis(200);
 /// The maximum latency of a message.
 pub const LATENCY_MAX_MS: u64 = 20;
-/// A change of names that returned when it was sent reaches the server within this time.
-const IN_FLIGHT: Duration = Duration::from_millis(80);
 /// A machine that returns within this time still has its session, which lasts 15 s from a renewal.
 const WAITED_FOR: Duration = Duration::from_secs(10);
 
@@ -141,15 +139,6 @@ pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))
         unheard.push((machine.clone(), (from, back)));
     }
     unheard
-}
-
-/// The period around a power loss of the server in which changes in delegated directories may be
-/// seen late: the server can forget the delegation (SEMANTICS P21).
-pub fn seen_late(plan: &[(Duration, Fault)]) -> Option<(Duration, Duration)> {
-    let lost = |fault: &Fault| matches!(fault, Fault::PowerLost(machine) if machine == SERVER);
-    let (at, _) = plan.iter().find(|(_, fault)| lost(fault))?;
-    // A reply may have been in flight.
-    Some((at.saturating_sub(IN_FLIGHT), *at + Duration::from_millis(LATENCY_MAX_MS)))
 }
 
 /// The clients that no fault affects. No call on them may fail with an I/O error.

@@ -283,16 +283,6 @@ impl History {
         past.turns.values_mut().flatten().filter(is_in_doubt).for_each(|turn| turn.counted = None);
     }
 
-    /// Allows a machine's unsynced changes of names and modes in this period to become visible late.
-    pub fn doubt_names(&self, machine: &str, when: (Duration, Duration)) {
-        let mut past = self.0.borrow_mut();
-        let is_early = |of: &Register| matches!(of, Register::Name(_) | Register::Mode(_));
-        let names = past.registers.iter_mut().filter(|(of, _)| is_early(of));
-        let writes = names.flat_map(|(_, accesses)| &mut accesses.writes);
-        writes.for_each(|access| access.doubt(machine, when));
-        past.races.values_mut().for_each(|race| race.doubt(machine, when));
-    }
-
     /// The first consistency violation, if any.
     pub fn lie(&self) -> Option<Violation> {
         let past = self.0.borrow();

@@ -444,6 +444,19 @@ const FOCUSED: &[Scenario] = &[
         pause: Duration::from_millis(1),
         ..CONTENDED
     },
+    // A seed in `regressions.txt` has this position.
+    GENERAL,
+    // The data that follows the create of a file is delayed, and another client reads the file.
+    Scenario {
+        name: "redirections",
+        mix: &[(Replace, 4), (Unlink, 5), (Read, 1)],
+        homes: Homes::Glanced,
+        unsaved: Duration::from_millis(4),
+        calls: 300,
+        pause: Duration::from_millis(1),
+        flaws: Flaws { resets: 0.01, delays: 0.3 },
+        ..CONTENDED
+    },
 ];
 
 impl Scenario {

@@ -94,7 +94,4 @@ fn victim(world: &World, ambush: &Ambush, before: u64) -> Option<String> {
 /// Marks the changes that these faults are allowed to undo.
 fn excuse(world: &World, plan: &[(Duration, Fault)]) {
     fault::unheard(plan).iter().for_each(|(machine, when)| world.history.doubt(machine, *when));
-    if let Some(when) = fault::seen_late(plan) {
-        world.clients.iter().for_each(|machine| world.history.doubt_names(machine, when));
-    }
 }

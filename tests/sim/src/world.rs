@@ -104,7 +104,9 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
                     Mix::weighted(&[(Verb::Stat, 3), (Verb::List, 1)])
                 }
                 _ if world.scenario.homes == Homes::Glanced && name != world.homes[0] => {
-                    Mix::weighted(&[(Verb::Stat, 4), (Verb::List, 1), (Verb::Idle, 15)])
+                    let reads = world.scenario.mix.iter().any(|(verb, _)| *verb == Verb::Read);
+                    let look = if reads { Verb::Read } else { Verb::Stat };
+                    Mix::weighted(&[(look, 4), (Verb::List, 1), (Verb::Idle, 15)])
                 }
                 [] => Mix::of(world.seed),
                 weights => Mix::weighted(weights),

@@ -85,17 +85,13 @@ impl Program {
             self.linger(2 * LEASE_HOLD_MIN).await;
         }
         let tag = self.history.now();
-        if ino.0.is_multiple_of(2) {
-            // A shell redirection closes the empty file and writes through a duplicate.
-            let _ = self.kernel.close_duplicate(&open).await;
-        }
         let writing =
             self.history.write(&self.machine, Register::Content(ino), Value::Written(tag));
         let bytes = content(tag, self.size);
         let syncs = self.random.random_bool(SYNCED);
         let how = if syncs { ", synced" } else { "" };
         let from = self.begin(format!("write {tag} to {ino}{how}"));
-        let written = self.kernel.write(&open, bytes.as_bytes()).await;
+        let written = self.write_after_open(&open, bytes.as_bytes()).await;
         if written.is_ok() {
             self.history.wrote(&self.machine, ino, tag);
             if lingers {
@@ -130,6 +126,15 @@ impl Program {
             }
             let _ = self.kernel.close(open).await;
         }
+    }
+
+    /// Writes a file that was just emptied. Every other file is written as by a shell redirection,
+    /// which closes it and writes through a duplicate descriptor.
+    async fn write_after_open(&self, open: &Open, bytes: &[u8]) -> Result<(), Code> {
+        if open.ino.0.is_multiple_of(2) {
+            self.kernel.close_duplicate(open).await?;
+        }
+        self.kernel.write(open, bytes).await
     }
 
     /// Records an open for writing that failed.

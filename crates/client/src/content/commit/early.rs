@@ -10,7 +10,6 @@ use crate::rpc::Order;
 use crate::sending;
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
-use dfs_core::planted::{Fault, planted};
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
 
@@ -39,8 +38,7 @@ impl EarlyClose {
             client.rpc.hurry();
         }
         let (step, _end) = Step::begin(self.sent.clone());
-        let delayed = if planted(Fault::DataLeftBehindCreate) { Vec::new() } else { vec![dir] };
-        let _under_way = pending.in_flight.begin(delayed, step).await;
+        let _under_way = pending.in_flight.begin(vec![dir], step).await;
         // Checked again, because only a later recall of the directory waits for this commit.
         client.metadata.home(ino)?;
         let (stamp, answered) = (client.metadata.stamp(), pending.unflushed.answered());
