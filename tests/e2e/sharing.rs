@@ -5,9 +5,11 @@ use dfs_tests::server::Server;
 use dfs_tests::world::World;
 use dfs_tests::{budget, shell, sys, wait, world};
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
@@ -115,6 +117,30 @@ fn sharing_names_change_without_a_round_trip_despite_an_idle_reader() {
         for dir in (0..DIRS).map(|n| format!("t/d{n}")) {
             let names = sys::names(&writer.at(&dir)).unwrap();
             assert_eq!((names.len(), names), (FILES, sys::names(&reader.at(&dir)).unwrap()));
+        }
+    });
+}
+
+/// Like `echo x >FILE`, which closes the empty file and writes through a duplicate descriptor.
+fn redirect(path: &Path, text: &str) {
+    let mut duplicate = fs::File::create_new(path).unwrap().try_clone().unwrap();
+    duplicate.write_all(text.as_bytes()).unwrap();
+}
+
+#[test]
+fn sharing_shell_redirection_needs_no_round_trip_and_is_visible_at_once() {
+    static CREATED: AtomicUsize = AtomicUsize::new(0);
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        until_without_round_trip(&server, &files(&writer)[..2], |file| {
+            let n = CREATED.fetch_add(1, Ordering::Relaxed).to_string();
+            redirect(&file.with_file_name(&n), &n);
+        });
+        for n in 0..100 {
+            let (dir, text) = (format!("new{n}"), n.to_string());
+            fs::create_dir(writer.at(&dir)).unwrap();
+            redirect(&writer.at(&dir).join("f"), &text);
+            assert_eq!(fs::read_to_string(reader.at(&dir).join("f")).unwrap(), text);
         }
     });
 }
