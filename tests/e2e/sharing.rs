@@ -136,11 +136,14 @@ fn sharing_shell_redirection_needs_no_round_trip_and_is_visible_at_once() {
             let n = CREATED.fetch_add(1, Ordering::Relaxed).to_string();
             redirect(&file.with_file_name(&n), &n);
         });
-        for n in 0..100 {
+        for n in 0..100_u32 {
             let (dir, text) = (format!("new{n}"), n.to_string());
             fs::create_dir(writer.at(&dir)).unwrap();
             redirect(&writer.at(&dir).join("f"), &text);
+            let times = |mount: &Mount| sys::look(&mount.at(&dir).join("f")).unwrap().times;
+            let shown = n.is_multiple_of(2).then(|| times(&writer));
             assert_eq!(fs::read_to_string(reader.at(&dir).join("f")).unwrap(), text);
+            assert!(shown.is_none_or(|shown| shown == times(&reader)), "the times are final");
         }
     });
 }

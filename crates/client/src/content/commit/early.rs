@@ -5,6 +5,7 @@
 //! second close orders its commit after the create, so neither close waits for a reply.
 
 use crate::client::Client;
+use crate::metadata::Key;
 use crate::pending::order::Step;
 use crate::rpc::Order;
 use crate::sending;
@@ -41,19 +42,31 @@ impl EarlyClose {
         let _under_way = pending.in_flight.begin(vec![dir], step).await;
         // Checked again, because only a later recall of the directory waits for this commit.
         client.metadata.home(ino)?;
-        let (stamp, answered) = (client.metadata.stamp(), pending.unflushed.answered());
+        // The server chooses the `ctime`, so programs get no attributes until it has replied.
+        let hidden = [Key::Attr(ino)];
+        client.metadata.begin_change(&hidden);
+        let outcome = self.commit_after(client, creds, request.clone(), after).await;
+        client.metadata.end_change(&hidden);
+        (outcome.is_ok() || !pending.creates.has(ino)).then_some(outcome)
+    }
+
+    async fn commit_after(
+        &self,
+        client: &Client,
+        creds: &Credentials,
+        request: v1::CommitReq,
+        after: Step,
+    ) -> Result<v1::CommitRep> {
+        let (stamp, answered) = (client.metadata.stamp(), client.pending.unflushed.answered());
+        let is_unflushed = request.later && client.session.relaxed();
         let order = Order { sent: Some(self.sent.clone()), after: vec![after.clone()] };
-        let outcome = client.rpc.call_early(creds, request.clone(), order).await;
+        let outcome = client.rpc.call_early(creds, request, order).await;
         // Replies are applied in the order of execution.
         after.over().await;
-        if outcome.is_err() && pending.creates.has(ino) {
-            return None;
-        }
-        Some(outcome.and_then(|reply| {
-            pending.unflushed.committed(answered, request.later && client.session.relaxed());
-            let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
-            Ok(reply)
-        }))
+        let reply = outcome?;
+        client.pending.unflushed.committed(answered, is_unflushed);
+        let attr = convert::need_attr(reply.attr.clone())?;
+        client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
+        Ok(reply)
     }
 }

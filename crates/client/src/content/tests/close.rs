@@ -169,6 +169,7 @@ fn second_close_of_a_new_file_follows_its_create_without_waiting() {
             rig.content.release(fh).unwrap();
             let has_data = !content.is_empty();
             assert_eq!(rig.client.pending.in_flight.touch(&[DIR]), has_data, "a recall waits");
+            assert_eq!(rig.client.metadata.attr(ino).is_none(), has_data, "and so does stat");
             rig.fake.lock().slow_commits = false;
             rig.client.send_pending_changes().await;
             assert_eq!(rig.fake.lock().bytes(ino.0), content);
