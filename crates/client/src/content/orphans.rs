@@ -48,13 +48,14 @@ impl OrphanReaper {
         if is_open() || !self.is_orphan(file.ino).await || is_open() {
             return false;
         }
-        self.drop_orphan(file).await;
+        self.drop_orphans(std::slice::from_ref(file)).await;
         true
     }
 
     /// Drops files whose last name was removed. Open or unsaved ones are dropped at their close or
     /// commit. A file that turns out to be linked is fetched again.
     pub(crate) async fn drop_unlinked(&self, removed: Vec<Ino>) {
+        let mut unused = Vec::new();
         for ino in removed {
             match self.files.find(ino) {
                 Some(file) => {
@@ -63,7 +64,7 @@ impl OrphanReaper {
                         state.open > 0 || state.has_work() || state.mapped_by.is_some()
                     };
                     if !in_use {
-                        self.drop_orphan(&file).await;
+                        unused.push(file);
                     }
                 }
                 None => {
@@ -73,21 +74,26 @@ impl OrphanReaper {
                 }
             }
         }
+        self.drop_orphans(&unused).await;
     }
 
-    /// Drops an inode that can no longer be opened, including its unsaved bytes.
-    async fn drop_orphan(&self, file: &Arc<File>) {
-        let (held, pages) = {
-            let state = file.lock();
-            (state.machine.committable(), state.pages)
-        };
-        self.files.remove(file.ino, pages);
-        if let Err(error) = self.cache.remove(file.ino) {
-            tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove a deleted file from the cache");
+    /// Drops inodes that can no longer be opened, including their unsaved bytes.
+    async fn drop_orphans(&self, files: &[Arc<File>]) {
+        let mut leases = Vec::new();
+        for file in files {
+            let (held, pages) = {
+                let state = file.lock();
+                (state.machine.committable(), state.pages)
+            };
+            self.files.remove(file.ino, pages);
+            if let Err(error) = self.cache.remove(file.ino) {
+                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove a deleted file from the cache");
+            }
+            leases.extend(held.map(|held| (file.ino, held)));
         }
-        if let Some(held) = held {
-            self.remote.release_grant(file.ino, held.grant, held.fence).await;
+        for batch in leases.chunks(self.remote.releases_per_call()) {
+            self.remote.release_leases(batch).await;
         }
-        self.client.orphan_done(file.ino);
+        files.iter().for_each(|file| self.client.orphan_done(file.ino));
     }
 }

@@ -57,6 +57,16 @@ fn idle_leases_share_a_call_if_the_server_supports_it() {
 }
 
 #[test]
+fn leases_of_removed_files_share_a_call() {
+    run(async {
+        let (rig, _clock) = Rig::with_idle_leases(true).await;
+        rig.content.orphans.drop_unlinked(FILES.map(Ino).collect()).await;
+        rig.until_held(0).await;
+        assert_eq!(rig.fake.lock().releases, 1);
+    });
+}
+
+#[test]
 fn recall_of_an_idle_lease_does_not_wait_for_a_batch() {
     run(async {
         let (rig, _clock) = Rig::with_idle_leases(true).await;
