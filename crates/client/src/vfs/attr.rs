@@ -144,7 +144,7 @@ impl Vfs {
             let times = set.atime.is_some() || set.mtime.is_some();
             // Clearing set-ID bits needs write permission, and a symbolic link has no mode.
             let needs_owner = times || set.drop_suid;
-            let may = may_plainly(creds, attr, set)
+            let may = may_change(creds, attr, set)
                 && (!needs_owner || creds.owns(attr))
                 && (set.mode.is_none() || attr.kind != Kind::Symlink);
             may.then_some(AttrChange { set: *set, xattrs: None })
@@ -219,11 +219,16 @@ fn acl_among(all: &Xattrs) -> Result<Option<Acl>> {
 /// Whether the caller may change mode and owner without side effects, that is, without set-ID bits
 /// or an ACL.
 fn may_plainly(creds: &Credentials, attr: &Attr, new: &SetAttr) -> bool {
+    !attr.has_xattrs && may_change(creds, attr, new)
+}
+
+/// Whether the caller may change mode and owner, and no set-ID bit is involved.
+fn may_change(creds: &Credentials, attr: &Attr, new: &SetAttr) -> bool {
     let plain = [Some(attr.mode), new.mode].into_iter().flatten().all(|mode| mode & SET_ID == 0);
     let owner = new.uid.is_none_or(|uid| access::may_set_owner(creds, attr, uid));
     let group = new.gid.is_none_or(|gid| access::may_set_group(creds, attr, gid));
     let mode = new.mode.is_none() || creds.owns(attr);
-    plain && !attr.has_xattrs && owner && group && mode
+    plain && owner && group && mode
 }
 
 /// The change without mode and owner, if those are the present ones; none if they would change.

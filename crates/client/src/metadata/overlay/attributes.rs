@@ -83,6 +83,9 @@ impl Cache {
         let has_xattrs = xattrs.as_ref().map(|all| !all.is_empty());
         if let Some(all) = xattrs {
             self.nodes.get_mut(&ino)?.xattrs = Some(Arc::new(all));
+        } else if attr.has_xattrs && !(SetAttr { atime: None, mtime: None, ..set }).is_empty() {
+            // The server adapts the ACL to the mode, and may remove file capabilities.
+            self.nodes.get_mut(&ino)?.xattrs = None;
         }
         *self.unconfirmed.dirs.entry(ino).or_default() += 1;
         Some(self.begin_early_change(ino, Effect { links: 0, set, has_xattrs, at }))
@@ -192,5 +195,7 @@ mod tests {
         assert!(!metadata.release_promises(100).attrs.contains(&after.ino));
         metadata.confirm_set_attr(stamp, &promised(3), Attr { attr_ver: 2, ..after }, number);
         assert_eq!(metadata.xattrs(Ino(9)).as_deref(), Some(&all));
+        metadata.change_early(Ino(9), mode(0o640), at(6), |_| true).unwrap();
+        assert_eq!(metadata.xattrs(Ino(9)), None, "an ACL would be outdated");
     }
 }
