@@ -6,7 +6,7 @@ use dfs_tests::world::World;
 use dfs_tests::{budget, shell, sys, wait, world};
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -117,6 +117,46 @@ fn sharing_names_change_without_a_round_trip_despite_an_idle_reader() {
         for dir in (0..DIRS).map(|n| format!("t/d{n}")) {
             let names = sys::names(&writer.at(&dir)).unwrap();
             assert_eq!((names.len(), names), (FILES, sys::names(&reader.at(&dir)).unwrap()));
+        }
+    });
+}
+
+#[test]
+fn sharing_symbolic_links_need_no_round_trip_and_are_visible_at_once() {
+    static CREATED: AtomicUsize = AtomicUsize::new(0);
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        until_without_round_trip(&server, &files(&writer)[..2], |file| {
+            let link = file.with_file_name(CREATED.fetch_add(1, Ordering::Relaxed).to_string());
+            symlink(file, &link).unwrap();
+            lchown(&link, Some(fs::metadata(file).unwrap().uid()), None).unwrap();
+            assert_eq!(fs::read_link(link).unwrap(), file);
+        });
+        for n in 0..20 {
+            let (dir, link) = (format!("new{n}"), format!("new{n}/link"));
+            fs::create_dir(writer.at(dir)).unwrap();
+            symlink("../t/d0/f0", writer.at(&link)).unwrap();
+            let shown = |mount: &Mount| {
+                let link = fs::symlink_metadata(mount.at(&link)).unwrap();
+                (link.ino(), link.mode(), link.len(), link.modified().unwrap())
+            };
+            assert_eq!(shown(&writer), shown(&reader));
+            assert_eq!(fs::read(reader.at(&link)).unwrap(), b"old");
+        }
+    });
+}
+
+#[test]
+fn sharing_chmod_of_a_file_with_extended_attributes_needs_no_round_trip() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = shared_tree(w);
+        files(&writer).iter().for_each(|file| sys::set_xattr(file, "user.a", b"1").unwrap());
+        until_without_round_trip(&server, &files(&writer), |file| chmod(file, 0o640));
+        for file in files(&reader) {
+            assert_eq!(
+                (mode(&file), sys::get_xattr(&file, "user.a").unwrap()),
+                (0o640, b"1".into())
+            );
         }
     });
 }

@@ -36,6 +36,7 @@ faults! {
     "A file is renamed before its close has sent its requests." RenamedBeforeClose,
     "An inode is delegated on request while another client still caches it." DelegatedWhileCached,
     "A file's delegation is released before its changes have arrived." FileDelegationLeftEarly,
+    "A delegation is released before a new symbolic link has arrived." SymlinkOverlooked,
     // Leases.
     "A lease is granted while another client holds it." LeaseShared,
     "A lease is released before its writes are committed." LeaseLeftDirty,

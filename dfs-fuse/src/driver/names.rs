@@ -58,7 +58,8 @@ pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
     let (entry_builder, target) =
         (call.driver.entry_builder(), target.as_os_str().as_bytes().to_vec());
     let work = async move { vfs.symlink(&creds.using(&[dir]).await?, dir, &name, &target).await };
-    call.serve_remote(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
+    // As `unlink`.
+    call.serve(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
 }
 
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {

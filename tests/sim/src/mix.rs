@@ -15,6 +15,8 @@ pub enum Verb {
     /// Rename into another directory.
     Move,
     Link,
+    /// Create or remove a symbolic link.
+    Symlink,
     Chmod,
     Race,
     Sync,

@@ -26,6 +26,8 @@ use std::sync::Arc;
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The name for hard links. It is never renamed: a rename between two links of a file is a no-op.
 const LINK: &str = "link";
+/// The name of the symbolic link in a directory.
+const SYMLINK: &str = "symlink";
 /// All file names.
 const FILES: [&str; 4] = ["a", "b", "c", LINK];
 
@@ -120,6 +122,7 @@ impl Program {
                 }
             }
             Verb::Link => self.link(at, link).await,
+            Verb::Symlink => self.toggle_symlink(Place { name: SYMLINK, ..at }).await,
             Verb::Chmod => {
                 let of_dir = self.random.random_bool(0.4);
                 self.chmod(if of_dir { below } else { any }).await

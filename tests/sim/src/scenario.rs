@@ -457,6 +457,16 @@ const FOCUSED: &[Scenario] = &[
         flaws: Flaws { resets: 0.01, delays: 0.3 },
         ..CONTENDED
     },
+    Scenario {
+        name: "symlinks",
+        mix: &[(Symlink, 8), (Replace, 1), (Unlink, 1)],
+        clients: Some(4),
+        homes: Homes::Glanced,
+        calls: 200,
+        pause: Duration::from_millis(4),
+        flaws: DELAYS,
+        ..CONTENDED
+    },
 ];
 
 impl Scenario {

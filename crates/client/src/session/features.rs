@@ -8,6 +8,7 @@ use dfs_proto::v1::Attached;
 pub(super) struct ServerFeatures {
     ordered_calls: bool,
     made_directories: bool,
+    made_symlinks: bool,
     calls_in_turn: bool,
     batched_releases: bool,
     tokens: bool,
@@ -21,6 +22,7 @@ impl ServerFeatures {
         ServerFeatures {
             ordered_calls: attached.ordered_calls,
             made_directories: attached.made_directories,
+            made_symlinks: attached.made_symlinks,
             calls_in_turn: attached.calls_in_turn,
             batched_releases: attached.batched_releases,
             tokens: attached.tokens,
@@ -40,6 +42,11 @@ impl Session {
     /// Whether the server accepts directories with client-chosen inode numbers.
     pub fn made_directories(&self) -> bool {
         self.state().features.made_directories
+    }
+
+    /// Whether the server accepts symbolic links with client-chosen inode numbers.
+    pub(crate) fn made_symlinks(&self) -> bool {
+        self.state().features.made_symlinks
     }
 
     /// Whether the server can order a call after all earlier ones.

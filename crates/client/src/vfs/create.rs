@@ -1,15 +1,47 @@
-//! mknod, symlink and link.
+//! mkdir, mknod, symlink and link.
 
 use super::{Entry, Found, Vfs};
 use crate::client::Client;
-use crate::metadata::{Key, Naming};
+use crate::metadata::{Key, Naming, Parent};
+use crate::pending::creates::ReservedInode;
 use dfs_core::access::Credentials;
-use dfs_core::attr::{Kind, MODE_MASK, NewMode};
+use dfs_core::attr::{Kind, MKDIR_MODE, MODE_MASK, NewMode};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 
 impl Vfs {
+    /// Creates a directory. Errors: `Exists`, `AccessDenied`, `NotFound`, `NoSpace`, `ReadOnly`.
+    pub async fn mkdir(
+        &self,
+        creds: &Credentials,
+        dir: Ino,
+        name: &[u8],
+        mode: NewMode,
+    ) -> Result<Entry> {
+        let request = v1::MkdirReq {
+            dir: dir.0,
+            name: name.to_vec().into(),
+            mode: mode.mode & MODE_MASK,
+            umask: mode.umask,
+            ..Default::default()
+        };
+        let (kind, mode) = (Kind::Directory, NewMode { mode: mode.mode & MKDIR_MODE, ..mode });
+        let child = |dir: &Parent, ino, at| dir.new_child(creds, ino, kind, mode, at);
+        let early = |ReservedInode { ino, fence }, at| v1::MkdirReq {
+            ino: ino.0,
+            fence: fence.0,
+            at,
+            ..request.clone()
+        };
+        if self.client.session.made_directories()
+            && let Some(entry) = self.create_early(creds, (dir, name), kind, child, early).await?
+        {
+            return Ok(entry);
+        }
+        self.make(creds, dir, name, Vec::new(), request).await
+    }
+
     /// Creates a file, FIFO, socket or device (mknod(2)). Errors: as for `mkdir`; `Invalid` for
     /// another type.
     pub async fn mknod(
@@ -50,6 +82,19 @@ impl Vfs {
             target: target.to_vec().into(),
             ..Default::default()
         };
+        let kind = Kind::Symlink;
+        let child = |dir: &Parent, ino, at| dir.new_symlink(creds, ino, target, at);
+        let early = |ReservedInode { ino, fence }, at| v1::SymlinkReq {
+            ino: ino.0,
+            fence: fence.0,
+            at,
+            ..request.clone()
+        };
+        if self.client.session.made_symlinks()
+            && let Some(entry) = self.create_early(creds, (dir, name), kind, child, early).await?
+        {
+            return Ok(entry);
+        }
         self.make(creds, dir, name, Vec::new(), request).await
     }
 
@@ -91,7 +136,7 @@ impl Vfs {
         self.make(creds, dir, name, vec![Key::Attr(ino)], request).await.map(Entry::for_once)
     }
 
-    pub(super) async fn make<Q>(
+    async fn make<Q>(
         &self,
         creds: &Credentials,
         dir: Ino,

@@ -109,6 +109,20 @@ impl Services {
         Ok(EntryRep { roomy: self.server.mutator.is_roomy(), ..entry_rep(&applied) })
     }
 
+    async fn make_symlink(&self, req: SymlinkReq) -> Result<EntryRep> {
+        let (name, target) = (name_of(&req.name)?, req.target.to_vec());
+        let link = op::Symlink { dir: ino_from(req.dir), name, target };
+        let mutation = if req.ino == 0 {
+            Mutation::new(link)
+        } else {
+            let (ino, at) = (ino_from(req.ino), time_from(req.at)?);
+            let drawn = Some((ino, Fence(req.fence)));
+            Mutation { drawn, ..Mutation::new(op::MakeSymlink { link, ino, at }) }
+        };
+        let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
+        Ok(EntryRep { roomy: self.server.mutator.is_roomy(), ..entry_rep(&applied) })
+    }
+
     async fn page(&self, req: &ReadDirReq, cookie: u64) -> Result<ReadDirRep> {
         let (caller, dir) = (self.caller(req), ino_from(req.dir));
         let reader = &self.server.reader;
@@ -236,14 +250,7 @@ impl Meta for Services {
 
     async fn symlink(&self, req: Request<SymlinkReq>) -> Answer<EntryRep> {
         let req = req.into_inner();
-        self.answer("symlink", req.identity(), async {
-            let (name, target) = (name_of(&req.name)?, req.target.to_vec());
-            let symlink = op::Symlink { dir: ino_from(req.dir), name, target };
-            Ok(entry_rep(
-                &self.server.mutator.mutate(self.caller(&req), Mutation::new(symlink)).await?,
-            ))
-        })
-        .await
+        self.answer("symlink", req.identity(), self.make_symlink(req)).await
     }
 
     async fn link(&self, req: Request<LinkReq>) -> Answer<EntryRep> {

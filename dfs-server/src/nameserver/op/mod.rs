@@ -65,7 +65,7 @@ pub use rmdir::Rmdir;
 pub use session::{close_session, keep_answer, open_session, record_loss};
 pub use setattr::SetAttributes;
 pub use setxattr::{SetXattr, XattrMode};
-pub use symlink::Symlink;
+pub use symlink::{MakeSymlink, Symlink};
 pub use transaction::{Change, Condition, Content, Expected, Transaction};
 pub use truncate::Truncate;
 pub use unlink::Unlink;

@@ -1,5 +1,6 @@
 //! Creates a symbolic link (symlink(2)).
 
+use super::commit::near;
 use super::intents::Intents;
 use super::node::NewNode;
 use super::{Context, Op, Outcome, Txn, Verdict, rules};
@@ -8,6 +9,7 @@ use dfs_core::attr::Kind;
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::limits::SYMLINK_MAX;
 use dfs_core::name::Name;
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Creates a symbolic link.
@@ -48,8 +50,44 @@ impl Op for Symlink {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        let node =
-            NewNode { link_target: &self.target, ..NewNode::new(Kind::Symlink, 0o777.into()) };
-        node.make(cx, txn, self.dir, &self.name)
+        self.node().make(cx, txn, self.dir, &self.name)
+    }
+}
+
+impl Symlink {
+    fn node(&self) -> NewNode<'_> {
+        NewNode { link_target: &self.target, ..NewNode::new(Kind::Symlink, 0o777.into()) }
+    }
+}
+
+/// A symbolic link that the client has already created locally
+/// (`docs/internals/design/delegated-directories.md`).
+#[derive(Clone, Debug)]
+pub struct MakeSymlink {
+    /// The link.
+    pub link: Symlink,
+    /// Its preallocated inode number.
+    pub ino: Ino,
+    /// The time of the local creation; clamped near the server's clock.
+    pub at: Timestamp,
+}
+
+impl Op for MakeSymlink {
+    fn verb(&self) -> &'static str {
+        self.link.verb()
+    }
+
+    fn intents(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
+        self.link.intents(cx, view)
+    }
+
+    fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
+        let verdict = self.link.check(cx, view)?;
+        rules::made_ahead(view, (self.ino, self.at)).map(|()| verdict)
+    }
+
+    fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
+        let made = Some((self.ino, near(self.at, txn.now)));
+        NewNode { made, ..self.link.node() }.make(cx, txn, self.link.dir, &self.link.name)
     }
 }

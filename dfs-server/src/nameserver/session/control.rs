@@ -112,6 +112,7 @@ impl Sessions {
             first_version: self.state.first_version,
             ordered_calls: true,
             made_directories: true,
+            made_symlinks: true,
             delegates,
             prefetches: true,
             defers_squashed: true,

@@ -95,7 +95,8 @@ fn hostile_names_are_refused_in_every_call_that_takes_one() {
                 CreateReq { dir, name: name.clone(), ..Default::default() }.into(),
                 MkdirReq { dir, name: name.clone(), ..Default::default() }.into(),
                 MknodReq { dir, name: name.clone(), kind, ..Default::default() }.into(),
-                SymlinkReq { caller: None, dir, name: name.clone(), target: "t".into() }.into(),
+                SymlinkReq { dir, name: name.clone(), target: "t".into(), ..Default::default() }
+                    .into(),
                 LinkReq { ino, dir, name: name.clone(), ..Default::default() }.into(),
                 UnlinkReq { dir, name: name.clone(), ..Default::default() }.into(),
                 RmdirReq { dir, name: name.clone(), ..Default::default() }.into(),

@@ -3,7 +3,7 @@
 use super::Kernel;
 use super::cache::{ANYHOW, Stat, dentry};
 use super::calls::{Outcome, code, now, serve, who};
-use dfs_client::vfs::{Found, RenameFlags};
+use dfs_client::vfs::{Entry, Found, RenameFlags};
 use dfs_core::attr::SetAttr;
 use dfs_core::name::Name;
 use dfs_core::range::Range;
@@ -83,14 +83,27 @@ impl Kernel {
 
     /// mkdir(2). Returns the new inode.
     pub async fn mkdir(&self, dir: Ino, name: &Name) -> Outcome<Ino> {
+        self.make(dir, name, self.vfs.mkdir(&who(), dir, name.as_bytes(), DIR_MODE.into())).await
+    }
+
+    /// symlink(2). Returns the new inode.
+    pub async fn symlink(&self, dir: Ino, name: &Name) -> Outcome<Ino> {
+        self.make(dir, name, self.vfs.symlink(&who(), dir, name.as_bytes(), b"target")).await
+    }
+
+    async fn make(
+        &self,
+        dir: Ino,
+        name: &Name,
+        request: impl Future<Output = Result<Entry>> + Send,
+    ) -> Outcome<Ino> {
         if code(self.walk(dir, name).await)?.is_some() {
             return Err(Code::Exists);
         }
         let locks = self.locks(dir);
         let _names = locks.inode.write().await;
         let epoch = self.cache().epoch;
-        let made = serve(self.vfs.mkdir(&who(), dir, name.as_bytes(), DIR_MODE.into())).await;
-        let entry = code(made)?;
+        let entry = code(serve(request).await)?;
         self.told(&entry).await;
         let ino = entry.attr.ino;
         let mut cache = self.cache();

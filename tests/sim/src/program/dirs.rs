@@ -1,6 +1,6 @@
 //! Subdirectories of homes, and directory listings.
 
-use super::{FILES, Place, Program, ended};
+use super::{FILES, Place, Program, SYMLINK, ended};
 use crate::history::Value;
 use dfs_core::{Code, Ino};
 
@@ -56,7 +56,7 @@ impl Program {
         let listed = self.kernel.list(dir).await;
         let line = self.history.end(from, &listed);
         let Ok(listed) = listed else { return };
-        for name in FILES {
+        for name in FILES.into_iter().chain([SYMLINK]) {
             let ino = listed.get(name).copied();
             self.saw(Place { dir, home, name }, from, ino, line);
         }

@@ -49,6 +49,18 @@ impl Program {
         }
     }
 
+    /// Creates a symbolic link, or removes it if it exists.
+    pub(super) async fn toggle_symlink(&self, at: Place<'_>) {
+        if self.stat(at).await.is_some() {
+            return self.unlink(at).await;
+        }
+        let from = self.begin(format!("symlink {at}"));
+        let making = self.history.write(&self.machine, at.register(), Value::Some);
+        let made = self.kernel.symlink(at.dir, &at.name()).await;
+        let line = self.history.end(from, made);
+        ended(making, &made.map(drop), made.map_or(Value::Some, Value::Inode), line);
+    }
+
     /// Exclusively creates a name that other programs may create concurrently.
     pub(super) async fn race(&self, dir: Ino, home: &str) {
         let moment = crate::machine::time().as_millis() / RACE_MS;
@@ -106,7 +118,7 @@ impl Program {
     }
 }
 
-/// The default mode of a new file or directory counts as the register's initial value.
+/// The default mode of a new file, directory or link counts as the register's initial value.
 fn mode(bits: u32) -> Value {
-    if [MODE, DIR_MODE].contains(&bits) { Value::Nothing } else { Value::Bits(bits) }
+    if [MODE, DIR_MODE, 0o777].contains(&bits) { Value::Nothing } else { Value::Bits(bits) }
 }

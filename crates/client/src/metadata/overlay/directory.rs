@@ -26,7 +26,7 @@ impl Metadata {
         self.cache().confirm_mkdir(stamp, mark, dir, name, attr, now)
     }
 
-    /// Undoes a refused mkdir. Returns what the kernel must invalidate.
+    /// Undoes a refused mkdir or symlink. Returns what the kernel must invalidate.
     pub fn undo_mkdir(&self, dir: Ino, name: &Name, ino: Ino) -> Stale {
         let (now, mut stale) = (self.clock.now(), Stale::default());
         let mut cache = self.cache();

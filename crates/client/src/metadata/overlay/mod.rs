@@ -19,7 +19,7 @@ pub use links::Naming;
 pub(crate) use parent::{NewInode, Parent};
 
 impl Metadata {
-    /// Creates a file or directory ahead of the server, if `dir` is delegated and has no extended
+    /// Creates an inode ahead of the server, if `dir` is delegated and has no extended
     /// attributes, and the name is free. `child` derives the attributes from the directory's, or
     /// declines. Replies about it are ignored until [`Self::confirm_create`] or
     /// [`Self::undo_create`], or their counterparts for directories.
@@ -183,7 +183,9 @@ impl Cache {
         if directory {
             self.found_empty(attr.ino);
         } else {
-            self.unconfirmed.files.insert(attr.ino, attr.clone());
+            if attr.kind == Kind::File {
+                self.unconfirmed.files.insert(attr.ino, attr.clone());
+            }
             home = self.dirs.peek(&dir).and_then(|known| Some((dir, known.delegated?)));
         }
         let xattrs = attr.has_xattrs.then(|| xattrs.into());

@@ -8,6 +8,7 @@ use crate::metadata::cache::Cache;
 use crate::metadata::{Metadata, Xattrs};
 use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials};
 use dfs_core::attr::{Attr, Kind, NewMode};
+use dfs_core::limits::SYMLINK_MAX;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, new_inode};
 
@@ -71,6 +72,20 @@ impl Parent {
         let xattrs = new_inode::inherit_acl(&mut attr, default);
         attr.has_xattrs = !xattrs.is_empty();
         Some(NewInode { attr, xattrs })
+    }
+
+    /// Like [`new_child`](Self::new_child), for a symbolic link, which inherits no ACL.
+    pub(crate) fn new_symlink(
+        &self,
+        who: &Credentials,
+        ino: Ino,
+        target: &[u8],
+        at: Timestamp,
+    ) -> Option<NewInode> {
+        let is_valid = (1..=SYMLINK_MAX).contains(&target.len()) && !target.contains(&0);
+        let attr = new_inode::child(ino, Kind::Symlink, 0o777, &self.attr, who, at);
+        let attr = Attr { size: target.len() as u64, link_target: target.to_vec(), ..attr };
+        (is_valid && self.may_change(who)).then_some(NewInode { attr, xattrs: Vec::new() })
     }
 }
 
