@@ -3,7 +3,7 @@
 use dfs_server::app::cli::{self, Command};
 use dfs_server::cluster::rebuild;
 use dfs_server::maintenance::moving::{from_database, reactivate, to_database};
-use dfs_server::maintenance::restore;
+use dfs_server::maintenance::{extract, restore};
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -13,6 +13,7 @@ fn main() -> ExitCode {
     let options = match cli::parse(std::env::args_os().skip(1)) {
         Ok(Command::Serve(options)) => options,
         Ok(Command::Restore { from, to }) => return checked(restore::run(&from, &to)),
+        Ok(Command::Extract { from, path, to }) => return checked(extract::run(&from, &path, &to)),
         Ok(Command::Verify(backup)) => return checked(restore::run_verify(&backup)),
         Ok(Command::Salvage(data)) => return print(dfs_server::maintenance::salvage::run(&data)),
         Ok(Command::Security(command)) => {

@@ -3,6 +3,7 @@
 use dfs_tests::server::Server;
 use dfs_tests::{programs, shell, wait, world};
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -55,5 +56,18 @@ fn backup_includes_closed_files_and_mounts_see_the_restore() {
         std::fs::write(a.at("3/in/5"), "again").unwrap();
         assert_eq!(std::fs::read_to_string(b.at("3/in/5")).unwrap(), "again");
         w.say("12 directories are restored under two mounts");
+    });
+}
+
+#[test]
+fn backup_path_restores_special_files() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().start();
+        let mount = w.mount(&server, "a");
+        shell::script(LIMIT, mount.path(), "mkdir dir; mkfifo -m 640 dir/fifo");
+        let (backup, copy) = (w.dir().join("backup"), w.dir().join("copy"));
+        dfs(&server, "backup", &[&backup]);
+        dfs(&server, "restore", &[&backup, &copy, Path::new("--path=/dir")]);
+        assert_eq!(std::fs::metadata(copy.join("fifo")).unwrap().mode(), 0o010_640);
     });
 }

@@ -145,6 +145,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/storeserver/deletions.rs",
             "crates/client/src/cache/index.rs",
             "crates/cli/src/backup/history.rs",
+            "proto/src/backup/delta.rs",
             "crates/cli/src/sync/journal.rs",
         ],
     ),

@@ -47,7 +47,8 @@ Local files that sync deletes or replaces are kept for 30 days: see --kept and -
 
 const BACKUP_HELP: &str = "\
 Running it again updates the backup; it exits with 1 if anything was skipped or is corrupt.
-`dfs restore` creates a data directory from a backup.";
+Earlier backups are kept in DIR/generations while any --keep option selects them.
+`dfs restore` creates a data directory from a backup, or extracts one path.";
 
 /// Copy and manage files on a dfs server without mounting it, and monitor and maintain the server
 #[derive(Debug, Parser)]
@@ -125,7 +126,7 @@ pub enum Command {
     /// Create or update a consistent backup of a running server
     #[command(after_help = BACKUP_HELP)]
     Backup(Backup),
-    /// Create a data directory from a backup, verifying all checksums
+    /// Create a data directory from a backup, or extract one path, verifying all checksums
     Restore(Restore),
     /// Check a running server for corruption; exit with 1 if any is found
     Fsck(Fsck),

@@ -178,6 +178,7 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result
         Command::Locks(args) => command::locks::run(&client().await?, here, args).await,
         Command::Stores(args) => stores::run(&client().await?, args).await,
         Command::Backup(args) if args.verify => backup::verify(args),
+        Command::Backup(args) if args.list => backup::list(args),
         Command::Backup(args) => backup::run(&client().await?, args).await,
         Command::Restore(args) => backup::restore(args),
         Command::Fsck(args) => maintenance::fsck(&client().await?, args).await,

@@ -93,6 +93,15 @@ pub enum Command {
         /// The new data directory.
         to: PathBuf,
     },
+    /// Copy one file or directory of a backup to local files.
+    Extract {
+        /// The backup.
+        from: PathBuf,
+        /// The path in the backed-up file system.
+        path: PathBuf,
+        /// The local path to create.
+        to: PathBuf,
+    },
     /// Rebuild lost metadata from the file stores.
     Rebuild(crate::cluster::rebuild::Request),
     /// Let servers use the source of a move again: a data directory or a connection string.

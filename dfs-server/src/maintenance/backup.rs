@@ -21,6 +21,7 @@ use dfs_proto::object_file;
 use dfs_proto::v1::BackupFile;
 use std::fs::File;
 use std::io::{self, Cursor, Read};
+use std::path::Path;
 use std::sync::Arc;
 
 /// The contents of a file to send, and a description if it is corrupt.
@@ -130,6 +131,11 @@ impl Backup {
             BackupFile { path: path.into(), bytes, fixed: false }
         });
         Ok(objects.chain(others))
+    }
+
+    /// The copy of the metadata, which does not change.
+    pub fn metadata_path(&self) -> &Path {
+        self.metadata.path()
     }
 
     /// Opens the file with this number. An object that cannot be read is empty. Fails with

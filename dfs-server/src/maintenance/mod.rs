@@ -8,6 +8,7 @@ pub mod availability;
 pub mod backup;
 pub mod check;
 pub mod contents;
+pub mod extract;
 pub mod health;
 pub mod import;
 pub mod moving;

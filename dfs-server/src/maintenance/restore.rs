@@ -15,6 +15,7 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::Path;
+use tempfile::TempDir;
 
 /// The result of checking a backup.
 #[derive(Debug)]
@@ -95,10 +96,16 @@ pub async fn restore(from: &Path, to: &Path) -> Result<Restored> {
     Ok(restored)
 }
 
-/// Checks a backup as [`restore`] does. Opening a database writes to it, so the metadata is copied
-/// to a temporary directory; the objects are read in place through symbolic links.
+/// Checks a backup as [`restore`] does.
 pub async fn verify(backup: &Path) -> Result<Restored> {
     let _held = datadir::hold(backup)?;
+    let view = writable_view(backup)?;
+    check(backup, view.path()).await
+}
+
+/// Opening a database writes to it, so the metadata is copied to a temporary directory. The objects
+/// are read in place through symbolic links.
+pub(super) fn writable_view(backup: &Path) -> Result<TempDir> {
     require_metadata(backup)?;
     let backup = &std::path::absolute(backup).map_err(cannot("resolve", backup))?;
     let private = Permissions::from_mode(0o700);
@@ -115,7 +122,7 @@ pub async fn verify(backup: &Path) -> Result<Restored> {
         let link = objects.join(name);
         symlink(backup.join(OBJECTS).join(name), &link).map_err(cannot("create", &link))?;
     }
-    check(backup, temp.path()).await
+    Ok(temp)
 }
 
 /// Without this check, a backup that lost its database would restore as an empty file system.
@@ -148,7 +155,7 @@ async fn check(backup: &Path, copy: &Path) -> Result<Restored> {
 }
 
 /// Compares the metadata with its checksum in the manifest. Earlier releases wrote no manifest.
-fn check_manifest(backup: &Path, metadata: &Path) -> Result<Option<&'static str>> {
+pub(super) fn check_manifest(backup: &Path, metadata: &Path) -> Result<Option<&'static str>> {
     let path = backup.join(layout::MANIFEST);
     let manifest = match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -200,7 +207,7 @@ fn make_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).recursive(true).create(path)
 }
 
-fn cannot(attempt: &str, path: &Path) -> impl Fn(io::Error) -> FsError + use<> {
+pub(super) fn cannot(attempt: &str, path: &Path) -> impl Fn(io::Error) -> FsError + use<> {
     let attempt = format!("{attempt} {}", path.display());
     move |error| disk::failed(&attempt, &error)
 }

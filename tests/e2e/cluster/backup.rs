@@ -33,6 +33,11 @@ fn backup_with_postgresql_restores_into_a_new_database_and_continues() {
         let _old_store = store(w, &old, "store");
         await_health(&old);
         write(&w.mount(&old, "a"), "files", 1);
+        succeeds(&old, "backup bk");
+        let update = String::from_utf8(dfs(w.dir(), &old, "backup bk").stdout).unwrap();
+        let (new, unit) = update.split_once(", ").unwrap().1.split_once(' ').unwrap();
+        let is_small = unit.starts_with("KiB") && new.parse::<f64>().unwrap() < 8.0;
+        assert!(unit.starts_with("B ") || is_small, "{update}");
         for line in ["scrub", "backup bk", "backup --verify bk", "restore bk restored"] {
             succeeds(&old, line);
         }

@@ -17,7 +17,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Where a previous generation is assembled.
+/// The directory of the generations.
+pub const GENERATIONS: &str = "generations";
+/// Where a copy of the backup is assembled.
 const PARTIAL: &str = "previous-incomplete";
 
 /// A locked backup directory.
@@ -74,13 +76,20 @@ impl Directory {
         }
         let staging = root.join(BACKUP);
         make_dir(&staging).map_err(failed(&staging))?;
-        let lock = lock(root)?;
+        let busy =
+            || Failure::new(text::shown(root), "a server or another backup uses this directory");
+        let lock = try_lock(root)?.ok_or_else(busy)?;
         // The staged files of an interrupted run.
-        for name in names_in(&staging)?.iter().filter(|name| name.parse::<u64>().is_ok()) {
+        for name in names_in(&staging)?.iter().filter(|name| is_staged(name)) {
             fs::remove_file(staging.join(name)).map_err(failed(&staging))?;
         }
         sync(root.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")))?;
         Ok(Directory { root: root.to_path_buf(), _lock: lock, staged: 0 })
+    }
+
+    /// The location of the backup.
+    pub fn root(&self) -> &Path {
+        &self.root
     }
 
     /// The location of a file of the backup.
@@ -109,11 +118,22 @@ impl Directory {
 
     /// Creates an empty staged file that is destined for `path`.
     pub fn create(&mut self, path: &str) -> Result<(Staged, File)> {
-        self.staged += 1;
-        let temp = self.root.join(BACKUP).join(self.staged.to_string());
+        let temp = self.next_temp();
         let file = File::options().write(true).create_new(true).mode(0o600).open(&temp);
         let file = file.map_err(failed(&temp))?;
         Ok((Staged { temp, path: path.into() }, file))
+    }
+
+    /// Stages a hard link to the backup's file `original`.
+    pub fn stage_link(&mut self, path: &str, original: &str) -> Result<Staged> {
+        let temp = self.next_temp();
+        fs::hard_link(self.at(original), &temp).map_err(failed(&self.at(path)))?;
+        Ok(Staged { temp, path: path.into() })
+    }
+
+    fn next_temp(&mut self) -> PathBuf {
+        self.staged += 1;
+        self.root.join(BACKUP).join(self.staged.to_string())
     }
 
     /// Stages a file with these contents.
@@ -153,6 +173,15 @@ impl Directory {
     /// Keeps the current metadata and these objects as a backup of their own in a new directory
     /// `previous-N`, and returns its path. Nothing ever removes it.
     pub fn preserve(&self, objects: impl Iterator<Item = ObjectName>) -> Result<PathBuf> {
+        let mut names = (1_u64..).map(|number| self.at(&format!("previous-{number}")));
+        let place = names.find(|place| fs::symlink_metadata(place).is_err());
+        let place = place.expect("a directory has fewer than 2^64 entries");
+        self.copy_to(&place, objects).map(|()| place)
+    }
+
+    /// Atomically and durably creates the backup `place` from the current metadata and these
+    /// objects.
+    pub fn copy_to(&self, place: &Path, objects: impl Iterator<Item = ObjectName>) -> Result<()> {
         let partial = self.at(PARTIAL);
         if partial.exists() {
             // An interrupted run left it, before it changed any of the originals.
@@ -176,13 +205,20 @@ impl Directory {
                 copy(&self.at(path), &new)?;
             }
         }
+        // A restore locks this file, which keeps a generation from being deleted meanwhile.
+        try_lock(&partial)?;
         dirs.iter().try_for_each(|dir| sync(dir))?;
-        let mut names = (1_u64..).map(|number| self.at(&format!("previous-{number}")));
-        let place = names.find(|place| fs::symlink_metadata(place).is_err());
-        let place = place.expect("a directory has fewer than 2^64 entries");
-        fs::rename(&partial, &place).map_err(failed(&place))?;
-        sync(&self.root).map(|()| place)
+        let mut parents = BTreeSet::new();
+        make_parents(&self.root, place, &mut parents).map_err(failed(place))?;
+        fs::rename(&partial, place).map_err(failed(place))?;
+        parents.iter().try_for_each(|dir| sync(dir))
     }
+}
+
+/// Staged files have numbers as names, to which SQLite adds suffixes.
+fn is_staged(name: &str) -> bool {
+    let number = ["-wal", "-shm", "-journal"].iter().find_map(|suffix| name.strip_suffix(suffix));
+    number.unwrap_or(name).parse::<u64>().is_ok()
 }
 
 /// A subdirectory named `backup` is not enough: many directories have one.
@@ -197,7 +233,8 @@ fn is_empty_or_backup(root: &Path) -> Result<bool> {
         return Ok(true);
     }
     // A first run that was interrupted. It creates the lock before it stages anything.
-    let is_ours = |name: &String| [BACKUP, LOCK, OBJECTS, METADATA, SECURITY].contains(&&**name);
+    let is_ours =
+        |name: &String| [BACKUP, LOCK, OBJECTS, METADATA, SECURITY, GENERATIONS].contains(&&**name);
     let has_lock = names.iter().any(|name| name == LOCK);
     Ok(match has_lock {
         true => names.iter().all(is_ours),
@@ -205,21 +242,20 @@ fn is_empty_or_backup(root: &Path) -> Result<bool> {
     })
 }
 
-fn lock(root: &Path) -> Result<File> {
+/// Locks a backup; `None` if another process uses it.
+pub fn try_lock(root: &Path) -> Result<Option<File>> {
     let path = root.join(LOCK);
     let file = File::options().create(true).append(true).mode(0o600).open(&path);
     let file = file.map_err(failed(&path))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => {
-            Err(Failure::new(text::shown(root), "a server or another backup uses this directory"))
-        }
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => Err(Failure::of_local(&path, &error)),
     }
 }
 
 /// The names in a directory; none if it does not exist.
-fn names_in(dir: &Path) -> Result<Vec<String>> {
+pub fn names_in(dir: &Path) -> Result<Vec<String>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(failed(dir))?,
@@ -245,9 +281,12 @@ fn make_parents(root: &Path, place: &Path, unsynced: &mut BTreeSet<PathBuf>) -> 
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::copy(from, to).map_err(failed(to))?;
+    // The time only names the backup, and some disks refuse to set it.
+    let _ = fs::metadata(from).and_then(|old| File::open(to)?.set_modified(old.modified()?));
     sync(to)
 }
 
-fn sync(path: &Path) -> Result<()> {
+/// Makes a file or the entries of a directory durable.
+pub fn sync(path: &Path) -> Result<()> {
     File::open(path).and_then(|file| file.sync_all()).map_err(failed(path))
 }

@@ -6,11 +6,11 @@
 use super::directory::{Directory, failed};
 use crate::failure::{Failure, Result};
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
+use dfs_proto::backup::delta::immutable_uri;
 use dfs_proto::backup::{self as layout, Manifest};
 use rusqlite::{Connection, OpenFlags};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 const CHECKPOINTS: &str = "SELECT substr(name, 9), value FROM number WHERE name GLOB 'history.*'";
@@ -83,7 +83,7 @@ fn is_complete(backup: &Directory) -> Result<bool> {
 impl Metadata {
     fn open(path: &Path) -> rusqlite::Result<Metadata> {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
-        let connection = Connection::open_with_flags(uri(path), flags)?;
+        let connection = Connection::open_with_flags(immutable_uri(path), flags)?;
         let key = "SELECT value FROM config WHERE name = 'cookie_key'";
         let id = FileSystemId::of_key(&connection.query_row(key, (), |row| row.get(0))?);
         let checkpoints = connection
@@ -103,16 +103,9 @@ impl Metadata {
     }
 
     fn has_older_inode(&self, old: &Path) -> rusqlite::Result<bool> {
-        self.connection.execute("ATTACH ?1 AS old", [uri(old)])?;
+        self.connection.execute("ATTACH ?1 AS old", [immutable_uri(old)])?;
         self.connection.prepare(OLDER_INODE)?.exists(())
     }
-}
-
-/// `immutable` keeps SQLite from creating files next to the database.
-fn uri(path: &Path) -> String {
-    let escaped: String =
-        path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
-    format!("file:{escaped}?immutable=1")
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! `dfs backup` and `dfs restore`: a consistent copy of everything that a server stores.
 
 mod directory;
+mod generations;
 mod history;
+mod retention;
 mod update;
 
 use crate::client::Client;
@@ -11,6 +13,7 @@ use crate::output::Output;
 use crate::text;
 use crate::transfer::joined;
 use clap::Args;
+use retention::Keep;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
@@ -22,14 +25,22 @@ pub struct Backup {
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
     /// Only verify the backup's checksums; needs no running server
-    #[arg(long, conflicts_with_all = ["repair", "force"])]
+    #[arg(long, conflicts_with_all = ["repair", "force", "Keep"])]
     pub verify: bool,
+    /// Only list the generations and the retention rule; needs no running server
+    #[arg(long, conflicts_with_all = ["verify", "repair", "force", "Keep"])]
+    pub list: bool,
+    /// With --list: print JSON
+    #[arg(long, requires = "list", conflicts_with_all = ["verify", "repair", "force", "Keep"])]
+    pub json: bool,
     /// Also verify the data already in the backup, and replace corrupt objects
     #[arg(long)]
     pub repair: bool,
     /// Accept another file system or an earlier state; the old backup is kept in DIR/previous-N
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    pub keep: Keep,
 }
 
 /// `dfs restore`
@@ -37,16 +48,32 @@ pub struct Backup {
 pub struct Restore {
     /// Backup directory; it is not modified
     pub backup: PathBuf,
-    /// Data directory to create, for `dfs-server --data`
+    /// Data directory to create, for `dfs-server --data`; with --path, the file or directory to create
     #[arg(value_name = "NEW_DIR")]
     pub dir: PathBuf,
+    /// Extract only this file or directory, as ordinary local files
+    #[arg(long, value_name = "PATH")]
+    pub path: Option<PathBuf>,
+    /// Use this generation from `dfs backup --list` instead of the newest backup
+    #[arg(long, value_name = "NAME")]
+    pub generation: Option<String>,
 }
 
 /// Executes `dfs-server`, which knows the format of the metadata.
 pub fn restore(args: &Restore) -> Result<()> {
-    let args =
-        ["--restore".as_ref(), args.backup.as_os_str(), "--data".as_ref(), args.dir.as_os_str()];
-    mount::exec_program("dfs-server", &args.map(OsString::from))
+    let backup = match &args.generation {
+        Some(name) => generations::find(&args.backup, name)?,
+        None => args.backup.clone(),
+    };
+    let mut words: Vec<OsString> =
+        vec!["--restore".into(), backup.into(), "--data".into(), args.dir.clone().into()];
+    words.extend(args.path.iter().flat_map(|path| ["--path".into(), path.into()]));
+    mount::exec_program("dfs-server", &words)
+}
+
+/// Prints the generations of a backup.
+pub fn list(args: &Backup) -> Result<()> {
+    generations::list(&args.dir, args.json)
 }
 
 /// Executes `dfs-server`, as [`restore`] does.
@@ -64,6 +91,9 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
     for problem in summary.problems {
         let hint = "`dfs scrub` names the affected files";
         complaints.add(Failure::new("damaged at the server", problem).hint(hint))?;
+    }
+    if let Some(failure) = summary.unpruned {
+        complaints.add(failure)?;
     }
     let mut out = Output::new();
     if let Some(previous) = summary.previous {

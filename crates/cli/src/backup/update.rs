@@ -1,24 +1,28 @@
 //! Updates a backup so that it never gets worse.
 //!
 //! The order is: stage the metadata, compare its history with the backup's, install verified
-//! objects, install the metadata, remove objects that it does not refer to. The directory is a
-//! complete backup after every step. An update that may lose something keeps the previous backup.
+//! objects, keep the old state as a generation, install the metadata, remove objects that it does
+//! not refer to, delete expired generations. The directory is a complete backup after every step.
+//! An update that may lose something keeps the previous backup for good.
 
 use super::Backup as Options;
 use super::directory::{Directory, Staged, failed};
-use super::history;
+use super::retention::{Rule, Time};
+use super::{generations, history};
 use crate::client::{Client, Snapshot};
 use crate::failure::{Failure, Result};
 use crate::progress::Progress;
 use crate::text;
 use dfs_core::data_dir::{BACKUP, LOCK};
 use dfs_core::extent::ObjectName;
+use dfs_proto::backup::delta::Database;
 use dfs_proto::backup::{self as layout, Manifest, object_at, object_path};
 use dfs_proto::object_file;
 use dfs_proto::v1::BackupFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{BufReader, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use tokio::runtime::Handle;
 
@@ -40,6 +44,8 @@ pub struct Summary {
     pub previous: Option<PathBuf>,
     /// Everything that the server could not supply intact.
     pub problems: Vec<String>,
+    /// Why expired generations may remain although the update is complete.
+    pub unpruned: Option<Failure>,
 }
 
 struct Update<'a> {
@@ -53,6 +59,8 @@ struct Update<'a> {
     /// Corrupt objects of which the backup has no copy. Their intact blocks are better than
     /// nothing, but they are installed only together with the manifest that lists them.
     salvaged: Vec<Staged>,
+    /// The corrupt objects that were replaced, with the inode numbers of their old files.
+    replaced: Vec<(ObjectName, u64)>,
     summary: Summary,
 }
 
@@ -71,8 +79,9 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
     if let Some(file) = files.iter().find(|file| !is_inside(&file.path)) {
         return Err(Failure::new(&file.path, "the server sent an invalid path"));
     }
-    let (salvaged, summary) = (Vec::new(), Summary::default());
-    let mut update = Update { runtime, directory, snapshot, existing, intact, salvaged, summary };
+    let (salvaged, replaced, summary) = (Vec::new(), Vec::new(), Summary::default());
+    let mut update =
+        Update { runtime, directory, snapshot, existing, intact, salvaged, replaced, summary };
     update.summary.all_bytes = files.iter().map(|file| file.bytes).sum();
     let staged = update.stage_metadata(&files, secured)?;
     let metadata = staged.iter().find(|staged| staged.path == layout::METADATA);
@@ -89,18 +98,37 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
         update.intact.clear();
     }
     let metadata_crc = File::open(metadata).and_then(layout::checksum).map_err(failed(metadata))?;
+    let time = generations::stamp(&update.directory, metadata);
+    let rule = generations::update_rule(&mut update.directory, options.keep)?;
     update.fetch_objects(&files)?;
+    for (object, corrupt) in std::mem::take(&mut update.replaced) {
+        generations::share_repair(&mut update.directory, object, corrupt)?;
+    }
     let (referenced, defects) = update.assess(&files);
     let known: BTreeSet<_> = old.iter().flat_map(|old| &old.defects).collect();
     if defects.iter().any(|defect| !known.contains(defect)) {
         // The previous backup may have an intact older version of the affected files.
         update.preserve()?;
     }
+    if rule != Some(Rule::NONE) {
+        update.archive(old.as_ref())?;
+    }
     update.commit(staged, &Manifest { identity, metadata_crc, defects })?;
     for object in update.existing.keys().filter(|object| !referenced.contains(object)) {
         update.directory.remove_object(*object)?;
     }
+    update.summary.unpruned = prune(&update.directory, rule, time).err();
     Ok(update.summary)
+}
+
+fn prune(directory: &Directory, rule: Option<Rule>, now: Time) -> Result<()> {
+    let rule = rule.ok_or_else(|| {
+        let hint = "the backup was updated and no generation was deleted; pass all four --keep \
+                    options to set the rule again";
+        let path = directory.at(generations::RULE);
+        Failure::new(text::shown(&path), "the retention rule is missing or corrupt").hint(hint)
+    })?;
+    generations::prune(directory, rule, now)
 }
 
 /// The objects that are intact according to the manifest or, without one, their checksums.
@@ -134,6 +162,12 @@ impl Update<'_> {
         let mut staged = Vec::new();
         let others = (0..).zip(files).filter(|(_, file)| object_at(&file.path).is_none());
         for (number, file) in others {
+            if file.path == layout::METADATA
+                && let Some(metadata) = self.stage_by_delta()?
+            {
+                staged.push(metadata);
+                continue;
+            }
             self.snapshot.request(vec![number]);
             let (temp, mut out) = self.directory.create(&file.path)?;
             let progress = Progress::with_total(file.bytes);
@@ -152,6 +186,24 @@ impl Update<'_> {
             staged.push(stage(layout::FORMAT, layout::FORMAT_SECURED)?);
         }
         Ok(staged)
+    }
+
+    /// Builds the new metadata from the backup's and the rows that differ. `None` if that is not
+    /// possible for any reason but a failed transfer.
+    fn stage_by_delta(&mut self) -> Result<Option<Staged>> {
+        let old = Database::open(&self.directory.at(layout::METADATA)).ok();
+        let Some(old) = old.filter(|_| self.snapshot.offers_delta) else { return Ok(None) };
+        let Ok(digests) = old.digests() else { return Ok(None) };
+        self.summary.new_bytes += digests.len() as u64;
+        self.snapshot.request_delta(digests.into());
+        let (delta, mut out) = self.directory.create(layout::METADATA)?;
+        let file = BackupFile { path: layout::METADATA.into(), bytes: u64::MAX, fixed: false };
+        if self.receive(&file, &mut out, &Progress::none())? == 0 {
+            return Ok(None);
+        }
+        let mut delta = BufReader::new(File::open(delta.temp()).map_err(failed(delta.temp()))?);
+        let (new, _) = self.directory.create(layout::METADATA)?;
+        Ok(old.apply_delta(&mut delta, new.temp()).is_ok().then_some(new))
     }
 
     /// Writes the next requested file to `out` and returns its length.
@@ -223,7 +275,11 @@ impl Update<'_> {
             return Ok(None);
         }
         let was_corrupt = self.intact.insert(object) && had_copy;
-        self.summary.repaired += u64::from(was_corrupt && self.summary.previous.is_none());
+        if was_corrupt && self.summary.previous.is_none() {
+            self.summary.repaired += 1;
+            let old = fs::symlink_metadata(self.directory.at(&path));
+            self.replaced.extend(old.map(|old| (object, old.ino())));
+        }
         self.directory.stage(&path, bytes).map(Some)
     }
 
@@ -255,6 +311,18 @@ impl Update<'_> {
     fn preserve(&mut self) -> Result<()> {
         if self.summary.previous.is_none() && self.directory.at(layout::METADATA).exists() {
             self.summary.previous = Some(self.directory.preserve(self.existing.keys().copied())?);
+        }
+        Ok(())
+    }
+
+    /// Keeps the previous backup as a generation, unless it is kept already or there is none. One
+    /// with corrupt metadata is not kept, because it would displace an intact generation.
+    fn archive(&self, manifest: Option<&Manifest>) -> Result<()> {
+        let crc = File::open(self.directory.at(layout::METADATA)).and_then(layout::checksum);
+        let is_intact = crc.is_ok_and(|crc| manifest.is_none_or(|old| old.metadata_crc == crc));
+        let is_complete = self.directory.at(layout::FORMAT).exists();
+        if is_intact && is_complete && self.summary.previous.is_none() {
+            generations::archive(&self.directory, self.existing.keys().copied())?;
         }
         Ok(())
     }

@@ -16,6 +16,8 @@ use tonic::Streaming;
 
 /// Maximum number of files requested in one message.
 const FILES_PER_REQUEST: usize = 1000;
+/// Maximum number of bytes of digests in one message.
+const DIGEST_BYTES_PER_REQUEST: usize = 32 << 10;
 
 /// A consistent snapshot of a server's data directory. The server keeps it until this is dropped.
 pub struct Snapshot {
@@ -25,6 +27,8 @@ pub struct Snapshot {
     pub files: Vec<BackupFile>,
     /// Descriptions of the data that is missing or corrupt on the server.
     pub damaged: Vec<String>,
+    /// Whether the server supports [`Snapshot::request_delta`].
+    pub offers_delta: bool,
 }
 
 /// A chunk of a file.
@@ -90,12 +94,18 @@ impl Client {
             let _ = requests.try_send(first);
             let replies = self.maintenance.clone().backup(ReceiverStream::new(asked)).await;
             let replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
-            let mut snapshot =
-                Snapshot { requests, replies, files: Vec::new(), damaged: Vec::new() };
+            let mut snapshot = Snapshot {
+                requests,
+                replies,
+                files: Vec::new(),
+                damaged: Vec::new(),
+                offers_delta: false,
+            };
             loop {
                 let part = snapshot.next().await?;
                 snapshot.files.extend(part.files);
                 if part.listed {
+                    snapshot.offers_delta = part.offers_delta;
                     return Ok(snapshot);
                 }
             }
@@ -119,6 +129,20 @@ impl Snapshot {
         tokio::spawn(async move {
             for files in files.chunks(FILES_PER_REQUEST) {
                 let request = BackupReq { files: files.to_vec(), ..BackupReq::default() };
+                if ask.send(request).await.is_err() {
+                    return;
+                }
+            }
+        });
+    }
+
+    /// Requests the delta from the metadata with these digests. It arrives like a file.
+    pub fn request_delta(&self, mut rest: Bytes) {
+        let ask = self.requests.clone();
+        tokio::spawn(async move {
+            while !rest.is_empty() {
+                let digests = rest.split_to(rest.len().min(DIGEST_BYTES_PER_REQUEST));
+                let request = BackupReq { digests, delta: rest.is_empty(), ..BackupReq::default() };
                 if ask.send(request).await.is_err() {
                     return;
                 }

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 /// Large enough to be stored in an object.
 pub const LARGE: usize = 200_000;
+/// Creates a backup that keeps no generations.
+const WITHOUT_GENERATIONS: &str = "backup bk --keep-last 0 --keep-daily 0 --keep-weekly 0";
 
 /// The files below `dir` that hold an object filled with `byte`.
 pub fn objects_of(dir: &Path, byte: u8) -> Vec<PathBuf> {
@@ -63,7 +65,7 @@ fn backup_keeps_its_copy_of_data_that_the_server_lost() {
     for (path, byte) in [("/missing", b'a'), ("/short", b'b'), ("/replaced", b'c')] {
         world.put_large(path, byte);
     }
-    world.ok("backup bk");
+    world.ok(WITHOUT_GENERATIONS);
     fs::remove_file(world.object("data", b'a')).unwrap();
     let short = fs::File::options().write(true).open(world.object("data", b'b')).unwrap();
     short.set_len(1000).unwrap();
@@ -141,7 +143,7 @@ fn backup_refuses_a_server_that_went_back_in_time() {
 fn backup_leaves_unrelated_files_alone() {
     let world = World::new();
     world.put_large("/file", b'a');
-    world.ok("backup bk");
+    world.ok(WITHOUT_GENERATIONS);
     let leaf = world.object("bk", b'a').with_file_name("notes");
     let own = ["bk/notes", "bk/keys/own", "bk/backup/notes", "bk/objects/1.2.3", "home/backup/1"];
     let own = Vec::from_iter(own.map(|path| world.folder.join(path)).into_iter().chain([leaf]));

@@ -74,6 +74,7 @@ fn backup_of_a_secured_cluster_restores_into_a_new_cluster() {
     cluster.kill_store(0);
     flip_bit(&cluster.stores[1].object("data", b'a'));
     cluster.names.ok("backup bk");
+    assert!(cluster.names.transferred("bk") < 32 << 10);
     let folder = World::without_server();
     cluster.names.ok(&format!("restore bk {}/data", folder.folder.display()));
     drop(cluster);

@@ -2,6 +2,8 @@
 
 mod attributes;
 mod backup;
+mod backup_generations;
+mod backup_paths;
 mod backup_safety;
 mod certificates;
 mod cluster;

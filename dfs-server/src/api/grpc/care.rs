@@ -10,10 +10,11 @@ use crate::maintenance::health;
 use crate::maintenance::storage::Storage;
 use dfs_core::limits::{CHUNK, READDIR_PAGE};
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::backup::delta::{DIGESTS_BYTES_MAX, Database};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::care_server::Care;
 use dfs_proto::v1::*;
-use std::io::Read;
+use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,6 +36,21 @@ impl<T> Replies<T> {
     async fn send(&self, reply: T) -> Result<()> {
         let gone = |_| FsError::new(Code::Interrupted, "the client has disconnected");
         self.0.send(Ok(reply)).await.map_err(gone)
+    }
+}
+
+/// Sends the bytes as parts of a file. Blocks the thread while the queue is full.
+impl Write for Replies<BackupRep> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let data = &bytes[..bytes.len().min(CHUNK)];
+        let crc = crc32c::crc32c(data);
+        let part = BackupRep { data: data.to_vec().into(), crc, ..BackupRep::default() };
+        self.0.blocking_send(Ok(part)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -96,8 +112,17 @@ impl Services {
                 replies.send(BackupRep { files, ..BackupRep::default() }).await?;
             }
         }
-        replies.send(BackupRep { files, listed: true, ..BackupRep::default() }).await?;
+        let last = BackupRep { files, listed: true, offers_delta: true, ..BackupRep::default() };
+        replies.send(last).await?;
+        let mut digests = Vec::new();
         while let Some(request) = next(&mut asked).await? {
+            if digests.len() + request.digests.len() > DIGESTS_BYTES_MAX {
+                return Err(FsError::new(Code::Invalid, "the client sent too many digests"));
+            }
+            digests.extend_from_slice(&request.digests);
+            if request.delta {
+                Box::pin(send_delta(&backup, std::mem::take(&mut digests), &replies)).await?;
+            }
             for number in request.files {
                 send_file(&backup, number, &replies).await?;
             }
@@ -212,6 +237,25 @@ fn finding(found: Found) -> Finding {
 
 async fn next(stream: &mut Streaming<BackupReq>) -> Result<Option<BackupReq>> {
     stream.message().await.map_err(|status| dfs_proto::status::to_error(&status))
+}
+
+/// A delta that fails just ends early; the client then requests the whole file.
+async fn send_delta(backup: &Backup, digests: Vec<u8>, replies: &Replies<BackupRep>) -> Result<()> {
+    let path = backup.metadata_path().to_path_buf();
+    // The thread must end if this future is dropped, so it gets a queue that closes then.
+    let (parts, mut queued) = mpsc::channel(1);
+    let writer = tokio::task::spawn_blocking(move || {
+        let mut out = BufWriter::with_capacity(CHUNK, Replies::<BackupRep>(parts));
+        let written = Database::open(&path).and_then(|new| new.write_delta(&digests, &mut out));
+        if let Err(error) = written.and_then(|()| Ok(out.flush()?)) {
+            tracing::info!(%error, "cannot send only the changed metadata to a backup");
+        }
+    });
+    while let Some(Ok(part)) = queued.recv().await {
+        replies.send(part).await?;
+    }
+    writer.await.map_err(|_| FsError::new(Code::Io, "the metadata read was interrupted"))?;
+    replies.send(BackupRep { end: true, ..BackupRep::default() }).await
 }
 
 async fn send_file(backup: &Backup, number: u64, replies: &Replies<BackupRep>) -> Result<()> {

@@ -58,6 +58,9 @@ struct Storage {
     /// Restore a backup into a new data directory, verify it, and exit
     #[arg(long, value_name = "BACKUP")]
     restore: Option<PathBuf>,
+    /// With --restore: extract only this file or directory, as the new local path --data
+    #[arg(long, value_name = "PATH", requires = "restore")]
+    path: Option<PathBuf>,
     /// Verify every byte of a backup, and exit
     #[arg(long, value_name = "BACKUP", exclusive = true)]
     verify: Option<PathBuf>,
@@ -218,9 +221,13 @@ impl Arguments {
         }
         let (backup, has_key) = (self.storage.restore.take(), self.access.tls_key.is_some());
         let has_certificate = self.access.tls_cert.is_some();
+        let path = self.storage.path.take();
         let mut options = self.into_options()?;
         if let Some(from) = backup {
-            return Ok(Command::Restore { from, to: options.data });
+            return Ok(match path {
+                Some(path) => Command::Extract { from, path, to: options.data },
+                None => Command::Restore { from, to: options.data },
+            });
         }
         if has_certificate != has_key {
             return Err("--tls-cert and --tls-key must be given together".into());

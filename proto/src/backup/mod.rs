@@ -1,5 +1,7 @@
 //! The parts of a backup directory that both `dfs` and `dfs-server` know (docs/internals/formats.md).
 
+pub mod delta;
+
 use crate::object_file::name;
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::{FileSystemId, Identity, Position};

@@ -1,0 +1,177 @@
+//! The earlier states of a backup. Each is a complete backup in `DIR/generations/TIME`.
+//!
+//! The time of a backup is the modification time of its metadata. A generation appears and
+//! disappears by one rename, and is deleted only under a rule that is known.
+
+use super::directory::{self, Directory, GENERATIONS, failed, names_in, sync};
+use super::retention::{Keep, Rule, Time};
+use crate::failure::{Failure, Result};
+use crate::output::{Align, Output};
+use crate::text;
+use dfs_core::data_dir::BACKUP;
+use dfs_core::extent::ObjectName;
+use dfs_proto::backup::{self as layout, FORMAT, METADATA, object_path};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// The file that remembers the retention rule.
+pub const RULE: &str = "generations/retention";
+/// Where a generation is deleted.
+const EXPIRED: &str = "generations/expired";
+/// Backups in quick succession are dated up to this many seconds ahead, to give each its own name.
+const AHEAD_SECONDS_MAX: i64 = 3600;
+
+/// A backup that `--generation` can name.
+struct Entry {
+    name: String,
+    dir: PathBuf,
+}
+
+/// Applies the options to the remembered rule and stores the result. `None`: the rule is lost.
+pub fn update_rule(backup: &mut Directory, keep: Keep) -> Result<Option<Rule>> {
+    let rule = keep.apply(rule_of(backup.root())?);
+    if let Some(text) = rule.map(Rule::encode)
+        && !fs::read(backup.at(RULE)).is_ok_and(|stored| stored == text.as_bytes())
+    {
+        let staged = backup.stage(RULE, text.as_bytes())?;
+        backup.install([staged])?;
+    }
+    Ok(rule)
+}
+
+fn rule_of(root: &Path) -> Result<Option<Rule>> {
+    match fs::read(root.join(RULE)) {
+        Ok(bytes) => Ok(Rule::decode(&bytes)),
+        Err(_) => Ok(times(root)?.is_empty().then_some(Rule::DEFAULT)),
+    }
+}
+
+/// Keeps the current backup, which has these objects, as a generation.
+pub fn archive(backup: &Directory, objects: impl Iterator<Item = ObjectName>) -> Result<()> {
+    let crc = |dir: &Path| File::open(dir.join(METADATA)).and_then(layout::checksum).ok();
+    let mut time = time_of(backup.root())?;
+    while fs::symlink_metadata(place(backup.root(), time)).is_ok() {
+        if crc(&place(backup.root(), time)) == crc(backup.root()) {
+            // An interrupted run has kept it.
+            return Ok(());
+        }
+        time.0 += 1;
+    }
+    backup.copy_to(&place(backup.root(), time), objects)
+}
+
+/// Dates the staged metadata after the current backup, and returns its time.
+pub fn stamp(backup: &Directory, metadata: &Path) -> Time {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
+    let next = time_of(backup.root()).ok().map(|last| last.0.saturating_add(1));
+    let time = next.filter(|next| (now..now + AHEAD_SECONDS_MAX).contains(next)).unwrap_or(now);
+    let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(time.cast_unsigned());
+    // On a disk that refuses this, the time of the last write serves.
+    let _ = File::open(metadata).and_then(|file| file.set_modified(modified));
+    Time(time)
+}
+
+/// Deletes the generations that the rule does not keep, except those that are being read.
+pub fn prune(backup: &Directory, rule: Rule, now: Time) -> Result<()> {
+    let expired = backup.at(EXPIRED);
+    if expired.exists() {
+        fs::remove_dir_all(&expired).map_err(failed(&expired))?;
+    }
+    for time in rule.expired(&times(backup.root())?, now) {
+        let dir = place(backup.root(), time);
+        let Some(lock) = directory::try_lock(&dir)? else { continue };
+        fs::rename(&dir, &expired).map_err(failed(&dir))?;
+        // NFS cannot remove the directory of an open file.
+        drop(lock);
+        sync(&backup.at(GENERATIONS))?;
+        fs::remove_dir_all(&expired).map_err(failed(&expired))?;
+    }
+    Ok(())
+}
+
+/// Links a repaired object into the generations that share its corrupt file, the inode `corrupt`.
+pub fn share_repair(backup: &mut Directory, object: ObjectName, corrupt: u64) -> Result<()> {
+    let path = object_path(object);
+    for time in times(backup.root())? {
+        let shared = format!("{GENERATIONS}/{time}/{path}");
+        if fs::symlink_metadata(backup.at(&shared)).is_ok_and(|file| file.ino() == corrupt) {
+            let staged = backup.stage_link(&shared, &path)?;
+            backup.install([staged])?;
+        }
+    }
+    Ok(())
+}
+
+/// The directory of the backup with this name.
+pub fn find(root: &Path, name: &str) -> Result<PathBuf> {
+    let found = entries(root)?.into_iter().find(|entry| entry.name == name);
+    found.map(|entry| entry.dir).ok_or_else(|| {
+        let (root, name) = (text::shown(root), text::safe(name.as_bytes()));
+        Failure::new(&root, format!("has no generation '{name}'"))
+            .hint(format!("`dfs backup --list {root}` shows the names"))
+    })
+}
+
+/// `dfs backup --list`
+pub fn list(root: &Path, as_json: bool) -> Result<()> {
+    let (entries, rule) = (entries(root)?, rule_of(root)?.map(|rule| rule.to_string()));
+    let mut out = Output::new();
+    if as_json {
+        let entry =
+            |entry: &Entry| json!({"name": entry.name, "directory": text::shown(&entry.dir)});
+        let entries: Vec<_> = entries.iter().map(entry).collect();
+        out.json(&json!({"generations": entries, "retention": rule}))?;
+    } else {
+        let row = |name: &str, dir: &str| vec![name.into(), dir.into()];
+        let mut rows = vec![row("GENERATION", "DIRECTORY")];
+        rows.extend(entries.iter().map(|entry| row(&entry.name, &text::shown(&entry.dir))));
+        out.table(&[Align::Left; 2], &rows)?;
+        out.line(&format!("retention: {}", rule.as_deref().unwrap_or("missing or corrupt")))?;
+    }
+    out.flush()
+}
+
+/// The current backup, the generations from new to old, and the directories `previous-N`.
+fn entries(root: &Path) -> Result<Vec<Entry>> {
+    fs::metadata(root).map_err(failed(root))?;
+    // The generations stay usable if the current backup is lost.
+    let current = time_of(root).ok().filter(|_| root.join(BACKUP).is_dir());
+    let earlier = times(root)?.into_iter().rev().filter(|time| Some(*time) != current);
+    let dated = current.map(|time| (time, root.to_path_buf())).into_iter();
+    let dated = dated.chain(earlier.map(|time| (time, place(root, time))));
+    let mut entries: Vec<_> =
+        dated.map(|(time, dir)| Entry { name: time.to_string(), dir }).collect();
+    let number = |name: &String| name.strip_prefix("previous-")?.parse::<u64>().ok();
+    let mut previous = names_in(root)?;
+    previous.retain(|name| number(name).is_some() && is_backup(&root.join(name)));
+    previous.sort_by_key(number);
+    entries.extend(previous.into_iter().rev().map(|name| Entry { dir: root.join(&name), name }));
+    if entries.is_empty() {
+        return Err(Failure::new(text::shown(root), "is not a backup"));
+    }
+    Ok(entries)
+}
+
+fn times(root: &Path) -> Result<BTreeSet<Time>> {
+    let names = names_in(&root.join(GENERATIONS))?;
+    let times = names.iter().filter_map(|name| Time::parse(name));
+    Ok(times.filter(|time| is_backup(&place(root, *time))).collect())
+}
+
+/// A generation that a server was started on is a data directory, and has lost its marker.
+fn is_backup(dir: &Path) -> bool {
+    !dir.is_symlink() && dir.join(BACKUP).is_dir() && dir.join(FORMAT).is_file()
+}
+
+fn place(root: &Path, time: Time) -> PathBuf {
+    root.join(GENERATIONS).join(time.to_string())
+}
+
+fn time_of(root: &Path) -> Result<Time> {
+    let path = root.join(METADATA);
+    Ok(Time(fs::metadata(&path).map_err(failed(&path))?.mtime()))
+}

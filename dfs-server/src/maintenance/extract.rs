@@ -1,0 +1,310 @@
+//! Copies one file or directory tree of a backup to local files, verifying every byte.
+//!
+//! The copy is assembled in a private directory next to the destination and renamed at the end, so
+//! it never replaces a file and never appears half-written. A file with corrupt data is left out.
+
+use super::restore::{cannot, check_manifest, writable_view};
+use crate::storage::metadata::{self, Dentry, Durability, MetaStore};
+use crate::storage::objects::{ObjectStore, Options};
+use crate::storage::{datadir, disk};
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::extent::Source;
+use dfs_core::limits::READDIR_PAGE;
+use dfs_core::range::Range;
+use dfs_core::time::Timestamp;
+use dfs_core::{Code, FsError, Ino, Result, xattr};
+use dfs_proto::backup::{METADATA, OBJECTS};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+const SET_UID: u32 = 0o4000;
+const SET_GID: u32 = 0o2000;
+
+/// A name to extract.
+struct Item {
+    ino: Ino,
+    /// Its path in the backup.
+    source: PathBuf,
+    /// Its local path.
+    local: PathBuf,
+}
+
+struct Extraction<'a> {
+    store: &'a dyn MetaStore,
+    objects: ObjectStore,
+    pending: Vec<Item>,
+    /// The local paths of directories and of inodes with several names.
+    created: HashMap<Ino, PathBuf>,
+    /// Parents first. They get their attributes last, because those may forbid adding entries.
+    directories: Vec<(Item, Attr)>,
+    /// The names that were created.
+    count: u64,
+    problems: u64,
+}
+
+/// Extracts `path` of a backup as the new local path `to`, and prints the result. Returns whether
+/// everything was restored. Fails with `Exists`, `NotFound`, `Invalid`, `Busy`, `NoSpace` or `Io`.
+pub fn run(backup: &Path, path: &Path, to: &Path) -> Result<bool> {
+    let _held = datadir::hold(backup)?;
+    require_absent(to)?;
+    let view = writable_view(backup)?;
+    let mismatch = check_manifest(backup, &view.path().join(METADATA))?;
+    let store = metadata::open(&view.path().join(METADATA))?;
+    let options = Options { durability: Durability::Strict, reserve: 0 };
+    let (objects, _) = ObjectStore::open(&view.path().join(OBJECTS), options)?;
+    let top = resolve(&store, path)?;
+    let parent = to.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+    let private = Permissions::from_mode(0o700);
+    let temp =
+        tempfile::Builder::new().prefix("dfs-restore-").permissions(private).tempdir_in(parent);
+    let mut temp = temp.map_err(cannot("create a directory in", parent))?;
+    // Moving a directory to another parent needs write permission on it, so it is not nested.
+    let is_tree = top.kind == Kind::Directory;
+    let local = if is_tree { temp.path().to_path_buf() } else { temp.path().join("file") };
+    let mut extraction = Extraction {
+        store: &store,
+        objects,
+        pending: vec![Item {
+            ino: top.ino,
+            source: Path::new("/").join(path),
+            local: local.clone(),
+        }],
+        created: HashMap::new(),
+        directories: Vec::new(),
+        count: 0,
+        problems: 0,
+    };
+    if let Some(mismatch) = mismatch {
+        extraction.report(Path::new("metadata"), Err(FsError::new(Code::Io, mismatch)));
+    }
+    extraction.extract_all();
+    let Extraction { count, problems, .. } = extraction;
+    if count > 0 {
+        rename_new(&local, to)?;
+        temp.disable_cleanup(is_tree);
+        disk::sync_directory(parent)?;
+        println!("{count} files and directories are in {}", to.display());
+    }
+    if problems > 0 {
+        eprintln!("problems during the restore: {problems}");
+    }
+    Ok(problems == 0)
+}
+
+impl Extraction<'_> {
+    fn extract_all(&mut self) {
+        while let Some(item) = self.pending.pop() {
+            let source = item.source.clone();
+            let extracted = self.extract(item);
+            self.report(&source, extracted);
+        }
+        while let Some((item, attr)) = self.directories.pop() {
+            let opened = File::open(&item.local).map_err(failed("open it"));
+            let finished = opened.and_then(|dir| self.finish(&item, &attr, Some(dir)));
+            self.report(&item.source, finished);
+        }
+    }
+
+    fn report(&mut self, source: &Path, result: Result<()>) {
+        if let Err(error) = result {
+            eprintln!("{}: {}", source.as_os_str().as_bytes().escape_ascii(), error.message);
+            self.problems += 1;
+        }
+    }
+
+    fn extract(&mut self, item: Item) -> Result<()> {
+        let attr = attr_of(self.store, item.ino)?;
+        if attr.kind == Kind::Directory {
+            return self.extract_directory(item, attr);
+        }
+        if let Some(first) = self.created.get(&item.ino) {
+            fs::hard_link(first, &item.local).map_err(failed("create the hard link"))?;
+            self.count += 1;
+            return Ok(());
+        }
+        let file = match attr.kind {
+            Kind::File => Some(self.extract_file(&item.local, &attr)?),
+            _ => create_special(&item.local, &attr).map(|()| None).map_err(failed("create it"))?,
+        };
+        self.count += 1;
+        if attr.nlink > 1 {
+            self.created.insert(item.ino, item.local.clone());
+        }
+        self.finish(&item, &attr, file)
+    }
+
+    fn extract_directory(&mut self, item: Item, attr: Attr) -> Result<()> {
+        if self.created.insert(item.ino, item.local.clone()).is_some() {
+            return Err(FsError::new(Code::Io, "not restored: the directory has a second name"));
+        }
+        // The top directory exists already.
+        if !self.directories.is_empty() {
+            DirBuilder::new().mode(0o700).create(&item.local).map_err(failed("create it"))?;
+        }
+        self.count += 1;
+        let listed = each_entry(self.store, item.ino, |entry| {
+            let name = OsStr::from_bytes(entry.name.as_bytes());
+            let (source, local) = (item.source.join(name), item.local.join(name));
+            self.pending.push(Item { ino: entry.ino, source, local });
+        });
+        self.directories.push((item, attr));
+        listed
+    }
+
+    /// Creates a file with its data, or nothing.
+    fn extract_file(&self, local: &Path, attr: &Attr) -> Result<File> {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(local);
+        let file = file.map_err(failed("create it"))?;
+        if let Err(error) = self.write_data(&file, attr) {
+            fs::remove_file(local).map_err(failed("remove the incomplete file"))?;
+            return Err(FsError::new(error.code, format!("not restored: {error}")));
+        }
+        Ok(file)
+    }
+
+    /// Writes only the extents, which leaves the holes.
+    fn write_data(&self, file: &File, attr: &Attr) -> Result<()> {
+        let stripes = self.store.stripes(attr.ino, 0, u64::MAX)?;
+        let extents = stripes.iter().flat_map(|(_, stripe)| stripe);
+        for extent in extents.filter_map(|extent| extent.part(Range::new(0, attr.size))) {
+            let data = match extent.source {
+                Source::Object(name, at) => self.objects.read(name, at, extent.range.len())?,
+                Source::Inline(data) => data,
+                Source::Hole => continue,
+            };
+            file.write_all_at(&data, extent.range.start).map_err(failed("write it"))?;
+        }
+        file.set_len(attr.size).map_err(failed("set its size"))
+    }
+
+    /// Sets the attributes and syncs. The owner is first, because changing it clears capabilities
+    /// and the set-ID bits.
+    fn finish(&mut self, item: &Item, attr: &Attr, file: Option<File>) -> Result<()> {
+        if disk::own_user() == 0 {
+            let owned = std::os::unix::fs::lchown(&item.local, Some(attr.uid), Some(attr.gid));
+            self.report(&item.source, owned.map_err(failed("set its owner")));
+        }
+        let xattrs = self.set_xattrs(item, attr);
+        self.report(&item.source, xattrs);
+        if attr.kind != Kind::Symlink {
+            self.report(&item.source, set_mode(&item.local, attr).map_err(failed("set its mode")));
+        }
+        let time = |time: Timestamp| Timespec { tv_sec: time.seconds, tv_nsec: time.nanos.into() };
+        let times =
+            Timestamps { last_access: time(attr.atime), last_modification: time(attr.mtime) };
+        let dated = rustix::fs::utimensat(CWD, &item.local, &times, AtFlags::SYMLINK_NOFOLLOW);
+        self.report(&item.source, dated.map_err(io::Error::from).map_err(failed("set its times")));
+        file.map_or(Ok(()), |file| file.sync_all().map_err(failed("sync it")))
+    }
+
+    fn set_xattrs(&mut self, item: &Item, attr: &Attr) -> Result<()> {
+        let mut xattrs = if attr.has_xattrs { self.store.xattrs(attr.ino)? } else { Vec::new() };
+        // The server's own records are in no namespace.
+        xattrs.retain(|(name, _)| xattr::namespace(name).is_ok());
+        // An ACL may take away the write permission that the others need.
+        xattrs.sort_by_key(|(name, _)| matches!(xattr::namespace(name), Ok(xattr::Namespace::Acl)));
+        for (name, value) in xattrs {
+            let set = rustix::fs::lsetxattr(&item.local, &name[..], &value, XattrFlags::empty());
+            let attempt = format!("set the attribute {}", name.escape_ascii());
+            self.report(&item.source, set.map_err(io::Error::from).map_err(failed(&attempt)));
+        }
+        Ok(())
+    }
+}
+
+/// Looks up a path from the root, without following symbolic links.
+fn resolve(store: &dyn MetaStore, path: &Path) -> Result<Attr> {
+    let refuse = |code, why: &str| FsError::new(code, format!("{}: {why}", path.display()));
+    let mut attr = attr_of(store, Ino::ROOT)?;
+    for component in path.components() {
+        let name = match component {
+            Component::Normal(name) => name.as_bytes(),
+            Component::RootDir | Component::CurDir => continue,
+            _ => return Err(refuse(Code::Invalid, "the path must not contain '..'")),
+        };
+        if attr.kind != Kind::Directory {
+            return Err(refuse(Code::Invalid, "a parent is a file or a symbolic link"));
+        }
+        let mut found = None;
+        each_entry(store, attr.ino, |entry| {
+            found = found.or((entry.name.as_bytes() == name).then_some(entry.ino));
+        })?;
+        let missing = || refuse(Code::NotFound, "no such file or directory in this backup");
+        attr = attr_of(store, found.ok_or_else(missing)?)?;
+    }
+    Ok(attr)
+}
+
+fn attr_of(store: &dyn MetaStore, ino: Ino) -> Result<Attr> {
+    let missing = || FsError::new(Code::Io, format!("inode {ino} is missing in the backup"));
+    Ok(store.inode(ino)?.ok_or_else(missing)?.attr)
+}
+
+fn each_entry(store: &dyn MetaStore, dir: Ino, mut each: impl FnMut(&Dentry)) -> Result<()> {
+    let mut next = Some(0);
+    while let Some(first) = next {
+        let page = store.dentries(dir, first, u64::MAX, READDIR_PAGE)?;
+        page.iter().for_each(&mut each);
+        next = page.last().and_then(|last| last.cookie.checked_add(1));
+    }
+    Ok(())
+}
+
+fn create_special(local: &Path, attr: &Attr) -> io::Result<()> {
+    let kind = match attr.kind {
+        Kind::Symlink => {
+            return std::os::unix::fs::symlink(OsStr::from_bytes(&attr.link_target), local);
+        }
+        Kind::Fifo => FileType::Fifo,
+        Kind::Socket => FileType::Socket,
+        Kind::CharDevice => FileType::CharacterDevice,
+        Kind::BlockDevice => FileType::BlockDevice,
+        Kind::File | Kind::Directory => unreachable!("not a special file"),
+    };
+    Ok(rustix::fs::mknodat(CWD, local, kind, Mode::RUSR | Mode::WUSR, attr.rdev.into())?)
+}
+
+/// A set-ID bit is restored only together with the owner or group that it refers to.
+fn set_mode(local: &Path, attr: &Attr) -> io::Result<()> {
+    let (found, mut mode) = (fs::symlink_metadata(local)?, attr.mode);
+    if found.uid() != attr.uid {
+        mode &= !SET_UID;
+    }
+    if found.gid() != attr.gid {
+        mode &= !SET_GID;
+    }
+    fs::set_permissions(local, Permissions::from_mode(mode))
+}
+
+fn require_absent(to: &Path) -> Result<()> {
+    match fs::symlink_metadata(to) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(cannot("create", to)(error)),
+        Ok(_) => {
+            let text = format!("{} exists: specify a new name for the restored copy", to.display());
+            Err(FsError::new(Code::Exists, text))
+        }
+    }
+}
+
+fn rename_new(from: &Path, to: &Path) -> Result<()> {
+    let renamed = rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
+    match renamed.map_err(io::Error::from) {
+        // NFS and some other file systems lack the flag.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            require_absent(to)?;
+            fs::rename(from, to).map_err(cannot("create", to))
+        }
+        renamed => renamed.map_err(cannot("create", to)),
+    }
+}
+
+fn failed(attempt: &str) -> impl Fn(io::Error) -> FsError {
+    move |error| disk::failed(attempt, &error)
+}
