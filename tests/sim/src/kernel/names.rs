@@ -83,12 +83,18 @@ impl Kernel {
 
     /// mkdir(2). Returns the new inode.
     pub async fn mkdir(&self, dir: Ino, name: &Name) -> Outcome<Ino> {
-        self.make(dir, name, self.vfs.mkdir(&who(), dir, name.as_bytes(), DIR_MODE.into())).await
+        self.make(
+            dir,
+            name,
+            Box::pin(self.vfs.mkdir(&who(), dir, name.as_bytes(), DIR_MODE.into())),
+        )
+        .await
     }
 
     /// symlink(2). Returns the new inode.
     pub async fn symlink(&self, dir: Ino, name: &Name) -> Outcome<Ino> {
-        self.make(dir, name, self.vfs.symlink(&who(), dir, name.as_bytes(), b"target")).await
+        self.make(dir, name, Box::pin(self.vfs.symlink(&who(), dir, name.as_bytes(), b"target")))
+            .await
     }
 
     async fn make(
