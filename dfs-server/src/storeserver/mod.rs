@@ -328,10 +328,15 @@ impl FileStore {
             self.reporter.report(has);
             return Ok(());
         }
-        let copy = self.pull(name, from, version).await?;
-        self.put(&copy, false).await?;
-        self.reporter.report(copy);
-        Ok(())
+        // In a task: if the leader fails meanwhile, a written replica must still enter the index.
+        let (store, from) = (self.clone(), from.to_owned());
+        let task = tokio::spawn(async move {
+            let copy = store.pull(name, &from, version).await?;
+            store.put(&copy, false).await?;
+            store.reporter.report(copy);
+            Ok(())
+        });
+        task.await.map_err(|_| cut_off())?
     }
 
     /// Rewrites a corrupt object from another replica. Fails with `BadChecksum` if none is intact.
