@@ -67,6 +67,10 @@ faults! {
     "A drain takes zero other replicas for enough." DrainToZero,
     "An object that no record explains is deleted instead of quarantined." UnexplainedDeleted,
     "A database that was rolled back is taken for the current one." RollbackUnnoticed,
+    // History.
+    "A row's later value replaces the one that was saved for a point." LastValueSaved,
+    "Pruning asks where an inode is now instead of where it was." PrunedByPresentLocation,
+    "A snapshot is taken before the delegates have sent their changes." SnapshotWithoutRecall,
     // Directory sync.
     "A download is recorded before its name is durable." SyncDownloadUnflushed,
     "An upload replaces a version that another machine has just stored." SyncUploadUnconditional,
