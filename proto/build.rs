@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 16] = [
     "common",
     "session",
     "meta",
@@ -17,6 +17,8 @@ const FILES: [&str; 14] = [
     "cluster",
     "transaction",
     "lock",
+    "history",
+    "quota",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -202,4 +202,12 @@ replies!(
     LockIdRep,
     UnlockIdRep,
     HoldersRep,
+    HistoryStatusRep,
+    SnapshotsRep,
+    VersionsRep,
+    RestoreRep,
+    TrashRep,
+    PurgeRep,
+    UsageRep,
+    QuotasRep,
 );

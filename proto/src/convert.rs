@@ -101,7 +101,8 @@ pub fn attr_to(a: &Attr) -> v1::Attr {
         has_xattrs: a.has_xattrs,
         link_target: Bytes::copy_from_slice(&a.link_target),
         dir_ver: a.dir_ver,
-        parent: a.parent.0,
+        // A file's parent is the directory that it is charged to, which only the server uses.
+        parent: if a.kind == Kind::Directory { a.parent.0 } else { 0 },
     }
 }
 

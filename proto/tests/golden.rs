@@ -16,7 +16,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/golden");
-const FILES: [&str; 13] = [
+const FILES: [&str; 15] = [
     "admin",
     "auth",
     "care",
@@ -24,9 +24,11 @@ const FILES: [&str; 13] = [
     "coherence",
     "common",
     "content",
+    "history",
     "lock",
     "meta",
     "mount",
+    "quota",
     "session",
     "sync",
     "transaction",
@@ -43,6 +45,9 @@ fn reencode(name: &str, bytes: &[u8]) -> Vec<u8> {
         };
     }
     generated! {
+        ConfigureHistoryReq FileVersion HistoryStatusRep HistoryStatusReq PurgeRep PurgeReq RestoreRep RestoreReq
+        ScheduleInfo ScheduleReq SnapshotInfo SnapshotReq SnapshotsRep TrashEntry TrashRep TrashReq VersionsRep VersionsReq
+        EntryUsage QuotaInfo QuotasRep QuotasReq SetQuotaReq UsageRep UsageReq
         BreakLocksRep BreakLocksReq
         CommitRangesReq
         Cursor HistoryRep HistoryReq

@@ -4,6 +4,10 @@ use crate::backup::{Backup, Restore};
 use crate::command::cache::Cache;
 use crate::command::cat::Cat;
 use crate::command::health::Health;
+use crate::command::history::History;
+use crate::command::history::snapshot::Snapshot;
+use crate::command::history::trash::Trash;
+use crate::command::history::versions::Versions;
 use crate::command::holders::ListArgs;
 use crate::command::locks::Locks;
 use crate::command::login::Login;
@@ -11,6 +15,7 @@ use crate::command::ls::{Find, Ls};
 use crate::command::maintenance::{Fsck, Gc, Scrub};
 use crate::command::manual::Manual;
 use crate::command::names::{Mkdir, Mv, Rm};
+use crate::command::quota::Quota;
 use crate::command::recovered::Recovered;
 use crate::command::space::Du;
 use crate::command::stat::Stat;
@@ -101,6 +106,16 @@ pub enum Command {
     Du(Du),
     /// Show the server's used and free space
     Df(Table),
+    /// List, restore or purge removed files
+    Trash(Trash),
+    /// List or restore the earlier versions of a file
+    Versions(Versions),
+    /// Create, list, delete, compare, restore or schedule snapshots
+    Snapshot(Snapshot),
+    /// Show or change the settings of automatic history and the trash
+    History(History),
+    /// Limit the space and the number of files of directories, users and groups
+    Quota(Quota),
     /// Print changes to a file or directory tree as they happen
     Watch(Watch),
     /// List the clients that cache a file, and the version that each has

@@ -82,6 +82,7 @@ impl Failure {
             Code::NoSpace => {
                 failure.fatal().hint("`dfs df` shows the free space, `dfs du` what uses it")
             }
+            Code::QuotaExceeded => failure.hint("`dfs quota list` shows the limits"),
             Code::Grace(_) => {
                 failure.hint("the server has just started: try again in a few seconds")
             }

@@ -6,10 +6,11 @@ use std::fmt::Write;
 /// Headings and their commands.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Files", &["ls", "find", "stat", "cat", "cp", "mv", "rm", "mkdir", "txn", "du", "df"]),
+    ("Undo", &["trash", "versions", "snapshot", "history"]),
     ("Transfers", &["get", "put", "sync", "watch"]),
     ("This machine", &["login", "status", "why", "cache", "recovered"]),
     ("Monitoring", &["health", "top", "clients", "leases", "locks", "who-has"]),
-    ("Maintenance", &["backup", "restore", "fsck", "scrub", "gc", "stores"]),
+    ("Maintenance", &["backup", "restore", "fsck", "scrub", "gc", "stores", "quota"]),
 ];
 
 /// Replaces the flat list of commands, which is all that clap can print.

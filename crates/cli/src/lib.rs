@@ -29,9 +29,10 @@ mod xattrs;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use client::Client;
+use command::history::{self, snapshot, trash, versions};
 use command::{
-    cache, cat, health, holders, login, ls, maintenance, manual, names, recovered, space, stat,
-    status, stores, top, watch, who_has, why,
+    cache, cat, health, holders, login, ls, maintenance, manual, names, quota, recovered, space,
+    stat, status, stores, top, watch, who_has, why,
 };
 use failure::{Failure, Result};
 use source::{Hints, Named, Source};
@@ -166,6 +167,11 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result
         Command::Find(args) => ls::find(&client().await?, here, args).await,
         Command::Du(args) => space::du(&client().await?, here, args).await,
         Command::Df(table) => space::df(&client().await?, server, *table).await,
+        Command::Trash(args) => Box::pin(trash::run(&client().await?, here, args)).await,
+        Command::Versions(args) => Box::pin(versions::run(&client().await?, here, args)).await,
+        Command::Snapshot(args) => Box::pin(snapshot::run(&client().await?, here, args)).await,
+        Command::History(args) => history::run(&client().await?, args).await,
+        Command::Quota(args) => quota::run(&client().await?, here, args).await,
         Command::Watch(args) => Box::pin(watch::run(&client().await?, here, args)).await,
         Command::WhoHas(args) => who_has::run(&client().await?, here, args).await,
         Command::Top(args) => Box::pin(top::run(&client().await?, server, *args)).await,

@@ -68,6 +68,25 @@ pub fn host() -> String {
     host.trim().to_owned()
 }
 
+/// Converts a time in the local zone, given as if it were UTC, to seconds since 1970.
+pub fn from_local_time(seconds: i64) -> i64 {
+    let Ok(as_utc) = jiff::Timestamp::from_second(seconds) else { return seconds };
+    let civil = jiff::tz::TimeZone::UTC.to_datetime(as_utc);
+    jiff::tz::TimeZone::system().to_timestamp(civil).map_or(seconds, jiff::Timestamp::as_second)
+}
+
+/// The ID of a user, given by name or number.
+pub fn uid_of(typed: &str) -> Result<u32, String> {
+    let named = || User::from_name(typed).ok().flatten().map(|user| user.uid.as_raw());
+    typed.parse().ok().or_else(named).ok_or_else(|| "this machine has no such user".into())
+}
+
+/// The ID of a group, given by name or number.
+pub fn gid_of(typed: &str) -> Result<u32, String> {
+    let named = || Group::from_name(typed).ok().flatten().map(|group| group.gid.as_raw());
+    typed.parse().ok().or_else(named).ok_or_else(|| "this machine has no such group".into())
+}
+
 /// Names of users and groups, each looked up once.
 #[derive(Default)]
 pub struct Names {

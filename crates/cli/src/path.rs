@@ -43,6 +43,11 @@ impl TreePath {
         TreePath { written: join(&self.written, below), full: join(&self.full, below) }
     }
 
+    /// The same path in a tree whose root is `root`. It is written as before.
+    pub fn within(self, root: &TreePath) -> TreePath {
+        TreePath { full: join(&root.full, &self.full), ..self }
+    }
+
     /// Another name in the same directory.
     pub fn sibling(&self, name: &[u8]) -> TreePath {
         let written = join(split(&self.written).0, name);

@@ -83,6 +83,12 @@ pub fn duration(time: Duration) -> String {
     }
 }
 
+/// Date and time to the second, UTC: `2026-05-01 09:30:15Z`.
+pub fn second(t: Timestamp) -> String {
+    let (date, second) = t.date();
+    format!("{date} {:02}:{:02}:{:02}Z", second / 3600, second / 60 % 60, second % 60)
+}
+
 /// Date and time to the minute, UTC: `2026-05-01 09:30Z`.
 pub fn minute(t: Timestamp) -> String {
     let (date, second) = t.date();

@@ -94,11 +94,11 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
 }
 
 pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {
-    let vfs = call.vfs();
-    let work = async move { vfs.statfs().await };
-    call.serve(reply, work, |reply, total| {
-        // Inode numbers have 64 bits, so report one free inode per free block.
-        let free_inodes = total.free_bytes / BLOCK;
+    let (vfs, ino) = (call.vfs(), call.ino);
+    let work = async move { vfs.statfs_at(ino).await };
+    call.serve(reply, work, |reply, (total, free_inodes)| {
+        // Inode numbers have 64 bits, so without a quota report one free inode per free block.
+        let free_inodes = free_inodes.unwrap_or(total.free_bytes / BLOCK);
         reply.statfs(
             total.total_bytes / BLOCK,
             total.free_bytes / BLOCK,

@@ -67,6 +67,8 @@ pub struct Options {
     pub http_user: Credentials,
     /// Treat root of clients as nobody.
     pub root_squash: bool,
+    /// Enable history and quotas on a new file system.
+    pub history: bool,
     /// The root directory of a new file system.
     pub root: RootDir,
     /// Certificates from an external CA.

@@ -131,6 +131,9 @@ async fn start(
     let server = extend_start(opened).await??;
     tokio::spawn(server.clone().run_timers());
     admission.apply(&server).await?;
+    if options.history {
+        server.timeline.enable_if_new().await?;
+    }
     take_in(options, &server, data).await?;
     let security = security(options, &server, data)?;
     let sharing =
@@ -258,6 +261,7 @@ async fn serve(
         crew.listen(&mut tasks, listen, (&acceptor, &routes), &stopped).await?;
     }
     tokio::spawn(server.clone().run_compaction());
+    tokio::spawn(server.timeline.clone().run());
     tokio::spawn(collector.run());
     ballast::adjust(&options.data);
     announce(options, security.is_some());

@@ -15,10 +15,13 @@ const SCAN_WAIT: Duration = Duration::from_secs(20);
 /// The age of a scan is shown from this age on.
 const STALE: Duration = Duration::from_secs(30);
 
+/// The percentage of a quota from which on there is a warning.
+const QUOTA_WARNING: u64 = 90;
+
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
 const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] =
-    &[stores, maintenance, placement, data, replicas, collection];
+    &[stores, maintenance, placement, data, replicas, collection, quotas];
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -76,6 +79,23 @@ fn collection(context: &Context<'_>) -> Option<HealthCheck> {
     Some(match context.collector.obstacle() {
         None => passed("gc", quarantine),
         Some((why, remedy)) => failed("gc", format!("suspended: {why}; {quarantine}"), remedy),
+    })
+}
+
+/// Only warns: a full quota is no fault of the installation.
+fn quotas(context: &Context<'_>) -> Option<HealthCheck> {
+    let all = context.server.catalog.tables().quotas.clone();
+    let percents = all.values().map(|quota| quota.limits.percent(quota.usage));
+    let (near, highest) =
+        (percents.clone().filter(|used| *used >= QUOTA_WARNING).count(), percents.max()?);
+    if near == 0 {
+        return Some(passed("quotas", format!("{}, the fullest at {highest} %", all.len())));
+    }
+    let found = format!("{near} of {} are near their limit, the fullest at {highest} %", all.len());
+    Some(HealthCheck {
+        warning: true,
+        hint: "see `dfs quota list`".into(),
+        ..passed("quotas", found)
     })
 }
 

@@ -6,10 +6,12 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | [`catalog`], `views`, `old_paths` | the tables of history and quotas, and old trees |
 //! | [`resolve`], [`op`], [`committer`] | permission checks, one file per change, group commit |
 //! | `state` | the state machines, their lock and their journal |
 //! | `coherence` | callback promises, invalidations, delegations and watchers |
 //! | `namespace` | reads, the mutation pipeline and access checks |
+//! | [`timeline`] | snapshots, the trash and the retention of history |
 //! | `session` | the sessions of mounts, and ephemeral sessions |
 //! | [`locks`] | leases, record locks and persistent locks |
 //! | `data` | reads and writes of file data, uploads, compaction and snapshots |
@@ -17,6 +19,7 @@
 //! A change is committed only after other clients have invalidated what it affects. Session state
 //! is journaled in the order in which it was decided.
 
+pub mod catalog;
 pub(crate) mod coherence;
 pub mod committer;
 mod compat;
@@ -24,23 +27,29 @@ pub(crate) mod data;
 pub mod locks;
 pub mod mutation;
 pub(crate) mod namespace;
+pub(crate) mod old_paths;
 pub mod op;
 pub(crate) mod replies;
 pub mod resolve;
 pub(crate) mod session;
 mod startup;
 mod state;
+mod statfs;
+pub mod timeline;
+pub(crate) mod views;
 
 #[doc(hidden)]
 pub use compat::*;
 
 use crate::clock::Clock;
+use crate::storage::metadata::records::Point;
 use crate::storage::metadata::{Batch, Durability, MetaStore};
 use crate::storage::objects::Objects;
+use catalog::Catalog;
 use coherence::Coherence;
 use coherence::changes::Changes;
-use committer::Work;
 use committer::activity::Activity;
+use committer::{Edit, Work};
 use data::compact::Compactor;
 use data::content::FileReader;
 use data::references::References;
@@ -49,6 +58,7 @@ use data::write::Writer;
 use dfs_core::access::Credentials;
 use dfs_core::callback::Key;
 use dfs_core::name::Name;
+use dfs_core::quota::{Account, Limits};
 use dfs_core::{BootTime, Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use dfs_proto::v1;
 use dfs_threads::Threads;
@@ -68,7 +78,11 @@ pub use state::outbox::Message;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use timeline::Timeline;
 use tokio::task::JoinHandle;
+
+/// Bytes of history that give way when a file store is full.
+const FOR_FULL_STORE: i64 = 256 << 20;
 
 /// The session, operation ID and credentials of a request.
 #[derive(Clone, Debug)]
@@ -145,6 +159,10 @@ pub struct NameServer {
     pub coherence: Arc<Coherence>,
     /// The position of the metadata, and the suspension of deletion.
     pub history: Arc<History>,
+    /// The tables of history and quotas.
+    pub catalog: Arc<Catalog>,
+    /// Snapshots, the trash and retention.
+    pub timeline: Arc<Timeline>,
     /// The listings of locks.
     pub lock_list: Arc<LockList>,
     pub(crate) access: Arc<Access>,
@@ -179,19 +197,6 @@ impl NameServer {
     /// Applies root squash, if it is enabled.
     pub(crate) fn effective_credentials(&self, who: Credentials) -> Credentials {
         if self.state.settings.root_squash { who.squashed() } else { who }
-    }
-
-    /// Totals of the file system (statvfs(3)).
-    pub fn statfs(&self, caller: &Caller) -> Result<v1::StatFsRep> {
-        self.state.may_read(caller)?;
-        let space = self.objects.space()?;
-        Ok(v1::StatFsRep {
-            fail: None,
-            total_bytes: space.total,
-            free_bytes: space.free,
-            available_bytes: space.available,
-            inodes: self.store.inodes()?,
-        })
     }
 
     /// The hash key for directory cookies.
@@ -284,6 +289,26 @@ impl NameServer {
     /// Collects garbage until `has_room`, for a few seconds at most.
     pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
         self.state.reclaim_until(has_room).await;
+    }
+
+    /// Frees space for a file store that is full, and whose disk is not visible here.
+    pub async fn reclaim_for_store(&self) {
+        let target = self.timeline.expendable() - FOR_FULL_STORE;
+        self.reclaim_until(|| self.timeline.expendable() <= target).await;
+    }
+
+    /// Sets the limits of an account. Changes that clients have acknowledged arrive first.
+    pub async fn set_limits(&self, account: Account, limits: Limits) -> Result<()> {
+        let dir = if let Account::Directory(dir) = account { dir } else { Ino::ROOT };
+        self.coherence.recall_below(dir).await?;
+        self.state.edit(Edit::Limit(account, limits)).await?;
+        // Delegations that were granted meanwhile have ignored the limits.
+        self.coherence.recall_below(dir).await
+    }
+
+    /// The automatic point that shows a time. Fails with `NotFound`.
+    pub(crate) async fn point_at(&self, time: &[u8]) -> Result<(u64, Point)> {
+        namespace::browse::point_at(&self.state, time).await
     }
 
     /// The total time since the start under the lock of the state machines, and in commits.

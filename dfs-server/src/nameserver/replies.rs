@@ -21,3 +21,8 @@ pub fn stopping() -> FsError {
 pub fn wire_size(entry: &impl Message) -> usize {
     prost::encoding::message::encoded_len(1, entry)
 }
+
+/// The error for a change below a `.snapshots` directory.
+pub fn read_only() -> FsError {
+    FsError::new(Code::ReadOnly, "snapshots and earlier times are read-only")
+}

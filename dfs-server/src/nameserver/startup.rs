@@ -1,6 +1,7 @@
 //! Starts a name server: raises the leader epoch, loads the journaled sessions and their
 //! delegations, creates the root directory, and starts the committer (PROTOCOL 2.5, 6.6).
 
+use super::catalog::Catalog;
 use super::coherence::Coherence;
 use super::coherence::changes::Changes;
 use super::committer::Setup;
@@ -25,6 +26,8 @@ use super::op::PERSISTENT_LOCKS_USED_KEY;
 use super::session::Sessions;
 use super::session::traffic::Traffic;
 use super::state::State;
+use super::timeline::Timeline;
+use super::views::Viewed;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
 use crate::storage::metadata::number_names::{COUNTED_EPOCH, RECORDS_LOOKUPS};
@@ -73,9 +76,11 @@ impl NameServer {
         let seq = Arc::new(Mutex::new(Sequencer::of_start(leader_epoch, now.as_nanos() as u64)));
         let has_lookups = store.number(RECORDS_LOOKUPS)?.is_some();
         let (position, counted) = first_commit(&*store, leader_epoch, &seq, now, settings.root)?;
+        let catalog = Arc::new(Catalog::load(&*store, now)?);
         let setup = Setup {
             numbers: Numbers::load(&*store, now)?,
-            store,
+            store: Arc::new(Viewed::new(store, catalog.clone())),
+            catalog,
             seq,
             clock,
             epoch: leader_epoch,
@@ -125,6 +130,8 @@ impl NameServer {
             traffic: Traffic::default(),
             activity: state.activity.clone(),
             started: state.clock.now(),
+            catalog: state.catalog.clone(),
+            timeline: Timeline::start(&state, &coherence),
             history: Arc::new(History::new(state.clone(), start.position)?),
             sessions: Arc::new(Sessions::new(&state, &access)),
             record_locks: Arc::new(RecordLocks::new(&state, &access)),

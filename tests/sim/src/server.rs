@@ -93,6 +93,7 @@ pub async fn serve(
     if let Some(sharing) = sharing {
         services = services.with_stores(sharing);
     }
+    tokio::spawn(server.timeline.clone().run());
     tokio::spawn(server.run_compaction());
     tokio::spawn(collector.run());
     network::serve(services.routes()).await

@@ -5,6 +5,7 @@
 
 mod content;
 mod direct;
+mod history;
 mod listings;
 mod locks;
 mod maintenance;
@@ -14,6 +15,7 @@ mod resolve;
 mod sync;
 
 pub use content::{Content, Header};
+pub use history::failure as history_failure;
 pub use maintenance::Snapshot;
 pub use piece::Piece;
 pub use raw::WatchUpdate;

@@ -13,6 +13,9 @@ use tokio::sync::mpsc;
 /// `dfs cat`
 #[derive(Debug, Args)]
 pub struct Cat {
+    /// Use the state at this time: '10m ago', '2026-01-31 10:00'
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub at: Option<String>,
     /// Files on the server
     #[arg(required = true, value_name = "PATH")]
     pub paths: Vec<OsString>,
@@ -21,8 +24,10 @@ pub struct Cat {
 /// Prints the files in order.
 pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
     let mut complaints = ErrorReporter::new();
+    let root = client.root_at(args.at.as_deref()).await?;
     for written in &args.paths {
-        let printed = async { print(client, &client.resolve(here, written).await?).await };
+        let printed =
+            async { print(client, &client.resolve_in(&root, here, written).await?).await };
         complaints.take(printed.await)?;
     }
     complaints.end()

@@ -26,7 +26,7 @@ const UNSAVED_AGE_THRESHOLD: Duration = Duration::from_secs(60);
 /// The result of a check that this command makes itself.
 fn check(name: &str, ok: bool, found: String, hint: Option<&str>) -> HealthCheck {
     let (name, hint) = (name.into(), hint.unwrap_or_default().into());
-    HealthCheck { name, ok, found, hint, paths: Vec::new() }
+    HealthCheck { name, ok, found, hint, ..HealthCheck::default() }
 }
 
 /// The server's replies to the health queries.
@@ -85,7 +85,13 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
             let separator = if c.hint.is_empty() { "" } else { "; " };
             let text = format!("{}{separator}{}", c.found, c.hint);
             rows.push(row![
-                if c.ok { "ok" } else { "FAILED" },
+                if !c.ok {
+                    "FAILED"
+                } else if c.warning {
+                    "warning"
+                } else {
+                    "ok"
+                },
                 &*c.name,
                 out.name(text.as_bytes())
             ]);
@@ -98,10 +104,10 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
 }
 
 fn to_json(check: &HealthCheck) -> serde_json::Value {
-    let HealthCheck { name, ok, found, hint, paths } = check;
+    let HealthCheck { name, ok, found, hint, paths, warning } = check;
     let paths: Vec<_> = paths.iter().map(|path| String::from_utf8_lossy(path)).collect();
     let hint = (!hint.is_empty()).then_some(hint);
-    json!({"check": name, "ok": ok, "found": found, "hint": hint, "paths": paths})
+    json!({"check": name, "ok": ok, "warning": warning, "found": found, "hint": hint, "paths": paths})
 }
 
 async fn query(server: &str) -> Result<Replies> {

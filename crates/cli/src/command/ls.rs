@@ -23,6 +23,9 @@ pub struct Ls {
     /// List subdirectories recursively
     #[arg(short = 'R')]
     pub recursive: bool,
+    /// Use the state at this time: '10m ago', '2026-01-31 10:00'
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub at: Option<String>,
     /// Output format.
     #[command(flatten)]
     pub table: Table,
@@ -47,7 +50,8 @@ pub struct Find {
 /// Lists a directory, or the paths that match a pattern.
 pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
     let written = args.path.as_bytes();
-    let path = client.resolve(here, &args.path).await?;
+    let root = client.root_at(args.at.as_deref()).await?;
+    let path = client.resolve_in(&root, here, &args.path).await?;
     // Try the literal name first: it may contain pattern characters.
     let (dir, page) = match (client.find(&path).await?, path::split_glob(written)) {
         (Some(entry), _) if entry.attr.kind == Kind::Directory => {
@@ -64,7 +68,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
         }
         (None, Some((dir, glob))) => {
             let glob = pattern(glob)?;
-            let dir = TreePath::new(here, dir);
+            let dir = TreePath::new(here, dir).within(&root);
             let filter = Filter { recursive: args.recursive || glob.contains('/'), glob };
             let page = client.pages(&dir, filter).remaining().await?;
             if page.entries.is_empty() {

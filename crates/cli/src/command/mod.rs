@@ -3,6 +3,7 @@
 pub mod cache;
 pub mod cat;
 pub mod health;
+pub mod history;
 pub mod holders;
 pub mod live;
 pub mod locks;
@@ -11,6 +12,7 @@ pub mod ls;
 pub mod maintenance;
 pub mod manual;
 pub mod names;
+pub mod quota;
 pub mod recovered;
 pub mod space;
 pub mod stat;

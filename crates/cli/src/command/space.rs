@@ -3,11 +3,13 @@
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::{Align, Output, Table};
+use crate::path::TreePath;
 use crate::{row, text};
 use clap::Args;
 use dfs_core::attr::Kind;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, Ino};
+use dfs_proto::v1::{HistoryStatusReq, UsageReq};
 use serde_json::json;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
@@ -18,6 +20,9 @@ pub struct Du {
     /// Output format.
     #[command(flatten)]
     pub table: Table,
+    /// Walk the tree, which also counts hard links that are charged to other directories
+    #[arg(long)]
+    pub walk: bool,
     /// A directory or a file
     #[arg(default_value = ".", hide_default_value = true)]
     pub path: OsString,
@@ -49,10 +54,69 @@ impl Usage {
             return;
         }
         let first = entry.path.split(|byte| *byte == b'/').next().unwrap_or_default();
-        for space in [self.entries.entry(first.to_vec()).or_default(), &mut self.sum] {
-            space.bytes += attr.blocks * 512;
-            space.files += u64::from(!is_dir);
+        self.count(first, Space { bytes: attr.blocks * 512, files: u64::from(!is_dir) });
+    }
+
+    fn count(&mut self, name: &[u8], more: Space) {
+        for space in [self.entries.entry(name.to_vec()).or_default(), &mut self.sum] {
+            space.bytes = space.bytes.saturating_add(more.bytes);
+            space.files += more.files;
         }
+    }
+
+    /// Reads the server's counts of a directory's entries. Returns false if it has none.
+    async fn ask(
+        &mut self,
+        client: &Client,
+        dir: &TreePath,
+        errors: &mut ErrorReporter,
+    ) -> Result<bool> {
+        let mut request = UsageReq { user: None, place: Some(dir.place()), cookie: 0 };
+        loop {
+            let page = match client.usage(request.clone()).await {
+                Ok(page) => page,
+                // A walk also reports what it can of a directory that may not be searched.
+                Err(error)
+                    if request.cookie == 0
+                        && matches!(
+                            error.code,
+                            Code::NotSupported | Code::TooOld | Code::AccessDenied
+                        ) =>
+                {
+                    return Ok(false);
+                }
+                Err(error) => return Err(Failure::of_server(dir, &error)),
+            };
+            for entry in page.entries {
+                self.count(&entry.name, Space { bytes: entry.bytes, files: entry.files });
+                if entry.closed {
+                    errors.add(Failure::of_server(
+                        dir.below(&entry.name),
+                        &Code::AccessDenied.into(),
+                    ))?;
+                }
+            }
+            match page.next {
+                0 => return Ok(true),
+                next => request.cookie = next,
+            }
+        }
+    }
+
+    async fn walk(
+        &mut self,
+        client: &Client,
+        dir: &TreePath,
+        errors: &mut ErrorReporter,
+    ) -> Result<()> {
+        let mut pages = client.pages(dir, Filter { recursive: true, glob: "" });
+        while let Some(page) = pages.next().await? {
+            page.entries.iter().for_each(|entry| self.add(entry));
+            for closed in &page.inaccessible {
+                errors.add(Failure::of_server(dir.below(closed), &Code::AccessDenied.into()))?;
+            }
+        }
+        Ok(())
     }
 
     /// The entries, the largest last.
@@ -68,17 +132,10 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
     let path = client.resolve(here, &args.path).await?.without_dot();
     let (mut usage, mut errors) = (Usage::default(), ErrorReporter::new());
     let entry = client.stat(&path).await?;
-    if entry.attr.kind == Kind::Directory {
-        let mut pages = client.pages(&path, Filter { recursive: true, glob: "" });
-        while let Some(page) = pages.next().await? {
-            page.entries.iter().for_each(|entry| usage.add(entry));
-            for closed in &page.inaccessible {
-                let failure = Failure::of_server(path.below(closed), &Code::AccessDenied.into());
-                errors.add(failure)?;
-            }
-        }
-    } else {
+    if entry.attr.kind != Kind::Directory {
         usage.add(&Entry { path: vec![], ..entry });
+    } else if args.walk || !usage.ask(client, &path, &mut errors).await? {
+        usage.walk(client, &path, &mut errors).await?;
     }
     let entries = usage.ordered();
     let mut out = Output::new();
@@ -108,6 +165,9 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
 /// Shows the server's used and free space.
 pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
     let status = client.status().await?;
+    // An earlier release has no history.
+    let history =
+        client.history_status(HistoryStatusReq::default()).await.ok().filter(|its| its.enabled);
     let (total, free) = (status.total_bytes, status.available_bytes);
     let mut out = Output::new();
     if table.json {
@@ -119,6 +179,10 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
             "file_system_id": FileSystemId(status.file_system_id).to_string(),
             "quarantined": status.quarantined,
             "quarantined_bytes": status.quarantined_bytes,
+            "live_bytes": history.as_ref().map(|its| its.live_bytes),
+            "history_bytes": history.as_ref().map(|its| its.history_bytes),
+            "snapshot_bytes": history.as_ref().map(|its| its.snapshot_bytes),
+            "trash_bytes": history.as_ref().map(|its| its.trash_bytes),
         }]))?;
     } else {
         let used = total.saturating_sub(free);
@@ -135,6 +199,17 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
         ];
         use Align::{Left, Right};
         out.table(&[Right, Right, Right, Right, Right, Left], &rows)?;
+        if let Some(its) = history {
+            let parts = [
+                its.live_bytes,
+                its.history_bytes,
+                its.snapshot_bytes,
+                its.trash_bytes,
+                status.quarantined_bytes,
+            ];
+            let [live, history, snapshots, trash, quarantine] = parts.map(text::size);
+            out.line(&format!("live {live}, history {history}, snapshots {snapshots}, trash {trash}, quarantine {quarantine}"))?;
+        }
         if status.quarantined > 0 {
             let (count, size) = (status.quarantined, text::size(status.quarantined_bytes));
             out.line(&format!("{count} objects in quarantine, {size}"))?;

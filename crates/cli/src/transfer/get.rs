@@ -27,6 +27,9 @@ use tokio::sync::mpsc;
 /// `dfs get`
 #[derive(Debug, Args)]
 pub struct Get {
+    /// Use the state at this time: '10m ago', '2026-01-31 10:00'
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub at: Option<String>,
     /// Files and directories on the server
     #[arg(required = true)]
     pub remote: Vec<OsString>,
@@ -73,8 +76,10 @@ async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
     let (files, streams, up_to_date, dirs, links, targets) = Default::default();
     let errors = ErrorReporter::new();
     let mut plan = Plan { files, streams, bytes: 0, up_to_date, dirs, links, errors, targets };
+    let root = client.root_at(args.at.as_deref()).await?;
     for written in &args.remote {
-        let planned = async { plan.add(client, client.resolve(here, written).await?, args).await };
+        let planned =
+            async { plan.add(client, client.resolve_in(&root, here, written).await?, args).await };
         let planned = Box::pin(planned).await;
         plan.errors.take(planned)?;
     }

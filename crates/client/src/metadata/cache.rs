@@ -7,6 +7,7 @@ use super::recent::Recent;
 use super::unconfirmed::UnconfirmedChanges;
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
+use dfs_core::history::SNAPSHOTS_DIR;
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino, Seq};
 use lru::LruCache;
@@ -89,6 +90,8 @@ impl Cache {
         let dir = self.dirs.get(&dir)?;
         match dir.names.get(name) {
             Some(entry) => entry.target,
+            // It exists without being listed.
+            None if name.as_bytes() == SNAPSHOTS_DIR.as_bytes() => None,
             None => dir.listing.is_some().then_some(Target::Absent),
         }
     }

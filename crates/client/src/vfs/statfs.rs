@@ -2,9 +2,9 @@
 
 use super::{StatFs, Vfs};
 use dfs_core::access::Credentials;
-use dfs_core::{BootTime, Result};
+use dfs_core::{BootTime, Ino, Result};
 use dfs_proto::v1;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -12,53 +12,76 @@ use tokio::time::timeout;
 const FRESH: Duration = Duration::from_secs(1);
 /// Old totals are better than none when the server takes longer than this.
 const STALE_AFTER: Duration = Duration::from_secs(1);
+/// Inodes whose totals are cached.
+const CACHED_MAX: usize = 64;
 
-/// The most recent totals and their time.
+/// Totals, and the inodes that can still be created if a quota limits them.
+type Found = (StatFs, Option<u64>);
+
+/// The most recent totals with their inodes and times, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Totals(Mutex<Option<(BootTime, StatFs)>>);
+pub(super) struct Totals(Mutex<Vec<(Ino, BootTime, Found)>>);
 
 impl Totals {
-    fn last(&self) -> Option<(BootTime, StatFs)> {
-        *self.0.lock().expect("a panic under this lock is a bug already reported")
+    fn all(&self) -> MutexGuard<'_, Vec<(Ino, BootTime, Found)>> {
+        self.0.lock().expect("a panic under this lock is a bug already reported")
     }
 
-    fn put(&self, at: BootTime, totals: StatFs) {
-        *self.0.lock().expect("a panic under this lock is a bug already reported") =
-            Some((at, totals));
+    /// The totals of this inode, or else the latest of any.
+    fn last(&self, ino: Ino) -> Option<(Ino, BootTime, Found)> {
+        let all = self.all();
+        all.iter().find(|cached| cached.0 == ino).or(all.last()).copied()
+    }
+
+    fn put(&self, ino: Ino, at: BootTime, totals: Found) {
+        let mut all = self.all();
+        all.retain(|cached| cached.0 != ino);
+        if all.len() == CACHED_MAX {
+            all.remove(0);
+        }
+        all.push((ino, at, totals));
     }
 }
 
 impl Vfs {
-    /// Totals, at most a second old; older ones while the server is unreachable, so `df` never
-    /// hangs.
+    /// Like [`statfs_at`](Vfs::statfs_at), for the root of the mount.
+    pub async fn statfs(&self) -> Result<StatFs> {
+        Ok(self.statfs_at(self.root()).await?.0)
+    }
+
+    /// Totals under the quotas of an inode, at most a second old; older ones while the server is
+    /// unreachable, so `df` never hangs. Also returns the inodes that a quota has left.
     ///
     /// umount(8) calls this before it detaches the mount, so it first sends the pending changes of
     /// all closed files to a reachable server.
-    pub async fn statfs(&self) -> Result<StatFs> {
+    pub async fn statfs_at(&self, ino: Ino) -> Result<(StatFs, Option<u64>)> {
         let now = self.client.clock.now();
         if !self.client.is_away() {
             // Returning cached totals would not send the pending changes.
             let _ = timeout(STALE_AFTER, self.client.send_pending_changes()).await;
         }
-        let Some((at, old)) = self.totals.last() else { return self.fetch_totals().await };
-        if now.since(at) < FRESH || self.client.session.lease_left().is_none() {
+        let Some((of, at, old)) = self.totals.last(ino) else {
+            return self.fetch_totals(ino).await;
+        };
+        if of == ino && now.since(at) < FRESH || self.client.session.lease_left().is_none() {
             return Ok(old);
         }
-        Ok(match timeout(STALE_AFTER, self.fetch_totals()).await {
+        Ok(match timeout(STALE_AFTER, self.fetch_totals(ino)).await {
             Ok(Ok(new)) => new,
             Ok(Err(_)) | Err(_) => old,
         })
     }
 
-    async fn fetch_totals(&self) -> Result<StatFs> {
-        let reply = self.client.call(&Credentials::root(), v1::StatFsReq::default()).await?;
+    async fn fetch_totals(&self, ino: Ino) -> Result<Found> {
+        let request = v1::StatFsReq { ino: ino.0, ..v1::StatFsReq::default() };
+        let reply = self.client.call(&Credentials::root(), request).await?;
         let totals = StatFs {
             total_bytes: reply.total_bytes,
             free_bytes: reply.free_bytes,
             available_bytes: reply.available_bytes,
             inodes: reply.inodes,
         };
-        self.totals.put(self.client.clock.now(), totals);
-        Ok(totals)
+        self.totals.put(ino, self.client.clock.now(), (totals, reply.free_inodes));
+        Ok((totals, reply.free_inodes))
     }
 }

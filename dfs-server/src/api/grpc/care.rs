@@ -56,7 +56,7 @@ impl Write for Replies<BackupRep> {
 
 impl Services {
     /// Fails unless the caller may read everything that the server stores.
-    fn is_for(&self, user: Option<User>) -> Result<()> {
+    pub(super) fn is_for(&self, user: Option<User>) -> Result<()> {
         if self.security.is_some() {
             // The gate admits only administrators to this service.
             return Ok(());
@@ -179,8 +179,12 @@ impl Services {
                 let findings = page.iter().cloned().map(finding).collect();
                 replies.send(CheckRep { findings, ..progress.clone() }).await?;
             }
-            let findings = if end { self.check_counts(repair).await } else { None };
-            replies.send(CheckRep { end, findings: Vec::from_iter(findings), ..progress }).await?;
+            let mut findings = Vec::new();
+            if end {
+                findings.extend(self.check_counts(repair).await);
+                findings.extend(if repair { self.recount_usage().await } else { None });
+            }
+            replies.send(CheckRep { end, findings, ..progress }).await?;
             if end {
                 return Ok(());
             }
@@ -210,6 +214,13 @@ impl Services {
             suspended: obstacle.map(|(why, remedy)| format!("{why}: {remedy}")).unwrap_or_default(),
             has_quarantine: true,
         })
+    }
+
+    /// Counts the usage for quotas again, while all changes wait.
+    async fn recount_usage(&self) -> Option<Finding> {
+        let wrong = self.server.timeline.recount().await.ok().filter(|wrong| *wrong > 0)?;
+        let what = format!("{wrong} counts of usage are wrong");
+        Some(Finding { what, repair: "they were recounted".into(), ..Finding::default() })
     }
 
     /// Compares the reference counts with a recount. The tree check has reported unreadable rows.

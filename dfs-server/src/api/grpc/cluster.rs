@@ -148,7 +148,7 @@ impl NameServer for Services {
             let rep = self.cluster()?.cluster.beat(store_of(store)?);
             if needs_space && rep.registered {
                 // The store checks its own disk afterwards.
-                self.server.reclaim_until(|| false).await;
+                self.server.reclaim_for_store().await;
             }
             Ok(HeartBeatRep { trust: self.trust(), ..rep })
         };

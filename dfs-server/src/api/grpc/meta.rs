@@ -374,8 +374,9 @@ impl Meta for Services {
 
     async fn stat_fs(&self, req: Request<StatFsReq>) -> Answer<StatFsRep> {
         let req = req.into_inner();
-        self.answer("statfs", req.identity(), async { self.server.statfs(&self.caller(&req)) })
-            .await
+        let caller = self.caller(&req);
+        let ino = if req.ino == 0 { caller.who.reach.root } else { ino_from(req.ino) };
+        self.answer("statfs", req.identity(), async { self.server.statfs_at(&caller, ino) }).await
     }
 
     async fn access(&self, req: Request<AccessReq>) -> Answer<AccessRep> {

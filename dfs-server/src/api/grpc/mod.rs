@@ -16,9 +16,11 @@ mod content;
 mod fields;
 mod file_store;
 mod gate;
+mod history;
 mod lock;
 mod meta;
 mod paths;
+mod quotas;
 mod session;
 mod transaction;
 
@@ -180,10 +182,12 @@ impl Services {
         use v1::care_server::CareServer;
         use v1::coherence_server::CoherenceServer;
         use v1::file_store_server::FileStoreServer;
+        use v1::history_server::HistoryServer;
         use v1::locks_server::LocksServer;
         use v1::meta_server::MetaServer;
         use v1::name_server_server::NameServerServer;
         use v1::paths_server::PathsServer;
+        use v1::quotas_server::QuotasServer;
         use v1::session_server::SessionServer;
         use v1::transactions_server::TransactionsServer;
         macro_rules! server {
@@ -204,6 +208,8 @@ impl Services {
             .add_service(Bounded::new(memory, FieldLimit::TRANSACTION, server!(TransactionsServer)))
             .add_service(Bounded::new(memory, fields, server!(NameServerServer)))
             .add_service(Bounded::new(memory, fields, server!(CareServer)))
+            .add_service(Bounded::new(memory, fields, server!(HistoryServer)))
+            .add_service(Bounded::new(memory, fields, server!(QuotasServer)))
             .add_service(
                 AuthServer::new(self.clone())
                     .max_decoding_message_size(UNAUTHENTICATED_MESSAGE_MAX),

@@ -134,6 +134,9 @@ struct Access {
     /// Treat uid 0 of clients as nobody
     #[arg(long)]
     root_squash: bool,
+    /// Create a new file system without history and quotas; `dfs history enable` adds them
+    #[arg(long)]
+    no_history: bool,
     /// The owner of the root directory of a new file system [default: root:root]
     #[arg(long, value_name = "USER[:GROUP]")]
     root_owner: Option<String>,
@@ -268,6 +271,7 @@ impl Arguments {
             http_user: http_user
                 .map_or_else(Credentials::nobody, |(uid, gid)| Credentials::new(uid, gid, vec![])),
             root_squash: access.root_squash,
+            history: !access.no_history,
             root,
             given: TlsFiles {
                 server: access.tls_cert.zip(access.tls_key),

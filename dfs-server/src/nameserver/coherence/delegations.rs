@@ -23,6 +23,7 @@ use crate::storage::metadata::{Batch, Read};
 use dfs_core::access::Credentials;
 use dfs_core::callback::{self, Hold, IntentKey, Key};
 use dfs_core::planted::{Fault, planted};
+use dfs_core::quota::Enforcement;
 use dfs_core::{BootTime, Ino, Result, SessionId, negotiate};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -37,6 +38,7 @@ pub struct RecordingOp {
     /// The session to which the reply may delegate directories.
     origin: SessionId,
     flush: Flush,
+    rule: Enforcement,
     state: Weak<State>,
     /// The version of the table in the batch; 0 if there has never been a delegation.
     version: AtomicU64,
@@ -59,6 +61,10 @@ impl Op for RecordingOp {
 
     fn flush(&self) -> Flush {
         self.flush
+    }
+
+    fn quota_rule(&self) -> Enforcement {
+        self.rule
     }
 
     fn is_large(&self) -> bool {
@@ -177,18 +183,24 @@ impl Coherence {
     }
 
     /// Wraps a change by `origin`, so that its batch records the delegations of its reply.
-    pub(crate) fn recording(&self, origin: SessionId, op: Arc<dyn Op>) -> Arc<RecordingOp> {
-        self.recording_op(origin, op.flush(), Some(op))
+    pub(crate) fn recording(
+        &self,
+        origin: SessionId,
+        op: Arc<dyn Op>,
+        rule: Enforcement,
+    ) -> Arc<RecordingOp> {
+        self.recording_op(origin, op.flush(), Some((op, rule)))
     }
 
     fn recording_op(
         &self,
         origin: SessionId,
         flush: Flush,
-        op: Option<Arc<dyn Op>>,
+        op: Option<(Arc<dyn Op>, Enforcement)>,
     ) -> Arc<RecordingOp> {
+        let (op, rule) = op.map_or((None, Enforcement::Exempt), |(op, rule)| (Some(op), rule));
         let (state, version) = (Arc::downgrade(&self.state), AtomicU64::new(0));
-        Arc::new(RecordingOp { op, origin, flush, state, version })
+        Arc::new(RecordingOp { op, origin, flush, rule, state, version })
     }
 
     /// Records the current delegates of `inos`, and returns when a new leader would find them.

@@ -3,12 +3,17 @@
 use super::Coherence;
 use crate::nameserver::mutation::{GrantedPromises, Signal};
 use crate::nameserver::replies::stopping;
+use crate::nameserver::resolve::lineage;
 use crate::nameserver::state::{NOBODY, State};
 use dfs_core::callback::{self, Hold, IntentKey, Key, MutationId};
 use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId, limits};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// Bounds a recall while a client keeps creating directories.
+const RECALL_ROUNDS: usize = 32;
 
 /// A mutation registered with the callback manager; aborted on drop.
 pub struct Running {
@@ -32,10 +37,11 @@ impl Running {
     }
 
     /// Ends the mutation, and returns which promises of `keep` its origin received.
-    pub fn committed(mut self, keep: Vec<Key>) -> (GrantedPromises, Seq) {
+    pub fn committed(mut self, keep: Vec<Key>, may_delegate: bool) -> (GrantedPromises, Seq) {
         self.ended = true;
         let mut machines = self.state.lock();
-        let kept = machines.committed(self.state.clock.now(), self.m, self.origin, keep);
+        let kept =
+            machines.committed(self.state.clock.now(), self.m, self.origin, (keep, may_delegate));
         (kept, machines.as_of())
     }
 }
@@ -93,22 +99,41 @@ impl Coherence {
         granted.await.map_err(|_| stopping())?;
         let acked = self.state.lock().push(self.state.clock.now(), running.m, items, Vec::new());
         acked.await.map_err(|_| stopping())?;
-        running.committed(Vec::new());
+        running.committed(Vec::new(), false);
         Ok(())
     }
 
     /// Recalls all delegations, so that their pending changes arrive. Fails with `Grace`
     /// while clients reclaim their state after a restart.
     pub async fn recall_delegations(&self) -> Result<()> {
-        let delegations = {
-            let machines = self.state.lock();
-            if machines.sessions.in_grace() {
-                let text = "clients are still resending changes from before the restart";
-                return Err(FsError::new(Code::Grace(Duration::from_secs(1)), text));
+        self.end_delegations(&self.delegated()?).await
+    }
+
+    /// Like [`recall_delegations`](Coherence::recall_delegations), for a directory and all below it.
+    pub async fn recall_below(&self, dir: Ino) -> Result<()> {
+        let mut seen = BTreeSet::new();
+        // The changes that arrive can create directories that are delegated in turn.
+        for _ in 0..RECALL_ROUNDS {
+            let mut inos = Vec::new();
+            for ino in self.delegated()?.into_iter().filter(|ino| seen.insert(*ino)) {
+                if dir == Ino::ROOT || lineage(&*self.state.store, ino)?.contains(&dir) {
+                    inos.push(ino);
+                }
             }
-            machines.hub.delegations()
-        };
-        let inos: Vec<Ino> = delegations.into_iter().map(|(ino, _)| ino).collect();
-        self.end_delegations(&inos).await
+            if inos.is_empty() {
+                break;
+            }
+            self.end_delegations(&inos).await?;
+        }
+        Ok(())
+    }
+
+    fn delegated(&self) -> Result<Vec<Ino>> {
+        let machines = self.state.lock();
+        if machines.sessions.in_grace() {
+            let text = "clients are still resending changes from before the restart";
+            return Err(FsError::new(Code::Grace(Duration::from_secs(1)), text));
+        }
+        Ok(machines.hub.delegations().into_iter().map(|(ino, _)| ino).collect())
     }
 }

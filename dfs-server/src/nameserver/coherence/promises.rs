@@ -3,6 +3,7 @@
 use super::Coherence;
 use crate::nameserver::Caller;
 use dfs_core::callback::Key;
+use dfs_core::history::view::is_snapshots_dir;
 use dfs_core::name::Name;
 use dfs_core::{Ino, Seq};
 
@@ -49,7 +50,9 @@ impl Coherence {
         // No invalidation would announce the buffered writes that change the size.
         let is_extended =
             matches!(key, Key::Attr(ino) if machines.grants.is_extended(caller.sid, ino));
-        let may_promise = !machines.sessions.in_grace() && !is_extended;
+        // Nor would any announce a new snapshot.
+        let (Key::Attr(ino) | Key::Dir(ino)) = key;
+        let may_promise = !machines.sessions.in_grace() && !is_extended && !is_snapshots_dir(ino);
         let names = may_promise && machines.hub.promise(now, caller.sid, key, name);
         let appended =
             matches!(key, Key::Attr(ino) if machines.grants.is_appended(caller.sid, ino));

@@ -1,22 +1,30 @@
 //! Batches of jobs: one transaction of the store for each.
 
-use super::{Done, Job, Setup, Work, counts};
-use crate::nameserver::op::{self, Allocate, Flush, Txn};
+use super::recorder::Recorder;
+use super::recount::{Recount, recount};
+use super::{Done, Edit, Job, Setup, Work, counts};
+use crate::nameserver::op::{self, Allocate, Flush, Op, Outcome, Txn};
 use crate::nameserver::resolve::Context;
-use crate::storage::metadata::{Batch, Durability};
-use dfs_core::Result;
+use crate::storage::metadata::records::{Settings, Stored, Table};
+use crate::storage::metadata::{Batch, Durability, Overlay};
+use dfs_core::access::Credentials;
+use dfs_core::{Ino, Result};
 use tokio::time::Instant;
+
+/// Files whose home one commit corrects.
+const HOMES_MAX: usize = 4096;
 
 /// The state needed to commit; only the holder of its lock commits.
 pub(super) struct Batches {
     setup: Setup,
+    recorder: Recorder,
     /// The time of the oldest commit that is not yet durable.
     pub(super) unflushed: Option<Instant>,
 }
 
 impl Batches {
     pub(super) fn new(setup: Setup) -> Batches {
-        Batches { setup, unflushed: None }
+        Batches { setup, recorder: Recorder::new(), unflushed: None }
     }
 
     /// Makes everything committed so far survive a power loss.
@@ -54,56 +62,101 @@ impl Batches {
 
     fn commit(&mut self, group: &[Job]) -> Result<Vec<Done>> {
         let mut batch = Batch::default();
-        let strict = self.setup.durability == Durability::Strict;
-        let mut durable = false;
-        let results = group.iter().map(|job| {
-            durable |= match &job.work {
-                Work::Op { op, .. } => match op.flush() {
-                    Flush::Always => true,
-                    Flush::AsSet => strict,
-                    Flush::Later => false,
-                },
-                Work::Flush => true,
-                Work::Rows(_) => strict,
-                // These are durable only if they record a new number limit (below).
-                Work::Version | Work::VersionsAbove(_) | Work::Inos(_) => false,
-                Work::Counts(_) => false,
-            };
-            self.effect(&job.work, &mut batch)
-        });
-        let results = results.collect::<Result<Vec<_>>>();
-        let results = results.and_then(|results| self.count(group, &mut batch).map(|()| results));
+        self.recorder.begin(&self.setup);
+        let results = self.build(group, &mut batch);
         // Allocated numbers must never be reused, even after a power loss.
-        durable |= !batch.numbers.is_empty();
-        let committed = results.and_then(|results| {
-            if !batch.is_empty() {
-                let durability = if durable { Durability::Strict } else { Durability::Relaxed };
-                let seq = self.setup.seq.lock().expect("no panic under this lock").next();
-                self.setup.store.commit(self.setup.epoch, seq, &batch, durability)?;
-                self.setup.activity.committed(&batch);
-                // A strict commit flushes everything before it, too.
-                self.unflushed = match durable {
-                    true => None,
-                    false => self.unflushed.or_else(|| Some(Instant::now())),
-                };
-            } else if durable && self.unflushed.is_some() {
-                self.setup.store.flush()?;
-                self.unflushed = None;
-            }
-            Ok(results)
-        });
+        let durable =
+            !batch.numbers.is_empty() || group.iter().any(|job| self.is_durable(&job.work));
+        let committed = results.and_then(|results| self.store(&batch, durable).map(|()| results));
+        self.recorder.end(&self.setup, committed.is_ok().then_some(&batch));
         if committed.is_ok() {
             self.setup.numbers.committed();
         }
         committed
     }
 
-    fn count(&self, group: &[Job], batch: &mut Batch) -> Result<()> {
+    fn is_durable(&self, work: &Work) -> bool {
+        let strict = self.setup.durability == Durability::Strict;
+        match work {
+            Work::Op { op, .. } => match op.flush() {
+                Flush::Always => true,
+                Flush::AsSet => strict,
+                Flush::Later => false,
+            },
+            Work::Flush | Work::History(_) => true,
+            Work::Rows(_) => strict,
+            // These are durable only if they record a new number limit.
+            Work::Version | Work::VersionsAbove(_) | Work::Inos(_) => false,
+            Work::Counts(_) => false,
+        }
+    }
+
+    fn store(&mut self, batch: &Batch, durable: bool) -> Result<()> {
+        if !batch.is_empty() {
+            let durability = if durable { Durability::Strict } else { Durability::Relaxed };
+            let seq = self.setup.seq.lock().expect("no panic under this lock").next();
+            self.setup.store.commit(self.setup.epoch, seq, batch, durability)?;
+            self.setup.activity.committed(batch);
+            // A strict commit flushes everything before it, too.
+            self.unflushed = match durable {
+                true => None,
+                false => self.unflushed.or_else(|| Some(Instant::now())),
+            };
+        } else if durable && self.unflushed.is_some() {
+            self.setup.store.flush()?;
+            self.unflushed = None;
+        }
+        Ok(())
+    }
+
+    /// Writes the effects of the jobs and all rows that are derived from them.
+    fn build(&mut self, group: &[Job], batch: &mut Batch) -> Result<Vec<Done>> {
+        let results =
+            group.iter().map(|job| self.effect(&job.work, batch)).collect::<Result<_>>()?;
+        let replaced = counts::replaced_stripes(&*self.setup.store, batch)?;
+        self.recorder.complete(&mut self.setup, batch, &replaced)?;
         let edits = group.iter().filter_map(|job| match &job.work {
             Work::Counts(edit) => Some(edit),
             _ => None,
         });
-        counts::derive(&*self.setup.store, batch, edits, self.setup.clock.wall().seconds)
+        let now_s = self.setup.clock.wall().seconds;
+        counts::derive(&*self.setup.store, (batch, &replaced), edits, now_s)?;
+        Ok(results)
+    }
+
+    /// Corrects the homes of files in commits of their own, and the usage in `batch`.
+    fn recount(&mut self, settings: Option<Settings>, batch: &mut Batch) -> Result<u64> {
+        let Recount { homes, records } = recount(&*self.setup.store)?;
+        for homes in homes.chunks(HOMES_MAX) {
+            let inos: Vec<Ino> = homes.iter().map(|(ino, _)| *ino).collect();
+            let mut rows = Batch::default();
+            for ((ino, home), row) in homes.iter().zip(self.setup.store.inode_batch(&inos)?) {
+                let Some(mut row) = row else { continue };
+                row.attr.parent = *home;
+                rows.inodes.insert(*ino, Some(row));
+            }
+            self.store(&rows, false)?;
+        }
+        let corrections = homes.len() + records.records.len();
+        batch.append(records);
+        batch.records.extend(settings.map(|all| (Table::Settings.key(&[]), Some(all.to_bytes()))));
+        Ok(corrections as u64)
+    }
+
+    fn operate(&mut self, op: &dyn Op, who: &Credentials, batch: &mut Batch) -> Result<Outcome> {
+        let Setup { store, numbers, clock, cookie_key, catalog, .. } = &mut self.setup;
+        let (cx, now) = (Context { who, cookie_key }, clock.wall());
+        if catalog.tables().settings.is_none() {
+            return op.effect(&cx, &mut Txn { store: &**store, batch, numbers, now });
+        }
+        // The operation writes into a batch of its own, which shows what it alone changes.
+        let (mut rows, first_new) = (Batch::default(), numbers.next_ino());
+        let store = &Overlay { store: &**store, batch };
+        let outcome = op.effect(&cx, &mut Txn { store, batch: &mut rows, numbers, now })?;
+        let by = (who.uid, op.quota_rule());
+        self.recorder.record(&mut self.setup, (batch, first_new), &mut rows, by)?;
+        batch.append(rows);
+        Ok(outcome)
     }
 
     fn effect(&mut self, work: &Work, batch: &mut Batch) -> Result<Done> {
@@ -125,20 +178,20 @@ impl Batches {
                 Ok(Done::default())
             }
             Work::Flush | Work::Counts(_) => Ok(Done::default()),
+            Work::History(edit) => {
+                let mut number = self.recorder.edit(&mut self.setup, edit, batch)?;
+                if let Edit::Recount(settings) = edit {
+                    number = self.recount(*settings, batch)?;
+                }
+                Ok(Done { number, ..Done::default() })
+            }
             Work::Rows(rows) => {
                 batch.append(rows.clone());
                 Ok(Done::default())
             }
             Work::Op { op: work, who, answer, rows } => {
                 batch.append(rows.clone());
-                let cx = Context { who, cookie_key: &self.setup.cookie_key };
-                let mut txn = Txn {
-                    store: &*self.setup.store,
-                    batch,
-                    numbers: &mut self.setup.numbers,
-                    now: self.setup.clock.wall(),
-                };
-                let outcome = work.effect(&cx, &mut txn)?;
+                let outcome = self.operate(&**work, who, batch)?;
                 if let Some(key) = answer {
                     op::keep_answer(batch, key.sid, key.op, key.done_below, &outcome);
                 }

@@ -1,13 +1,18 @@
 //! Derives the reference counts of a batch from its stripe rows, so that counts and stripes commit
 //! together and no operation can forget them.
 
-use crate::storage::metadata::{Batch, MetaStore};
+use crate::storage::metadata::past::{self, PastRow, Value};
+use crate::storage::metadata::{Batch, MetaStore, Stripe, records};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::{Changes, RefCount};
 use dfs_core::{Ino, Result};
+use std::collections::BTreeMap;
 
 /// Changed stripes at most this far apart are read with one query.
 const GAP_MAX: u64 = 16;
+
+/// Stripes by inode and index.
+pub(super) type Replaced = BTreeMap<(Ino, u64), Stripe>;
 
 /// A change of reference counts that the garbage collector requests.
 #[derive(Debug)]
@@ -23,11 +28,11 @@ pub enum CountEdit {
 /// Adds the counts that follow from the stripes of `batch`, and then those of `edits`.
 pub(super) fn derive<'a>(
     store: &dyn MetaStore,
-    batch: &mut Batch,
+    (batch, replaced): (&mut Batch, &Replaced),
     edits: impl Iterator<Item = &'a CountEdit>,
     now_s: i64,
 ) -> Result<()> {
-    let changes = stripe_changes(store, batch)?.into_nonzero();
+    let changes = stripe_changes(store, batch, replaced)?.into_nonzero();
     update(store, batch, &changes, |old, change| Some(RefCount::changed(old, change, now_s)))?;
     let unchanged = |names: &[ObjectName]| Vec::from_iter(names.iter().map(|name| (*name, 0)));
     for edit in edits {
@@ -65,17 +70,30 @@ fn update(
     Ok(())
 }
 
-/// The references that the batch adds, minus those of the rows that it replaces.
-fn stripe_changes(store: &dyn MetaStore, batch: &Batch) -> Result<Changes> {
-    let mut changes = Changes::default();
-    batch.stripes.values().flatten().for_each(|stripe| changes.add_extents(stripe, 1));
+/// The stored stripes that a batch replaces or deletes.
+pub(super) fn replaced_stripes(store: &dyn MetaStore, batch: &Batch) -> Result<Replaced> {
+    let mut replaced = Replaced::new();
     let keys: Vec<(Ino, u64)> = batch.stripes.keys().copied().collect();
     for run in keys.chunk_by(|a, b| a.0 == b.0 && b.1 - a.1 <= GAP_MAX) {
         let ((ino, first), (_, last)) = (run[0], run[run.len() - 1]);
-        for (index, old) in store.stripes(ino, first, last)? {
-            if batch.stripes.contains_key(&(ino, index)) {
-                changes.add_extents(&old, -1);
-            }
+        let old =
+            store.stripes(ino, first, last)?.into_iter().map(|(index, old)| ((ino, index), old));
+        replaced.extend(old.filter(|(key, _)| batch.stripes.contains_key(key)));
+    }
+    Ok(replaced)
+}
+
+/// The references that the batch adds, minus those of the rows that it replaces. A past stripe is
+/// only ever added or deleted.
+fn stripe_changes(store: &dyn MetaStore, batch: &Batch, replaced: &Replaced) -> Result<Changes> {
+    let mut changes = Changes::default();
+    batch.stripes.values().flatten().for_each(|stripe| changes.add_extents(stripe, 1));
+    replaced.values().for_each(|old| changes.add_extents(old, -1));
+    for (key, value) in batch.records.iter().filter(|(key, _)| past::is_stripe(key)) {
+        let deleted = if value.is_none() { records::get(store, key)? } else { None };
+        let Some(row) = value.as_ref().or(deleted.as_ref()) else { continue };
+        if let Some(Value::Stripe(stripe)) = PastRow::decode(key, row)?.value {
+            changes.add_extents(&stripe, if value.is_some() { 1 } else { -1 });
         }
     }
     Ok(changes)
@@ -105,7 +123,8 @@ mod tests {
             let stripe: Vec<_> = objects.iter().zip(0..).map(extent).collect();
             batch.stripes.insert((Ino(*ino), *index), (!stripe.is_empty()).then_some(stripe));
         }
-        derive(store, &mut batch, edits.iter(), 77).unwrap();
+        let replaced = replaced_stripes(store, &batch).unwrap();
+        derive(store, (&mut batch, &replaced), edits.iter(), 77).unwrap();
         store.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
     }
 

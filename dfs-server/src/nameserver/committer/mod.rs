@@ -8,19 +8,28 @@
 //! no other request is runnable, which saves a thread handoff. It stops doing so while the disk is
 //! slow (`docs/internals/design/durability.md`).
 
+mod accounts;
 pub mod activity;
 mod batches;
+mod capture;
 mod counts;
+mod diff;
+mod homes;
 pub mod numbers;
+mod recorder;
+mod recount;
 pub(super) mod serial;
 
+use super::catalog::Catalog;
 use super::op::{Op, Outcome};
 use crate::clock::Clock;
+use crate::storage::metadata::records::{Settings, Snapshot, Totals};
 use crate::storage::metadata::{Batch, Durability, MetaStore};
 use activity::Activity;
 use batches::Batches;
 pub use counts::CountEdit;
 use dfs_core::access::Credentials;
+use dfs_core::quota::{Account, Limits};
 use dfs_core::seq::Sequencer;
 use dfs_core::{OpId, Result, SessionId};
 use dfs_threads::{Service, Threads};
@@ -77,6 +86,22 @@ pub enum Work {
     Inos(u32),
     /// A barrier that completes when all earlier work is durable.
     Flush,
+    /// An edit of history or quotas. It gets a durable batch of its own.
+    History(Edit),
+}
+
+/// A change of the records of history and quotas.
+#[derive(Debug)]
+pub enum Edit {
+    /// Writes these records, and adds to the totals.
+    Records(Box<Batch>, Totals),
+    /// Adds a point, for a snapshot or else an automatic one. The result is its ID.
+    Point(Option<Snapshot>),
+    /// Sets the limits of an account.
+    Limit(Account, Limits),
+    /// Counts the usage of the whole tree while all changes wait, and then writes the settings, if
+    /// any. The result is the number of corrections.
+    Recount(Option<Settings>),
 }
 
 /// The result of a job.
@@ -84,7 +109,7 @@ pub enum Work {
 pub struct Done {
     /// What the operation did.
     pub outcome: Outcome,
-    /// The (first) number allocated by `Work::Version` or `Work::Inos`.
+    /// The (first) number allocated by `Work::Version` or `Work::Inos`, or the result of an [`Edit`].
     pub number: u64,
 }
 
@@ -116,6 +141,8 @@ pub struct Setup {
     pub threads: Threads,
     /// Notified of every commit.
     pub activity: Arc<Activity>,
+    /// The tables of history and quotas.
+    pub catalog: Arc<Catalog>,
 }
 
 /// The job queue and the thread that drains it. Dropping it commits the queued jobs and stops the
@@ -230,13 +257,18 @@ impl Queue {
     }
 
     fn group(&mut self) -> Vec<Job> {
-        let count = self.jobs.len().min(GROUP_MAX);
+        let is_alone = |job: &Job| matches!(job.work, Work::History(_));
+        let alone = self.jobs.iter().take(GROUP_MAX).position(is_alone);
+        let count = alone.map_or(self.jobs.len().min(GROUP_MAX), |at| at.max(1));
         self.jobs.drain(..count).collect()
     }
 
     /// Like `group`, but empty if a large operation is queued: only the thread runs those.
     fn small_group(&mut self) -> Vec<Job> {
-        let is_large = |job: &Job| matches!(&job.work, Work::Op { op, .. } if op.is_large());
+        let is_large = |job: &Job| match &job.work {
+            Work::Op { op, .. } => op.is_large(),
+            work => matches!(work, Work::History(_)),
+        };
         if self.jobs.iter().any(is_large) { Vec::new() } else { self.group() }
     }
 }

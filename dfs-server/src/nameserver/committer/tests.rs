@@ -142,6 +142,7 @@ fn start(durability: Durability) -> Setting {
         seq: Arc::new(Mutex::new(Sequencer::new(epoch))),
         clock: Arc::new(SystemClock),
         activity: Arc::default(),
+        catalog: Arc::default(),
         epoch,
         cookie_key: [7; 16],
         durability,

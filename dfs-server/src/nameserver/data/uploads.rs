@@ -37,6 +37,13 @@ impl UploadManager {
                 return Err(FsError::new(Code::Busy, text));
             }
         }
+        if !self.state.catalog.tables().quotas.is_empty()
+            && let Some(row) = self.state.store.inode(guard.ino)?
+        {
+            // The commit is exact. This only saves an upload that cannot fit.
+            let growth = bytes.saturating_sub(row.attr.blocks.saturating_mul(512));
+            self.state.catalog.check_growth(&*self.state.store, &row.attr, growth.cast_signed())?;
+        }
         self.make_room(bytes).await;
         if self.state.objects.statfs()?.available < bytes {
             let text = format!("{bytes} bytes do not fit on the file store");

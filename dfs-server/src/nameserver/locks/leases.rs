@@ -97,7 +97,7 @@ impl Leases {
         let attr = resolve::attr(&*self.state.store, request.ino)?;
         let cx = self.state.context(caller);
         if request.mode == Mode::Write {
-            self.state.may_change(caller)?;
+            self.state.may_change_inode(caller, request.ino)?;
         }
         let want = if request.mode == Mode::Write { WRITE } else { READ };
         resolve::demand_open(&cx, &*self.state.store, &attr, want, request.opened)?;

@@ -12,13 +12,13 @@
 //! if the check is repeated after a recall.
 
 use super::lookups::{Lookups, Saving};
-use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::resolve::{self, Context, objects_of};
 use crate::nameserver::state::State;
 use crate::nameserver::state::machines::Machines;
+use crate::nameserver::{Caller, views};
 use crate::storage::metadata::Inode;
 use dfs_core::access::{Credentials, Openers, WRITE};
 use dfs_core::attr::{Attr, Kind};
@@ -176,6 +176,7 @@ impl Access {
             return Ok(());
         }
         let attr = resolve::attr(&*self.state.store, ino)?;
+        self.demand_view(caller, ino)?;
         self.index_names();
         resolve::demand_session_path(
             &self.state.context(caller),
@@ -184,6 +185,12 @@ impl Access {
             was_looked_up,
         )?;
         self.record_lookup(caller, ino)
+    }
+
+    /// An old inode also needs the access that its directory allowed at the time.
+    fn demand_view(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        let state = &self.state;
+        views::demand_view(&state.context(caller), &*state.store, &state.catalog, ino)
     }
 
     /// Whether the session has looked an inode up, or has created it.
@@ -197,6 +204,7 @@ impl Access {
         if self.has_lease(caller, attr.ino) {
             return Ok(());
         }
+        self.demand_view(caller, attr.ino)?;
         if attr.kind != Kind::Directory {
             self.prepare_path_checks(caller).await;
         }

@@ -5,6 +5,7 @@ use crate::nameserver::{Caller, resolve};
 use dfs_core::access::WRITE;
 use dfs_core::attr::Kind;
 use dfs_core::callback::Key;
+use dfs_core::history::view::is_old;
 use dfs_core::limits::DELEGATED_PER_REQUEST;
 use dfs_core::{Code, FsError, Ino, Result, Seq};
 
@@ -30,6 +31,9 @@ impl Mutator {
         let mut wanted = Vec::new();
         for attr in store.inode_batch(&inos)?.into_iter().flatten().map(|inode| inode.attr) {
             if !caller.who.owns(&attr) && !resolve::permits(&cx, store, &attr, WRITE)? {
+                continue;
+            }
+            if is_old(attr.ino) || self.is_near_limit(caller, &attr) {
                 continue;
             }
             match (attr.kind, attr.nlink) {

@@ -9,6 +9,7 @@
 //! the position of the metadata, so that a rollback is detected.
 
 pub(crate) mod access;
+pub(crate) mod browse;
 pub(crate) mod delegate;
 pub(crate) mod dry_runs;
 pub(crate) mod history;
@@ -17,6 +18,7 @@ pub(crate) mod lock_check;
 pub(crate) mod lookups;
 pub(crate) mod mutate;
 pub(crate) mod preallocation;
+mod quota_rules;
 pub(crate) mod reads;
 pub(crate) mod reservations;
 #[cfg(test)]

@@ -15,13 +15,15 @@ use crate::nameserver::coherence::invalidation::Running;
 use crate::nameserver::committer::{AnswerKey, Done, Turn, Work};
 use crate::nameserver::mutation::{Applied, GrantedPromises, Guard, Mutation, Signal};
 use crate::nameserver::op::{Op, Outcome, Verdict};
-use crate::nameserver::replies::stopping;
+use crate::nameserver::replies::{read_only, stopping};
 use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::replay::Arrival;
 use crate::nameserver::state::{NOBODY, State};
 use crate::storage::metadata::BeforeCommit;
 use dfs_core::callback::{self, Hold, IntentKey, Key};
+use dfs_core::history::view::is_old;
 use dfs_core::planted::{Fault, planted};
+use dfs_core::quota::Enforcement;
 use dfs_core::{Code, FsError, GrantId, Ino, OpId, Result, SessionId, grant};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -209,7 +211,8 @@ impl Mutator {
             return self.coherence.readmit(&unnoticed).await.map(|()| None);
         }
         late_changes::record(state, sid, &intents, mutation.drawn.map(|(ino, _)| ino));
-        self.apply(caller, mutation, running, items).await.map(Some)
+        let rule = self.quota_rule(caller, mutation, &intents)?;
+        self.apply(caller, (mutation, rule), running, items).await.map(Some)
     }
 
     /// The intents of a mutation, if the caller may use all of their inodes.
@@ -224,6 +227,11 @@ impl Mutator {
             Ok((this.access.reaches_all(caller, mutation, &intents), intents))
         });
         let (mut reached, intents) = planned.await?;
+        let only_reads =
+            |(key, hold): &(_, _)| matches!((key, hold), (IntentKey::Attr(_), Hold::Shared));
+        if intents.iter().any(|intent| is_old(intent.0.ino()) && !only_reads(intent)) {
+            return Err(read_only());
+        }
         if is_denied(&reached) {
             reached = Box::pin(self.access.recheck_all(caller, mutation, &intents)).await;
         }
@@ -243,7 +251,7 @@ impl Mutator {
     async fn apply(
         &self,
         caller: &Caller,
-        mutation: &Mutation,
+        (mutation, rule): (&Mutation, Enforcement),
         running: Running,
         items: Vec<callback::Item>,
     ) -> Result<Applied> {
@@ -259,13 +267,13 @@ impl Mutator {
         };
         let Ok(Signal::Ready(kept)) = ready.await else { return Err(stopping()) };
         self.pin(kept)?;
-        let (turn, done) = self.submit(caller, mutation, running.origin)?;
+        let (turn, done) = self.submit(caller, mutation, running.origin, rule)?;
         turn.take().await;
         let done = done.await.map_err(|_| stopping())?;
         // Also after an error, which can leave the outcome unknown.
         self.coherence.recent.record(&changed, self.state.clock.wall());
         let done = done?;
-        let mut applied = self.applied(running, done)?;
+        let mut applied = self.applied(caller, running, done)?;
         self.coherence.announce(changed);
         let dirs: Vec<Ino> = directories_of(&applied.outcome).collect();
         if let Err(error) = self.coherence.record_delegations(&dirs).await {
@@ -287,6 +295,7 @@ impl Mutator {
         caller: &Caller,
         mutation: &Mutation,
         origin: SessionId,
+        rule: Enforcement,
     ) -> Result<(Turn<'_>, oneshot::Receiver<Result<Done>>)> {
         let machines = self.state.lock();
         machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
@@ -295,7 +304,8 @@ impl Mutator {
         let answer = machines.is_remembered(caller.sid).then_some(answer);
         // This change may remove the only path to a file that a session has open.
         let lookups = self.access.begin_save(&machines);
-        let (op, who) = (self.coherence.recording(origin, mutation.op.clone()), caller.who.clone());
+        let (op, who) =
+            (self.coherence.recording(origin, mutation.op.clone(), rule), caller.who.clone());
         let work = Work::Op { op: op.clone(), who, answer, rows: lookups.rows() };
         let (tx, rx) = oneshot::channel();
         let turn = self.state.committer.enqueue(work, move |done| {
@@ -344,11 +354,12 @@ impl Mutator {
 
     /// Grants the caller promises on the result. Directories can be changed concurrently, a new one
     /// as soon as it is committed, so their attributes are reread under the promise.
-    fn applied(&self, running: Running, done: Done) -> Result<Applied> {
+    fn applied(&self, caller: &Caller, running: Running, done: Done) -> Result<Applied> {
         let mut outcome = done.outcome;
         self.track_unnamed(running.origin, &outcome);
         let keep = promises_for(&outcome);
-        let (kept, as_of) = running.committed(keep);
+        let may_delegate = !self.recall_near_limit(caller, &outcome);
+        let (kept, as_of) = running.committed(keep, may_delegate);
         let made = outcome.made_directory().is_some();
         let made = if made { &mut outcome.object } else { &mut None };
         let shared = [&mut outcome.dir, &mut outcome.to_dir, made];

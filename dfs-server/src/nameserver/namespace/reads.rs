@@ -5,6 +5,7 @@
 //! read. During the grace period, replies carry no promises (PROTOCOL 2.5).
 
 use super::access::{Access, is_denied};
+use super::browse;
 use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::promises::Promised;
@@ -14,6 +15,8 @@ use crate::nameserver::state::State;
 use dfs_core::access::{READ, WRITE};
 use dfs_core::attr::Attr;
 use dfs_core::callback::Key;
+use dfs_core::history::SNAPSHOTS_DIR;
+use dfs_core::history::view::{Numbered, is_snapshots_dir, numbered, snapshots_dir};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
@@ -63,7 +66,29 @@ impl Reader {
         dir: Ino,
         name: &Name,
     ) -> Result<(Option<Attr>, Promised)> {
-        self.undelegated(caller, dir, || self.read_name(caller, dir, name)).await
+        let found = match numbered(dir) {
+            Numbered::Snapshots(live) => {
+                self.attributes(caller, dir).await?;
+                Box::pin(browse::open(&self.state, caller, (dir, live), name)).await?
+            }
+            _ => {
+                let read =
+                    self.undelegated(caller, dir, || self.read_name(caller, dir, name)).await?;
+                if read.0.is_some() || name.as_bytes() != SNAPSHOTS_DIR.as_bytes() {
+                    return Ok(read);
+                }
+                let row = snapshots_dir(dir).map(|ino| self.state.store.inode(ino)).transpose()?;
+                let Some(row) = row.flatten() else { return Ok(read) };
+                Some(row.attr)
+            }
+        };
+        found.iter().try_for_each(|attr| self.access.record_lookup(caller, attr.ino))?;
+        Ok((found, self.unpromised()))
+    }
+
+    /// No invalidation announces a change of `.snapshots`, so clients always ask.
+    fn unpromised(&self) -> Promised {
+        Promised { as_of: self.state.inspect().as_of(), ..Promised::default() }
     }
 
     fn read_name(
@@ -103,6 +128,11 @@ impl Reader {
         for name in path {
             let Some((Attr { ino: dir, .. }, _)) = at else { break };
             at = self.undelegated(caller, dir, || self.step(caller, dir, Some(name))).await?.0;
+            if at.is_none()
+                && (is_snapshots_dir(dir) || name.as_bytes() == SNAPSHOTS_DIR.as_bytes())
+            {
+                at = Box::pin(self.lookup(caller, dir, name)).await?.0.map(|attr| (attr, false));
+            }
         }
         let Some((last, true)) = at else { return Ok(at.map(|(last, _)| last)) };
         self.coherence.recall_for(caller.sid, last.ino).await?;
@@ -189,7 +219,7 @@ impl Reader {
         self.state.may_read(caller)?;
         self.access.reaches(caller, ino)?;
         if mask & WRITE != 0 {
-            self.state.may_change(caller)?;
+            self.state.may_change_inode(caller, ino)?;
         }
         resolve::access(&self.state.context(caller), &*self.state.store, ino, mask).map(|_| ())
     }
@@ -212,6 +242,15 @@ impl Reader {
         limit: usize,
         want_attrs: bool,
     ) -> Result<(Page, Promised)> {
+        if let Numbered::Snapshots(live) = numbered(dir) {
+            self.attributes(caller, dir).await?;
+            let page = Box::pin(browse::list(&self.state, caller, (dir, live), (cookie, limit)));
+            let page = page.await?;
+            page.entries
+                .iter()
+                .try_for_each(|(entry, _)| self.access.record_lookup(caller, entry.ino))?;
+            return Ok((page, self.unpromised()));
+        }
         let read = || self.read_page(caller, dir, cookie, limit, want_attrs);
         for _ in 0..REREADS {
             let (page, promised, mut delegated) =
@@ -242,8 +281,8 @@ impl Reader {
             // The delegate may have changed the permissions.
             Err(_) => was_delegated && is_denied(&read) && self.access.reaches(caller, dir).is_ok(),
         };
-        if is_delegated {
-            return Err(FsError::new(Code::WouldBlock, format!("directory {dir} is delegated")));
+        if is_delegated || is_snapshots_dir(dir) {
+            return Err(FsError::new(Code::WouldBlock, format!("directory {dir} needs a wait")));
         }
         read.map(|(page, promised, _)| (page, promised))
     }

@@ -88,7 +88,7 @@ impl Commit {
                 Source::Inline(_) | Source::Object(..) => {}
             }
         }
-        if inline > COMMIT_INLINE_MAX {
+        if inline > COMMIT_INLINE_MAX && !self.trusted {
             return invalid(format!("{inline} inline bytes are more than {COMMIT_INLINE_MAX}"));
         }
         Ok(())

@@ -7,6 +7,7 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::{Read, Stripe};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::extent::{self, ObjectName, compaction};
+use dfs_core::quota::Enforcement;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Points the extents that were copied at the new object.
@@ -45,6 +46,10 @@ impl Op for Compact {
 
     fn grows(&self) -> bool {
         false
+    }
+
+    fn quota_rule(&self) -> Enforcement {
+        Enforcement::Exempt
     }
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {

@@ -11,6 +11,7 @@ use dfs_core::attr::{Kind, NewMode};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::name::Name;
+use dfs_core::quota::Enforcement;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result, new_inode};
 
@@ -51,6 +52,10 @@ impl Op for MakeFile {
 
     fn flush(&self) -> Flush {
         if self.commit.attrs_only { Flush::AsSet } else { self.commit.flush() }
+    }
+
+    fn quota_rule(&self) -> Enforcement {
+        Enforcement::Acknowledged(1)
     }
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {

@@ -83,6 +83,7 @@ use crate::nameserver::resolve::Context;
 use crate::storage::metadata::{Batch, Overlay, Read};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::callback::{Hold, IntentKey, Item};
+use dfs_core::quota::Enforcement;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 
@@ -144,6 +145,11 @@ pub trait Op: Send + Sync {
     fn grows(&self) -> bool {
         true
     }
+    /// How quotas apply to it.
+    fn quota_rule(&self) -> Enforcement {
+        Enforcement::Exact
+    }
+
     /// Whether checking or executing it takes too long for a thread that serves connections.
     fn is_large(&self) -> bool {
         false

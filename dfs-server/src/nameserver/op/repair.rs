@@ -11,6 +11,7 @@ use dfs_core::attr::Kind;
 use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::fsck::Inconsistency;
 use dfs_core::name::Name;
+use dfs_core::quota::Enforcement;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Repairs one inconsistency.
@@ -78,6 +79,10 @@ impl Op for Repair {
 
     fn grows(&self) -> bool {
         false
+    }
+
+    fn quota_rule(&self) -> Enforcement {
+        Enforcement::Exempt
     }
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {

@@ -63,17 +63,13 @@ pub fn content(
 }
 
 /// The blocks that these stripes contribute to the count in their inode.
-pub(in crate::nameserver) fn blocks_of(stripes: &[(u64, Stripe)]) -> u64 {
+pub(crate) fn blocks_of(stripes: &[(u64, Stripe)]) -> u64 {
     stripes.iter().map(|(_, stripe)| extent::blocks(stripe)).sum()
 }
 
 /// Fails with `Io` if all stripes of a file have fewer blocks than its inode counts: a lost stripe
 /// must not read as a hole. `attr` was read before the stripes.
-pub(in crate::nameserver) fn demand_all_stripes(
-    view: &dyn Read,
-    attr: &Attr,
-    blocks: u64,
-) -> Result<()> {
+pub(crate) fn demand_all_stripes(view: &dyn Read, attr: &Attr, blocks: u64) -> Result<()> {
     // After a commit between the two reads the caller starts again.
     if blocks >= attr.blocks || super::attr(view, attr.ino)?.content_ver != attr.content_ver {
         return Ok(());
@@ -83,7 +79,7 @@ pub(in crate::nameserver) fn demand_all_stripes(
 }
 
 /// `IsDirectory` or `Invalid` unless the inode is a regular file.
-pub(in crate::nameserver) fn demand_file(attr: &Attr) -> Result<()> {
+pub(crate) fn demand_file(attr: &Attr) -> Result<()> {
     let code = match attr.kind {
         Kind::File => return Ok(()),
         Kind::Directory => Code::IsDirectory,

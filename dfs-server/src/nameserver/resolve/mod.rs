@@ -5,6 +5,7 @@
 
 mod content;
 mod entry;
+mod lineage;
 mod list;
 mod number;
 mod place;
@@ -12,8 +13,9 @@ mod place;
 mod tests;
 
 pub use content::{Content, content};
-pub(super) use content::{blocks_of, demand_all_stripes, demand_file, objects_of};
+pub(crate) use content::{blocks_of, demand_all_stripes, demand_file, objects_of};
 pub use entry::{entry, free_cookie};
+pub use lineage::{all_entries, find_entry, lineage};
 pub use list::{Page, list};
 pub(super) use number::ancestors;
 pub use number::{demand_path, demand_session_path, searches_all};
@@ -47,7 +49,7 @@ pub fn inode(view: &dyn Read, ino: Ino) -> Result<Inode> {
     view.inode(ino)?.ok_or_else(|| stale(ino))
 }
 
-pub(super) fn stale(ino: Ino) -> FsError {
+pub(crate) fn stale(ino: Ino) -> FsError {
     FsError::new(Code::Stale, format!("inode {ino} does not exist any more"))
 }
 

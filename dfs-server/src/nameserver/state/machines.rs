@@ -222,9 +222,9 @@ impl Machines {
         now: BootTime,
         m: MutationId,
         origin: SessionId,
-        keep: Vec<Key>,
+        (keep, may_delegate): (Vec<Key>, bool),
     ) -> GrantedPromises {
-        let delegate = self.outboxes.understands(origin, negotiate::DELEGATION);
+        let delegate = may_delegate && self.outboxes.understands(origin, negotiate::DELEGATION);
         self.hub(now, callback::Event::Committed { m, keep, delegate });
         self.kept.remove(&m).unwrap_or_default()
     }

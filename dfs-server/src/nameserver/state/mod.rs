@@ -19,10 +19,12 @@ pub(crate) mod replay;
 pub(crate) mod timers;
 pub(crate) mod uploads;
 
+use super::catalog::Catalog;
 use super::committer::activity::Activity;
 use super::committer::serial::Spent;
-use super::committer::{Committer, Done, Setup, Work};
+use super::committer::{Committer, Done, Edit, Setup, Work};
 use super::op::FreeOrphan;
+use super::replies::read_only;
 use super::resolve::{self, Context};
 use super::{Caller, Settings};
 use crate::clock::Clock;
@@ -30,13 +32,15 @@ use crate::storage::disk;
 use crate::storage::metadata::{Batch, MetaStore};
 use crate::storage::objects::Objects;
 use dfs_core::access::Credentials;
+use dfs_core::history::view::is_old;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, grant, lock};
 use dfs_threads::IdleSignal;
+use futures_util::future::BoxFuture;
 use journal::{Continuation, Entry, Journal, Record, rows_of};
 use machines::Machines;
 use std::borrow::Cow;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -48,8 +52,18 @@ const ORPHAN_WAIT: Duration = Duration::from_secs(8);
 /// The interval between collections meanwhile.
 const ORPHAN_POLL: Duration = Duration::from_millis(250);
 
+/// Bytes of history that a full disk gives up first. The amount doubles until there is room.
+const GIVE_WAY_FIRST: u64 = 1 << 20;
+const GIVE_WAY_MAX: u64 = 1 << 50;
+
 /// The origin of the server's own operations. No session has this ID.
 pub const NOBODY: SessionId = SessionId(0);
+
+/// Data that gives way on a full disk.
+pub trait Expendable: Send + Sync {
+    /// Gives up about this many bytes. Returns false if nothing was left.
+    fn give_way(&self, bytes: u64) -> BoxFuture<'_, bool>;
+}
 
 /// The state machines, and the stores and settings that every component uses.
 pub struct State {
@@ -69,6 +83,10 @@ pub struct State {
     pub committer: Committer,
     /// Wakes the garbage collector.
     pub activity: Arc<Activity>,
+    /// The tables of history and quotas.
+    pub catalog: Arc<Catalog>,
+    /// What frees space when collecting garbage is not enough.
+    pub expendable: OnceLock<Weak<dyn Expendable>>,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
     locked_time: Spent,
@@ -85,6 +103,7 @@ impl State {
         let (first_version, first_ino) = (setup.numbers.next_version(), setup.numbers.next_ino());
         let (leader_epoch, cookie_key, activity) =
             (setup.epoch, setup.cookie_key, setup.activity.clone());
+        let catalog = setup.catalog.clone();
         let machines = Mutex::new(Machines::new(setup.seq.clone(), leader_epoch));
         let committer =
             Committer::start(setup).map_err(|e| disk::failed("start the committing thread", &e))?;
@@ -99,6 +118,8 @@ impl State {
             first_ino,
             committer,
             activity,
+            catalog,
+            expendable: OnceLock::new(),
             machines,
             locked_time: Spent::default(),
             journal: Mutex::default(),
@@ -150,6 +171,21 @@ impl State {
         rx.await.unwrap_or_else(|_| Err(FsError::new(Code::Io, "the server is stopping")))
     }
 
+    /// Commits an edit of history or quotas, and returns its result.
+    pub async fn edit(&self, edit: Edit) -> Result<u64> {
+        Ok(Box::pin(self.commit_work(Work::History(edit))).await?.number)
+    }
+
+    /// Reads the store on a blocking thread.
+    pub async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&State) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let this = self.clone();
+        let done = self.spawn_blocking(async move { read(&this) }).await;
+        done.map_err(|_| FsError::new(Code::Io, "the metadata read was interrupted"))?
+    }
+
     /// Waits until everything journaled so far is durable.
     pub async fn journal_settled(&self) -> Result<()> {
         let (tx, rx) = tokio::sync::oneshot::channel();
@@ -181,6 +217,11 @@ impl State {
             true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
             false => Ok(()),
         }
+    }
+
+    /// Like [`may_change`](State::may_change), and also refuses an inode of history.
+    pub fn may_change_inode(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        if is_old(ino) { Err(read_only()) } else { self.may_change(caller) }
     }
 
     /// The client's description of itself; empty if the session is gone.
@@ -222,15 +263,23 @@ impl State {
         });
     }
 
-    /// Collects garbage until `has_room`. Waits a few seconds at most for files that were just
-    /// removed, which are freed only after every client has renewed its session.
+    /// Collects garbage, and then gives up history, until `has_room`. Waits a few seconds at most
+    /// for files that were just removed, which are freed only after every client has renewed its session.
     pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
-        let began = Instant::now();
+        let (began, mut step) = (Instant::now(), GIVE_WAY_FIRST);
         while !has_room() {
             let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
             // Orphans that were settled before are in the committer's queue.
             if self.flush().await.is_ok() {
                 self.activity.reclaim_space().await;
+            }
+            if let Some(history) = self.expendable.get().and_then(Weak::upgrade)
+                && !has_room()
+                && step < GIVE_WAY_MAX
+                && history.give_way(step).await
+            {
+                step *= 2;
+                continue;
             }
             if has_room() || !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
                 return;

@@ -1,12 +1,13 @@
 //! A batch of row changes, and a view of the store with a batch overlaid.
 
 use super::Read;
-use super::rows::{Dentry, Inode, LostRow, SessionRow, Stripe, check_stripe};
+use super::rows::{Dentry, Inode, LostRow, Record, SessionRow, Stripe, check_stripe};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, SessionId};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 /// Row changes that become visible and durable atomically. `None` deletes the row. A later change
 /// of a row replaces the earlier one. `forget_sessions` and `answers_done` also apply to rows that
@@ -35,6 +36,8 @@ pub struct Batch {
     pub answers_done: BTreeMap<SessionId, OpId>,
     /// Values of the configuration table.
     pub numbers: BTreeMap<Cow<'static, str>, u64>,
+    /// The records of history and quotas, by key.
+    pub records: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 impl Batch {
@@ -54,6 +57,7 @@ impl Batch {
             *kept = first_kept.max(*kept);
         }
         self.numbers.extend(later.numbers);
+        self.records.extend(later.records);
     }
 
     /// Whether `later` can be [appended](Batch::append) without changing its effect: it must not
@@ -88,6 +92,7 @@ impl Batch {
             && self.answers.is_empty()
             && self.answers_done.is_empty()
             && self.numbers.is_empty()
+            && self.records.is_empty()
     }
 
     /// Rejects malformed rows with `Invalid`. Such a row is a bug in the caller.
@@ -189,5 +194,21 @@ impl Read for Overlay<'_> {
             Some(number) => Ok(Some(*number)),
             None => self.store.number(name),
         }
+    }
+
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        if from >= to {
+            return Ok(Vec::new());
+        }
+        let range = (Bound::Included(from), Bound::Excluded(to));
+        let over = self.batch.records.range::<[u8], _>(range);
+        let deleted = over.clone().filter(|(_, value)| value.is_none()).count();
+        let mut below = self.store.records(from, to, limit.saturating_add(deleted))?;
+        below.retain(|(key, _)| !self.batch.records.contains_key(key));
+        let added = over.filter_map(|(key, value)| Some((key, value.as_ref()?))).take(limit);
+        below.extend(added.map(|(key, value)| (key.clone(), value.clone())));
+        below.sort_by(|a, b| a.0.cmp(&b.0));
+        below.truncate(limit);
+        Ok(below)
     }
 }

@@ -1,7 +1,7 @@
 //! A view of the store for checks that hold their intents. The running commit can change only the
 //! times and counters of their directories, so they need not see it.
 
-use super::{Dentry, Inode, MetaStore, Read, Stripe};
+use super::{Dentry, Inode, MetaStore, Read, Record, Stripe};
 use dfs_core::{Ino, OpId, Result, SessionId};
 
 /// The store, with single inodes read by [`MetaStore::inode_before_commit`].
@@ -38,5 +38,9 @@ impl Read for BeforeCommit<'_> {
 
     fn number(&self, name: &str) -> Result<Option<u64>> {
         self.0.number(name)
+    }
+
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        self.0.records(from, to, limit)
     }
 }

@@ -1,8 +1,9 @@
 //! An in-memory metadata store for tests.
 
-use super::rows::{Dentry, Inode, LostRow, Row, SessionRow, Stripe};
+use super::codec::{past, stripe};
+use super::rows::{Dentry, Inode, LostRow, Record, Row, SessionRow, Stripe};
 use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
-use dfs_core::extent::{ObjectName, Source};
+use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
@@ -29,6 +30,7 @@ struct Tables {
     lost: BTreeSet<LostRow>,
     answers: BTreeMap<(SessionId, OpId), Vec<u8>>,
     numbers: BTreeMap<String, u64>,
+    records: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl MemoryStore {
@@ -63,12 +65,21 @@ impl MemoryStore {
 }
 
 impl Tables {
+    fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        self.stripes.values().flat_map(stripe::objects).for_each(&mut *each);
+        for (key, value) in &self.records {
+            past::objects(key, value)?.into_iter().for_each(&mut *each);
+        }
+        Ok(())
+    }
+
     fn apply(&mut self, batch: &Batch) {
         apply_rows(&mut self.inodes, &batch.inodes);
         apply_rows(&mut self.dentries, &batch.dentries);
         apply_rows(&mut self.xattrs, &batch.xattrs);
         apply_rows(&mut self.stripes, &batch.stripes);
         apply_rows(&mut self.counts, &batch.counts);
+        apply_rows(&mut self.records, &batch.records);
         apply_rows(&mut self.sessions, &batch.sessions);
         self.lost.extend(batch.lost.iter().cloned());
         self.answers.extend(batch.answers.clone());
@@ -128,6 +139,12 @@ impl Read for MemoryStore {
     fn number(&self, name: &str) -> Result<Option<u64>> {
         Ok(self.tables().numbers.get(name).copied())
     }
+
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        let tables = self.tables();
+        let rows = tables.records.range(from.to_vec()..).take_while(|(key, _)| key.as_slice() < to);
+        Ok(rows.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
 }
 
 impl MetaStore for MemoryStore {
@@ -181,12 +198,7 @@ impl MetaStore for MemoryStore {
     }
 
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
-        for extent in self.tables().stripes.values().flatten() {
-            if let Source::Object(name, _) = extent.source {
-                each(name);
-            }
-        }
-        Ok(())
+        self.tables().each_object(each)
     }
 
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
@@ -215,9 +227,9 @@ impl MetaStore for MemoryStore {
 
     fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
         let tables = self.tables();
-        let objects = tables.stripes.values().flat_map(super::codec::stripe::objects);
+        tables.each_object(&mut |name| each(Reference::Extent(name)))?;
         let counts = tables.counts.iter().map(|(name, count)| Reference::Count(*name, *count));
-        objects.map(Reference::Extent).chain(counts).for_each(each);
+        counts.for_each(each);
         Ok(())
     }
 

@@ -15,9 +15,11 @@ mod files;
 mod logged;
 mod memory;
 pub mod number_names;
+pub mod past;
 pub(crate) mod path_records;
 pub(crate) mod postgres;
 mod recent;
+pub mod records;
 mod rows;
 mod salvage;
 mod sqlite;
@@ -31,7 +33,8 @@ pub use memory::MemoryStore;
 pub use postgres::{Divergence, PostgresControl, PostgresStore, redact};
 pub use recent::Recent;
 pub use rows::{
-    COOKIES_PER_HASH, Dentry, Inode, LostRow, Reference, Row, SessionRow, Stripe, cookie_base,
+    COOKIES_PER_HASH, Dentry, Inode, LostRow, Record, Reference, Row, SessionRow, Stripe,
+    cookie_base,
 };
 pub use salvage::salvage;
 pub use sqlite::SqliteStore;
@@ -73,6 +76,11 @@ pub trait Read {
     fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>>;
     /// A named value of the configuration table.
     fn number(&self, name: &str) -> Result<Option<u64>>;
+    /// At most `limit` [`records`] with a key from `from` on and below `to`, by key.
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        let _ = (from, to, limit);
+        Ok(Vec::new())
+    }
 }
 
 /// The state that a name server loads before it serves.
@@ -156,7 +164,7 @@ pub trait MetaStore: Read + Send + Sync {
     fn index_names(&self) -> Result<()> {
         Ok(())
     }
-    /// Calls `each` for every object that a stripe refers to, in one read snapshot.
+    /// Calls `each` for every object that a present or past stripe refers to, in one read snapshot.
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()>;
     /// The reference counts of these objects, in the same order.
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>>;

@@ -5,7 +5,7 @@
 //! starts, and caches the new ones on success. A row that is read while a commit changes it may be
 //! stale and is not cached.
 
-use super::rows::{COOKIES_PER_HASH, Dentry, Inode, Row, Stripe};
+use super::rows::{COOKIES_PER_HASH, Dentry, Inode, Record, Row, Stripe};
 use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
 use dfs_core::attr::Kind;
 use dfs_core::extent::{Extent, ObjectName};
@@ -381,6 +381,10 @@ impl<S: MetaStore> Read for Recent<S> {
 
     fn number(&self, name: &str) -> Result<Option<u64>> {
         self.store.number(name)
+    }
+
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        self.store.records(from, to, limit)
     }
 }
 

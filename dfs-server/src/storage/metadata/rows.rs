@@ -36,6 +36,9 @@ pub struct Dentry {
 /// file.
 pub type Stripe = Vec<Extent>;
 
+/// The key and the value of a row of the table `record`.
+pub type Record = (Vec<u8>, Vec<u8>);
+
 /// A row of the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {

@@ -1,5 +1,6 @@
 //! The conformance suite that every metadata store must pass.
 
+use super::past::{PastRow, RowKey, Value};
 use super::rows::{COOKIES_PER_HASH, Dentry, Inode, LostRow, SessionRow, Stripe};
 use super::{Batch, Durability, MemoryStore, MetaStore, Overlay, Read};
 use dfs_core::attr::{Attr, Kind};
@@ -113,6 +114,9 @@ pub(super) fn batch() -> impl Strategy<Value = Batch> {
             batch.stripes.insert((Ino(a), b), seed.map(stripe));
             let count = |s: u64| RefCount { refs: (s % 3) as i64 - 1, released_s: s.cast_signed() };
             batch.counts.insert(object(a, b), seed.map(count));
+            let (key, value) = (RowKey::Stripe(Ino(a), 0), seed.map(|s| Value::Stripe(stripe(!s))));
+            let row = PastRow { key, point: b, value, bytes: a };
+            batch.records.insert(row.key.at(b), seed.map(|_| row.encode()));
         }
         for (a, _, seed) in sessions {
             batch.sessions.insert(SessionId(a), seed.map(|s| session(SessionId(a), s)));
@@ -150,6 +154,10 @@ fn assert_reads_equal(a: &dyn Read, b: &dyn Read) {
                 (a.dentries(Ino(x), first, last, limit), b.dentries(Ino(x), first, last, limit));
             assert_eq!(one, two, "entries of {x} with the hash of {y}");
             let (sid, op) = (SessionId(x), OpId(y));
+            let (from, to) = (RowKey::Stripe(Ino(x), 0).at(y), RowKey::prefix_of(Ino(y)));
+            for (to, limit) in [(&to[..], 9), (b"z", 0), (b"z", 2), (b"z", usize::MAX)] {
+                assert_eq!(a.records(&from, to, limit), b.records(&from, to, limit), "records");
+            }
             assert_eq!(a.answer(sid, op), b.answer(sid, op), "answer {y} of {x}");
             for z in NUMBERS {
                 assert_eq!(

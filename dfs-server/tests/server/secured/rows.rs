@@ -82,6 +82,13 @@ impl Scene {
             ..StoreReq::default()
         };
         let file: NodeRep = done(&operator, "dfs.v1.Paths.Store", bytes(store)).await;
+        let snapshot = SnapshotReq { user: root(), place: place("mine"), name: "kept".into() };
+        done::<SnapshotsRep>(&operator, "dfs.v1.History.CreateSnapshot", bytes(snapshot)).await;
+        let old = place("mine/old-file");
+        let link = MakeLinkReq { user: root(), place: old.clone(), target: "target".into() };
+        done::<NodeRep>(&operator, "dfs.v1.Paths.MakeLink", bytes(link)).await;
+        let delete = DeleteReq { user: root(), place: old, ..DeleteReq::default() };
+        done::<DeleteRep>(&operator, "dfs.v1.Paths.Delete", bytes(delete)).await;
         let dir: NodeRep = done(&operator, "dfs.v1.Paths.Stat", stat("mine")).await;
         let ino = |rep: NodeRep| rep.node.unwrap().attr.unwrap().ino;
         let (dir, file) = (ino(dir), ino(file));
@@ -283,6 +290,35 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
             let what = Some(change::What::Remove(true));
             let changes = vec![Change { place: file, what }];
             ask!(all, TransactReq { user, changes, end: true })
+        }
+        "History.Status" => ask!(no, HistoryStatusReq { user }),
+        "History.Configure" => ask!(all, ConfigureHistoryReq { user, automatic: Some(false) }),
+        "History.CreateSnapshot" => {
+            ask!(all, SnapshotReq { user, place: place("mine"), name: "new".into() })
+        }
+        "History.DeleteSnapshot" => {
+            ask!(all, SnapshotReq { user, place: place("mine"), name: "kept".into() })
+        }
+        "History.Schedule" => {
+            let schedule = Some(ScheduleInfo { daily: 1, ..ScheduleInfo::default() });
+            ask!(all, ScheduleReq { user, place: place("mine"), schedule })
+        }
+        "History.Versions" => ask!(readers, VersionsReq { user, place: file }),
+        "History.Restore" => {
+            let source = Some(restore_req::Source::Snapshot("kept".into()));
+            ask!(all, RestoreReq { user, place: file, to: new, source })
+        }
+        "History.Purge" => {
+            ask!(all, PurgeReq { user, place: place("mine/old-file"), everywhere: true })
+        }
+        // These return only what the caller may see.
+        "History.ListSnapshots" => ask!(no, SnapshotReq { user, place: place("") }),
+        "History.ListTrash" => ask!(no, TrashReq { user, place: place(""), recursive: true }),
+        "Quotas.List" => ask!(no, QuotasReq { user }),
+        "Quotas.Usage" => ask!(readers, UsageReq { user, place: place("mine") }),
+        "Quotas.Set" => {
+            let account = Some(set_quota_req::Account::Uid(1));
+            ask!(all, SetQuotaReq { user, account, bytes: Some(1) })
         }
         other => panic!("add a row for the new call {other}"),
     }

@@ -1,8 +1,8 @@
 //! The changes that a transaction can make, and their mapping to operations.
 
 use crate::nameserver::op::{
-    Commit, Create, Link, Mkdir, Op, RemoveXattr, Rename, Rmdir, SetAttributes, SetXattr, Symlink,
-    Unlink, XattrMode,
+    Commit, Create, Link, Mkdir, Mknod, Op, RemoveXattr, Rename, Rmdir, SetAttributes, SetXattr,
+    Symlink, Unlink, XattrMode,
 };
 use crate::nameserver::resolve::{Context, Place};
 use crate::storage::metadata::Read;
@@ -21,6 +21,8 @@ pub enum Change {
     MakeDir { place: Place, mode: u32 },
     /// Creates a symbolic link.
     MakeLink { place: Place, target: Vec<u8> },
+    /// Creates a FIFO, a socket or a device.
+    MakeNode { place: Place, kind: Kind, mode: u32, rdev: u32 },
     /// Creates a hard link.
     Link { file: Place, place: Place },
     /// Renames, replacing an existing target unless `noreplace`.
@@ -69,6 +71,7 @@ impl Change {
             Change::Store { place, .. }
             | Change::MakeDir { place, .. }
             | Change::MakeLink { place, .. }
+            | Change::MakeNode { place, .. }
             | Change::Remove { place }
             | Change::Set { place, .. }
             | Change::SetXattr { place, .. } => vec![place],
@@ -85,6 +88,7 @@ impl Change {
             Change::Store { .. } => "store",
             Change::MakeDir { .. } => "make directory",
             Change::MakeLink { .. } | Change::Link { .. } => "link",
+            Change::MakeNode { .. } => "create",
             Change::Move { .. } => "move",
             Change::Remove { .. } => "remove",
             Change::Set { .. } | Change::SetXattr { .. } => "change",
@@ -115,6 +119,10 @@ impl Change {
             Change::MakeLink { place, target } => {
                 let (dir, name, _) = place.entry(cx, view)?;
                 Box::new(Symlink { dir, name, target: target.clone() })
+            }
+            &Change::MakeNode { ref place, kind, mode, rdev } => {
+                let (dir, name, _) = place.entry(cx, view)?;
+                Box::new(Mknod { dir, name, mode: plain(mode), kind, rdev })
             }
             Change::Link { file, place } => {
                 let (dir, name, _) = place.entry(cx, view)?;

@@ -66,6 +66,11 @@ pub(crate) const KINDS: [Kind; 7] = [
     Kind::BlockDevice,
 ];
 
+/// The stored number of a kind.
+pub(crate) fn store_kind(kind: Kind) -> u32 {
+    KINDS.iter().position(|known| *known == kind).expect("every kind is listed") as u32
+}
+
 fn store_time(time: Timestamp) -> StoredTime {
     StoredTime { seconds: time.seconds, nanos: time.nanos }
 }
@@ -76,10 +81,9 @@ fn load_time(time: StoredTime) -> Timestamp {
 
 /// Converts attributes to their stored form.
 pub(crate) fn store(attr: &Attr) -> StoredAttr {
-    let kind = KINDS.iter().position(|kind| *kind == attr.kind).expect("every kind is listed");
     StoredAttr {
         ino: attr.ino.0,
-        kind: kind as u32,
+        kind: store_kind(attr.kind),
         mode: attr.mode,
         uid: attr.uid,
         gid: attr.gid,

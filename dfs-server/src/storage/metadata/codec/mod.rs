@@ -5,13 +5,14 @@
 
 pub(crate) mod attr;
 mod count;
+pub(super) mod past;
 pub(crate) mod persistent_lock;
+pub(super) mod records;
 pub(super) mod stripe;
 
 use super::rows::{Dentry, Inode, LostRow, SessionRow, Stripe};
 use super::{Batch, damaged};
-use attr::{KINDS, StoredAttr};
-use dfs_core::attr::Kind;
+use attr::{KINDS, StoredAttr, store_kind};
 use dfs_core::extent::{Extent, Patch};
 use dfs_core::name::Name;
 use dfs_core::range::Range;
@@ -44,6 +45,16 @@ struct StoredBatch {
     numbers: Vec<StoredNumber>,
     #[prost(message, repeated, tag = "12")]
     counts: Vec<count::StoredCount>,
+    #[prost(message, repeated, tag = "13")]
+    records: Vec<StoredRecord>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", optional, tag = "2")]
+    value: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -173,10 +184,6 @@ struct StoredNumber {
     number: u64,
 }
 
-fn store_kind(kind: Kind) -> u32 {
-    KINDS.iter().position(|known| *known == kind).expect("every kind is listed") as u32
-}
-
 /// A decoded log record.
 #[derive(Debug)]
 pub(super) struct Record {
@@ -251,8 +258,13 @@ pub(super) fn encode<'a>(
             .map(|(name, number)| StoredNumber { name: name.to_string(), number: *number })
             .collect(),
         counts: batch.counts.iter().map(count::store).collect(),
+        records: batch.records.iter().map(store_record).collect(),
     };
     message.encode_to_vec()
+}
+
+fn store_record((key, value): (&Vec<u8>, &Option<Vec<u8>>)) -> StoredRecord {
+    StoredRecord { key: key.clone(), value: value.clone() }
 }
 
 fn store_dentry(((dir, cookie), row): (&(Ino, u64), &Option<Dentry>)) -> StoredDentry {
@@ -359,6 +371,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record> {
     batch.answers_done.extend(done.map(|row| (SessionId(row.sid), OpId(row.first_kept))));
     batch.numbers.extend(stored.numbers.into_iter().map(|row| (row.name.into(), row.number)));
     batch.counts = stored.counts.into_iter().map(count::load).collect::<Result<_>>()?;
+    batch.records.extend(stored.records.into_iter().map(|row| (row.key, row.value)));
     Ok(Record { seq: Seq(stored.seq), batch, patches })
 }
 

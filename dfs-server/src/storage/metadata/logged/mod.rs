@@ -24,7 +24,7 @@ mod segment;
 mod tests;
 
 use super::{Batch, Durability, MetaStore, Overlay, Read, Recovered, codec};
-use super::{Dentry, Inode, Reference, Row, Stripe};
+use super::{Dentry, Inode, Record, Reference, Row, Stripe};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
@@ -380,6 +380,10 @@ impl<S: MetaStore + 'static> Read for Logged<S> {
 
     fn number(&self, name: &str) -> Result<Option<u64>> {
         self.shared.read(|view| view.number(name))
+    }
+
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        self.shared.read(|view| view.records(from, to, limit))
     }
 }
 

@@ -190,6 +190,9 @@ impl Read for Full {
     fn number(&self, name: &str) -> Result<Option<u64>> {
         self.0.number(name)
     }
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        self.0.records(from, to, limit)
+    }
 }
 
 impl MetaStore for Full {

@@ -5,8 +5,10 @@
 
 use super::connection::Query;
 use super::position::Position;
+use super::schema::FORMAT_WITH_HISTORY;
 use super::table::{self, Kind, Table, Value};
-use crate::storage::metadata::codec::{attr, stripe};
+use crate::storage::metadata::codec::{attr, past, stripe};
+use crate::storage::metadata::records;
 use crate::storage::metadata::rows::object_key;
 use crate::storage::metadata::sqlite::schema::{kind_number, runs, stored};
 use crate::storage::metadata::{Batch, Durability};
@@ -42,6 +44,7 @@ impl Changes {
         let mut changes = Changes::none();
         changes.add_tree(batch);
         changes.add_sessions(batch);
+        changes.add_records(batch);
         let counts = |count: &dfs_core::refcount::RefCount| {
             vec![Value::Int(count.refs), Value::Int(count.released_s)]
         };
@@ -206,6 +209,26 @@ impl Changes {
             |(ino, index)| vec![unsigned(ino.0), unsigned(*index)],
             |row| vec![Int(stripe::objects(row).count() as i64), Bytes(stripe::encode(row))],
         );
+    }
+
+    fn add_records(&mut self, batch: &Batch) {
+        let (mut put, mut deleted) = (Vec::new(), Vec::new());
+        for (key, value) in &batch.records {
+            let id = Value::Bytes(key.clone());
+            match value {
+                Some(value) => {
+                    let objects = Value::Int(past::object_count(key, value));
+                    put.push(vec![id, objects, Value::Bytes(value.clone())]);
+                }
+                None => deleted.push(vec![id]),
+            }
+        }
+        self.put(&table::RECORD, put);
+        self.delete(&table::RECORD, deleted);
+        if batch.records.contains_key(&records::Table::Settings.key(&[])) {
+            let raise = format!("value = '{FORMAT_WITH_HISTORY}' WHERE name = 'format'");
+            self.parts.push(format!("UPDATE config SET {raise}"));
+        }
     }
 
     /// The batch's deletions of session state also apply to rows that it adds.

@@ -29,7 +29,7 @@ mod write;
 pub use address::redact;
 pub use database::Divergence;
 
-use super::codec::stripe;
+use super::codec::{past, stripe};
 use super::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row, Stripe};
 use address::Address;
 use connection::{Failure, Query};
@@ -281,6 +281,11 @@ impl MetaStore for PostgresStore {
 fn objects_in(snapshot: &Snapshot, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
     snapshot.rows(&table::STRIPE, "WHERE objects <> 0", |row| {
         stripe::objects(&table::stripe_of(row?)?.2).for_each(&mut *each);
+        Ok(())
+    })?;
+    snapshot.rows(&table::RECORD, "WHERE objects <> 0", |row| {
+        let (key, value) = table::record_of(row?);
+        past::objects(&key, &value)?.into_iter().for_each(&mut *each);
         Ok(())
     })
 }

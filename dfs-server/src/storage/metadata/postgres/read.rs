@@ -6,7 +6,7 @@ use super::position::{self, Position};
 use super::table::{self, Table};
 use crate::storage::metadata::rows::object_key;
 use crate::storage::metadata::sqlite::schema::{runs, stored};
-use crate::storage::metadata::{Batch, Dentry, Inode, Read, Recovered, Stripe};
+use crate::storage::metadata::{Batch, Dentry, Inode, Read, Record, Recovered, Stripe};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, SessionId};
@@ -251,5 +251,14 @@ impl Read for PostgresStore {
     fn number(&self, name: &str) -> Result<Option<u64>> {
         let query = select(&table::NUMBER, "WHERE name = $1").with(name.to_owned());
         Ok(self.rows(&table::NUMBER, query)?.first().map(|row| table::number_of(row).1))
+    }
+
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        let query = select(&table::RECORD, "WHERE key >= $1 AND key < $2 ORDER BY key LIMIT $3");
+        let query = query.with(from.to_vec()).with(to.to_vec()).with(sql_limit(limit));
+        let mut found: Vec<_> =
+            self.rows(&table::RECORD, query)?.iter().map(table::record_of).collect();
+        found.sort_by(|a, b| a.0.cmp(&b.0));
+        Ok(found)
     }
 }

@@ -1,7 +1,7 @@
 //! Creates, inspects and extends the tables.
 //!
-//! Earlier releases must be able to lead on the same database, so the format number stays and
-//! [`ADDITIONS`] has only new tables and nullable columns.
+//! Earlier releases must be able to lead on the same database, so [`ADDITIONS`] has only new tables
+//! and nullable columns. The format number rises only when history is enabled.
 
 use super::connection::{Connection, Failure, Query};
 use super::position::{self, Position};
@@ -11,6 +11,8 @@ use dfs_core::{Code, FsError, hex};
 
 /// The format of the tables, as `config` has it.
 const FORMAT: &str = "1";
+/// The format once history is enabled. Earlier releases would delete the objects that it retains.
+pub(super) const FORMAT_WITH_HISTORY: &str = "2";
 
 const TABLES: &str = "
 CREATE TABLE config (name TEXT PRIMARY KEY, value BYTEA NOT NULL);
@@ -53,6 +55,9 @@ CREATE TABLE IF NOT EXISTS object (
   name BYTEA PRIMARY KEY, refs BIGINT NOT NULL, released_s BIGINT NOT NULL
 );
 CREATE INDEX IF NOT EXISTS garbage ON object (name) WHERE refs = 0;
+CREATE TABLE IF NOT EXISTS record (
+  key BYTEA PRIMARY KEY, objects BIGINT NOT NULL, value BYTEA NOT NULL
+);
 ";
 
 /// For each name: whether the table exists, and whether it has its primary key. A dump creates the
@@ -62,7 +67,7 @@ SELECT name, to_regclass(name) IS NOT NULL,
        EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(name) AND indisprimary)
 FROM unnest($1) AS required (name)";
 const HAS_ADDITIONS: &str = "
-SELECT to_regclass('object') IS NOT NULL AND EXISTS (
+SELECT to_regclass('object') IS NOT NULL AND to_regclass('record') IS NOT NULL AND EXISTS (
   SELECT FROM pg_attribute WHERE attrelid = 'leader'::regclass AND attname = 'checksum_epoch')";
 const CONFIG: &str = "SELECT value FROM config WHERE name = $1";
 /// Serializes changes of the schema. The key is "dfs1" in ASCII.
@@ -114,9 +119,17 @@ pub(super) async fn inspect(connection: &Connection) -> Result<Contents, Failure
     let (Some(format), Some(key)) = (config("format").await?, config("cookie_key").await?) else {
         return Ok(Contents::Incomplete("the content of the table config".into()));
     };
-    if format != FORMAT.as_bytes() {
+    if format == FORMAT_WITH_HISTORY.as_bytes() {
+        // Creating it again would silently lose all history.
+        let record =
+            connection.query_once(&Query::new(INSPECT).with(vec!["record".to_owned()])).await?;
+        if !record.iter().all(|table| table.get(2)) {
+            return Ok(Contents::Incomplete("the table record or its primary key".into()));
+        }
+    } else if format != FORMAT.as_bytes() {
         let format = String::from_utf8_lossy(&format);
-        let text = format!("the tables have format {format}, not {FORMAT}: use a newer dfs-server");
+        let text =
+            format!("the tables have format {format}, which is unknown: use a newer dfs-server");
         return Err(FsError::new(Code::NotSupported, text).into());
     }
     let cookie_key = key.try_into().map_err(|_| damaged("the table config"))?;

@@ -6,7 +6,7 @@ use crate::storage::metadata::checksum::{RowChecksum, mismatch};
 use crate::storage::metadata::codec::{attr, stripe};
 use crate::storage::metadata::rows::object_of_key;
 use crate::storage::metadata::sqlite::schema::{kind_of, stored};
-use crate::storage::metadata::{Dentry, Inode, LostRow, SessionRow, Stripe, damaged};
+use crate::storage::metadata::{Dentry, Inode, LostRow, Record, SessionRow, Stripe, damaged};
 use crate::storage::row_counts::METADATA_READ;
 use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
@@ -67,6 +67,8 @@ pub(super) const STRIPE: Table =
     table("stripe", 2, &[("ino", Int), ("idx", Int), ("objects", Int), ("extents", Bytes)]);
 pub(super) const OBJECT: Table =
     table("object", 1, &[("name", Bytes), ("refs", Int), ("released_s", Int)]);
+pub(super) const RECORD: Table =
+    table("record", 1, &[("key", Bytes), ("objects", Int), ("value", Bytes)]);
 pub(super) const NUMBER: Table = table("number", 1, &[("name", Text), ("value", Int)]);
 pub(super) const SESSION: Table = table(
     "session",
@@ -87,8 +89,8 @@ pub(super) const ANSWER: Table =
     table("answer", 2, &[("sid", Int), ("op", Int), ("answer", Bytes)]);
 
 /// Every table but `config` and `leader`.
-pub(super) const ALL: [&Table; 9] =
-    [&INODE, &DENTRY, &XATTR, &STRIPE, &OBJECT, &NUMBER, &SESSION, &LOST, &ANSWER];
+pub(super) const ALL: [&Table; 10] =
+    [&INODE, &DENTRY, &XATTR, &STRIPE, &OBJECT, &NUMBER, &SESSION, &LOST, &ANSWER, &RECORD];
 
 impl Table {
     /// The names of the first `count` columns, separated by commas.
@@ -171,6 +173,10 @@ pub(super) fn stripe_of(row: &Row) -> Result<(Ino, u64, Stripe)> {
 
 pub(super) fn count_of(row: &Row) -> Result<(ObjectName, RefCount)> {
     Ok((object_of_key(row.get(0))?, RefCount { refs: row.get(1), released_s: row.get(2) }))
+}
+
+pub(super) fn record_of(row: &Row) -> Record {
+    (row.get(0), row.get(2))
 }
 
 pub(super) fn number_of(row: &Row) -> (String, u64) {

@@ -10,9 +10,10 @@ use super::position::Position;
 use super::schema::{self, Contents};
 use super::{PostgresStore, table};
 use crate::storage::disk::Space;
-use crate::storage::metadata::codec::stripe;
+use crate::storage::metadata::codec::{past, stripe};
 use crate::storage::metadata::number_names::{COUNTED_EPOCH, MOVED, PERSISTENT_LOCKS_USED_KEY};
 use crate::storage::metadata::path_records;
+use crate::storage::metadata::records::Scan;
 use crate::storage::metadata::{Batch, Durability, MetaStore, Read, Row, SqliteStore};
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::{Code, FsError, Ino, Result, Seq};
@@ -57,6 +58,12 @@ impl<'a> Batcher<'a> {
         self.added()
     }
 
+    fn add_record(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
+        self.bytes += value.len() as u64;
+        self.batch.records.insert(key, Some(value));
+        self.added()
+    }
+
     /// Leaves out the numbers that describe the source store rather than the file system.
     fn add_number(&mut self, name: String, value: u64) -> Result<()> {
         if ![MOVED, COUNTED_EPOCH].contains(&&*name) && !name.starts_with("log.") {
@@ -90,6 +97,10 @@ impl PostgresStore {
                 return Err(FsError::new(Code::NoSpace, text));
             }
             batch.stripes.values().flatten().flat_map(stripe::objects).for_each(&mut *each);
+            for (key, value) in &batch.records {
+                let objects = past::objects(key, value.as_deref().unwrap_or_default())?;
+                objects.into_iter().for_each(&mut *each);
+            }
             copy.commit(epoch, seq, batch, Durability::Relaxed)
         };
         let mut rows = Batcher::new(&mut write);
@@ -97,6 +108,10 @@ impl PostgresStore {
         snapshot.rows(&table::XATTR, "", |row| {
             let (ino, name, value) = table::xattr_of(row?);
             rows.add_xattr(ino, name, value)
+        })?;
+        snapshot.rows(&table::RECORD, "", |row| {
+            let (key, value) = table::record_of(row?);
+            rows.add_record(key, value)
         })?;
         snapshot.rows(&table::NUMBER, "", |row| {
             let (name, value) = table::number_of(row?);
@@ -201,6 +216,7 @@ fn read_all(source: &SqliteStore, rows: &mut Batcher) -> Result<()> {
     path_records::each_row(source, &mut |ino, value| {
         rows.add_xattr(ino, path_records::NAME.to_vec(), value)
     })?;
+    Scan::all().each(source, |key, value| rows.add_record(key, value))?;
     for (name, value) in source.numbers()? {
         rows.add_number(name, value)?;
     }

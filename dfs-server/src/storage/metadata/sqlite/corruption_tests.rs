@@ -158,7 +158,8 @@ fn databases_of_earlier_formats_are_migrated() {
         conn.execute_batch("PRAGMA journal_mode = WAL").unwrap();
         conn.execute_batch(schema::TABLES).unwrap();
         conn.execute("ATTACH ?1 AS new", [new.to_str().unwrap()]).unwrap();
-        for table in tables::ALL.iter().map(|table| table.name).filter(|name| *name != "object") {
+        let is_old = |name: &&str| !["object", "record"].contains(name);
+        for table in tables::ALL.iter().map(|table| table.name).filter(is_old) {
             let columns = conn.prepare(&format!("SELECT * FROM main.{table}")).unwrap();
             let columns = columns.column_names().collect::<Vec<_>>().join(", ");
             let copy = format!("INSERT INTO main.{table} SELECT {columns} FROM new.{table}");
@@ -173,4 +174,18 @@ fn databases_of_earlier_formats_are_migrated() {
         assert!(reads(&migrated) == reads(&want) && reads(&want).iter().all(Option::is_some));
         assert_eq!(migrated.recover().unwrap().cookie_key, want.recover().unwrap().cookie_key);
     }
+}
+
+#[test]
+fn database_of_format_3_gains_the_table_of_records() {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("meta.db");
+    create(&path);
+    let before = reads(&SqliteStore::open(&path).unwrap());
+    let downgrade = "DROP TABLE record; PRAGMA user_version = 3";
+    Connection::open(&path).unwrap().execute_batch(downgrade).unwrap();
+    let migrated = SqliteStore::open(&path).unwrap();
+    assert_eq!(errors(&migrated), [""; 0]);
+    assert!(reads(&migrated) == before);
+    assert_eq!(migrated.records(b"", b"z", 1), Ok(Vec::new()));
 }

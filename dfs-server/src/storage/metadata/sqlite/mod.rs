@@ -32,6 +32,7 @@ mod corruption_tests;
 mod counts;
 mod open;
 mod read;
+mod records;
 pub(super) mod salvage;
 pub(super) mod schema;
 mod snapshot;

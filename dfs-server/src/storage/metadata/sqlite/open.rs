@@ -1,7 +1,7 @@
 //! Opening, creating and migrating the database file.
 
 use super::connect::{connect, connect_reader, not_ours, open_failed};
-use super::{Readers, SqliteStore, counts, failed, schema, tables, write::Writer};
+use super::{Readers, SqliteStore, counts, failed, records, schema, tables, write::Writer};
 use crate::storage::disk;
 use dfs_core::{Code, FsError, Result};
 use rand::TryRng;
@@ -82,10 +82,10 @@ pub(super) fn check_or_make(conn: &Connection, path: &Path) -> Result<()> {
     }
     let format = pragma("user_version").map_err(read)?;
     if (1..schema::FORMAT).contains(&format) {
-        tracing::info!(from = format, to = schema::FORMAT, "adding checksums to the metadata");
+        tracing::info!(from = format, to = schema::FORMAT, "migrating the metadata");
         let run = || {
             let txn = conn.unchecked_transaction()?;
-            migrate(&txn)?;
+            migrate(&txn, format)?;
             txn.commit()?;
             // The write-ahead log has grown to the size of the database.
             conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))
@@ -104,12 +104,18 @@ pub(super) fn check_or_make(conn: &Connection, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Turns the tables of formats 1 and 2 into the current ones. The caller's transaction makes that
+/// Turns the tables of an earlier format into the current ones. The caller's transaction makes that
 /// atomic: after a crash or on a full disk the old format is intact.
-fn migrate(txn: &Connection) -> rusqlite::Result<()> {
-    txn.execute_batch(counts::TABLE)?;
-    txn.execute("REPLACE INTO config (name, value) VALUES ('format', ?1)", [schema::FORMAT])?;
-    tables::ALL.iter().try_for_each(|table| table.migrate(txn))?;
+fn migrate(txn: &Connection, from: i64) -> rusqlite::Result<()> {
+    txn.execute_batch(records::TABLE)?;
+    if from < 3 {
+        txn.execute_batch(counts::TABLE)?;
+        tables::ALL.iter().try_for_each(|table| table.migrate(txn))?;
+    } else {
+        tables::RECORD.migrate(txn)?;
+    }
+    let mut put = txn.prepare("REPLACE INTO config VALUES (?1, ?2, ?3)")?;
+    tables::CONFIG.put(&mut put, params!["format", schema::FORMAT])?;
     txn.pragma_update(None, "user_version", schema::FORMAT)
 }
 
@@ -133,7 +139,7 @@ fn make(conn: &Connection, path: &Path) -> Result<()> {
         txn.execute("INSERT INTO config VALUES ('cookie_key', ?1)", [&cookie_key])?;
         txn.execute("INSERT INTO leader VALUES (0, 0, 0, 0)", ())?;
         txn.pragma_update(None, "application_id", schema::APPLICATION_ID)?;
-        migrate(&txn)?;
+        migrate(&txn, 2)?;
         txn.commit()
     };
     run().map_err(|e| failed("create the tables", &e))

@@ -3,9 +3,9 @@
 use super::connect::connect_reader;
 use super::schema::{self, Leader, loaded, runs, stored};
 use super::tables::{self, Lookup};
-use super::{SqliteStore, Transaction, failed};
+use super::{SqliteStore, Transaction, failed, records};
 use crate::storage::metadata::codec::stripe;
-use crate::storage::metadata::rows::{Dentry, Inode, Stripe};
+use crate::storage::metadata::rows::{Dentry, Inode, Record, Stripe};
 use crate::storage::metadata::{Read, Recovered, damaged};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Ino, OpId, Result, SessionId};
@@ -52,7 +52,8 @@ pub(super) const COUNT: Lookup = Lookup {
     is_unique: true,
 };
 /// All lookups, which together use every key column and key index.
-pub(super) const LOOKUPS: [Lookup; 6] = [INODE, DENTRIES, XATTRS, STRIPES, NUMBER, COUNT];
+pub(super) const LOOKUPS: [Lookup; 7] =
+    [INODE, DENTRIES, XATTRS, STRIPES, NUMBER, COUNT, records::RANGE];
 const NAMES_OF: &str = "SELECT * FROM dentry WHERE ino = ?1";
 const XATTRS_NAMED: &str =
     "SELECT * FROM xattr WHERE ino BETWEEN ?1 AND ?2 AND name = ?3 ORDER BY ino LIMIT ?4";
@@ -115,6 +116,10 @@ impl Read for SqliteStore {
     fn number(&self, name: &str) -> Result<Option<u64>> {
         self.snapshot(|txn| Ok(NUMBER.run(txn, [name], |row| loaded(row, 1).map(Ok))?.pop()))
     }
+
+    fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
+        self.snapshot(|txn| records::range(txn, from, to, limit))
+    }
 }
 
 /// See [`MetaStore::xattrs_named`](crate::storage::metadata::MetaStore::xattrs_named).
@@ -164,7 +169,9 @@ pub(super) fn cookie_key(conn: &Connection) -> Result<[u8; 16]> {
 /// Calls `each` for every object, in one long read on a dedicated connection. The WAL cannot be
 /// reset meanwhile and grows with every write.
 pub(super) fn each_object(store: &SqliteStore, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
-    objects_in(&connect_reader(&store.path)?, each)
+    let conn = connect_reader(&store.path)?;
+    let snapshot = conn.unchecked_transaction().map_err(|e| failed("start a transaction", &e))?;
+    objects_in(&snapshot, each)
 }
 
 /// See [`each_object`].
@@ -173,7 +180,8 @@ pub(super) fn objects_in(conn: &Connection, each: &mut dyn FnMut(ObjectName)) ->
         let (_, _, extents) = tables::STRIPE.parse(row, schema::stripe_of)?;
         stripe::objects(&extents).for_each(&mut *each);
         Ok(())
-    })
+    })?;
+    records::objects_in(conn, each)
 }
 
 /// Calls `each` for every intact name, in the way of [`each_object`]. Reports of corruption use it

@@ -20,8 +20,9 @@ use dfs_core::{Fence, Ino, Result, SessionId};
 use rusqlite::{Connection, Row, params};
 
 /// Format this program writes and reads. Format 2 has a log in front of the database; format 3 adds
-/// row checksums and key indexes (`tables.rs`). Older formats are migrated when they are opened.
-pub(super) const FORMAT: i64 = 3;
+/// row checksums and key indexes (`tables.rs`), and format 4 the table `record`. Older formats are
+/// migrated when they are opened.
+pub(super) const FORMAT: i64 = 4;
 /// "dfs1".
 pub(super) const APPLICATION_ID: i64 = 0x6466_7331;
 

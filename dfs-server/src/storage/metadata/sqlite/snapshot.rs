@@ -4,7 +4,7 @@
 //! WAL grows with every write.
 
 use super::connect::{connect, connect_reader};
-use super::{SqliteStore, WAY_OUT, failed, read, schema, tables};
+use super::{SqliteStore, WAY_OUT, failed, read, records, schema, tables};
 use crate::storage::disk::{self, Space};
 use crate::storage::metadata::codec::stripe;
 use crate::storage::metadata::logged;
@@ -96,5 +96,5 @@ pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectNa
         Ok(_) => {}
         Err(error) => drop(corruption.get_or_insert(error)),
     })?;
-    corruption.map_or(Ok(()), Err)
+    corruption.map_or_else(|| records::objects_in(&conn, each), Err)
 }

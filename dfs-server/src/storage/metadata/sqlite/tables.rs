@@ -32,13 +32,15 @@ pub(super) const DENTRY: Table = table("dentry", &["dir", "cookie"], true);
 pub(super) const XATTR: Table = table("xattr", &["ino", "name"], true);
 pub(super) const STRIPE: Table = table("stripe", &["ino", "idx"], true);
 pub(super) const OBJECT: Table = table("object", &["name"], true);
+pub(super) const RECORD: Table = table("record", &["key"], true);
 pub(super) const SESSION: Table = table("session", &["sid"], false);
 pub(super) const LOST: Table = table("lost", &["sid", "ino", "locks", "fence"], false);
 pub(super) const ANSWER: Table = table("answer", &["sid", "op"], false);
 
 /// All tables; inodes, names and stripes in this order.
-pub(super) const ALL: [&Table; 11] = [
+pub(super) const ALL: [&Table; 12] = [
     &CONFIG, &LEADER, &NUMBER, &INODE, &DENTRY, &XATTR, &STRIPE, &OBJECT, &SESSION, &LOST, &ANSWER,
+    &RECORD,
 ];
 
 /// Turns a verified row into a value. The inner error is about a value that no row may have.

@@ -1,7 +1,7 @@
 //! Commits, on the one write connection.
 
 use super::schema::{self, Leader, kind_number, runs, stored};
-use super::{SqliteStore, Transaction, counts, failed, read, snapshot, tables};
+use super::{SqliteStore, Transaction, counts, failed, read, records, snapshot, tables};
 use crate::storage::disk;
 use crate::storage::metadata::codec::stripe;
 use crate::storage::metadata::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row};
@@ -203,6 +203,7 @@ fn apply(txn: &Connection, leader: Leader, batch: &Batch) -> rusqlite::Result<()
     put_xattrs(txn, batch)?;
     put_stripes(txn, batch)?;
     counts::put(txn, batch)?;
+    records::put(txn, batch)?;
     put_sessions(txn, batch)?;
     put_answers(txn, batch)?;
     forget(txn, batch)?;

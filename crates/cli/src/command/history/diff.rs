@@ -1,0 +1,62 @@
+//! `dfs snapshot diff`
+
+use crate::client::{Client, Filter};
+use crate::failure::{ErrorReporter, Failure, Result};
+use crate::output::{Output, Table};
+use crate::path::TreePath;
+use dfs_core::Code;
+use dfs_core::attr::{Attr, Kind};
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// Old trees do not show the set-ID bits of files.
+const COMPARED_MODE: u32 = 0o1777;
+
+fn is_modified(old: &Attr, new: &Attr) -> bool {
+    let access = |attr: &Attr| (attr.kind, attr.mode & COMPARED_MODE, attr.uid, attr.gid);
+    let content = |attr: &Attr| (attr.size, attr.content_ver, attr.link_target.clone());
+    access(old) != access(new) || old.kind != Kind::Directory && content(old) != content(new)
+}
+
+/// Prints the differences between two `trees`, as paths below `dir`.
+pub async fn print(
+    client: &Client,
+    dir: &TreePath,
+    trees: [&TreePath; 2],
+    table: Table,
+) -> Result<()> {
+    let (mut all, mut errors) = (BTreeMap::<_, [Option<Attr>; 2]>::new(), ErrorReporter::new());
+    for (side, tree) in trees.into_iter().enumerate() {
+        let mut pages = client.pages(tree, Filter { recursive: true, glob: "" });
+        while let Some(page) = pages.next().await? {
+            for entry in page.entries {
+                all.entry(entry.path).or_default()[side] = Some(entry.attr);
+            }
+            for closed in &page.inaccessible {
+                errors.add(Failure::of_server(tree.below(closed), &Code::AccessDenied.into()))?;
+            }
+        }
+    }
+    let (mut out, mut documents) = (Output::new(), Vec::new());
+    for (path, sides) in all {
+        let (mark, change, attr) = match sides {
+            [None, Some(new)] => ("+ ", "added", new),
+            [Some(old), None] => ("- ", "removed", old),
+            [Some(old), Some(new)] if is_modified(&old, &new) => ("M ", "modified", new),
+            _ => continue,
+        };
+        let path = dir.below(&path);
+        if table.json {
+            let path = String::from_utf8_lossy(&path.absolute()).into_owned();
+            documents.push(json!({"path": path, "change": change, "kind": attr.kind.name()}));
+        } else {
+            let slash: &[u8] = if attr.kind == Kind::Directory { b"/" } else { b"" };
+            out.name_line(&[mark.as_bytes(), &path.written, slash].concat())?;
+        }
+    }
+    if table.json {
+        out.json(&documents.into())?;
+    }
+    out.flush()?;
+    errors.end()
+}

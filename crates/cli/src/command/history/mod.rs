@@ -1,0 +1,181 @@
+//! `dfs history`, and the commands that undo changes.
+
+mod diff;
+pub mod snapshot;
+pub mod trash;
+pub mod versions;
+
+use crate::client::{Client, history_failure};
+use crate::failure::{ErrorReporter, Failure, Result};
+use crate::output::{Align, Output, Table};
+use crate::path::TreePath;
+use crate::{row, text};
+use clap::{Args, Subcommand};
+use dfs_core::time::Timestamp;
+use dfs_proto::convert;
+use dfs_proto::v1::{
+    self, ConfigureHistoryReq, HistoryStatusRep, HistoryStatusReq, RestoreReq, restore_req,
+};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+
+/// `dfs history`
+#[derive(Debug, Args)]
+pub struct History {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    table: Table,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Turn on automatic history, the trash, snapshots and quotas; earlier releases then refuse the data
+    Enable,
+    /// Turn off automatic history and the trash, and delete them; snapshots and quotas stay
+    Disable {
+        /// Confirm the deletion
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Change the settings
+    Set(Settings),
+}
+
+#[derive(Debug, Args)]
+#[group(required = true)]
+struct Settings {
+    /// Space for automatic history and the trash; 0 selects a tenth of the capacity
+    #[arg(long, value_name = "SIZE", value_parser = text::bytes)]
+    budget: Option<u64>,
+    /// Days that removed files stay in the trash
+    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    trash_days: Option<u32>,
+    /// Whether .snapshots directories can be read
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    browsing: Option<bool>,
+}
+
+/// The destination of a restore.
+#[derive(Debug, Args)]
+struct Destination {
+    /// Restore to this new path on the server, and leave PATH as it is
+    #[arg(long, value_name = "NEW")]
+    to: Option<OsString>,
+}
+
+fn time_of(time: Option<v1::Timestamp>) -> Timestamp {
+    convert::time_from(time).unwrap_or_default()
+}
+
+/// A path of a reply, from the root.
+fn absolute(path: &[u8]) -> Vec<u8> {
+    [b"/", path].concat()
+}
+
+fn path_json(path: &[u8]) -> Value {
+    String::from_utf8_lossy(&absolute(path)).into()
+}
+
+/// Shows or changes the settings.
+pub async fn run(client: &Client, args: &History) -> Result<()> {
+    let unchanged = ConfigureHistoryReq::default();
+    let request = match &args.action {
+        None => None,
+        Some(Action::Enable) => {
+            Some(ConfigureHistoryReq { enable: true, automatic: Some(true), ..unchanged })
+        }
+        Some(Action::Disable { yes: true }) => {
+            Some(ConfigureHistoryReq { automatic: Some(false), ..unchanged })
+        }
+        Some(Action::Disable { yes: false }) => {
+            return Err(Failure::usage("this deletes the trash and all automatic history")
+                .hint("confirm with --yes"));
+        }
+        Some(Action::Set(Settings { budget, trash_days, browsing })) => Some(ConfigureHistoryReq {
+            budget_bytes: *budget,
+            trash_days: *trash_days,
+            browsable: *browsing,
+            ..unchanged
+        }),
+    };
+    let status = match request {
+        Some(request) => client.configure_history(request).await,
+        None => client.history_status(HistoryStatusReq::default()).await,
+    };
+    print(&status.map_err(|error| history_failure(&error))?, args.table)
+}
+
+fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
+    let mut out = Output::new();
+    let switch = |is_on| if is_on { "on" } else { "off" };
+    if table.json {
+        out.json(&json!({
+            "enabled": status.enabled,
+            "automatic": status.automatic,
+            "browsing": status.browsable,
+            "oldest": status.oldest.map(|time| time_of(Some(time)).to_string()),
+            "budget_bytes": status.budget_bytes,
+            "trash_days": status.trash_days,
+            "history_bytes": status.history_bytes,
+            "snapshot_bytes": status.snapshot_bytes,
+            "trash_bytes": status.trash_bytes,
+        }))?;
+    } else if !status.enabled {
+        out.line(
+            "history and quotas are not enabled: run `dfs history enable` as an administrator",
+        )?;
+    } else {
+        let since =
+            status.oldest.map(|time| format!(", back to {}", text::second(time_of(Some(time)))));
+        let used = text::size(status.history_bytes + status.trash_bytes);
+        let rows = [
+            row!["automatic", format!("{}{}", switch(status.automatic), since.unwrap_or_default())],
+            row![
+                "trash",
+                format!("{} for {} days", text::size(status.trash_bytes), status.trash_days)
+            ],
+            row!["budget", format!("{used} of {}", text::size(status.budget_bytes))],
+            row!["snapshots", text::size(status.snapshot_bytes)],
+            row!["browsing", switch(status.browsable)],
+        ];
+        out.table(&[Align::Left; 2], &rows)?;
+    }
+    out.flush()
+}
+
+/// Restores a path and reports the result. Fails if anything was skipped.
+async fn restore(
+    (client, here): (&Client, &[u8]),
+    path: &TreePath,
+    source: restore_req::Source,
+    destination: &Destination,
+) -> Result<()> {
+    let to = match &destination.to {
+        Some(to) => Some(client.resolve(here, to).await?),
+        None => None,
+    };
+    let (place, source) = (Some(path.place()), Some(source));
+    let request = RestoreReq { user: None, place, to: to.as_ref().map(TreePath::place), source };
+    let done = client.restore_path(request).await.map_err(|error| history_failure(&error))?;
+    let (mut out, mut errors) = (Output::new(), ErrorReporter::new());
+    let removed =
+        if done.removed > 0 { format!(", {} removed", done.removed) } else { String::new() };
+    out.line(&format!("{}: {} restored{removed}", to.as_ref().unwrap_or(path), done.restored))?;
+    if !done.undo_snapshot.is_empty() {
+        let path = text::safe(&path.absolute()).into_owned();
+        let quoted = shlex::try_quote(&path).unwrap_or_default();
+        out.line(&format!("to undo this: dfs snapshot restore {quoted} {}", done.undo_snapshot))?;
+    }
+    if done.left_in_trash > 0 {
+        out.line(&format!("{} entries of other deletions stay in the trash", done.left_in_trash))?;
+    }
+    out.flush()?;
+    for path in &done.skipped_paths {
+        errors.add(Failure::new(text::safe(&absolute(path)), "skipped: permission denied"))?;
+    }
+    if let more @ 1.. = done.skipped.saturating_sub(done.skipped_paths.len() as u64) {
+        errors.add(Failure::line(format!("{more} more entries were skipped")))?;
+    }
+    errors.end()
+}

@@ -1,0 +1,209 @@
+//! `dfs snapshot`
+
+use super::{Destination, absolute, diff, path_json, restore, time_of};
+use crate::client::{Client, history_failure};
+use crate::failure::Result;
+use crate::local::Names;
+use crate::output::{Align, Output, Table};
+use crate::{row, text};
+use clap::{Args, Subcommand};
+use dfs_proto::v1::restore_req::Source;
+use dfs_proto::v1::{ScheduleInfo, ScheduleReq, SnapshotInfo, SnapshotReq, SnapshotsRep};
+use serde_json::{Value, json};
+use std::ffi::{OsStr, OsString};
+
+/// `dfs snapshot`
+#[derive(Debug, Args)]
+pub struct Snapshot {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Take a snapshot of a directory, readable as PATH/.snapshots/NAME
+    Create(Named),
+    /// List the snapshots and schedules at, above and below a path
+    List {
+        /// A path on the server
+        #[arg(default_value = ".", hide_default_value = true)]
+        path: OsString,
+        #[command(flatten)]
+        table: Table,
+    },
+    /// Delete a snapshot
+    Delete(Named),
+    /// List what was added (+), removed (-) or modified (M) between two states
+    Diff {
+        /// A directory
+        path: OsString,
+        /// A snapshot, or @TIME
+        from: String,
+        /// A later one [default: the present]
+        to: Option<String>,
+        #[command(flatten)]
+        table: Table,
+    },
+    /// Return a directory or file to an earlier state, after taking a snapshot that undoes this
+    Restore {
+        /// A directory or file, which may have been removed
+        path: OsString,
+        /// A snapshot, or @TIME such as '@10m ago'
+        name: String,
+        #[command(flatten)]
+        destination: Destination,
+    },
+    /// Replace the schedule of a directory's snapshots
+    Schedule {
+        /// A directory
+        path: OsString,
+        #[command(flatten)]
+        counts: Counts,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Named {
+    /// A directory
+    path: OsString,
+    /// The name of the snapshot
+    name: String,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true)]
+struct Counts {
+    /// Keep this many hourly snapshots
+    #[arg(long, value_name = "N")]
+    hourly: Option<u16>,
+    /// Keep this many daily snapshots
+    #[arg(long, value_name = "N")]
+    daily: Option<u16>,
+    /// Keep this many weekly snapshots
+    #[arg(long, value_name = "N")]
+    weekly: Option<u16>,
+    /// Keep this many monthly snapshots
+    #[arg(long, value_name = "N")]
+    monthly: Option<u16>,
+    /// Take no more snapshots; existing ones stay
+    #[arg(long, conflicts_with_all = ["hourly", "daily", "weekly", "monthly"])]
+    off: bool,
+}
+
+/// Runs a subcommand.
+pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
+    let request = async |path: &OsStr, name: &str| -> Result<_> {
+        let place = Some(client.resolve(here, path).await?.place());
+        Ok(SnapshotReq { user: None, place, name: name.to_owned() })
+    };
+    let reply = match &args.action {
+        Action::Create(Named { path, name }) => {
+            client.create_snapshot(request(path, name).await?).await
+        }
+        Action::Delete(Named { path, name }) => {
+            client.delete_snapshot(request(path, name).await?).await
+        }
+        Action::List { path, table } => {
+            let listed = client.list_snapshots(request(path, "").await?).await;
+            let listed = listed.map_err(|error| history_failure(&error))?;
+            if listed.snapshots.is_empty() {
+                client.stat(&client.resolve(here, path).await?).await?;
+            }
+            return list(&listed, *table);
+        }
+        Action::Diff { path, from, to, table } => {
+            let dir = client.resolve(here, path).await?;
+            let from = client.old_tree(&dir, &state_name(client, from).await?).await?;
+            let to = match to {
+                Some(to) => client.old_tree(&dir, &state_name(client, to).await?).await?,
+                None => dir.clone(),
+            };
+            return Box::pin(diff::print(client, &dir.without_dot(), [&from, &to], *table)).await;
+        }
+        Action::Restore { path, name, destination } => {
+            let (path, name) = (client.resolve(here, path).await?, state_name(client, name).await?);
+            return Box::pin(restore((client, here), &path, Source::Snapshot(name), destination))
+                .await;
+        }
+        Action::Schedule { path, counts } => {
+            let all = [counts.hourly, counts.daily, counts.weekly, counts.monthly];
+            let [hourly, daily, weekly, monthly] = all.map(|count| count.unwrap_or(0).into());
+            let schedule =
+                Some(ScheduleInfo { hourly, daily, weekly, monthly, ..ScheduleInfo::default() });
+            client
+                .schedule(ScheduleReq {
+                    user: None,
+                    place: request(path, "").await?.place,
+                    schedule,
+                })
+                .await
+        }
+    };
+    reply.map(drop).map_err(|error| history_failure(&error))
+}
+
+/// The name in `.snapshots` of a snapshot or of `@TIME`.
+async fn state_name(client: &Client, typed: &str) -> Result<String> {
+    match typed.strip_prefix('@') {
+        Some(time) => client.time_name(time).await,
+        None => Ok(typed.to_owned()),
+    }
+}
+
+fn to_json(snapshot: &SnapshotInfo) -> Value {
+    json!({
+        "path": path_json(&snapshot.path),
+        "name": snapshot.name,
+        "time": time_of(snapshot.time).to_string(),
+        "uid": snapshot.creator,
+        "scheduled": snapshot.scheduled,
+        "expires": snapshot.expires.map(|time| time_of(Some(time)).to_string()),
+        "directory_removed": snapshot.removed,
+    })
+}
+
+fn list(listed: &SnapshotsRep, table: Table) -> Result<()> {
+    let (mut out, mut names) = (Output::new(), Names::default());
+    let counts = |its: &ScheduleInfo| {
+        [
+            ("hourly", its.hourly),
+            ("daily", its.daily),
+            ("weekly", its.weekly),
+            ("monthly", its.monthly),
+        ]
+    };
+    if table.json {
+        let schedule = |its: &ScheduleInfo| {
+            let fields = counts(its).map(|(period, count)| (period, Value::from(count)));
+            Value::from_iter(fields.into_iter().chain([("path", path_json(&its.path))]))
+        };
+        out.json(&json!({
+            "snapshots": Value::from_iter(listed.snapshots.iter().map(to_json)),
+            "schedules": Value::from_iter(listed.schedules.iter().map(schedule)),
+        }))?;
+        return out.flush();
+    }
+    let mut rows = vec![row!["TIME", "USER", "NAME", "PATH"]];
+    for its in &listed.snapshots {
+        let path =
+            [&absolute(&its.path)[..], if its.removed { b" (removed)" } else { b"" }].concat();
+        let time = text::second(time_of(its.time));
+        rows.push(row![
+            time,
+            names.user(its.creator),
+            out.name(its.name.as_bytes()),
+            out.name(&path)
+        ]);
+    }
+    out.table(&[Align::Left; 4], &rows)?;
+    for its in &listed.schedules {
+        let kept = counts(its).into_iter().filter(|(_, count)| *count > 0);
+        let kept: Vec<_> = kept.map(|(period, count)| format!("{count} {period}")).collect();
+        out.line(&format!(
+            "schedule of {}: {}",
+            text::safe(&absolute(&its.path)),
+            kept.join(", ")
+        ))?;
+    }
+    out.flush()
+}

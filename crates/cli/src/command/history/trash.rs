@@ -1,0 +1,124 @@
+//! `dfs trash`
+
+use super::{Destination, absolute, path_json, restore, time_of};
+use crate::client::{Client, history_failure};
+use crate::failure::{Failure, Result};
+use crate::local::Names;
+use crate::output::{Align, Output, Table};
+use crate::path::TreePath;
+use crate::{row, text};
+use clap::{Args, Subcommand};
+use dfs_core::attr::Kind;
+use dfs_proto::convert;
+use dfs_proto::v1::restore_req::Source;
+use dfs_proto::v1::{PurgeReq, TrashRep, TrashReq};
+use serde_json::json;
+use std::ffi::OsString;
+
+/// `dfs trash`
+#[derive(Debug, Args)]
+pub struct Trash {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List what was removed at or below a path, oldest first
+    List {
+        /// Also list the contents of removed directories
+        #[arg(short = 'R')]
+        recursive: bool,
+        /// A path on the server, which need not exist
+        #[arg(default_value = ".", hide_default_value = true)]
+        path: OsString,
+        #[command(flatten)]
+        table: Table,
+    },
+    /// Bring back what the latest deletion removed at or below a path; nothing is overwritten
+    Restore {
+        /// A removed file or directory, or a directory from which something was removed
+        path: OsString,
+        #[command(flatten)]
+        destination: Destination,
+    },
+    /// Permanently delete your removed files at or below a path, except from snapshots
+    Purge {
+        /// A path on the server; / empties your trash
+        path: OsString,
+        /// Delete every version of this removed file, also from snapshots (administrators only)
+        #[arg(long)]
+        everywhere: bool,
+    },
+}
+
+/// Runs a subcommand.
+pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
+    let (Action::List { path, .. } | Action::Restore { path, .. } | Action::Purge { path, .. }) =
+        &args.action;
+    let path = client.resolve(here, path).await?;
+    match &args.action {
+        Action::List { recursive, table, .. } => {
+            let request = TrashReq { user: None, place: Some(path.place()), recursive: *recursive };
+            list(
+                &client.list_trash(request).await.map_err(|error| history_failure(&error))?,
+                *table,
+            )
+        }
+        Action::Restore { destination, .. } => {
+            restore((client, here), &path, Source::Trash(true), destination).await
+        }
+        Action::Purge { everywhere, .. } => purge(client, &path, *everywhere).await,
+    }
+}
+
+fn list(listed: &TrashRep, table: Table) -> Result<()> {
+    let (mut out, mut names, mut documents) = (Output::new(), Names::default(), Vec::new());
+    let mut rows = vec![row!["REMOVED", "BY", "SPACE", "ENTRIES", "PATH"]];
+    for entry in &listed.entries {
+        let (kind, time) =
+            (convert::kind_from(entry.kind).unwrap_or(Kind::File), time_of(entry.time));
+        let slash: &[u8] = if kind == Kind::Directory { b"/" } else { b"" };
+        let path = out.name(&[&absolute(&entry.path), slash].concat()).into_owned();
+        let (user, count) = (names.user(entry.remover), entry.entries.to_string());
+        rows.push(row![text::second(time), user, text::size(entry.bytes), count, path]);
+        documents.push(json!({
+            "path": path_json(&entry.path),
+            "kind": kind.name(),
+            "time": time.to_string(),
+            "uid": entry.remover,
+            "disk_bytes": entry.bytes,
+            "entries": entry.entries,
+        }));
+    }
+    use Align::{Left, Right};
+    match table.json {
+        true => out.json(&documents.into())?,
+        false => out.table(&[Left, Left, Right, Right, Left], &rows)?,
+    }
+    out.flush()?;
+    match listed.omitted {
+        0 => Ok(()),
+        count => Err(Failure::line(format!("{count} earlier entries are not shown"))
+            .hint("list a narrower path")),
+    }
+}
+
+async fn purge(client: &Client, path: &TreePath, everywhere: bool) -> Result<()> {
+    let request = PurgeReq { user: None, place: Some(path.place()), everywhere };
+    let done = client.purge(request).await.map_err(|error| history_failure(&error))?;
+    if done.purged == 0 && done.still_linked == 0 && !path.name().is_empty() {
+        client.stat(path).await.map_err(|failure| failure.hint("nor is it in your trash"))?;
+    }
+    let mut out = Output::new();
+    out.line(&format!("{path}: {} purged", done.purged))?;
+    out.flush()?;
+    match done.still_linked {
+        0 => Ok(()),
+        count => Err(Failure::new(
+            path,
+            format!("{count} files that had this path still exist under other names"),
+        )
+        .hint("remove and purge those too")),
+    }
+}

@@ -1,0 +1,58 @@
+//! `dfs versions`
+
+use super::{Destination, restore};
+use crate::client::{Client, history_failure};
+use crate::failure::Result;
+use crate::output::{Align, Output, Table};
+use crate::{row, text};
+use clap::Args;
+use dfs_proto::convert;
+use dfs_proto::v1::VersionsReq;
+use dfs_proto::v1::restore_req::Source;
+use serde_json::json;
+use std::ffi::OsString;
+
+/// `dfs versions`
+#[derive(Debug, Args)]
+#[command(mut_arg("to", |to| to.requires("restore")))]
+pub struct Versions {
+    /// A file, which may have been removed
+    path: OsString,
+    /// Restore this version, after taking a snapshot that undoes this
+    #[arg(long, value_name = "VERSION", conflicts_with = "json")]
+    restore: Option<String>,
+    #[command(flatten)]
+    destination: Destination,
+    #[command(flatten)]
+    table: Table,
+}
+
+/// Lists the versions of a file, or restores one.
+pub async fn run(client: &Client, here: &[u8], args: &Versions) -> Result<()> {
+    let path = client.resolve(here, &args.path).await?;
+    if let Some(id) = &args.restore {
+        return restore((client, here), &path, Source::Version(id.clone()), &args.destination)
+            .await;
+    }
+    let listed = client.versions(VersionsReq { user: None, place: Some(path.place()) }).await;
+    let (mut out, mut documents) = (Output::new(), Vec::new());
+    let mut rows = vec![row!["VERSION", "MODIFIED", "SIZE", "SOURCE"]];
+    for version in listed.map_err(|error| history_failure(&error))?.versions {
+        let attr = convert::need_attr(version.attr).map_err(|error| history_failure(&error))?;
+        let (id, source, mtime) = (version.id, version.source, attr.mtime.to_string());
+        documents.push(
+            json!({"id": id, "mtime": mtime, "size": attr.size, "uid": attr.uid, "source": source}),
+        );
+        rows.push(row![
+            id,
+            text::second(attr.mtime),
+            text::size(attr.size),
+            out.name(source.as_bytes())
+        ]);
+    }
+    match args.table.json {
+        true => out.json(&documents.into())?,
+        false => out.table(&[Align::Left, Align::Left, Align::Right, Align::Left], &rows)?,
+    }
+    out.flush()
+}

@@ -1,0 +1,152 @@
+//! `dfs quota`
+
+use crate::client::{Client, history_failure};
+use crate::failure::Result;
+use crate::local::{self, Names};
+use crate::output::{Align, Output, Table};
+use crate::{row, text};
+use clap::{Args, Subcommand};
+use dfs_core::quota::{Limits, Usage};
+use dfs_proto::v1::{QuotaInfo, QuotasReq, SetQuotaReq, quota_info, set_quota_req};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+
+/// The wire form of no limit.
+const NONE: u64 = u64::MAX;
+
+/// `dfs quota`
+#[derive(Debug, Args)]
+pub struct Quota {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Limit a directory, user or group (administrators only)
+    Set {
+        #[command(flatten)]
+        account: Account,
+        #[command(flatten)]
+        limits: NewLimits,
+    },
+    /// List the quotas and their usage
+    List(Table),
+    /// Remove both limits of a directory, user or group (administrators only)
+    Remove(Account),
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+struct Account {
+    /// A directory, with everything below it
+    path: Option<OsString>,
+    /// The files of this user, by name or number
+    #[arg(long, value_parser = local::uid_of)]
+    user: Option<u32>,
+    /// The files of this group, by name or number
+    #[arg(long, value_parser = local::gid_of)]
+    group: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true)]
+struct NewLimits {
+    /// Most bytes, such as 10G, or none
+    #[arg(long, value_parser = size_limit)]
+    size: Option<u64>,
+    /// Most files and directories, or none
+    #[arg(long, value_name = "N", value_parser = count_limit)]
+    inodes: Option<u64>,
+}
+
+/// Other systems read 0 as no limit, so it would block an account by mistake.
+fn limit(typed: &str, parsed: Option<u64>, expected: &str) -> Result<u64, String> {
+    match parsed {
+        _ if typed == "none" => Ok(NONE),
+        Some(limit) if limit != 0 && limit != NONE => Ok(limit),
+        _ => Err(format!("expected {expected} above 0, or none")),
+    }
+}
+
+fn size_limit(typed: &str) -> Result<u64, String> {
+    limit(typed, dfs_core::size::parse(typed), "a size such as 500M or 10G")
+}
+
+fn count_limit(typed: &str) -> Result<u64, String> {
+    limit(typed, typed.parse().ok(), "a whole number")
+}
+
+/// Runs a subcommand.
+pub async fn run(client: &Client, here: &[u8], args: &Quota) -> Result<()> {
+    let (account, bytes, inodes) = match &args.action {
+        Action::List(table) => {
+            let listed = client.list_quotas(QuotasReq::default()).await;
+            return list(&listed.map_err(|error| history_failure(&error))?.quotas, *table);
+        }
+        Action::Set { account, limits } => (account, limits.size, limits.inodes),
+        Action::Remove(account) => (account, Some(NONE), Some(NONE)),
+    };
+    let account = match &account.path {
+        Some(path) => {
+            Some(set_quota_req::Account::Place(client.resolve(here, path).await?.place()))
+        }
+        None => account
+            .user
+            .map(set_quota_req::Account::Uid)
+            .or(account.group.map(set_quota_req::Account::Gid)),
+    };
+    let set = client.set_quota(SetQuotaReq { user: None, account, bytes, inodes }).await;
+    match &set.map_err(|error| history_failure(&error))?.quotas[..] {
+        [] => Ok(()),
+        quota => list(quota, Table { json: false }),
+    }
+}
+
+fn to_json(quota: &QuotaInfo) -> Value {
+    let mut value = json!({
+        "used_bytes": quota.used_bytes,
+        "used_inodes": quota.used_inodes,
+        "limit_bytes": quota.bytes,
+        "limit_inodes": quota.inodes,
+    });
+    match &quota.account {
+        Some(quota_info::Account::Path(path)) => {
+            value["path"] = format!("/{}", String::from_utf8_lossy(path)).into()
+        }
+        Some(quota_info::Account::Uid(uid)) => value["uid"] = (*uid).into(),
+        Some(quota_info::Account::Gid(gid)) => value["gid"] = (*gid).into(),
+        None => {}
+    }
+    value
+}
+
+fn list(quotas: &[QuotaInfo], table: Table) -> Result<()> {
+    let (mut out, mut names) = (Output::new(), Names::default());
+    if table.json {
+        out.json(&quotas.iter().map(to_json).collect())?;
+        return out.flush();
+    }
+    let mut rows = vec![row!["USED", "SIZE", "INODES", "LIMIT", "USE", "QUOTA"]];
+    for quota in quotas {
+        let account = match &quota.account {
+            Some(quota_info::Account::Path(path)) => [b"/", &path[..]].concat(),
+            Some(quota_info::Account::Uid(uid)) => format!("user {}", names.user(*uid)).into(),
+            Some(quota_info::Account::Gid(gid)) => format!("group {}", names.group(*gid)).into(),
+            None => continue,
+        };
+        let (bytes, inodes) = (quota.used_bytes.cast_signed(), quota.used_inodes.cast_signed());
+        let limits = Limits { bytes: quota.bytes, inodes: quota.inodes };
+        rows.push(row![
+            text::size(quota.used_bytes),
+            quota.bytes.map_or("none".into(), text::size),
+            inodes.to_string(),
+            quota.inodes.map_or("none".into(), |limit| limit.to_string()),
+            format!("{}%", limits.percent(Usage { bytes, inodes, directories: 0 })),
+            out.name(&account),
+        ]);
+    }
+    use Align::{Left, Right};
+    out.table(&[Right, Right, Right, Right, Right, Left], &rows)?;
+    out.flush()
+}

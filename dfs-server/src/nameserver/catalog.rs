@@ -1,0 +1,269 @@
+//! The small tables of history and quotas, in memory (`docs/internals/design/history.md`).
+//!
+//! Only the committer changes them, after each commit and before the next.
+
+use super::resolve;
+use crate::storage::metadata::records::{
+    self, Point, Scan, Schedule, Settings, Snapshot, Stored, Table, Totals, View,
+};
+use crate::storage::metadata::{Batch, Read};
+use dfs_core::attr::Attr;
+use dfs_core::quota::{Account, Enforcement, Limits, Usage};
+use dfs_core::time::Timestamp;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, RwLock, RwLockReadGuard};
+use tokio::sync::Notify;
+
+/// Nanoseconds for which changes are saved under one automatic point.
+pub const POINT_INTERVAL: i64 = 1_000_000_000;
+
+/// The tables and their locks.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    tables: RwLock<Tables>,
+    /// The points that were read since the last look.
+    used: Mutex<BTreeSet<u64>>,
+    /// Held from the planning of an edit of history until its commit.
+    pub(crate) editing: tokio::sync::Mutex<()>,
+    /// Notified when a record has been committed.
+    pub(crate) changed: Notify,
+}
+
+/// The limits of an account, and its usage.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Quota {
+    /// The limits.
+    pub limits: Limits,
+    /// The usage.
+    pub usage: Usage,
+}
+
+/// The committed state.
+#[derive(Debug, Default)]
+pub struct Tables {
+    /// `None` until history is enabled.
+    pub settings: Option<Settings>,
+    /// By ID, which is the order of time.
+    pub points: BTreeMap<u64, Point>,
+    /// By the directory of their anchor.
+    pub schedules: BTreeMap<Ino, Schedule>,
+    /// By number.
+    pub views: BTreeMap<u64, View>,
+    /// The numbers of the views, by point and live directory.
+    pub view_numbers: BTreeMap<(u64, Ino), u64>,
+    /// The number of views that were ever created.
+    pub view_count: u64,
+    /// The accounts that have limits.
+    pub quotas: BTreeMap<Account, Quota>,
+    /// The space that history retains.
+    pub totals: Totals,
+    /// The tree has not changed after this time.
+    pub last_change: i64,
+    /// The points that are retained snapshots.
+    snapshot_ids: BTreeSet<u64>,
+    /// The accounts that are near a limit.
+    near: BTreeSet<Account>,
+}
+
+impl Tables {
+    /// Whether automatic points and the trash are on.
+    pub fn is_automatic(&self) -> bool {
+        self.settings.is_some_and(|settings| settings.automatic)
+    }
+
+    /// Whether changes must save the previous values of rows.
+    pub fn is_capturing(&self) -> bool {
+        self.is_automatic() || !self.snapshot_ids.is_empty()
+    }
+
+    /// The snapshots with the IDs of their points, oldest first.
+    pub fn snapshots(&self) -> impl DoubleEndedIterator<Item = (u64, &Point, &Snapshot)> {
+        self.snapshot_ids.iter().filter_map(|id| {
+            let point = self.points.get(id)?;
+            Some((*id, point, point.snapshot.as_ref()?))
+        })
+    }
+
+    /// The retained automatic points, oldest first.
+    pub fn automatic(&self) -> impl DoubleEndedIterator<Item = (u64, &Point)> {
+        let all = self.points.iter().map(|(id, point)| (*id, point));
+        all.filter(|(_, point)| point.automatic && !point.dropped)
+    }
+
+    /// Whether the tree has changed since the latest automatic point.
+    pub fn is_dirty(&self) -> bool {
+        self.automatic().next_back().is_none_or(|(_, point)| point.since < self.last_change)
+    }
+
+    fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        if Table::Usage.has(key) || Table::Quota.has(key) {
+            self.set_account(key, value)?;
+        } else if Table::Totals.has(key) {
+            self.totals = decoded(value)?.unwrap_or_default();
+        } else if Table::Settings.has(key) {
+            self.settings = decoded(value)?;
+        } else if Table::ViewCount.has(key) {
+            self.view_count = decoded(value)?.unwrap_or_default();
+        } else if Table::Schedule.has(key) {
+            replace(&mut self.schedules, Ino(records::number_in(key, 0)?), decoded(value)?);
+        } else if Table::Point.has(key) {
+            let (id, point) = (records::number_in(key, 0)?, decoded::<Point>(value)?);
+            match point.as_ref().is_some_and(|point| point.snapshot.is_some() && !point.dropped) {
+                true => self.snapshot_ids.insert(id),
+                false => self.snapshot_ids.remove(&id),
+            };
+            replace(&mut self.points, id, point);
+        } else if Table::View.has(key) {
+            let (number, view) = (records::number_in(key, 0)?, decoded::<View>(value)?);
+            if let Some(old) = replace(&mut self.views, number, view) {
+                self.view_numbers.remove(&(old.point, Ino(old.shown_in)));
+            }
+            self.view_numbers.extend(view.map(|view| ((view.point, Ino(view.shown_in)), number)));
+        }
+        Ok(())
+    }
+
+    fn set_account(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        let account = records::account_in(key)?;
+        if Table::Usage.has(key) {
+            let Some(quota) = self.quotas.get_mut(&account) else { return Ok(()) };
+            quota.usage = records::load_usage(value)?;
+        } else if let Some(value) = value {
+            self.quotas.entry(account).or_default().limits = records::load_limits(value)?;
+        } else {
+            self.quotas.remove(&account);
+        }
+        match self.quotas.get(&account).is_some_and(|quota| quota.limits.is_near(quota.usage)) {
+            true => self.near.insert(account),
+            false => self.near.remove(&account),
+        };
+        Ok(())
+    }
+}
+
+fn decoded<T: Stored>(value: Option<&[u8]>) -> Result<Option<T>> {
+    value.map(T::from_bytes).transpose()
+}
+
+fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    }
+}
+
+/// The accounts that a file of this owner and group in `dir` is charged to.
+pub fn accounts_of(view: &dyn Read, dir: Ino, uid: u32, gid: u32) -> Result<Vec<Account>> {
+    let dirs = resolve::lineage(view, dir)?.into_iter().map(Account::Directory);
+    Ok(dirs.chain([Account::User(uid), Account::Group(gid)]).collect())
+}
+
+/// The error for a change that a quota refuses.
+pub fn exceeded(account: Account) -> FsError {
+    let whose = match account {
+        Account::Directory(dir) => format!("inode {dir}"),
+        _ => account.to_string(),
+    };
+    FsError::new(Code::QuotaExceeded, format!("the quota of {whose} is exceeded"))
+}
+
+impl Catalog {
+    /// Reads the tables of a server that starts at `now`. Fails as the store does.
+    pub fn load(store: &dyn Read, now: Timestamp) -> Result<Catalog> {
+        let mut tables = Tables::default();
+        Scan::catalog().each(store, |key, value| tables.set(&key, Some(&value)))?;
+        for account in Vec::from_iter(tables.quotas.keys().copied()) {
+            let key = Table::Usage.key_of(account);
+            tables.set(&key, records::get(store, &key)?.as_deref())?;
+        }
+        let (now, latest) = (records::nanos(now), tables.points.values().next_back());
+        tables.last_change = match latest {
+            // A later change would have added a point.
+            Some(point) if tables.is_automatic() && point.snapshot.is_some() => point.since,
+            Some(point) if tables.is_automatic() => {
+                now.clamp(point.taken + 1, point.taken + POINT_INTERVAL)
+            }
+            _ => now.max(latest.map_or(0, |point| point.taken + 1)),
+        };
+        Ok(Catalog { tables: RwLock::new(tables), ..Catalog::default() })
+    }
+
+    /// The tables. Do not wait, and do not read a view, while the guard exists.
+    pub fn tables(&self) -> RwLockReadGuard<'_, Tables> {
+        self.tables.read().expect("no panic under this lock")
+    }
+
+    /// The settings. Fails with `NotSupported` until history is enabled.
+    pub fn settings(&self) -> Result<Settings> {
+        let text =
+            "history and quotas are not enabled: run `dfs history enable` as an administrator";
+        self.tables().settings.ok_or_else(|| FsError::new(Code::NotSupported, text))
+    }
+
+    /// Takes over a committed batch, which changed the tree at `changed_at`.
+    pub(super) fn apply(&self, batch: &Batch, changed_at: Option<i64>) {
+        if batch.records.is_empty() && changed_at.is_none() {
+            return;
+        }
+        let mut tables = self.tables.write().expect("no panic under this lock");
+        tables.last_change = changed_at.unwrap_or(tables.last_change);
+        for (key, value) in &batch.records {
+            tables.set(key, value.as_deref()).expect("the committer writes valid records");
+        }
+        if !batch.records.is_empty() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// A point, if it is retained. Reading it defers its thinning.
+    pub fn use_point(&self, id: u64) -> Option<Point> {
+        self.used.lock().expect("no panic under this lock").insert(id);
+        self.tables().points.get(&id).filter(|point| point.is_retained()).cloned()
+    }
+
+    /// A view, if it can be browsed.
+    pub fn use_view(&self, number: u64) -> Option<View> {
+        let tables = self.tables();
+        let view = *tables.views.get(&number)?;
+        self.used.lock().expect("no panic under this lock").insert(view.point);
+        (tables.settings?.browsable && tables.points.get(&view.point)?.is_retained())
+            .then_some(view)
+    }
+
+    /// The points that were used since the last call.
+    pub(super) fn take_used(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.used.lock().expect("no panic under this lock"))
+    }
+
+    /// Whether a file of this owner and group in `dir` would be near a limit.
+    pub fn is_near_limit(&self, view: &dyn Read, dir: Ino, (uid, gid): (u32, u32)) -> bool {
+        if self.tables().near.is_empty() {
+            return false;
+        }
+        accounts_of(view, dir, uid, gid).map_or(true, |accounts| {
+            let tables = self.tables();
+            accounts.iter().any(|account| tables.near.contains(account))
+        })
+    }
+
+    /// Fails with `QuotaExceeded` unless `bytes` more fit into all quotas of a file.
+    pub fn check_growth(&self, view: &dyn Read, file: &Attr, bytes: i64) -> Result<()> {
+        if bytes <= 0 || self.tables().quotas.is_empty() {
+            return Ok(());
+        }
+        for account in accounts_of(view, file.parent, file.uid, file.gid)? {
+            let Some(Quota { limits, usage }) = self.tables().quotas.get(&account).copied() else {
+                continue;
+            };
+            if !limits.admit(
+                usage,
+                usage.plus(Usage { bytes, ..Usage::default() }),
+                Enforcement::Exact,
+            ) {
+                return Err(exceeded(account));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,158 @@
+//! Adds the records of history and quotas to each batch, so that they commit with the change and no
+//! operation can forget them.
+
+use super::accounts::{Accounts, Trees};
+use super::capture::{self, Capture, Sources};
+use super::counts::Replaced;
+use super::diff::{Diff, linked};
+use super::homes::Homes;
+use super::{Edit, Setup};
+use crate::nameserver::resolve::lineage;
+use crate::storage::metadata::records::{self, Removal, Stored, Table, Totals};
+use crate::storage::metadata::{Batch, Overlay, Read};
+use dfs_core::attr::Kind;
+use dfs_core::quota::{Account, Enforcement, Usage};
+use dfs_core::{Ino, Result};
+
+/// A name that is removed within this many nanoseconds of a link beside it was only renamed.
+const RENAME_BY_LINK: i64 = 1_000_000_000;
+
+/// The state behind the derived records.
+pub(super) struct Recorder {
+    accounts: Accounts,
+    homes: Homes,
+    capture: Capture,
+    /// The change of the totals in the batch that is being built.
+    totals: Totals,
+    /// No inode from this one on existed before that batch.
+    first_new: Ino,
+    /// Its time.
+    now: i64,
+}
+
+impl Recorder {
+    pub fn new() -> Recorder {
+        let (capture, totals) = Default::default();
+        let (accounts, homes) = (Accounts::new(), Homes::new());
+        Recorder { accounts, homes, capture, totals, first_new: Ino(0), now: 0 }
+    }
+
+    /// Begins a batch.
+    pub fn begin(&mut self, setup: &Setup) {
+        (self.totals, self.first_new) = (Totals::default(), setup.numbers.next_ino());
+        // Times increase even if the clock is set back.
+        self.now = records::nanos(setup.clock.wall()).max(setup.catalog.tables().last_change + 1);
+    }
+
+    /// Adds to the `rows` of one operation what follows from them. `batch` has the earlier
+    /// operations, and no inode from `first_new` on. Fails with `QuotaExceeded`.
+    pub fn record(
+        &mut self,
+        setup: &mut Setup,
+        (batch, first_new): (&Batch, Ino),
+        rows: &mut Batch,
+        (uid, rule): (u32, Enforcement),
+    ) -> Result<()> {
+        let store = setup.store.clone();
+        let before = &Overlay { store: &*store, batch };
+        let mut diff = Diff::new(before, rows, first_new)?;
+        self.homes.assign((&*store, before), rows, &mut diff)?;
+        let trees =
+            Trees { store: &*store, before, after: &Overlay { store: before, batch: rows } };
+        self.accounts.count(trees, &diff, (&setup.catalog, rule))?;
+        for entry in diff.removed.iter().filter(|entry| !diff.added.contains_key(&entry.ino)) {
+            let account = Account::Directory(entry.ino);
+            if entry.kind == Kind::Directory && setup.catalog.tables().quotas.contains_key(&account)
+            {
+                rows.records.insert(Table::Quota.key_of(account), None);
+            }
+        }
+        if setup.catalog.tables().is_automatic() {
+            for removal in self.removals(before, &diff, uid)? {
+                let id = setup.numbers.new_version(rows);
+                self.totals.trash = self.totals.trash.wrapping_add(removal.cost());
+                rows.records.insert(Table::RemovalOf.key(&[removal.ino, id]), Some(Vec::new()));
+                rows.records.insert(Table::Removal.key(&[id]), Some(removal.to_bytes()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The entries of the trash for the names that an operation removes.
+    fn removals(&self, before: &dyn Read, diff: &Diff, remover: u32) -> Result<Vec<Removal>> {
+        let mut removals = Vec::new();
+        for entry in diff.removed.iter().filter(|entry| !diff.added.contains_key(&entry.ino)) {
+            let Some(changed) = diff.inodes.get(&entry.ino) else { continue };
+            let Some(old) = &changed.old else { continue };
+            let is_last = linked(&changed.new).is_none();
+            let is_recent = self.now.saturating_sub(records::nanos(old.ctime)) < RENAME_BY_LINK;
+            if !is_last && is_recent && self.homes.was_linked_in(entry.ino, entry.dir) {
+                continue;
+            }
+            removals.push(Removal {
+                dir: entry.dir.0,
+                name: entry.name.as_bytes().to_vec(),
+                ino: entry.ino.0,
+                kind: Removal::number_of(entry.kind),
+                owner: old.uid,
+                remover,
+                time: self.now,
+                bytes: if is_last { Usage::of(old).bytes.cast_unsigned() } else { 0 },
+                lineage: lineage(before, entry.dir)?.iter().map(|dir| dir.0).collect(),
+            });
+        }
+        Ok(removals)
+    }
+
+    /// Executes an edit that is alone in its batch. Returns the ID of the point that it adds.
+    pub fn edit(&mut self, setup: &mut Setup, edit: &Edit, batch: &mut Batch) -> Result<u64> {
+        match edit {
+            Edit::Records(rows, totals) => {
+                batch.append(Batch::clone(rows));
+                self.totals = *totals;
+            }
+            Edit::Point(snapshot) => {
+                return Ok(self.sources(setup).add_point(batch, snapshot.clone()).0);
+            }
+            Edit::Limit(account, limits) => {
+                batch.records.insert(Table::Quota.key_of(*account), records::store_limits(*limits));
+                // The catalog learns the usage from the batch.
+                let key = Table::Usage.key_of(*account);
+                batch.records.insert(key.clone(), records::get(&*setup.store, &key)?);
+            }
+            Edit::Recount(_) => self.accounts = Accounts::new(),
+        }
+        Ok(0)
+    }
+
+    fn sources<'a>(&self, setup: &'a mut Setup) -> Sources<'a> {
+        let Setup { store, catalog, numbers, .. } = setup;
+        Sources { store: &**store, catalog, numbers, first_new: self.first_new, now: self.now }
+    }
+
+    /// Completes a batch, which replaces these stripes.
+    pub fn complete(
+        &mut self,
+        setup: &mut Setup,
+        batch: &mut Batch,
+        replaced: &Replaced,
+    ) -> Result<()> {
+        self.accounts.write(batch);
+        let mut sources = self.sources(setup);
+        let change = self.totals.plus(self.capture.derive(&mut sources, batch, replaced)?);
+        if change != Totals::default() {
+            let totals = setup.catalog.tables().totals.plus(change);
+            batch.records.insert(Table::Totals.key(&[]), Some(totals.to_bytes()));
+        }
+        Ok(())
+    }
+
+    /// Ends a batch.
+    pub fn end(&mut self, setup: &Setup, committed: Option<&Batch>) {
+        self.accounts.end(committed.is_some());
+        self.capture.end(committed.is_some());
+        if let Some(batch) = committed {
+            setup.catalog.apply(batch, capture::is_visible(batch).then_some(self.now));
+        }
+    }
+}

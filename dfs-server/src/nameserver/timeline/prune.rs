@@ -1,0 +1,218 @@
+//! Plans what becomes of past rows whose point is gone: each moves to the latest earlier point that
+//! needs it, or is deleted.
+
+use crate::nameserver::catalog::Catalog;
+use crate::nameserver::resolve::lineage;
+use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
+use crate::storage::metadata::records::{self, Point, Scan, Table, Totals, end_of};
+use crate::storage::metadata::{Batch, Overlay, Read};
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::planted::{Fault, planted};
+use dfs_core::{Ino, Result};
+use std::collections::{BTreeMap, HashMap};
+
+/// Past rows in one commit, which other changes wait for.
+const PAGE: usize = 256;
+
+/// Which points keep the rows of a purged file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Keep {
+    /// Snapshots do.
+    Snapshots,
+    /// None does.
+    Nothing,
+}
+
+/// The records of one commit. Its maker holds the catalog's `editing` lock until that.
+pub(super) struct Plan<'a> {
+    store: &'a dyn Read,
+    points: BTreeMap<u64, Point>,
+    pub batch: Batch,
+    pub totals: Totals,
+    /// The ancestors of directories at points.
+    lineages: HashMap<(u64, Ino), Vec<Ino>>,
+    /// The attributes of the inode at hand, by the last point that they apply to.
+    attrs: (Ino, BTreeMap<u64, Option<Attr>>),
+    /// Automatic points count as dropped.
+    spares_only_snapshots: bool,
+}
+
+impl<'a> Plan<'a> {
+    pub fn new(store: &'a dyn Read, catalog: &Catalog) -> Plan<'a> {
+        let (batch, totals, lineages) = Default::default();
+        let (points, attrs) = (catalog.tables().points.clone(), (Ino(0), BTreeMap::new()));
+        Plan { store, points, batch, totals, lineages, attrs, spares_only_snapshots: false }
+    }
+
+    /// Plans a page of the pending work. The batch stays empty if there is none.
+    pub fn page(store: &'a dyn Read, catalog: &Catalog) -> Result<Plan<'a>> {
+        // Read first, so that every point before the release of these inodes is known.
+        let released = Scan::new(Table::Released.key(&[])).page(store, PAGE / 2)?;
+        let mut plan = Plan::new(store, catalog);
+        for (key, _) in released {
+            plan.release(Ino(records::number_in(&key, 0)?))?;
+            plan.batch.records.insert(key, None);
+        }
+        let dropped = plan.points.iter().filter(|(_, point)| point.dropped).map(|(id, _)| *id);
+        let mut room = PAGE;
+        for id in dropped.collect::<Vec<_>>() {
+            let page = Scan::new(RowKey::index_prefix(id)).page(store, room)?;
+            for (index_key, _) in &page {
+                let key = RowKey::of_index_key(index_key)?.at(id);
+                match records::get(store, &key)? {
+                    Some(value) => plan.settle(PastRow::decode(&key, &value)?)?,
+                    None => drop(plan.batch.records.insert(index_key.clone(), None)),
+                }
+            }
+            if page.len() < room {
+                plan.batch.records.insert(Table::Point.key(&[id]), None);
+            }
+            room = room.saturating_sub(page.len() + 1);
+            if room == 0 {
+                break;
+            }
+        }
+        Ok(plan)
+    }
+
+    fn view(&self) -> Overlay<'_> {
+        Overlay { store: self.store, batch: &self.batch }
+    }
+
+    /// The past rows of an inode at the points that `is_wanted`.
+    fn rows_of(&self, prefix: Vec<u8>, is_wanted: impl Fn(u64) -> bool) -> Result<Vec<PastRow>> {
+        let mut rows = Vec::new();
+        Scan::new(prefix).each(&self.view(), |key, value| {
+            rows.extend(Some(PastRow::decode(&key, &value)?).filter(|row| is_wanted(row.point)));
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    /// Settles the final rows of an inode, unless it exists or is in the trash.
+    fn release(&mut self, ino: Ino) -> Result<()> {
+        let is_in_trash =
+            !Scan::new(Table::RemovalOf.key(&[ino.0])).page(self.store, 1)?.is_empty();
+        if is_in_trash || self.store.inode(ino)?.is_some() {
+            return Ok(());
+        }
+        let rows = self.rows_of(RowKey::prefix_of(ino), |point| point == FINAL)?;
+        rows.into_iter().try_for_each(|row| self.settle(row))
+    }
+
+    /// Deletes the past rows of a file that has no name, except for what `keep` retains.
+    pub fn purge(&mut self, ino: Ino, keep: Keep) -> Result<()> {
+        self.spares_only_snapshots = true;
+        self.load_attrs(ino)?;
+        for row in self.rows_of(RowKey::prefix_of(ino), |_| true)? {
+            match keep {
+                Keep::Nothing => self.delete(&row),
+                Keep::Snapshots
+                    if self.points.get(&row.point).is_some_and(|its| self.needs_rows(its)) => {}
+                Keep::Snapshots => self.settle(row)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn needs_rows(&self, point: &Point) -> bool {
+        point.is_retained() && (point.snapshot.is_some() || !self.spares_only_snapshots)
+    }
+
+    fn delete(&mut self, row: &PastRow) {
+        self.batch.records.insert(row.key.at(row.point), None);
+        if let Some(point) = self.points.get(&row.point) {
+            self.batch.records.insert(row.key.index_key(row.point), None);
+            self.totals.add_row(point, -row.bytes.cast_signed());
+        }
+    }
+
+    /// Moves a row to the point that needs it, if there is one.
+    fn settle(&mut self, row: PastRow) -> Result<()> {
+        let target = self.target(&row)?;
+        self.delete(&row);
+        let Some(id) = target else { return Ok(()) };
+        // An earlier past row already applies to that point.
+        if !self.view().records(&row.key.at(id), &row.key.at(row.point), 1)?.is_empty() {
+            return Ok(());
+        }
+        let moved = PastRow { point: id, ..row };
+        self.totals.add_row(&self.points[&id], moved.bytes.cast_signed());
+        self.batch.records.insert(moved.key.at(id), Some(moved.encode()));
+        self.batch.records.insert(moved.key.index_key(id), Some(Vec::new()));
+        Ok(())
+    }
+
+    fn load_attrs(&mut self, ino: Ino) -> Result<()> {
+        if self.attrs.0 == ino {
+            return Ok(());
+        }
+        let live = self.store.inode(ino)?.map(|row| row.attr);
+        let mut attrs = BTreeMap::from([(FINAL, live)]);
+        let prefix = RowKey::Inode(ino).prefix();
+        for (key, value) in
+            self.store.records(&prefix, &end_of(&prefix), self.points.len() + PAGE)?
+        {
+            let row = PastRow::decode(&key, &value)?;
+            let attr =
+                if let Some(Value::Inode(inode)) = row.value { Some(inode.attr) } else { None };
+            attrs.insert(row.point, attr);
+        }
+        self.attrs = (ino, attrs);
+        Ok(())
+    }
+
+    /// The latest retained point before a row's own at which its inode can be reached.
+    fn target(&mut self, row: &PastRow) -> Result<Option<u64>> {
+        let (ino, mut below) = (row.key.ino(), row.point);
+        while let Some((&id, point)) =
+            self.points.range(..below).rfind(|(_, its)| self.needs_rows(its))
+        {
+            if ino.0 >= point.next_ino {
+                break;
+            }
+            let (scope, is_automatic) = (point.scope(), point.automatic);
+            if matches!((&row.key, &row.value), (RowKey::Inode(_), None)) {
+                // Without this row, the inode would seem to have existed.
+                return Ok(Some(id));
+            }
+            self.load_attrs(ino)?;
+            let at = if planted(Fault::PrunedByPresentLocation) { FINAL } else { id };
+            let Some(attr) = self.attrs.1.range(at..).next().and_then(|(_, attr)| attr.clone())
+            else {
+                break;
+            };
+            if attr.nlink > 0
+                && (is_automatic || self.is_retained_by((id, scope), &attr, &row.key)?)
+            {
+                return Ok(Some(id));
+            }
+            below = id;
+        }
+        Ok(None)
+    }
+
+    /// Whether a snapshot retains a row of an inode that had these attributes.
+    fn is_retained_by(
+        &mut self,
+        (id, scope): (u64, Ino),
+        attr: &Attr,
+        key: &RowKey,
+    ) -> Result<bool> {
+        // The other names of a file are not known.
+        if attr.ino == scope || attr.kind != Kind::Directory && attr.nlink > 1 {
+            return Ok(true);
+        }
+        // The permissions of the ancestors decide who may read the snapshot.
+        let is_above =
+            !matches!(key, RowKey::Name(..)) && self.lineage(id, scope)?.contains(&attr.ino);
+        Ok(is_above || self.lineage(id, attr.parent)?.contains(&scope))
+    }
+
+    fn lineage(&mut self, point: u64, dir: Ino) -> Result<&[Ino]> {
+        if !self.lineages.contains_key(&(point, dir)) {
+            self.lineages.insert((point, dir), lineage(&At { store: self.store, point }, dir)?);
+        }
+        Ok(&self.lineages[&(point, dir)])
+    }
+}

@@ -1,0 +1,186 @@
+//! Takes and deletes snapshots, on request and by schedule. The callers check permissions.
+
+use super::Timeline;
+use crate::nameserver::catalog::Tables;
+use crate::nameserver::committer::Edit;
+use crate::nameserver::old_paths::{Location, snapshots_named};
+use crate::storage::metadata::Batch;
+use crate::storage::metadata::records::{self, Schedule, Snapshot, Stored, Table, Totals};
+use dfs_core::history::retention::{DAY, Period};
+use dfs_core::planted::{Fault, planted};
+use dfs_core::time::Timestamp;
+use dfs_core::{Code, FsError, Ino, Result};
+
+/// Snapshots that a user other than an administrator can have or schedule.
+const PER_USER_MAX: usize = 256;
+/// Snapshots before restores that each user keeps.
+const UNDO_MAX: usize = 8;
+/// Seconds for which they are kept.
+const UNDO_FOR: i64 = 7 * DAY;
+
+/// Why a snapshot is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotKind {
+    /// An administrator has asked for it.
+    Unlimited,
+    /// Another user has.
+    Limited,
+    /// A schedule is due.
+    Scheduled,
+    /// A restore is about to overwrite something.
+    Undo,
+}
+
+/// Fails with `QuotaExceeded` unless a user may have `more` snapshots.
+fn check_count(tables: &Tables, user: u32, more: i64) -> Result<()> {
+    let is_counted = |its: &Snapshot| its.creator == user && its.expires == 0;
+    let taken = tables.snapshots().filter(|(.., its)| is_counted(its) && !its.scheduled).count();
+    let schedules = tables.schedules.values().filter(|schedule| schedule.creator == user);
+    let scheduled: i64 = schedules.map(planned).sum();
+    let left_over = tables.snapshots().filter(|(.., its)| is_counted(its) && its.scheduled).count();
+    if more <= 0 || taken as i64 + scheduled.max(left_over as i64) + more <= PER_USER_MAX as i64 {
+        return Ok(());
+    }
+    let text = format!("user {user} may have or schedule at most {PER_USER_MAX} snapshots");
+    Err(FsError::new(Code::QuotaExceeded, text))
+}
+
+fn planned(schedule: &Schedule) -> i64 {
+    schedule.counts.iter().map(|count| i64::from(*count)).sum()
+}
+
+impl Timeline {
+    /// The snapshots of exactly this location, oldest first.
+    pub fn snapshots_of(&self, location: &Location) -> Result<Vec<(u64, Snapshot)>> {
+        let (all, mut own) = (snapshots_named(&self.state.catalog.tables(), None), Vec::new());
+        for (id, snapshot) in all.into_iter().filter_map(|(id, point)| Some((id, point.snapshot?)))
+        {
+            if location.has(&*self.state.store, &snapshot.anchor)? {
+                own.push((id, snapshot));
+            }
+        }
+        Ok(own)
+    }
+
+    /// Takes a snapshot of all changes that clients have acknowledged. Fails with `Exists`,
+    /// `QuotaExceeded`, `Grace`, and as [`Location::anchor`].
+    pub async fn take_snapshot(
+        &self,
+        location: &Location,
+        name: &str,
+        (creator, kind): (u32, SnapshotKind),
+    ) -> Result<()> {
+        let state = &self.state;
+        state.catalog.settings()?;
+        let anchor = location.anchor(&*state.store, &state.cookie_key)?;
+        if !planted(Fault::SnapshotWithoutRecall) {
+            self.coherence.recall_below(Ino(anchor.dir)).await?;
+        }
+        let editing = state.catalog.editing.lock().await;
+        if self.snapshots_of(location)?.iter().any(|(_, other)| other.name == name) {
+            return Err(FsError::new(
+                Code::Exists,
+                format!("the snapshot '{name}' already exists"),
+            ));
+        }
+        if kind == SnapshotKind::Limited {
+            check_count(&state.catalog.tables(), creator, 1)?;
+        }
+        let now = state.clock.wall();
+        let expires = match kind {
+            SnapshotKind::Undo => {
+                records::nanos(Timestamp { seconds: now.seconds + UNDO_FOR, ..now })
+            }
+            _ => 0,
+        };
+        let (name, scheduled) = (name.to_owned(), kind == SnapshotKind::Scheduled);
+        state
+            .edit(Edit::Point(Some(Snapshot { anchor, name, creator, scheduled, expires })))
+            .await?;
+        drop(editing);
+        Ok(())
+    }
+
+    /// Deletes a user's oldest snapshots before restores, beyond those that are kept.
+    pub async fn trim_undo_snapshots(&self, creator: u32) -> Result<()> {
+        self.drop_where(|tables| {
+            let own = tables
+                .snapshots()
+                .rev()
+                .filter(|(.., its)| its.expires != 0 && its.creator == creator);
+            own.skip(UNDO_MAX).map(|(id, ..)| id).collect()
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Deletes a snapshot. Its space returns in the background.
+    pub async fn delete_snapshot(&self, id: u64) -> Result<()> {
+        self.drop_where(|_| vec![id]).await.map(drop)
+    }
+
+    /// Replaces the schedule of a location. Fails with `QuotaExceeded` if the creator is `limited`,
+    /// and as [`Location::anchor`] unless the schedule is empty.
+    pub async fn schedule(
+        &self,
+        location: &Location,
+        counts: [u32; 4],
+        (creator, is_limited): (u32, bool),
+    ) -> Result<()> {
+        let (state, mut batch) = (&self.state, Batch::default());
+        let _editing = state.catalog.editing.lock().await;
+        state.catalog.settings()?;
+        let (schedules, mut replaced) = (state.catalog.tables().schedules.clone(), 0);
+        for (dir, old) in schedules {
+            if location.has(&*state.store, &old.anchor)? {
+                if is_limited && old.creator != creator {
+                    let text = "only its creator or an administrator may change this schedule";
+                    return Err(FsError::new(Code::NotPermitted, text));
+                }
+                batch.records.insert(Table::Schedule.key(&[dir.0]), None);
+                replaced += if old.creator == creator { planned(&old) } else { 0 };
+            }
+        }
+        if counts != [0; 4] || batch.is_empty() {
+            let anchor = location.anchor(&*state.store, &state.cookie_key)?;
+            let schedule = Schedule { anchor, creator, counts: counts.to_vec() };
+            if is_limited {
+                check_count(&state.catalog.tables(), creator, planned(&schedule) - replaced)?;
+            }
+            let value = (counts != [0; 4]).then(|| schedule.to_bytes());
+            batch.records.insert(Table::Schedule.key(&[schedule.anchor.dir]), value);
+        }
+        self.write(batch, Totals::default()).await
+    }
+
+    /// Takes the snapshots that are due, and deletes those that they replace.
+    pub(super) async fn follow_schedules(&self) -> Result<()> {
+        let schedules: Vec<_> = self.state.catalog.tables().schedules.values().cloned().collect();
+        let mut result = Ok(());
+        for schedule in schedules {
+            result = result.and(self.follow(schedule).await);
+        }
+        result
+    }
+
+    async fn follow(&self, Schedule { anchor, creator, counts }: Schedule) -> Result<()> {
+        let found = self.state.read(move |state| {
+            let location = Location::of_anchor(&*state.store, &state.cookie_key, &anchor)?;
+            let is_there = location.dir().is_some() && location.has(&*state.store, &anchor)?;
+            Ok(is_there.then_some(location))
+        });
+        // While the directory is gone, its snapshots stay.
+        let Some(location) = found.await? else { return Ok(()) };
+        for (period, count) in Period::ALL.into_iter().zip(counts).filter(|(_, count)| *count > 0) {
+            let name = period.snapshot_name(self.state.clock.wall());
+            if self.snapshots_of(&location)?.iter().all(|(_, other)| other.name != name) {
+                self.take_snapshot(&location, &name, (creator, SnapshotKind::Scheduled)).await?;
+            }
+            let own = self.snapshots_of(&location)?.into_iter().rev();
+            let own = own.filter(|(_, its)| its.scheduled && its.name.starts_with(period.label()));
+            let replaced: Vec<u64> = own.skip(count as usize).map(|(id, _)| id).collect();
+            self.drop_where(|_| replaced).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! Reads the trash by path, and removes entries from it.
+
+use super::Timeline;
+use super::prune::{Keep, Plan};
+use crate::nameserver::old_paths::live_dir;
+use crate::nameserver::resolve::{self, Context};
+use crate::storage::metadata::past::{At, FINAL};
+use crate::storage::metadata::records::{self, Removal, Scan, Stored, Table, Totals};
+use crate::storage::metadata::{Batch, Read};
+use dfs_core::access::{EXEC, Privilege};
+use dfs_core::attr::Kind;
+use dfs_core::limits::PATH_COMPONENTS;
+use dfs_core::name::Name;
+use dfs_core::{Ino, Result};
+use std::collections::{BTreeSet, HashMap};
+
+/// Entries or files in one commit.
+const PAGE: usize = 128;
+
+/// An entry of the trash.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Its ID; later removals have greater ones.
+    pub id: u64,
+    /// Its path from the caller's root, as if the removed directories were still there.
+    pub path: Vec<Name>,
+    /// The stored record.
+    pub removal: Removal,
+}
+
+/// Finds the paths of live and removed directories.
+struct Dirs<'a> {
+    cx: &'a Context<'a>,
+    store: &'a dyn Read,
+    /// `None` if the caller cannot search the directory.
+    paths: HashMap<Ino, Option<Vec<Name>>>,
+    /// The names of the subdirectories of all directories that were scanned.
+    names: HashMap<Ino, Name>,
+}
+
+impl Dirs<'_> {
+    /// The parent and the name that a directory has, or last had.
+    fn entry(&mut self, dir: Ino) -> Result<Option<(Ino, Name)>> {
+        if let Some(attr) = live_dir(self.store, dir)? {
+            if !self.names.contains_key(&dir) && dir != Ino::ROOT {
+                resolve::find_entry(self.store, attr.parent, |entry| {
+                    if entry.kind == Kind::Directory {
+                        self.names.insert(entry.ino, entry.name.clone());
+                    }
+                    false
+                })?;
+            }
+            return Ok(self.names.get(&dir).map(|name| (attr.parent, name.clone())));
+        }
+        let marker = Scan::new(Table::RemovalOf.key(&[dir.0])).page(self.store, 1)?.pop();
+        let id = marker.map(|(key, _)| records::number_in(&key, 1)).transpose()?;
+        let removal = id.map(|id| removal(self.store, id)).transpose()?.flatten();
+        removal.map(|removal| Ok((Ino(removal.dir), Name::new(&removal.name)?))).transpose()
+    }
+
+    fn may_search(&self, dir: Ino) -> Result<bool> {
+        let last = At { store: self.store, point: FINAL };
+        last.inode(dir)?.map_or(Ok(false), |row| resolve::permits(self.cx, &last, &row.attr, EXEC))
+    }
+
+    fn path(&mut self, dir: Ino) -> Result<Option<&Vec<Name>>> {
+        let (mut at, mut below) = (dir, Vec::new());
+        while !self.paths.contains_key(&at) {
+            if at == self.cx.who.reach.root {
+                self.paths.insert(at, self.may_search(at)?.then(Vec::new));
+            } else if let Some((parent, name)) =
+                self.entry(at)?.filter(|_| below.len() < PATH_COMPONENTS)
+            {
+                below.push((std::mem::replace(&mut at, parent), name));
+            } else {
+                self.paths.insert(at, None);
+            }
+        }
+        for (dir, name) in below.into_iter().rev() {
+            let is_open = self.paths[&at].is_some() && self.may_search(dir)?;
+            let path = self.paths[&at]
+                .as_ref()
+                .filter(|_| is_open)
+                .map(|above| [&above[..], &[name]].concat());
+            self.paths.insert(dir, path);
+            at = dir;
+        }
+        Ok(self.paths[&dir].as_ref())
+    }
+}
+
+fn removal(store: &dyn Read, id: u64) -> Result<Option<Removal>> {
+    records::get(store, &Table::Removal.key(&[id]))?
+        .map(|value| Removal::from_bytes(&value))
+        .transpose()
+}
+
+/// The entries that the caller may see whose path `is_wanted`, oldest first: those that it owned or
+/// removed, below its root and behind directories that it may search. Scans the whole trash.
+pub fn entries(
+    cx: &Context<'_>,
+    store: &dyn Read,
+    is_wanted: impl Fn(&[Name]) -> bool,
+) -> Result<Vec<Entry>> {
+    let mut dirs = Dirs { cx, store, paths: HashMap::new(), names: HashMap::new() };
+    let (who, mut found) = (cx.who, Vec::new());
+    Scan::new(Table::Removal.key(&[])).each(store, |key, value| {
+        let mut removal = Removal::from_bytes(&value)?;
+        let is_own =
+            who.may(Privilege::Override) || [removal.owner, removal.remover].contains(&who.uid);
+        // Its directory may have been elsewhere at the time.
+        let was_inside = std::mem::take(&mut removal.lineage).contains(&who.reach.root.0);
+        if is_own
+            && was_inside
+            && let Some(above) = dirs.path(Ino(removal.dir))?
+        {
+            let path = [&above[..], &[Name::new(&removal.name)?]].concat();
+            if is_wanted(&path) {
+                found.push(Entry { id: records::number_in(&key, 0)?, path, removal });
+            }
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+/// Adds the removal of an entry to a batch.
+pub(super) fn forget(id: u64, removal: &Removal, (batch, totals): (&mut Batch, &mut Totals)) {
+    batch.records.insert(Table::Removal.key(&[id]), None);
+    batch.records.insert(Table::RemovalOf.key(&[removal.ino, id]), None);
+    batch.records.insert(Table::Released.key(&[removal.ino, id]), Some(Vec::new()));
+    totals.trash = totals.trash.wrapping_sub(removal.cost());
+}
+
+/// Adds the removal of those of these entries that still exist.
+fn forget_all(
+    store: &dyn Read,
+    ids: &[u64],
+    (batch, totals): (&mut Batch, &mut Totals),
+) -> Result<()> {
+    for &id in ids {
+        if let Some(removal) = removal(store, id)? {
+            forget(id, &removal, (batch, totals));
+        }
+    }
+    Ok(())
+}
+
+/// Those of these entries that no other entry needs, oldest first.
+fn unneeded(store: &dyn Read, ids: &BTreeSet<u64>) -> Result<Vec<u64>> {
+    let (mut needed, mut found) = (BTreeSet::new(), Vec::new());
+    // A directory is removed after its contents.
+    Scan::new(Table::Removal.key(&[])).each(store, |key, value| {
+        let (id, removal) = (records::number_in(&key, 0)?, Removal::from_bytes(&value)?);
+        match ids.contains(&id) && !needed.contains(&removal.ino) {
+            true => found.push(id),
+            false => drop(needed.insert(removal.dir)),
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+impl Timeline {
+    /// Removes entries from the trash, and returns their number. A directory stays while other
+    /// entries need it for their paths.
+    pub async fn forget(&self, ids: BTreeSet<u64>) -> Result<u64> {
+        let ids = self.state.read(move |state| unneeded(&*state.store, &ids)).await?;
+        for ids in ids.chunks(PAGE).map(<[u64]>::to_vec) {
+            let _editing = self.state.catalog.editing.lock().await;
+            let planned = self.state.read(move |state| {
+                let (mut batch, mut totals) = Default::default();
+                forget_all(&*state.store, &ids, (&mut batch, &mut totals)).map(|()| (batch, totals))
+            });
+            let (batch, totals) = planned.await?;
+            self.write(batch, totals).await?;
+        }
+        Ok(ids.len() as u64)
+    }
+
+    /// Deletes the history of those of these files that have no name. With [`Keep::Snapshots`], a
+    /// file that is still in the trash is spared.
+    pub async fn purge(&self, files: Vec<Ino>, keep: Keep) -> Result<()> {
+        for files in files.chunks(PAGE).map(<[Ino]>::to_vec) {
+            let _editing = self.state.catalog.editing.lock().await;
+            let planned = self.state.read(move |state| {
+                let (store, mut ids) = (&*state.store, Vec::new());
+                let mut plan = Plan::new(store, &state.catalog);
+                for ino in files {
+                    let markers = Scan::new(Table::RemovalOf.key(&[ino.0]))
+                        .page(store, usize::from(u16::MAX))?;
+                    let is_linked = store.inode(ino)?.is_some_and(|row| row.attr.nlink > 0);
+                    if !is_linked && (keep == Keep::Nothing || markers.is_empty()) {
+                        plan.purge(ino, keep)?;
+                        ids.extend(markers.iter().map(|(key, _)| records::number_in(key, 1)));
+                    }
+                }
+                let ids: Vec<u64> = ids.into_iter().collect::<Result<_>>()?;
+                forget_all(store, &ids, (&mut plan.batch, &mut plan.totals))?;
+                // Clients cache old listings without end. New views get new numbers.
+                let tables = state.catalog.tables();
+                let ended = tables.views.iter().filter(|_| keep == Keep::Nothing);
+                plan.batch
+                    .records
+                    .extend(ended.map(|(number, _)| (Table::View.key(&[*number]), None)));
+                Ok((plan.batch, plan.totals))
+            });
+            let (batch, totals) = planned.await?;
+            self.write(batch, totals).await?;
+        }
+        Ok(())
+    }
+}

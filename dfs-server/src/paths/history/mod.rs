@@ -1,0 +1,99 @@
+//! Snapshots, versions, the trash and restores, with the checks of the caller's permissions.
+
+mod plan;
+mod restore;
+mod snapshots;
+mod trash;
+mod versions;
+
+pub use restore::{Restored, Source as RestoreSource};
+pub use snapshots::Listed;
+pub use trash::{Purged, Trashed};
+pub use versions::Version;
+
+use super::{Paths, Place, User};
+use crate::nameserver::NameServer;
+use crate::nameserver::old_paths::Location;
+use crate::nameserver::resolve::Context;
+use crate::nameserver::session::ephemeral::EphemeralSession;
+use dfs_core::access::Credentials;
+use dfs_core::history::SNAPSHOTS_DIR;
+use dfs_core::history::view::is_old;
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Result};
+
+/// A request about the history of one path.
+struct Request {
+    session: EphemeralSession,
+    /// The caller, after root squash.
+    who: Credentials,
+    /// The path from the caller's root.
+    path: Vec<Name>,
+    location: Location,
+}
+
+fn names_of(place: &Place) -> Result<&[Name]> {
+    match place {
+        Place::Path(names) => Ok(names),
+        Place::File(_) => Err(FsError::new(Code::Invalid, "expected a path, not an inode number")),
+    }
+}
+
+impl Request {
+    fn may_change(&self) -> Result<()> {
+        match self.who.reach.read_only {
+            true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Paths {
+    /// Locates a path, which need not exist, after the changes of its delegates have arrived.
+    async fn request(&self, user: &User, place: &Place) -> Result<Request> {
+        self.server.store.check_available()?;
+        self.server.catalog.settings()?;
+        let (session, path) = (self.session(user)?, names_of(place)?.to_vec());
+        if let Err(error) = self.look(&session, &path).await
+            && error.code != Code::NotDirectory
+        {
+            return Err(error);
+        }
+        let (who, names) = (session.caller().who, path.clone());
+        let located =
+            self.read_as(&who, move |cx, server| Location::of_path(cx, &*server.store, &names));
+        let location = located.await?;
+        let snapshots = Name::new(SNAPSHOTS_DIR.as_bytes())?;
+        if let Some(at) = path.iter().position(|name| *name == snapshots)
+            && self
+                .look(&session, &path[..=at])
+                .await
+                .is_ok_and(|dir| dir.is_some_and(|dir| is_old(dir.ino)))
+        {
+            return Err(FsError::new(
+                Code::Invalid,
+                "give the live path, not one below .snapshots",
+            ));
+        }
+        Ok(Request { session, who, path, location })
+    }
+
+    /// Reads the store for a caller, on a blocking thread.
+    async fn read_as<T: Send + 'static>(
+        &self,
+        who: &Credentials,
+        read: impl FnOnce(&Context<'_>, &NameServer) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let who = who.clone();
+        let read = move |server: &NameServer| {
+            read(&Context { who: &who, cookie_key: &server.cookie_key() }, server)
+        };
+        self.server.blocking(read).await
+    }
+
+    /// Has the acknowledged changes at and below the path of a request arrive.
+    async fn settle(&self, request: &Request) -> Result<()> {
+        let Some(dir) = request.location.dir() else { return Ok(()) };
+        request.session.retry(|_| self.server.coherence.recall_below(dir.ino)).await
+    }
+}

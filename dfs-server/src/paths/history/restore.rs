@@ -1,0 +1,342 @@
+//! Restores a path from a snapshot, a time, a version or the trash.
+
+use super::plan::{Counts, Plan, Task};
+use super::{Request, names_of};
+use crate::nameserver::NameServer;
+use crate::nameserver::old_paths::{joined, snapshots_named};
+use crate::nameserver::op::{Change, Transaction};
+use crate::nameserver::resolve::{self, Context};
+use crate::nameserver::timeline::SnapshotKind;
+use crate::nameserver::timeline::trash::Entry;
+use crate::paths::{Paths, Place, User};
+use crate::storage::metadata::past::{At, FINAL};
+use crate::storage::metadata::records;
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::extent::Source as Stored;
+use dfs_core::history::retention::start_of_deletion;
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What is restored.
+#[derive(Clone, Debug)]
+pub enum Source {
+    /// The state in the snapshot of this name, or at `@TIME`.
+    Snapshot(String),
+    /// The version with this ID.
+    Version(String),
+    /// What the latest deletion removed.
+    Trash,
+}
+
+/// The result of a restore.
+#[derive(Clone, Debug, Default)]
+pub struct Restored {
+    /// Entries that were created or changed.
+    pub restored: u64,
+    /// Entries that were removed.
+    pub removed: u64,
+    /// The paths that the caller may not restore.
+    pub skipped: Vec<Vec<u8>>,
+    /// The snapshot of the state before, if something could be overwritten.
+    pub undo_snapshot: Option<String>,
+    /// Entries below the path that stay in the trash.
+    pub left_in_trash: u64,
+}
+
+impl From<Counts> for Restored {
+    fn from(Counts { restored, removed, skipped }: Counts) -> Restored {
+        let skipped = skipped.iter().map(|path| joined(path)).collect();
+        Restored { restored, removed, skipped, ..Restored::default() }
+    }
+}
+
+fn not_found(text: impl Into<String>) -> FsError {
+    FsError::new(Code::NotFound, text)
+}
+
+/// The live inode at a path. A file on the way counts as a missing directory.
+fn live_at((cx, server): (&Context<'_>, &NameServer), path: &[Name]) -> Result<Option<Attr>> {
+    match resolve::lookup_path(cx, &*server.store, cx.who.reach.root, path) {
+        Err(error) if error.code == Code::NotDirectory => Ok(None),
+        found => found,
+    }
+}
+
+/// The entries of the latest deletion at or below `path`, by path, and the number of earlier ones.
+fn latest_deletion(mut entries: Vec<Entry>, path: &[Name]) -> (BTreeMap<Vec<Name>, Entry>, u64) {
+    let seconds = |entry: &Entry| records::time(entry.removal.time).seconds;
+    let all: BTreeSet<Vec<Name>> = entries.iter().map(|entry| entry.path.clone()).collect();
+    let last = entries.iter().rfind(|entry| entry.path == path).or(entries.last());
+    let (last_id, last_time) = last.map_or((0, 0), |last| (last.id, seconds(last)));
+    entries.retain(|entry| entry.id <= last_id);
+    let start = start_of_deletion(entries.iter().map(seconds).collect(), last_time);
+    let chosen = entries.into_iter().filter(|entry| seconds(entry) >= start);
+    let chosen: BTreeMap<_, _> = chosen.map(|entry| (entry.path.clone(), entry)).collect();
+    let earlier = (all.len() - chosen.len()) as u64;
+    (chosen, earlier)
+}
+
+/// Adds the removed directories above the `chosen` entries that are missing, and drops the entries
+/// that would be below a file.
+fn add_parents(
+    chosen: BTreeMap<Vec<Name>, Entry>,
+    dirs: &BTreeMap<Vec<Name>, Entry>,
+    is_present: impl Fn(&[Name]) -> Result<bool>,
+) -> Result<BTreeMap<Vec<Name>, Entry>> {
+    let mut all = BTreeMap::<Vec<Name>, Entry>::new();
+    'entries: for (path, entry) in chosen {
+        for above in (1..path.len()).map(|depth| &path[..depth]) {
+            match all.get(above) {
+                Some(dir) if dir.removal.inode_kind() == Kind::Directory => {}
+                None if is_present(above)? => {}
+                None if dirs.contains_key(above) => {
+                    drop(all.insert(above.to_vec(), dirs[above].clone()))
+                }
+                None => {
+                    let dir = Place::Path(above.to_vec());
+                    return Err(not_found(format!("the directory {dir} is not in your trash")));
+                }
+                Some(_) => continue 'entries,
+            }
+        }
+        all.insert(path, entry);
+    }
+    Ok(all)
+}
+
+impl Paths {
+    /// Restores a path, or copies its old state `to` a new path. Each 5,000 changes are atomic, and
+    /// an interrupted call can be repeated. Errors: `NotFound`, `Exists`, and those of the changes.
+    pub async fn restore(
+        &self,
+        user: &User,
+        (place, to): (&Place, Option<&Place>),
+        source: Source,
+    ) -> Result<Restored> {
+        let result = Box::pin(async {
+            let request = self.request(user, place).await?;
+            request.may_change()?;
+            let to = match to {
+                Some(to) if self.entry(&request.session, to).await?.2.is_some() => {
+                    return Err(FsError::new(Code::Exists, format!("{to} already exists")));
+                }
+                to => to.map(names_of).transpose()?,
+            };
+            match source {
+                Source::Trash => self.undelete(&request, to).await,
+                Source::Snapshot(name) => {
+                    let old = self.in_snapshot(&request, name).await?;
+                    self.mirror(&request, old, to).await
+                }
+                Source::Version(id) => {
+                    let versions = self.versions_of(&request).await?;
+                    let missing = || not_found(format!("no version '{id}': see `dfs versions`"));
+                    let version =
+                        versions.into_iter().rfind(|its| its.id == id).ok_or_else(missing)?;
+                    self.mirror(&request, (version.point, version.attr.ino), to).await
+                }
+            }
+        });
+        self.explain(user, &[place], result.await).await
+    }
+
+    /// The point of a snapshot or a time, and the inode that the path had then.
+    async fn in_snapshot(&self, request: &Request, name: String) -> Result<(u64, Ino)> {
+        let location = request.location.clone();
+        if let Some(time) = name.strip_prefix('@') {
+            let (id, point) = self.server.point_at(time.as_bytes()).await?;
+            let found = self.read_as(&request.who, move |cx, server| {
+                location.find(cx, &At { store: &*server.store, point: id }, &point)
+            });
+            let found =
+                found.await?.ok_or_else(|| not_found("the path did not exist at that time"))?;
+            return Ok((id, found.ino));
+        }
+        let candidates = snapshots_named(&self.server.catalog.tables(), Some(name.as_bytes()));
+        let found = self.read_as(&request.who, move |cx, server| {
+            location.snapshots((cx, &*server.store), candidates)
+        });
+        let missing =
+            || not_found(format!("no snapshot '{name}' has this path: see `dfs snapshot list`"));
+        found.await?.pop().map(|(id, _, attr)| (id, attr.ino)).ok_or_else(missing)
+    }
+
+    async fn mirror(
+        &self,
+        request: &Request,
+        (point, old): (u64, Ino),
+        to: Option<&[Name]>,
+    ) -> Result<Restored> {
+        self.settle(request).await?;
+        let live = match to {
+            Some(_) => None,
+            None if request.path.is_empty() => request.location.dir().cloned(),
+            None => self.entry(&request.session, &Place::Path(request.path.clone())).await?.2,
+        };
+        let task = Task::Mirror { old: Some(old), live: live.as_ref().map(|live| live.ino) };
+        let plan = Plan::new(point, vec![(to.unwrap_or(&request.path).to_vec(), task)]);
+        let (counts, undo_snapshot) = self.execute(request, plan, live.is_some()).await?;
+        if undo_snapshot.is_some() {
+            // Not earlier, as the source may be one of them.
+            self.server.timeline.trim_undo_snapshots(request.who.uid).await?;
+        }
+        Ok(Restored { undo_snapshot, ..counts.into() })
+    }
+
+    /// Takes a snapshot of the directory of a request, or of the one that contains its file.
+    async fn take_undo_snapshot(&self, request: &Request) -> Result<String> {
+        let mut location = request.location.clone();
+        location.names.truncate(location.dirs.len() - 1);
+        let (date, second) = self.server.clock.wall().date();
+        let time = format!("{date}T{:02}{:02}{:02}Z", second / 3600, second / 60 % 60, second % 60);
+        let (mut name, by) =
+            (format!("before-restore-{time}"), (request.who.uid, SnapshotKind::Undo));
+        let taken = |name: &str| {
+            !snapshots_named(&self.server.catalog.tables(), Some(name.as_bytes())).is_empty()
+        };
+        let mut count = 1;
+        while taken(&name) {
+            count += 1;
+            name = format!("before-restore-{time}-{count}");
+        }
+        request.session.retry(|_| self.server.timeline.take_snapshot(&location, &name, by)).await?;
+        Ok(name)
+    }
+
+    /// Runs a plan, after a snapshot if it `overwrites` and changes anything.
+    async fn execute(
+        &self,
+        request: &Request,
+        mut plan: Plan,
+        overwrites: bool,
+    ) -> Result<(Counts, Option<String>)> {
+        let mut undo = None;
+        while !plan.tasks.is_empty() {
+            let next = self.read_as(&request.who, move |cx, server| {
+                plan.next(cx, &*server.store).map(|changes| (plan, changes))
+            });
+            let changes;
+            (plan, changes) = next.await?;
+            let is_first = overwrites && undo.is_none() && !changes.is_empty();
+            if is_first {
+                undo = Some(self.take_undo_snapshot(request).await?);
+            }
+            let Err(error) = self.commit_restored(request, plan.point, changes).await else {
+                continue;
+            };
+            return Err(match undo {
+                Some(name) => self.interrupted(error, &name, is_first).await,
+                None => error,
+            });
+        }
+        Ok((plan.counts, undo))
+    }
+
+    /// Names the snapshot that undoes a partial restore, or deletes it if nothing has changed.
+    async fn interrupted(&self, error: FsError, undo: &str, is_first: bool) -> FsError {
+        if !is_first || matches!(error.code, Code::Io | Code::Unavailable) {
+            let advice = format!("repeat the restore, or undo it with the snapshot '{undo}'");
+            return FsError::new(error.code, format!("{}; {advice}", error.message));
+        }
+        let taken = snapshots_named(&self.server.catalog.tables(), Some(undo.as_bytes()));
+        for (id, _) in taken {
+            // Otherwise it expires.
+            let _ = self.server.timeline.delete_snapshot(id).await;
+        }
+        error
+    }
+
+    async fn commit_restored(
+        &self,
+        request: &Request,
+        point: u64,
+        changes: Vec<Change>,
+    ) -> Result<()> {
+        let stored = changes.iter().filter_map(|change| match change {
+            Change::Store { content, .. } => Some(&content.extents),
+            _ => None,
+        });
+        let object =
+            |source: &Stored| if let Stored::Object(name, _) = source { Some(*name) } else { None };
+        let objects: BTreeSet<_> =
+            stored.flatten().filter_map(|extent| object(&extent.source)).collect();
+        // History may have given way since the rows were read.
+        let _held = self.server.files.hold_objects(objects.iter().copied().collect());
+        let holds = self.server.references.holds(objects.into_iter().collect()).await?;
+        let is_stored =
+            !self.server.references.is_counted() || holds.iter().all(|its| its.is_referenced());
+        if !is_stored || point != FINAL && self.server.catalog.use_point(point).is_none() {
+            return Err(not_found("the state to restore is no longer retained"));
+        }
+        let recent = self.server.coherence.recent.clone();
+        let (conditions, changes, leased) = ([].into(), changes.into(), BTreeSet::new());
+        let transaction = Transaction { conditions, changes, leased, recent };
+        let committed = self.server.writer.transact(&request.session, None, transaction).await;
+        committed.map(drop).map_err(|failed| failed.error)
+    }
+
+    /// Restores what the latest deletion removed at or below the path. It overwrites nothing.
+    async fn undelete(&self, request: &Request, to: Option<&[Name]>) -> Result<Restored> {
+        let is_related =
+            |its: &[Name], path: &[Name]| its.starts_with(path) || path.starts_with(its);
+        let (entries, path) = (self.trash_where(request, is_related).await?, request.path.clone());
+        let is_moved = to.is_some();
+        let chosen = self.read_as(&request.who, move |cx, server| {
+            choose((cx, server), entries, &path, is_moved)
+        });
+        let (chosen, left_in_trash) = chosen.await?;
+        let target = |path: &[Name]| {
+            to.map_or(path.to_vec(), |to| [to, &path[request.path.len()..]].concat())
+        };
+        let dirs = chosen.iter().filter(|(_, entry)| entry.removal.inode_kind() == Kind::Directory);
+        let finish = |entry: &Entry| Task::Finish {
+            old: Ino(entry.removal.ino),
+            live: None,
+            planned_before: 0,
+        };
+        let mut tasks: Vec<_> = dirs.map(|(path, entry)| (target(path), finish(entry))).collect();
+        tasks.extend(
+            chosen
+                .iter()
+                .rev()
+                .map(|(path, entry)| (target(path), Task::Create(Ino(entry.removal.ino)))),
+        );
+        let (counts, _) = self.execute(request, Plan::new(FINAL, tasks), false).await?;
+        let skipped: BTreeSet<_> = counts.skipped.iter().collect();
+        let done = chosen.iter().filter(|(path, _)| !skipped.contains(&target(path)));
+        self.server.timeline.forget(done.map(|(_, entry)| entry.id).collect()).await?;
+        Ok(Restored { left_in_trash, ..counts.into() })
+    }
+}
+
+/// Chooses from the entries at, below and above `path` what to restore. With `is_moved`, it is
+/// restored elsewhere. Also returns the number of paths that stay in the trash.
+fn choose(
+    context: (&Context<'_>, &NameServer),
+    entries: Vec<Entry>,
+    path: &[Name],
+    is_moved: bool,
+) -> Result<(BTreeMap<Vec<Name>, Entry>, u64)> {
+    let dirs = entries.iter().filter(|entry| entry.removal.inode_kind() == Kind::Directory);
+    let dirs: BTreeMap<_, _> = dirs.map(|entry| (entry.path.clone(), entry.clone())).collect();
+    let (mut missing, mut is_taken) = (Vec::new(), false);
+    for entry in entries.into_iter().filter(|entry| entry.path.starts_with(path)) {
+        match !is_moved && live_at(context, &entry.path)?.is_some() {
+            true => is_taken |= entry.path == path,
+            false => missing.push(entry),
+        }
+    }
+    if missing.is_empty() {
+        return Err(match is_taken {
+            true => FsError::new(Code::Exists, "the path exists: use --to, or `dfs versions`"),
+            false => not_found("the trash has nothing of yours at this path: see `dfs trash list`"),
+        });
+    }
+    let (chosen, earlier) = latest_deletion(missing, path);
+    let is_present = |dir: &[Name]| match is_moved {
+        true => Ok(dir.len() < path.len()),
+        false => Ok(live_at(context, dir)?.is_some_and(|attr| attr.kind == Kind::Directory)),
+    };
+    Ok((add_parents(chosen, &dirs, is_present)?, earlier))
+}

@@ -1,0 +1,117 @@
+//! Lists and purges the trash.
+
+use super::Request;
+use crate::nameserver::timeline::Keep;
+use crate::nameserver::timeline::trash::{self, Entry};
+use crate::paths::{Paths, Place, User};
+use dfs_core::access::Privilege;
+use dfs_core::attr::Kind;
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::{BTreeSet, HashMap};
+
+/// A removed name, which may stand for a whole tree.
+#[derive(Clone, Debug)]
+pub struct Trashed {
+    /// The entry.
+    pub entry: Entry,
+    /// The bytes of all entries that it stands for.
+    pub bytes: u64,
+    /// Their number, including itself.
+    pub entries: u64,
+}
+
+/// The result of a purge.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Purged {
+    /// Entries of the trash, or files, that were deleted.
+    pub purged: u64,
+    /// Files that were spared because they still have a name.
+    pub still_linked: u64,
+}
+
+/// Counts each entry towards the outermost removed directory around it, unless `recursive`.
+fn summarize(entries: Vec<Entry>, recursive: bool) -> Vec<Trashed> {
+    let (mut shown, mut tops) = (Vec::<Trashed>::new(), HashMap::new());
+    // A directory is removed after its contents.
+    for entry in entries.into_iter().rev() {
+        let top = tops.get(&entry.removal.dir).copied().unwrap_or(shown.len());
+        if entry.removal.inode_kind() == Kind::Directory && !recursive {
+            tops.insert(entry.removal.ino, top);
+        }
+        let bytes = entry.removal.bytes;
+        match shown.get_mut(top) {
+            Some(top) => {
+                (top.bytes, top.entries) = (top.bytes.saturating_add(bytes), top.entries + 1)
+            }
+            None => shown.push(Trashed { entry, bytes, entries: 1 }),
+        }
+    }
+    shown.reverse();
+    shown
+}
+
+impl Paths {
+    /// The entries that the caller may see whose path `is_wanted`.
+    pub(super) async fn trash_where(
+        &self,
+        request: &Request,
+        is_wanted: fn(&[Name], &[Name]) -> bool,
+    ) -> Result<Vec<Entry>> {
+        self.settle(request).await?;
+        let path = request.path.clone();
+        self.read_as(&request.who, move |cx, server| {
+            trash::entries(cx, &*server.store, |its| is_wanted(its, &path))
+        })
+        .await
+    }
+
+    /// What was removed at or below a path, oldest first.
+    pub async fn trash(&self, user: &User, place: &Place, recursive: bool) -> Result<Vec<Trashed>> {
+        let result = async {
+            let request = self.request(user, place).await?;
+            Ok(summarize(self.trash_where(&request, <[Name]>::starts_with).await?, recursive))
+        };
+        self.explain(user, &[place], result.await).await
+    }
+
+    /// Deletes the caller's files at or below a path from the trash and from automatic history.
+    pub async fn purge_trash(&self, user: &User, place: &Place) -> Result<Purged> {
+        let result = async {
+            let request = self.request(user, place).await?;
+            request.may_change()?;
+            let (who, mut own) =
+                (&request.who, self.trash_where(&request, <[Name]>::starts_with).await?);
+            own.retain(|entry| entry.removal.owner == who.uid || who.may(Privilege::Override));
+            let files = own.iter().filter(|entry| entry.removal.inode_kind() != Kind::Directory);
+            let files: BTreeSet<Ino> = files.map(|entry| Ino(entry.removal.ino)).collect();
+            let purged =
+                self.server.timeline.forget(own.iter().map(|entry| entry.id).collect()).await?;
+            self.server.timeline.purge(files.into_iter().collect(), Keep::Snapshots).await?;
+            Ok(Purged { purged, still_linked: 0 })
+        };
+        self.explain(user, &[place], result.await).await
+    }
+
+    /// Deletes every file that ever had this path from all history. The caller is an administrator.
+    /// Errors: `Exists` unless the file has been removed, `NotFound`, `IsDirectory`.
+    pub async fn purge_everywhere(&self, user: &User, place: &Place) -> Result<Purged> {
+        let result = async {
+            let request = self.request(user, place).await?;
+            request.may_change()?;
+            let versions = self.versions_of(&request).await?;
+            if versions.iter().any(|version| version.source == "current") {
+                return Err(FsError::new(Code::Exists, "the file still exists: remove it first"));
+            }
+            let files =
+                Vec::from_iter(BTreeSet::from_iter(versions.iter().map(|its| its.attr.ino)));
+            let rows = self.server.store.inode_batch(&files)?;
+            let still_linked =
+                rows.iter().flatten().filter(|row| row.attr.nlink > 0).count() as u64;
+            let purged = files.len() as u64 - still_linked;
+            self.server.timeline.purge(files, Keep::Nothing).await?;
+            Ok(Purged { purged, still_linked })
+        };
+        self.explain(user, &[place], result.await).await
+    }
+}

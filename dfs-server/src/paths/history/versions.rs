@@ -1,0 +1,89 @@
+//! The versions of a path. They belong to the path and not to the inode, because editors save by
+//! rename.
+
+use super::Request;
+use crate::nameserver::NameServer;
+use crate::nameserver::old_paths::{Location, is_hidden};
+use crate::nameserver::resolve::{self, Context};
+use crate::nameserver::timeline::trash;
+use crate::paths::{Paths, Place, User};
+use crate::storage::metadata::Read;
+use crate::storage::metadata::past::{At, FINAL};
+use dfs_core::attr::{Attr, Kind};
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::BTreeMap;
+
+/// A version of a file.
+#[derive(Clone, Debug)]
+pub struct Version {
+    /// Identifies it among the versions of its path.
+    pub id: String,
+    /// Its attributes.
+    pub attr: Attr,
+    /// What retains it.
+    pub source: String,
+    /// The point at which it is read.
+    pub(super) point: u64,
+}
+
+/// All retained versions of a location, which has `path` for the caller, oldest first.
+pub(super) fn versions(
+    (cx, server): (&Context<'_>, &NameServer),
+    location: &Location,
+    path: &[Name],
+) -> Result<Vec<Version>> {
+    let store = &*server.store;
+    let mut found = BTreeMap::new();
+    // Of several sources of a version, the last one is reported.
+    let mut add = |attr: Option<Attr>, point, source: &str| {
+        let Some(attr) = attr.filter(|attr| attr.kind != Kind::Directory) else { return };
+        let key = (attr.content_ver, attr.ino);
+        let id = crc32c::crc32c(&[key.0.to_be_bytes(), key.1.0.to_be_bytes()].concat());
+        found.insert(key, Version { id: format!("{id:08x}"), attr, source: source.into(), point });
+    };
+    let mut points = Vec::from_iter(server.catalog.tables().points.clone());
+    points.sort_by_key(|(_, point)| point.snapshot.is_some());
+    for (id, point) in points.into_iter().filter(|(_, point)| point.is_retained()) {
+        let source = point
+            .snapshot
+            .as_ref()
+            .map_or("history".into(), |its| format!("snapshot {}", its.name));
+        match location.find(cx, &At { store, point: id }, &point) {
+            Err(error) if is_hidden(&error) => {}
+            old => add(old?, id, &source),
+        }
+    }
+    for entry in trash::entries(cx, store, |its| its == path)? {
+        let last = At { store, point: FINAL }.inode(Ino(entry.removal.ino))?;
+        // A file that has another name may have changed since.
+        add(last.map(|row| row.attr).filter(|attr| attr.nlink == 0), FINAL, "trash");
+    }
+    if let Some((name, dir)) =
+        location.names.last().zip(location.dirs.get(location.names.len().wrapping_sub(1)))
+    {
+        add(resolve::lookup(cx, store, dir.ino, name)?, FINAL, "current");
+    }
+    let mut versions: Vec<Version> = found.into_values().collect();
+    versions.sort_by_key(|version| version.source == "current");
+    Ok(versions)
+}
+
+impl Paths {
+    /// The retained versions of a file's path, oldest first. Errors: `NotFound`, `IsDirectory`.
+    pub async fn versions(&self, user: &User, place: &Place) -> Result<Vec<Version>> {
+        let result = async { self.versions_of(&self.request(user, place).await?).await };
+        self.explain(user, &[place], result.await).await
+    }
+
+    pub(super) async fn versions_of(&self, request: &Request) -> Result<Vec<Version>> {
+        let (location, path) = (request.location.clone(), request.path.clone());
+        let read =
+            self.read_as(&request.who, move |cx, server| versions((cx, server), &location, &path));
+        match (read.await?, request.location.dir()) {
+            (found, _) if !found.is_empty() => Ok(found),
+            (_, Some(_)) => Err(FsError::new(Code::IsDirectory, "only files have versions")),
+            (_, None) => Err(FsError::new(Code::NotFound, "history has no file at this path")),
+        }
+    }
+}
