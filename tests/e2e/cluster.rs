@@ -4,6 +4,7 @@ mod backup;
 mod database;
 mod delegations;
 mod faults;
+mod history;
 mod rebuild;
 mod secured;
 mod services;

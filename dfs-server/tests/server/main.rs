@@ -8,6 +8,7 @@ mod errors;
 mod exact;
 mod file_locks;
 mod harness;
+mod history;
 mod hostile;
 mod http;
 mod http_clients;

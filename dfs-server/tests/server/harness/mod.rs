@@ -14,7 +14,7 @@ use dfs_proto::v1::meta_client::MetaClient;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::*;
 use dfs_server::api::grpc::Services;
-use dfs_server::clock::SystemClock;
+use dfs_server::clock::{Clock, SystemClock};
 use dfs_server::gc::Collector;
 use dfs_server::metrics::Metrics;
 use dfs_server::nameserver::{NameServer, Settings};
@@ -53,6 +53,15 @@ impl Running {
 
     /// Like [`Running::start`], with modified settings.
     pub async fn start_with(dir: &Path, change: impl FnOnce(Settings) -> Settings) -> Running {
+        Running::start_at(dir, Arc::new(SystemClock), change).await
+    }
+
+    /// Like [`Running::start_with`], with its own clock.
+    pub async fn start_at(
+        dir: &Path,
+        clock: Arc<dyn Clock>,
+        change: impl FnOnce(Settings) -> Settings,
+    ) -> Running {
         let store = Arc::new(metadata::open(&dir.join("meta.db")).unwrap());
         let objects = dir.join("objects");
         std::fs::create_dir_all(&objects).unwrap();
@@ -67,7 +76,6 @@ impl Running {
             root: Default::default(),
             followed: false,
         };
-        let clock = Arc::new(SystemClock);
         let server = NameServer::start(store, Arc::new(objects), clock, change(settings)).unwrap();
         let collector = Collector::local(server.clone());
         let (stop, stopped) = watch::channel(false);

@@ -1,0 +1,152 @@
+//! Snapshots, automatic history and the trash over time, and who may read them.
+
+mod model;
+mod permissions;
+mod site;
+
+use crate::harness::run;
+use dfs_core::Code;
+use dfs_server::paths::RestoreSource;
+use dfs_server::storage::metadata::records::Scan;
+use site::{DAY, HOUR, Site, place, user};
+
+fn records(site: &Site) -> usize {
+    Scan::all().page(&*site.server().store, 100_000).unwrap().len()
+}
+
+fn snapshot_names(site: &Site) -> Vec<String> {
+    site.server().catalog.tables().snapshots().map(|(.., its)| its.name.clone()).collect()
+}
+
+#[test]
+fn snapshot_writes_one_record_for_any_tree() {
+    run(async {
+        let mut site = Site::new().await;
+        for (dir, files) in [("small", 1), ("large", 200)] {
+            site.program.make_dir(dir).await;
+            for n in 0..files {
+                site.program.put(&format!("{dir}/{n}"), b"data").await;
+            }
+            let before = records(&site);
+            site.snapshot(dir, "s").await.unwrap();
+            assert_eq!(records(&site), before + 1);
+        }
+    });
+}
+
+#[test]
+fn snapshot_of_a_directory_retains_nothing_outside_it() {
+    run(async {
+        let mut site = Site::new().await;
+        site.server().timeline.configure(|settings| settings.automatic = false).await.unwrap();
+        site.program.make_dir("kept").await;
+        for file in ["kept/f", "outside"] {
+            site.program.put(file, &vec![1; 1 << 20]).await;
+        }
+        site.snapshot("kept", "s").await.unwrap();
+        for file in ["kept/f", "outside"] {
+            site.program.put(file, b"").await;
+        }
+        site.maintain().await;
+        assert_eq!(site.server().timeline.expendable() >> 20, 1);
+        assert_eq!(site.program.get("kept/.snapshots/s/f", None).await.unwrap().len(), 1 << 20);
+    });
+}
+
+#[test]
+fn points_are_thinned_with_age() {
+    run(async {
+        let mut site = Site::new().await;
+        let mut times = Vec::new();
+        for n in 0..150 {
+            site.program.put("f", &[n]).await;
+            times.push(site.wait(1));
+            site.wait(599);
+            site.maintain().await;
+        }
+        let points = site.server().catalog.tables().automatic().count();
+        assert!((24..=34).contains(&points), "{points} points after 25 hours");
+        let mut read = async |n: usize| {
+            site.program.get(&format!(".snapshots/@{}/f", times[n]), None).await.map(|data| data[0])
+        };
+        assert_eq!(read(148).await, Ok(148));
+        assert!((54..=60).contains(&read(60).await.unwrap()), "at most an hour earlier");
+        site.maintain().await;
+        site.wait(9 * DAY);
+        site.maintain().await;
+        let old = site.program.get(&format!(".snapshots/@{}/f", times[60]), None).await;
+        assert_eq!(old.unwrap_err().code, Code::NotFound);
+        assert_eq!(site.server().timeline.expendable(), 0);
+    });
+}
+
+#[test]
+fn trash_expires_and_snapshots_do_not() {
+    run(async {
+        let mut site = Site::new().await;
+        site.program.put("kept", b"kept").await;
+        site.snapshot("", "s").await.unwrap();
+        for file in ["kept", "early", "late"] {
+            site.program.put(file, file.as_bytes()).await;
+            site.program.delete(file, false).await.unwrap();
+            site.wait(3 * DAY - HOUR);
+            site.maintain().await;
+        }
+        let expired = site.restore(("kept", None), RestoreSource::Trash).await;
+        assert_eq!(expired.unwrap_err().code, Code::NotFound);
+        site.restore(("early", None), RestoreSource::Trash).await.unwrap();
+        assert_eq!(site.program.get("early", None).await.unwrap(), b"early");
+        site.wait(400 * DAY);
+        site.maintain().await;
+        assert_eq!(site.server().catalog.tables().totals.trash, 0);
+        assert_eq!(site.program.get(".snapshots/s/kept", None).await.unwrap(), b"kept");
+    });
+}
+
+#[test]
+fn budget_drops_the_oldest_history_but_not_that_of_the_last_hour() {
+    run(async {
+        let mut site = Site::new().await;
+        site.server().timeline.configure(|settings| settings.budget = 5 << 19).await.unwrap();
+        for file in ["a", "b", "c", "d"] {
+            site.program.put(file, &vec![1; 1 << 20]).await;
+            site.program.delete(file, false).await.unwrap();
+            site.wait(2);
+        }
+        let mut left = Vec::new();
+        for _ in 0..2 {
+            site.maintain().await;
+            let entries = site.paths.trash(&user(0), &place(""), false).await.unwrap();
+            left.push(Vec::from_iter(entries.into_iter().flat_map(|its| its.entry.removal.name)));
+            site.wait(2 * HOUR);
+        }
+        assert_eq!(left, [&b"abcd"[..], b"cd"]);
+    });
+}
+
+#[test]
+fn schedule_keeps_its_counts_across_restarts_and_spares_named_snapshots() {
+    run(async {
+        let mut site = Site::new().await;
+        site.snapshot("", "hourly-by-hand").await.unwrap();
+        site.paths.schedule((&user(0), true), &place(""), [3, 2, 0, 0]).await.unwrap();
+        for half_hour in 0..100 {
+            site.program.put("f", &[half_hour]).await;
+            site.maintain().await;
+            site.wait(HOUR / 2);
+            if half_hour == 50 {
+                site = site.restart().await;
+            }
+        }
+        let mut held = Vec::new();
+        for name in &snapshot_names(&site)[1..] {
+            let data = site.program.get(&format!(".snapshots/{name}/f"), None).await.unwrap();
+            held.push((name.split('-').next().unwrap().to_owned(), data[0]));
+        }
+        held.sort();
+        let expected =
+            [("daily", 48), ("daily", 96), ("hourly", 94), ("hourly", 96), ("hourly", 98)];
+        assert_eq!(held, expected.map(|(period, data)| (period.to_owned(), data)));
+        assert_eq!(snapshot_names(&site)[0], "hourly-by-hand");
+    });
+}

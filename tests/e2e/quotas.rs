@@ -1,0 +1,129 @@
+//! Quotas and usage, through mounts and the `dfs` command.
+
+use crate::history::sh;
+use dfs_tests::{wait, world};
+use nix::libc::EDQUOT;
+use std::fs;
+use std::io::Write;
+use std::os::fd::IntoRawFd;
+use std::path::Path;
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(180);
+
+fn with_mounts(script: &'static str) {
+    world::run(LIMIT, move |w| {
+        let (server, _a, _b) = w.two_mounts();
+        sh(w, &server, &format!("head -c 3145728 /dev/urandom > random; {script}\ndfs fsck"));
+    });
+}
+
+#[test]
+fn directory_quota_refuses_every_kind_of_growth_and_no_removal() {
+    with_mounts(
+        r#"
+        mkdir -p a/q/below a/outside; cp random a/q/below/one; cp random a/outside/two
+        dfs quota set /q --size 4M --inodes 5
+        test "$(df --output=size b/q/below | sed 1d | tr -d ' ')" = 4096
+        refused 'quota exceeded' dd if=random of=b/q/written conv=fsync
+        rm -f b/q/written
+        refused 'quota' dfs put random /q/put
+        refused 'quota' dfs cp /outside/two /q/copied
+        refused 'quota exceeded' mv a/outside a/q/
+        refused 'quota exceeded' mv a/outside/two a/q/
+        dfs snapshot create / s
+        refused 'quota' dfs snapshot restore /outside s --to /q/restored
+        test "$(ls b/q)" = below
+        touch a/q/1 b/q/2 a/q/3
+        refused 'quota exceeded' mkdir b/q/4
+        dfs health | grep '^warning *quotas'
+        dfs quota set /q --size 1M
+        mv a/q/below/one a/q/1; rm a/q/1
+        dfs quota set /q --size 4M
+        mv b/outside/two b/q/
+        dfs quota remove /q
+        cp random a/q/three
+        refused 'no such quota' dfs quota remove /q"#,
+    );
+}
+
+#[test]
+fn user_and_group_quotas_follow_the_owner() {
+    with_mounts(
+        r#"
+        chmod 1777 a; chmod 644 random
+        dfs quota set --user 1000 --size 4M; dfs quota set --group 1001 --inodes 1
+        as 1000 cp random a/one
+        refused 'quota exceeded' as 1000 dd if=random of=b/two conv=fsync
+        rm -f b/two; cp random a/other
+        refused 'quota exceeded' chown 1000 b/other
+        as 1001 touch a/first
+        refused 'quota exceeded' as 1001 touch a/second
+        test "$(as 1000 dfs quota list | sed 1d | wc -l)" = 1
+        refused administrator as 1000 dfs quota remove --user 1000
+        rm a/one; chown 1000 b/other"#,
+    );
+}
+
+#[test]
+fn wrong_limits_are_explained_and_change_nothing() {
+    with_mounts(
+        r#"
+        mkdir a/q; touch a/file
+        for size in 0 -1 ten 10X 99999999999T; do refused size dfs quota set /q --size=$size; done
+        refused 'required' dfs quota set /q
+        refused '/missing' dfs quota set /missing --size 1G
+        refused 'only directories' dfs quota set /file --size 1G
+        refused 'no-such-user' dfs quota set --user no-such-user --size 1G
+        test -z "$(dfs quota list | sed 1d)""#,
+    );
+}
+
+#[test]
+fn du_equals_a_walk() {
+    with_mounts(
+        r#"
+        mkdir -p a/t/one/deep a/t/two; cp random a/t/one/deep/f; ln a/t/one/deep/f a/t/one/link
+        truncate -s 1G a/t/two/sparse; mv a/t/one/deep a/t/two/; rm a/t/two/deep/f
+        for n in $(seq 100); do echo $n > a/t/two/$n; done
+        test "$(dfs du /t)" = "$(dfs du --walk /t)""#,
+    );
+}
+
+/// Creates a file, and returns the error of any step, including `close`.
+fn create(path: &Path) -> Result<(), i32> {
+    let mut file = fs::File::create(path).map_err(dfs_tests::sys::errno)?;
+    file.write_all(&[7; 4096]).map_err(dfs_tests::sys::errno)?;
+    nix::unistd::close(file.into_raw_fd()).map_err(|errno| errno as i32)
+}
+
+#[test]
+fn four_clients_in_one_quota_lose_no_closed_file() {
+    const INODES: usize = 3000;
+    /// What one client may have acknowledged early.
+    const EXCESS: usize = 1024;
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let mounts = ["a", "b", "c", "d"].map(|name| w.mount(&server, name));
+        sh(w, &server, &format!("mkdir a/q; dfs quota set /q --inodes {INODES}"));
+        let tasks = [0, 1, 2, 3].map(|n| {
+            let dir = mounts[n].at(format!("q/{n}"));
+            fs::create_dir(&dir).unwrap();
+            wait::start("a writer", move || {
+                let failed = |n: usize| Some((n, create(&dir.join(n.to_string())).err()?));
+                (0..2 * INODES).find_map(failed).expect("the quota applies")
+            })
+        });
+        let ends = tasks.map(|task| task.within(LIMIT));
+        let reader = w.mount(&server, "reader");
+        for (n, (closed, error)) in ends.into_iter().enumerate() {
+            assert_eq!(error, EDQUOT);
+            for file in 0..closed {
+                assert_eq!(fs::read(reader.at(format!("q/{n}/{file}"))).unwrap(), [7; 4096]);
+            }
+        }
+        let total: usize = ends.iter().map(|(closed, _)| closed + 1).sum();
+        assert!((INODES..=INODES + 4 * EXCESS).contains(&total), "{total}");
+        sh(w, &server, "rm -r a/q/*; touch b/q/fits; dfs fsck");
+    });
+}
