@@ -29,6 +29,8 @@ pub enum Verb {
     /// Replace two files in one transaction.
     Transact,
     ReadPair,
+    /// Take a snapshot and read it, and read an earlier one again.
+    Snapshot,
     /// Read cells of the file in strict mode.
     ReadRange,
     WriteRange,

@@ -7,6 +7,7 @@ mod log;
 mod names;
 mod pair;
 mod ranges;
+mod snapshots;
 
 pub use pair::PATH_API;
 
@@ -50,6 +51,8 @@ pub struct Program {
     pub size: usize,
     /// The file in strict mode, once it is open.
     pub ranges: Option<ranges::Handles>,
+    /// The snapshots that it has read.
+    pub snapshots: Vec<snapshots::Taken>,
 }
 
 /// A name in a directory.
@@ -91,6 +94,7 @@ impl Program {
             Verb::Count => return self.count().await,
             Verb::Transact => return self.transact().await,
             Verb::ReadPair => return self.read_pair().await,
+            Verb::Snapshot => return Box::pin(self.snapshot()).await,
             Verb::ReadRange => return self.read_range().await,
             Verb::WriteRange => return self.write_range(false).await,
             Verb::BufferRange => return self.write_range(true).await,

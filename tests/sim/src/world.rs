@@ -115,6 +115,7 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
             server: world.server.clone(),
             size: world.size,
             ranges: None,
+            snapshots: Vec::new(),
         }
     };
     let run = |number: usize| {

@@ -3,7 +3,7 @@
 use super::content::{content, values};
 use super::{Program, name};
 use crate::history::{Register, Value};
-use crate::network::{self, Endpoint};
+use crate::network::{self, Channel, Endpoint};
 use dfs_client::rpc::transaction::{Content, Transaction};
 use dfs_client::vfs::OpenFlags;
 use dfs_core::Code;
@@ -13,11 +13,17 @@ use tokio::time::timeout;
 
 /// The caller of transactions in the history. Unlike a hard mount, it does not wait out an outage.
 pub const PATH_API: &str = "path-api";
-const PAIR: [&str; 2] = ["left", "right"];
+pub(super) const PAIR: [&str; 2] = ["left", "right"];
 /// A transaction without a reply after this time may or may not be committed.
-const REPLY: Duration = Duration::from_secs(20);
+pub(super) const REPLY: Duration = Duration::from_secs(20);
 
 impl Program {
+    /// A connection to the server that bypasses the mount.
+    pub(super) fn channel(&self) -> Channel {
+        let dialer = self.server.clone();
+        network::channel(Endpoint::from_static("http://dfs"), move || (dialer.0)())
+    }
+
     /// Replaces both files through the path API.
     pub(super) async fn transact(&self) {
         let tag = self.history.now();
@@ -29,9 +35,8 @@ impl Program {
             let bytes = Content::Bytes(content(tag, self.size).into());
             transaction.store(place, NewContent::default(), bytes);
         }
-        let dialer = self.server.clone();
-        let channel = network::channel(Endpoint::from_static("http://dfs"), move || (dialer.0)());
-        let committed = match timeout(REPLY, transaction.commit(channel, User::default())).await {
+        let committing = transaction.commit(self.channel(), User::default());
+        let committed = match timeout(REPLY, committing).await {
             Ok(reply) => reply.map_err(|error| error.code),
             Err(_) => Err(Code::Unavailable),
         };
