@@ -1,4 +1,4 @@
-"""Runs the code blocks of the README and of the install, library and backup guides as written.
+"""Runs the code blocks of the README and of several guides as written.
 
 Each test follows one page from top to bottom. The commands that it types itself set up what the
 page's prose assumes, or check what the prose promises.
@@ -181,4 +181,27 @@ def test_backup_guide(network: Network) -> None:
 
     restore_with_authentication(page, network)
     restore_into_a_cluster(page, network, spare)
+    page.assert_complete()
+
+
+def test_history_guide(network: Network) -> None:
+    page = Page("docs/guide/history.md")
+    server = installed(network, "server")
+    server.type("dfs-server --data /srv/dfs")
+    server.type("mkdir -p /mnt/dfs && mount -t dfs localhost:/ /mnt/dfs")
+    output = "".join(text for block in page.blocks for text in server.run(block))
+    for expected in "draft\nM /project/report.txt\n", "current\n", "1 purged", "for 30 days":
+        assert expected in output
+    assert server.type("ls -A /mnt/dfs/project") == ""
+    server.type("umount /mnt/dfs")
+    page.assert_complete()
+
+
+def test_quota_guide(network: Network) -> None:
+    page = Page("docs/admin/quotas.md")
+    server = installed(network, "server")
+    server.type("dfs-server --data /srv/dfs")
+    [block] = page.blocks
+    assert "user daemon" in "".join(server.run(block))
+    assert re.fullmatch(r".*\n.* 10.0 GiB .* /projects\n", server.type("dfs quota list"))
     page.assert_complete()
