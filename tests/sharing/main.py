@@ -31,6 +31,7 @@ ROW_LIST = textwrap.fill(f"Rows: {' '.join(NAMES)}", 100, break_on_hyphens=False
 EPILOG = f"""\
 Systems:
   dfs           a single server
+  dfs-plain     without history and quotas
   dfs-secure    with authentication and root squashing; the user 'daemon' runs the workloads
   dfs-postgres  a name server with PostgreSQL, and a separate file store
   moosefs       needs mfsmaster, mfschunkserver and mfsmount

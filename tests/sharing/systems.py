@@ -192,6 +192,14 @@ class Dfs(System):
         return Counter({request: int(count) for request, count in counts})
 
 
+class DfsWithoutHistory(Dfs):
+    """A single dfs server that keeps no history and counts no usage."""
+
+    def start(self) -> None:
+        """Start the server."""
+        self.start_server("--no-history")
+
+
 class DfsSecure(Dfs):
     """dfs with authentication and the default invitation, which squashes root."""
 
@@ -282,6 +290,7 @@ class SeaweedFs(System):
 
 SYSTEMS: dict[str, type[System]] = {
     "dfs": Dfs,
+    "dfs-plain": DfsWithoutHistory,
     "dfs-secure": DfsSecure,
     "dfs-postgres": DfsPostgres,
     "moosefs": MooseFs,

@@ -8,6 +8,7 @@
 mod cache;
 mod cluster;
 mod directory;
+mod history;
 mod library;
 mod load;
 mod namespace;
@@ -36,6 +37,7 @@ const PARTS: &[(&str, Part)] = &[
     ("cache", cache::cache),
     ("sparse", sparse::sparse),
     ("writers", writers::writers),
+    ("history", history::history),
 ];
 
 /// The options of a run, and its report.

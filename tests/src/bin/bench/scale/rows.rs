@@ -57,6 +57,7 @@ pub const SIZES: &[(&str, &str)] = &[
     ("cache", "MiB"),
     ("sparse", "MiB"),
     ("writers", "writers"),
+    ("history", "files"),
 ];
 
 use Growth::{Each, Rate, Told, Whole};
@@ -98,4 +99,10 @@ pub const ROWS: &[Row] = &[
     row("sparse", "disk of both caches", "MiB", Told),
     row("writers", "write", "MiB/s", Rate),
     row("writers", "read elsewhere", "MiB/s", Rate),
+    row("history", "enable", "s", Whole),
+    row("history", "snapshot", "ms", Each).aims(Target::Growth(2.0)),
+    row("history", "remove all", "/s", Rate),
+    row("history", "server memory before", "MiB", Told),
+    row("history", "server memory after", "MiB", Told),
+    row("history", "metadata on disk", "MiB", Whole),
 ];
