@@ -379,7 +379,8 @@ impl FileStore {
         let header = reading
             .header
             .ok_or_else(|| FsError::new(Code::Io, format!("{from} sent no header for {name}")))?;
-        let mut put = receive::ReplicaWriter::start(self, name, header.len, header.version)?;
+        let mut put =
+            receive::ReplicaWriter::start(self, name, header.len, (header.version, version))?;
         let mut piece = first;
         while let Some(data) = piece {
             let crc = crc32c::crc32c(&data);
@@ -388,8 +389,7 @@ impl FileStore {
             }
             piece = reading.next().await?;
         }
-        let copy = put.finish().await?;
-        Ok(v1::Copy { version: copy.version.max(version), ..copy })
+        put.finish().await
     }
 
     /// Runs reporting, gossip, scrubbing and leaderless repair until the process ends.

@@ -32,7 +32,7 @@ impl FileStore {
         self.reporter.make_room(self, header.len).await;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
-        let mut writing = ReplicaWriter::start(self, name, header.len, version)?;
+        let mut writing = ReplicaWriter::start(self, name, header.len, (version, 0))?;
         let chain: Vec<_> =
             header.chain.iter().filter(|to| **to != self.address).cloned().collect();
         // An object announces its length, so the next store notices an early end by itself.
@@ -129,12 +129,13 @@ pub struct ReplicaWriter {
 }
 
 impl ReplicaWriter {
-    /// Starts writing `len` bytes. For a file, 0 means the length of the stream.
+    /// Starts writing `len` bytes. For a file, 0 means the length of the stream. A replica that
+    /// is copied after a renewal gets the `renewed` version, as its own may be below `minver`.
     pub fn start(
         file_store: &Arc<FileStore>,
         name: Name,
         len: u64,
-        version: u64,
+        (version, renewed): (u64, u64),
     ) -> Result<ReplicaWriter> {
         if matches!(name, Name::Object(_)) && !(1..=STRIPE_UNIT).contains(&len) {
             return Err(FsError::new(Code::Invalid, format!("invalid object length {len}")));
@@ -142,13 +143,16 @@ impl ReplicaWriter {
         let (chunks, rx) = mpsc::channel(QUEUE);
         let (threads, file_store) = (file_store.threads, file_store.clone());
         let disk = threads.blocking(&Handle::current(), async move {
-            match name {
+            let copy = match name {
                 Name::Object(name) => {
                     write_object(&file_store, name, len, rx).await?;
-                    Ok(copy_of(name, version, len))
+                    copy_of(name, version, len)
                 }
-                Name::File(path) => write_file(&file_store, path, len, version, rx).await,
-            }
+                Name::File(path) => {
+                    write_file(&file_store, path, len, (version, renewed), rx).await?
+                }
+            };
+            Ok(v1::Copy { version: version.max(renewed), ..copy })
         });
         Ok(ReplicaWriter { chunks: Some(chunks), disk })
     }
@@ -186,7 +190,7 @@ async fn write_file(
     file_store: &FileStore,
     path: String,
     announced: u64,
-    born: u64,
+    (born, renewed): (u64, u64),
     mut chunks: mpsc::Receiver<(Bytes, u32)>,
 ) -> Result<v1::Copy> {
     let (mut part, mut n, mut len) = (BytesMut::new(), 0, 0);
@@ -198,6 +202,7 @@ async fn write_file(
         writer.write(&bytes, crc32c::crc32c(&bytes))?;
         writer.finish()?;
         let copy = copy_of(object, born, bytes.len() as u64);
+        let copy = v1::Copy { version: born.max(renewed), ..copy };
         file_store.copies.put(&copy, false)?;
         file_store.reporter.report(copy);
         Ok(())

@@ -153,6 +153,22 @@ async fn rolled_back_store_keeps_its_old_watermark_and_brings_nothing_back() {
 }
 
 #[tokio::test]
+async fn regression_whole_file_is_replicated_after_minver_has_passed_its_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), 100).await;
+    put(&cluster.names, "/kept", b"data").await;
+    renew(&cluster).await;
+    cluster.stores[0].kill();
+    cluster.stores[0].folder = dir.path().join("new-disk");
+    cluster.stores[0].begin();
+    until("the new disk has the file", async || {
+        lists(&cluster.stores[0], "/kept").await.then_some(())
+    })
+    .await;
+    renew(&cluster).await;
+}
+
+#[tokio::test]
 async fn minver_waits_while_a_referenced_object_has_no_replica() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = start(dir.path(), 1000).await;
