@@ -140,7 +140,8 @@ fn check_reports_corruption_and_repairs_what_it_can() {
             expected(&[&plain[..], &[FLIPPED]].concat())
         );
         let repair = CheckReq { repair: true, ..CheckReq::default() };
-        assert_eq!(found(&server, repair).await, expected(&of_names));
+        let usage = ["inode 0", "5 counts of usage are wrong", "they were recounted"];
+        assert_eq!(found(&server, repair).await, expected(&[&of_names[..], &[usage]].concat()));
         assert_eq!(found(&server, data).await, expected(&[FLIPPED]));
         let mut program = Program::new(&server).await;
         let path = format!("lost+found/#{}", inos["unnamed"]);

@@ -194,6 +194,7 @@ fn download_outlasts_the_removal_of_its_file_and_the_route_to_the_stores() {
     let (mut output, mut read) = (cat.stdout.take().unwrap(), vec![0]);
     output.read_exact(&mut read).unwrap();
     cluster.ok("rm /file");
+    cluster.ok("trash purge /file");
     cluster.names.ok("gc");
     assert_eq!(cluster.stripes().iter().sum::<usize>(), 18);
     // Past the eight objects that were in flight.

@@ -31,8 +31,9 @@ async fn until_holds(store: &Server, count: usize) {
 
 /// A name server and two stores that both hold [`FILES`].
 async fn cluster(dir: &Path) -> (Server, [Server; 2]) {
-    let names =
-        start(dir, "names", &["--role", "name", "--num-file-servers", "2", "--replicas", "2"]);
+    // Without history, a removed file is garbage immediately.
+    let args = ["--role=name", "--num-file-servers=2", "--replicas=2", "--no-history"];
+    let names = start(dir, "names", &args);
     let stores = ["one", "two"].map(|name| store(dir, name, &names));
     until_registered(&names, 2).await;
     write(&names, &FILES).await;

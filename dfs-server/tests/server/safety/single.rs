@@ -60,7 +60,7 @@ async fn abandoned_file_system_is_quarantined_and_can_come_back() {
 #[tokio::test]
 async fn older_metadata_deletes_nothing_and_newer_metadata_finds_its_data() {
     let dir = tempfile::tempdir().unwrap();
-    let mut server = start(dir.path(), "data", &[]);
+    let mut server = start(dir.path(), "data", &["--no-history"]);
     let (older, newer) = (dir.path().join("older"), dir.path().join("newer"));
     for (name, saved) in [("old", &older), ("new", &newer)] {
         write(&server, &[name]).await;

@@ -133,7 +133,7 @@ fn sqlite_store_of_a_newer_format_is_refused() {
     drop(conn);
     let err = SqliteStore::open(&path).err().unwrap();
     assert_eq!(err.code, Code::NotSupported);
-    assert!(err.message.contains("has format 4"), "{err}");
+    assert!(err.message.contains("has format 5"), "{err}");
 }
 
 #[test]

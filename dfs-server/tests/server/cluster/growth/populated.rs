@@ -142,7 +142,8 @@ impl Populated {
             let args = [args, &["--metrics-listen", &metrics]].concat();
             Server::with_timers(dir.join(name), &args, Some(timers))
         };
-        let args = ["--role", "name", "--num-file-servers", "2", "--replicas", "2"];
+        // The files that are written below would be missing from the counts of usage.
+        let args = ["--role=name", "--num-file-servers=2", "--replicas=2", "--no-history"];
         let mut names = start("names", &args);
         client_of(&names).await.admin.status(v1::StatusReq {}).await.unwrap();
         names.kill();
