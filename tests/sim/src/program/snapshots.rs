@@ -22,7 +22,6 @@ type Files = BTreeMap<&'static str, (Ino, Vec<Value>)>;
 /// A snapshot, and its files at the first reading.
 pub struct Taken {
     path: String,
-    names: &'static [&'static str],
     files: Files,
 }
 
@@ -68,40 +67,48 @@ async fn read(channel: Channel, dir: &str, names: &[&'static str]) -> Outcome<Fi
     Ok(files)
 }
 
+async fn enable(channel: Channel, is_automatic: bool) -> Outcome<()> {
+    let (user, automatic) = (Some(User::default()), Some(is_automatic));
+    let request = ConfigureHistoryReq { user, enable: true, automatic, ..<_>::default() };
+    checked(within(HistoryClient::new(channel).configure(request)).await?.into_inner()).map(drop)
+}
+
+async fn take(channel: Channel, dir: &str, name: &str) -> Outcome<()> {
+    let request = SnapshotReq { user: Some(User::default()), place: place(dir), name: name.into() };
+    let reply = within(HistoryClient::new(channel).create_snapshot(request)).await?;
+    checked(reply.into_inner()).map(drop)
+}
+
 impl Program {
     /// Takes a snapshot of the root or of this machine's home, and checks it and an earlier one.
     pub(super) async fn snapshot(&mut self) {
         let Some(home) = self.dir(&self.machine).await else { return };
-        let is_root = self.random.random_bool(0.3);
-        let (dir, names): (_, &[_]) =
-            if is_root { (String::new(), &PAIR) } else { (self.machine.clone(), &FILES) };
-        let name = format!("s{}", self.history.now());
         // Without automatic history, the rows of a snapshot are pruned within seconds.
-        let is_automatic = self.random.random_bool(0.3);
-        let from = self.begin(format!("snapshot {name} of /{dir}"));
-        let path = format!("{dir}/.snapshots/{name}");
-        let files = match self.take(&dir, name, is_automatic).await {
-            Ok(()) => read(self.channel(), &path, names).await,
-            Err(code) => Err(code),
-        };
-        let line = self.history.end(from, &files);
-        let Ok(files) = files else { return };
-        match is_root {
-            true => self.check_pair(&files, from, line),
-            false => self.check_home(home, &files, from, line),
+        let (channel, is_automatic) = (self.channel(), self.random.random_bool(0.3));
+        if enable(channel.clone(), is_automatic).await.is_err() {
+            return;
         }
-        self.snapshots.push(Taken { path, names, files });
+        let (name, own) = (format!("s{}", self.history.now()), self.machine.clone());
+        let (dir, path) = match self.random.random_bool(0.5) {
+            true => ("", format!(".snapshots/{name}/{own}")),
+            false => (&*own, format!("{own}/.snapshots/{name}")),
+        };
+        let from = self.begin(format!("snapshot {name} of /{dir}"));
+        let found = async {
+            take(channel.clone(), dir, &name).await?;
+            let pair = match dir {
+                "" => Some(read(channel.clone(), &format!(".snapshots/{name}"), &PAIR).await?),
+                _ => None,
+            };
+            Outcome::Ok((pair, read(channel, &path, &FILES).await?))
+        };
+        let found = found.await;
+        let line = self.history.end(from, &found);
+        let Ok((pair, files)) = found else { return };
+        pair.iter().for_each(|pair| self.check_pair(pair, from, line));
+        self.check_home(home, &files, from, line);
+        self.snapshots.push(Taken { path, files });
         self.read_again().await;
-    }
-
-    async fn take(&self, dir: &str, name: String, is_automatic: bool) -> Outcome<()> {
-        let (mut client, user) = (HistoryClient::new(self.channel()), Some(User::default()));
-        let (enable, automatic) = (true, Some(is_automatic));
-        let request =
-            ConfigureHistoryReq { user: user.clone(), enable, automatic, ..<_>::default() };
-        checked(within(client.configure(request)).await?.into_inner())?;
-        let request = SnapshotReq { user, place: place(dir), name };
-        checked(within(client.create_snapshot(request)).await?.into_inner()).map(drop)
     }
 
     fn check_pair(&self, files: &Files, from: Moment, line: usize) {
@@ -128,9 +135,9 @@ impl Program {
 
     async fn read_again(&mut self) {
         let index = self.random.random_range(0..self.snapshots.len());
-        let Taken { path, names, files } = &self.snapshots[index];
+        let Taken { path, files } = &self.snapshots[index];
         let from = self.begin(format!("read {path} again"));
-        let again = read(self.channel(), path, names).await;
+        let again = read(self.channel(), path, &FILES).await;
         self.history.end(from, &again);
         if again.as_ref().is_ok_and(|again| again != files) {
             self.history.wrong(format!("{path} had {files:?}, and now has {again:?}"), path);

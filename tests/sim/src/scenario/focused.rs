@@ -39,7 +39,7 @@ const TOKENS: Scenario =
     Scenario { mix: &[(ReadRange, 6), (WriteRange, 1), (BufferRange, 2)], ..CONTENDED };
 
 const SNAPSHOTS: Scenario = Scenario {
-    mix: &[(Replace, 8), (Unlink, 5), (Rename, 3), (Move, 1), (Transact, 1), (Snapshot, 2)],
+    mix: &[(Replace, 8), (Unlink, 8), (Rename, 6), (Move, 1), (Transact, 1), (Snapshot, 2)],
     homes: Homes::Own(Some(0.05)),
     pause: Duration::from_millis(100),
     ..CONTENDED
@@ -373,7 +373,15 @@ pub(super) const FOCUSED: &[Scenario] = &[
         ..CONTENDED
     },
     // A snapshot meets early answers and transactions, and pruning meets moved files.
-    Scenario { name: "snapshots", calls: 60, flaws: DELAYS, ..SNAPSHOTS },
+    Scenario {
+        name: "snapshots",
+        homes: Homes::Own(Some(0.0)),
+        clients: Some(2),
+        calls: 200,
+        pause: Duration::from_millis(4),
+        flaws: Flaws { delays: 0.3, ..Flaws::NONE },
+        ..SNAPSHOTS
+    },
     Scenario { name: "snapshot-crashes", size: None, faults: Faults::Random, ..SNAPSHOTS },
     Scenario {
         name: "snapshot-failover",
