@@ -89,7 +89,7 @@ pub fn run(backup: &Path, path: &Path, to: &Path) -> Result<bool> {
         rename_new(&local, to)?;
         temp.disable_cleanup(is_tree);
         disk::sync_directory(parent)?;
-        println!("{count} files and directories are in {}", to.display());
+        println!("{count} restored to {}", to.display());
     }
     if problems > 0 {
         eprintln!("problems during the restore: {problems}");

@@ -69,6 +69,13 @@ impl Directory {
             }
             _ => {}
         }
+        let parent = root.canonicalize().map_err(failed(root))?.with_file_name("");
+        if parent.ends_with(GENERATIONS) && parent.with_file_name(BACKUP).is_dir() {
+            // It is removed only if it is empty, and thus was just created.
+            let _ = fs::remove_dir(root);
+            let failure = Failure::new(text::shown(root), "is among the generations of a backup");
+            return Err(failure.hint("they never change; name the backup's own directory"));
+        }
         if !is_empty_or_backup(root)? {
             let hint = "name a new directory; a backup that a server was started on is a data \
                         directory from then on";

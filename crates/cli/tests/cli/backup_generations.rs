@@ -151,3 +151,13 @@ fn interrupted_update_does_not_duplicate_its_generation() {
     assert_eq!(world.generations(), [day(1)]);
     assert_eq!(world.script("ls bk/generations bk/backup | grep -c 'expired\\|wal' || :"), "0\n");
 }
+
+#[test]
+fn generation_is_not_updated() {
+    let world = World::new();
+    world.script("$0 backup bk; $0 mkdir /new");
+    world.update_of_day(1);
+    let refusal = world.fails(&format!("backup bk/generations/{}", day(1)));
+    assert!(refusal.contains("generations of a backup"), "{refusal}");
+    world.ok(&format!("backup --verify bk/generations/{}", day(1)));
+}
