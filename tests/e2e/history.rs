@@ -107,7 +107,23 @@ fn restore_shows_on_other_mounts_and_can_be_undone() {
         rm -r a/project
         dfs snapshot list / | grep 'good .*/project (removed)'
         dfs snapshot restore /project good
-        same project b/project"#,
+        same project b/project
+        test -z "$(dfs snapshot diff /project good)"
+        echo two > a/project/link; touch -r project/link a/project/link
+        dfs snapshot diff /project good | grep -x 'M /project/link'"#,
+    );
+}
+
+#[test]
+fn trash_restore_reports_taken_names_and_leaves_out_temporary_files() {
+    with_project(
+        r#"
+        touch a/project/first.lock; rm a/project/first.lock; touch a/project/newest
+        rm -r a/project; mkdir a/project; echo new > a/project/symlink
+        refused '/project/symlink: skipped' dfs trash restore /project
+        test "$(ls b/project | xargs)" = 'empty fifo link newest src symlink'
+        test "$(cat b/project/symlink)" = new
+        refused 'nor is it in your trash' dfs trash list /typo"#,
     );
 }
 
@@ -213,6 +229,7 @@ fn real_entry_named_snapshots_wins() {
         let script = r#"
             mkdir -p a/old/.snapshots; echo mine > a/old/.snapshots/f; echo data > a/f
             refused 'dfs history enable' dfs snapshot create / s
+            test ! -e b/.snapshots
             dfs history enable; dfs snapshot create / s
             test "$(ls b/old/.snapshots)" = f
             test "$(cat b/.snapshots/s/old/.snapshots/f)" = mine
@@ -262,10 +279,11 @@ fn history_gives_way_on_a_full_disk_and_snapshots_do_not() {
         let _mounts = [w.mount(&server, "a"), w.mount(&server, "b")];
         sh(w, &server, CHURN);
         let fill = "
-            refused 'no space' sh -ec 'for n in $(seq 9); do dfs put random /fill$n; done'
+            head -c 20000000 random > part
+            refused 'no space' sh -ec 'for n in $(seq 13); do dfs put part /fill$n; done'
             cmp random b/.snapshots/s/kept
             dfs snapshot delete / s
-            dfs put random /fits";
+            dfs put part /fits";
         sh(w, &server, fill);
     });
 }

@@ -180,7 +180,7 @@ fn checks(replies: &Replies) -> Vec<HealthCheck> {
             "space",
             !full,
             format!("{} free of {}", text::size(free), text::size(total)),
-            when(full, "`dfs du /` shows what uses the space"),
+            when(full, "`dfs df` and `dfs du /` show what uses the space"),
         ),
     ];
     checks.extend(reported.clone().unwrap_or_else(|| Vec::from_iter(of_stores(stores))));

@@ -4,6 +4,7 @@ use super::{Entry, Found, Vfs};
 use crate::metadata::Target;
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::history::SNAPSHOTS_DIR;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -146,6 +147,10 @@ impl Vfs {
         let reply = self.client.call(creds, request).await?;
         let mark = reply.mark.unwrap_or_default();
         let Some(attr) = reply.attr else {
+            if name.as_bytes() == SNAPSHOTS_DIR.as_bytes() {
+                // It appears without an invalidation when history or browsing is enabled.
+                return Ok(Found::Absent { ttl: Duration::ZERO });
+            }
             metadata.store_name(stamp, &mark, dir, name, Target::Absent);
             return Ok(self.absent(dir, name));
         };

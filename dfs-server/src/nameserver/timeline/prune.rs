@@ -104,15 +104,32 @@ impl<'a> Plan<'a> {
     pub fn purge(&mut self, ino: Ino, keep: Keep) -> Result<()> {
         self.spares_only_snapshots = true;
         self.load_attrs(ino)?;
-        for row in self.rows_of(RowKey::prefix_of(ino), |_| true)? {
-            match keep {
-                Keep::Nothing => self.delete(&row),
-                Keep::Snapshots
-                    if self.points.get(&row.point).is_some_and(|its| self.needs_rows(its)) => {}
-                Keep::Snapshots => self.settle(row)?,
-            }
+        let rows = self.rows_of(RowKey::prefix_of(ino), |_| true)?;
+        if keep == Keep::Nothing {
+            rows.iter().for_each(|row| self.delete(row));
+            return Ok(());
+        }
+        // Without their own rows, earlier points would show the file as a later snapshot has it.
+        let latest = self.latest_snapshot_of(ino)?.unwrap_or(0);
+        for row in rows.into_iter().filter(|row| row.point > latest) {
+            self.settle(row)?;
         }
         Ok(())
+    }
+
+    /// The latest snapshot that retains the file whose attributes are loaded.
+    fn latest_snapshot_of(&mut self, ino: Ino) -> Result<Option<u64>> {
+        let snapshots = self.points.iter().rev().filter(|(_, its)| self.needs_rows(its));
+        let older = snapshots.filter(|(_, its)| ino.0 < its.next_ino);
+        for (id, scope) in Vec::from_iter(older.map(|(id, its)| (*id, its.scope()))) {
+            let attr = self.attrs.1.range(id..).next().and_then(|(_, attr)| attr.clone());
+            if let Some(attr) = attr.filter(|attr| attr.nlink > 0)
+                && self.is_retained_by((id, scope), &attr, &RowKey::Inode(ino))?
+            {
+                return Ok(Some(id));
+            }
+        }
+        Ok(None)
     }
 
     fn needs_rows(&self, point: &Point) -> bool {

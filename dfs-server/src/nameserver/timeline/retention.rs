@@ -188,14 +188,19 @@ impl Timeline {
             }
             self.prune().await?;
         }
-        let space = self.state.objects.space()?;
-        match retention::headroom(space.total).checked_sub(space.available) {
-            // Garbage may already cover what is lacking.
-            Some(1..) if self.expendable() > 0 => self.state.activity.reclaim_space().await,
-            _ => return Ok(()),
+        if self.lacking()? == 0 || self.expendable() <= 0 {
+            return Ok(());
         }
+        // Garbage may already cover what is lacking.
+        self.state.activity.reclaim_space().await;
+        self.free(self.lacking()?).await.map(drop)
+    }
+
+    /// The bytes by which the space for writes is below the headroom.
+    fn lacking(&self) -> Result<u64> {
         let space = self.state.objects.space()?;
-        self.free(retention::headroom(space.total).saturating_sub(space.available)).await.map(drop)
+        let usable = space.available.saturating_sub(self.state.settings.reserve_bytes);
+        Ok(retention::headroom(space.total).saturating_sub(usable))
     }
 
     /// The estimated bytes of all history.

@@ -25,17 +25,17 @@ pub enum SnapshotKind {
     Unlimited,
     /// Another user has.
     Limited,
-    /// A schedule is due.
-    Scheduled,
+    /// A schedule is due; with `true`, that of an administrator.
+    Scheduled(bool),
     /// A restore is about to overwrite something.
     Undo,
 }
 
 /// Fails with `QuotaExceeded` unless a user may have `more` snapshots.
 fn check_count(tables: &Tables, user: u32, more: i64) -> Result<()> {
-    let is_counted = |its: &Snapshot| its.creator == user && its.expires == 0;
+    let is_counted = |its: &Snapshot| its.creator == user && its.expires == 0 && !its.protected;
     let taken = tables.snapshots().filter(|(.., its)| is_counted(its) && !its.scheduled).count();
-    let schedules = tables.schedules.values().filter(|schedule| schedule.creator == user);
+    let schedules = tables.schedules.values().filter(|its| its.creator == user && !its.protected);
     let scheduled: i64 = schedules.map(planned).sum();
     let left_over = tables.snapshots().filter(|(.., its)| is_counted(its) && its.scheduled).count();
     if more <= 0 || taken as i64 + scheduled.max(left_over as i64) + more <= PER_USER_MAX as i64 {
@@ -93,10 +93,10 @@ impl Timeline {
             }
             _ => 0,
         };
-        let (name, scheduled) = (name.to_owned(), kind == SnapshotKind::Scheduled);
-        state
-            .edit(Edit::Point(Some(Snapshot { anchor, name, creator, scheduled, expires })))
-            .await?;
+        let (name, scheduled) = (name.to_owned(), matches!(kind, SnapshotKind::Scheduled(_)));
+        let protected = matches!(kind, SnapshotKind::Unlimited | SnapshotKind::Scheduled(true));
+        let snapshot = Snapshot { anchor, name, creator, scheduled, expires, protected };
+        state.edit(Edit::Point(Some(snapshot))).await?;
         drop(editing);
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Timeline {
         let (schedules, mut replaced) = (state.catalog.tables().schedules.clone(), 0);
         for (dir, old) in schedules {
             if location.has(&*state.store, &old.anchor)? {
-                if is_limited && old.creator != creator {
+                if is_limited && (old.creator != creator || old.protected) {
                     let text = "only its creator or an administrator may change this schedule";
                     return Err(FsError::new(Code::NotPermitted, text));
                 }
@@ -143,7 +143,8 @@ impl Timeline {
         }
         if counts != [0; 4] || batch.is_empty() {
             let anchor = location.anchor(&*state.store, &state.cookie_key)?;
-            let schedule = Schedule { anchor, creator, counts: counts.to_vec() };
+            let schedule =
+                Schedule { anchor, creator, counts: counts.to_vec(), protected: !is_limited };
             if is_limited {
                 check_count(&state.catalog.tables(), creator, planned(&schedule) - replaced)?;
             }
@@ -163,7 +164,8 @@ impl Timeline {
         result
     }
 
-    async fn follow(&self, Schedule { anchor, creator, counts }: Schedule) -> Result<()> {
+    async fn follow(&self, schedule: Schedule) -> Result<()> {
+        let Schedule { anchor, creator, counts, protected } = schedule;
         let found = self.state.read(move |state| {
             let location = Location::of_anchor(&*state.store, &state.cookie_key, &anchor)?;
             let is_there = location.dir().is_some() && location.has(&*state.store, &anchor)?;
@@ -174,10 +176,12 @@ impl Timeline {
         for (period, count) in Period::ALL.into_iter().zip(counts).filter(|(_, count)| *count > 0) {
             let name = period.snapshot_name(self.state.clock.wall());
             if self.snapshots_of(&location)?.iter().all(|(_, other)| other.name != name) {
-                self.take_snapshot(&location, &name, (creator, SnapshotKind::Scheduled)).await?;
+                self.take_snapshot(&location, &name, (creator, SnapshotKind::Scheduled(protected)))
+                    .await?;
             }
             let own = self.snapshots_of(&location)?.into_iter().rev();
-            let own = own.filter(|(_, its)| its.scheduled && its.name.starts_with(period.label()));
+            let own = own.filter(|(_, its)| its.scheduled && (protected || !its.protected));
+            let own = own.filter(|(_, its)| its.name.starts_with(period.label()));
             let replaced: Vec<u64> = own.skip(count as usize).map(|(id, _)| id).collect();
             self.drop_where(|_| replaced).await?;
         }

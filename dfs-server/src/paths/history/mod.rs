@@ -1,5 +1,6 @@
 //! Snapshots, versions, the trash and restores, with the checks of the caller's permissions.
 
+mod deletion;
 mod plan;
 mod restore;
 mod snapshots;

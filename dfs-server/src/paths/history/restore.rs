@@ -1,22 +1,19 @@
 //! Restores a path from a snapshot, a time, a version or the trash.
 
+use super::deletion::{Choice, choose};
 use super::plan::{Counts, Plan, Task};
 use super::{Request, names_of};
-use crate::nameserver::NameServer;
 use crate::nameserver::old_paths::{joined, snapshots_named};
 use crate::nameserver::op::{Change, Transaction};
-use crate::nameserver::resolve::{self, Context};
 use crate::nameserver::timeline::SnapshotKind;
 use crate::nameserver::timeline::trash::Entry;
 use crate::paths::{Paths, Place, User};
 use crate::storage::metadata::past::{At, FINAL};
-use crate::storage::metadata::records;
-use dfs_core::attr::{Attr, Kind};
+use dfs_core::attr::Kind;
 use dfs_core::extent::Source as Stored;
-use dfs_core::history::retention::start_of_deletion;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What is restored.
 #[derive(Clone, Debug)]
@@ -36,7 +33,7 @@ pub struct Restored {
     pub restored: u64,
     /// Entries that were removed.
     pub removed: u64,
-    /// The paths that the caller may not restore.
+    /// The paths that the caller may not restore, or that are taken.
     pub skipped: Vec<Vec<u8>>,
     /// The snapshot of the state before, if something could be overwritten.
     pub undo_snapshot: Option<String>,
@@ -53,56 +50,6 @@ impl From<Counts> for Restored {
 
 fn not_found(text: impl Into<String>) -> FsError {
     FsError::new(Code::NotFound, text)
-}
-
-/// The live inode at a path. A file on the way counts as a missing directory.
-fn live_at((cx, server): (&Context<'_>, &NameServer), path: &[Name]) -> Result<Option<Attr>> {
-    match resolve::lookup_path(cx, &*server.store, cx.who.reach.root, path) {
-        Err(error) if error.code == Code::NotDirectory => Ok(None),
-        found => found,
-    }
-}
-
-/// The entries of the latest deletion at or below `path`, by path, and the number of earlier ones.
-fn latest_deletion(mut entries: Vec<Entry>, path: &[Name]) -> (BTreeMap<Vec<Name>, Entry>, u64) {
-    let seconds = |entry: &Entry| records::time(entry.removal.time).seconds;
-    let all: BTreeSet<Vec<Name>> = entries.iter().map(|entry| entry.path.clone()).collect();
-    let last = entries.iter().rfind(|entry| entry.path == path).or(entries.last());
-    let (last_id, last_time) = last.map_or((0, 0), |last| (last.id, seconds(last)));
-    entries.retain(|entry| entry.id <= last_id);
-    let start = start_of_deletion(entries.iter().map(seconds).collect(), last_time);
-    let chosen = entries.into_iter().filter(|entry| seconds(entry) >= start);
-    let chosen: BTreeMap<_, _> = chosen.map(|entry| (entry.path.clone(), entry)).collect();
-    let earlier = (all.len() - chosen.len()) as u64;
-    (chosen, earlier)
-}
-
-/// Adds the removed directories above the `chosen` entries that are missing, and drops the entries
-/// that would be below a file.
-fn add_parents(
-    chosen: BTreeMap<Vec<Name>, Entry>,
-    dirs: &BTreeMap<Vec<Name>, Entry>,
-    is_present: impl Fn(&[Name]) -> Result<bool>,
-) -> Result<BTreeMap<Vec<Name>, Entry>> {
-    let mut all = BTreeMap::<Vec<Name>, Entry>::new();
-    'entries: for (path, entry) in chosen {
-        for above in (1..path.len()).map(|depth| &path[..depth]) {
-            match all.get(above) {
-                Some(dir) if dir.removal.inode_kind() == Kind::Directory => {}
-                None if is_present(above)? => {}
-                None if dirs.contains_key(above) => {
-                    drop(all.insert(above.to_vec(), dirs[above].clone()))
-                }
-                None => {
-                    let dir = Place::Path(above.to_vec());
-                    return Err(not_found(format!("the directory {dir} is not in your trash")));
-                }
-                Some(_) => continue 'entries,
-            }
-        }
-        all.insert(path, entry);
-    }
-    Ok(all)
 }
 
 impl Paths {
@@ -283,9 +230,9 @@ impl Paths {
         let (entries, path) = (self.trash_where(request, is_related).await?, request.path.clone());
         let is_moved = to.is_some();
         let chosen = self.read_as(&request.who, move |cx, server| {
-            choose((cx, server), entries, &path, is_moved)
+            choose((cx, &*server.store), entries, &path, is_moved)
         });
-        let (chosen, left_in_trash) = chosen.await?;
+        let Choice { entries: chosen, taken, left } = chosen.await?;
         let target = |path: &[Name]| {
             to.map_or(path.to_vec(), |to| [to, &path[request.path.len()..]].concat())
         };
@@ -302,41 +249,11 @@ impl Paths {
                 .rev()
                 .map(|(path, entry)| (target(path), Task::Create(Ino(entry.removal.ino)))),
         );
-        let (counts, _) = self.execute(request, Plan::new(FINAL, tasks), false).await?;
+        let (mut counts, _) = self.execute(request, Plan::new(FINAL, tasks), false).await?;
         let skipped: BTreeSet<_> = counts.skipped.iter().collect();
         let done = chosen.iter().filter(|(path, _)| !skipped.contains(&target(path)));
         self.server.timeline.forget(done.map(|(_, entry)| entry.id).collect()).await?;
-        Ok(Restored { left_in_trash, ..counts.into() })
+        counts.skipped.extend(taken);
+        Ok(Restored { left_in_trash: left, ..counts.into() })
     }
-}
-
-/// Chooses from the entries at, below and above `path` what to restore. With `is_moved`, it is
-/// restored elsewhere. Also returns the number of paths that stay in the trash.
-fn choose(
-    context: (&Context<'_>, &NameServer),
-    entries: Vec<Entry>,
-    path: &[Name],
-    is_moved: bool,
-) -> Result<(BTreeMap<Vec<Name>, Entry>, u64)> {
-    let dirs = entries.iter().filter(|entry| entry.removal.inode_kind() == Kind::Directory);
-    let dirs: BTreeMap<_, _> = dirs.map(|entry| (entry.path.clone(), entry.clone())).collect();
-    let (mut missing, mut is_taken) = (Vec::new(), false);
-    for entry in entries.into_iter().filter(|entry| entry.path.starts_with(path)) {
-        match !is_moved && live_at(context, &entry.path)?.is_some() {
-            true => is_taken |= entry.path == path,
-            false => missing.push(entry),
-        }
-    }
-    if missing.is_empty() {
-        return Err(match is_taken {
-            true => FsError::new(Code::Exists, "the path exists: use --to, or `dfs versions`"),
-            false => not_found("the trash has nothing of yours at this path: see `dfs trash list`"),
-        });
-    }
-    let (chosen, earlier) = latest_deletion(missing, path);
-    let is_present = |dir: &[Name]| match is_moved {
-        true => Ok(dir.len() < path.len()),
-        false => Ok(live_at(context, dir)?.is_some_and(|attr| attr.kind == Kind::Directory)),
-    };
-    Ok((add_parents(chosen, &dirs, is_present)?, earlier))
 }

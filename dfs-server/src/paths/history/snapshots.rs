@@ -87,8 +87,9 @@ impl Paths {
                     format!("this directory has no snapshot '{name}': see `dfs snapshot list`");
                 return Err(FsError::new(Code::NotFound, text));
             };
-            if !is_admin && snapshot.creator != request.who.uid {
-                let text = "only the creator of a snapshot or an administrator may delete it";
+            if !is_admin && (snapshot.protected || snapshot.creator != request.who.uid) {
+                let text = "only an administrator may delete the snapshot of another user or of an \
+                            administrator";
                 return Err(FsError::new(Code::NotPermitted, text));
             }
             self.server.timeline.delete_snapshot(id).await

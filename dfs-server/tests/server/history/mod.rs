@@ -150,3 +150,24 @@ fn schedule_keeps_its_counts_across_restarts_and_spares_named_snapshots() {
         assert_eq!(snapshot_names(&site)[0], "hourly-by-hand");
     });
 }
+
+#[test]
+fn purge_does_not_show_the_later_content_of_a_snapshot_at_earlier_times() {
+    run(async {
+        let mut site = Site::new().await;
+        let mut times = Vec::new();
+        for data in [b"first", b"taken", b"later"] {
+            site.program.put("f", data).await;
+            if data == b"taken" {
+                site.snapshot("", "s").await.unwrap();
+            }
+            times.push(format!(".snapshots/@{}/f", site.wait(2)));
+            site.wait(2);
+        }
+        site.program.delete("f", false).await.unwrap();
+        site.paths.purge_trash(&user(0), &place("f")).await.unwrap();
+        assert_eq!(site.program.get(".snapshots/s/f", None).await.unwrap(), b"taken");
+        assert_eq!(site.program.get(&times[0], None).await.unwrap(), b"first");
+        assert_eq!(site.program.get(&times[2], None).await.unwrap_err().code, Code::NotFound);
+    });
+}

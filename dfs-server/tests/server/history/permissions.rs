@@ -114,6 +114,7 @@ fn users_manage_only_their_own_snapshots() {
             site.paths.create_snapshot((&other, false), &home, "new").await,
             site.paths.delete_snapshot((&other, false), &home, "own").await,
             site.paths.delete_snapshot((&owner, false), &home, "admin").await,
+            site.paths.delete_snapshot((&user(0), false), &home, "admin").await,
         ] {
             assert_eq!(refused.unwrap_err().code, Code::NotPermitted);
         }

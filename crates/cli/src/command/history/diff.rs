@@ -1,6 +1,6 @@
 //! `dfs snapshot diff`
 
-use crate::client::{Client, Filter};
+use crate::client::{Client, Filter, Piece};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::{Output, Table};
 use crate::path::TreePath;
@@ -8,14 +8,40 @@ use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind};
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
 
 /// Old trees do not show the set-ID bits of files.
 const COMPARED_MODE: u32 = 0o1777;
 
-fn is_modified(old: &Attr, new: &Attr) -> bool {
+/// A hash of the data and the holes of a file.
+async fn digest(client: &Client, file: &TreePath) -> Result<u64> {
+    let (mut content, mut hasher) = (client.fetch(file).await?, DefaultHasher::new());
+    loop {
+        match content.next().await? {
+            Piece::Data(data) => hasher.write(&data),
+            Piece::Hole(len) => hasher.write_u64(len),
+            Piece::End => return Ok(hasher.finish()),
+        }
+    }
+}
+
+async fn is_modified(
+    client: &Client,
+    files: [TreePath; 2],
+    old: &Attr,
+    new: &Attr,
+) -> Result<bool> {
     let access = |attr: &Attr| (attr.kind, attr.mode & COMPARED_MODE, attr.uid, attr.gid);
-    let content = |attr: &Attr| (attr.size, attr.content_ver, attr.link_target.clone());
-    access(old) != access(new) || old.kind != Kind::Directory && content(old) != content(new)
+    let shape = |attr: &Attr| (attr.size, attr.link_target.clone());
+    if access(old) != access(new) || old.kind != Kind::Directory && shape(old) != shape(new) {
+        return Ok(true);
+    }
+    if old.kind != Kind::File || old.content_ver == new.content_ver {
+        return Ok(false);
+    }
+    // A restore gives the same data a new version, with the old time.
+    Ok(old.mtime != new.mtime
+        || digest(client, &files[0]).await? != digest(client, &files[1]).await?)
 }
 
 /// Prints the differences between two `trees`, as paths below `dir`.
@@ -42,8 +68,15 @@ pub async fn print(
         let (mark, change, attr) = match sides {
             [None, Some(new)] => ("+ ", "added", new),
             [Some(old), None] => ("- ", "removed", old),
-            [Some(old), Some(new)] if is_modified(&old, &new) => ("M ", "modified", new),
-            _ => continue,
+            [Some(old), Some(new)] => {
+                let files = trees.map(|tree| tree.below(&path));
+                // What cannot be read cannot be shown to be equal.
+                if matches!(is_modified(client, files, &old, &new).await, Ok(false)) {
+                    continue;
+                }
+                ("M ", "modified", new)
+            }
+            [None, None] => continue,
         };
         let path = dir.below(&path);
         if table.json {

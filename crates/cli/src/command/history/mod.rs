@@ -155,6 +155,10 @@ async fn restore(
         Some(to) => Some(client.resolve(here, to).await?),
         None => None,
     };
+    let reason = match source {
+        restore_req::Source::Trash(_) => "skipped: the name is taken, or permission is denied",
+        _ => "skipped: permission denied",
+    };
     let (place, source) = (Some(path.place()), Some(source));
     let request = RestoreReq { user: None, place, to: to.as_ref().map(TreePath::place), source };
     let done = client.restore_path(request).await.map_err(|error| history_failure(&error))?;
@@ -172,7 +176,7 @@ async fn restore(
     }
     out.flush()?;
     for path in &done.skipped_paths {
-        errors.add(Failure::new(text::safe(&absolute(path)), "skipped: permission denied"))?;
+        errors.add(Failure::new(text::safe(&absolute(path)), reason))?;
     }
     if let more @ 1.. = done.skipped.saturating_sub(done.skipped_paths.len() as u64) {
         errors.add(Failure::line(format!("{more} more entries were skipped")))?;

@@ -15,6 +15,8 @@ use dfs_proto::v1::{PurgeReq, TrashRep, TrashReq};
 use serde_json::json;
 use std::ffi::OsString;
 
+const NOT_IN_TRASH: &str = "nor is it in your trash; paths are those on the server";
+
 /// `dfs trash`
 #[derive(Debug, Args)]
 pub struct Trash {
@@ -60,10 +62,12 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
     match &args.action {
         Action::List { recursive, table, .. } => {
             let request = TrashReq { user: None, place: Some(path.place()), recursive: *recursive };
-            list(
-                &client.list_trash(request).await.map_err(|error| history_failure(&error))?,
-                *table,
-            )
+            let listed = client.list_trash(request).await;
+            let listed = listed.map_err(|error| history_failure(&error))?;
+            if listed.entries.is_empty() {
+                client.stat(&path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
+            }
+            list(&listed, *table)
         }
         Action::Restore { destination, .. } => {
             restore((client, here), &path, Source::Trash(true), destination).await
@@ -108,7 +112,7 @@ async fn purge(client: &Client, path: &TreePath, everywhere: bool) -> Result<()>
     let request = PurgeReq { user: None, place: Some(path.place()), everywhere };
     let done = client.purge(request).await.map_err(|error| history_failure(&error))?;
     if done.purged == 0 && done.still_linked == 0 && !path.name().is_empty() {
-        client.stat(path).await.map_err(|failure| failure.hint("nor is it in your trash"))?;
+        client.stat(path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
     }
     let mut out = Output::new();
     out.line(&format!("{path}: {} purged", done.purged))?;

@@ -96,6 +96,9 @@ pub struct Snapshot {
     /// When the snapshot that precedes a restore is deleted; 0 for all others.
     #[prost(sint64, tag = "5")]
     pub expires: i64,
+    /// An administrator took or scheduled it, so only an administrator may delete it.
+    #[prost(bool, tag = "6")]
+    pub protected: bool,
 }
 
 /// The snapshots that a directory takes by itself.
@@ -110,6 +113,9 @@ pub struct Schedule {
     /// How many it keeps: hourly, daily, weekly and monthly ones.
     #[prost(uint32, repeated, tag = "3")]
     pub counts: Vec<u32>,
+    /// An administrator set it, so only an administrator may change it.
+    #[prost(bool, tag = "4")]
+    pub protected: bool,
 }
 
 /// A directory at a point, whose inodes have numbers of their own.

@@ -1,0 +1,141 @@
+//! Chooses the entries of the trash that make up the latest deletion of a path.
+
+use crate::nameserver::resolve::{self, Context, Place};
+use crate::nameserver::timeline::trash::Entry;
+use crate::storage::metadata::past::{At, FINAL};
+use crate::storage::metadata::{Read, records};
+use dfs_core::attr::Kind;
+use dfs_core::history::retention::start_of_deletion;
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A file that lived for fewer nanoseconds may have been a temporary one.
+const TEMPORARY: i64 = 1_000_000_000;
+
+type ByPath = BTreeMap<Vec<Name>, Entry>;
+
+/// What to restore from the trash.
+pub(super) struct Choice {
+    /// The entries, by path.
+    pub entries: ByPath,
+    /// The paths of a removed tree that other files have now.
+    pub taken: Vec<Vec<Name>>,
+    /// The number of paths that belong to other deletions.
+    pub left: u64,
+}
+
+fn is_dir(entry: &Entry) -> bool {
+    entry.removal.inode_kind() == Kind::Directory
+}
+
+fn seconds(entry: &Entry) -> i64 {
+    records::time(entry.removal.time).seconds
+}
+
+/// Chooses from the entries at, below and above `path`. With `is_moved`, they are restored
+/// elsewhere. Fails with `NotFound` or `Exists`.
+pub(super) fn choose(
+    (cx, store): (&Context<'_>, &dyn Read),
+    entries: Vec<Entry>,
+    path: &[Name],
+    is_moved: bool,
+) -> Result<Choice> {
+    // A file on the way counts as a missing directory.
+    let live_kind = |path: &[Name]| match resolve::lookup_path(cx, store, cx.who.reach.root, path) {
+        Err(error) if error.code == Code::NotDirectory => Ok(None),
+        found => found.map(|attr| attr.map(|attr| attr.kind)),
+    };
+    let dirs = entries.iter().filter(|entry| is_dir(entry));
+    let removed_dirs: BTreeSet<u64> = dirs.clone().map(|entry| entry.removal.ino).collect();
+    let dirs: ByPath = dirs.map(|entry| (entry.path.clone(), entry.clone())).collect();
+    let (mut missing, mut taken) = (Vec::new(), Vec::new());
+    for entry in entries.into_iter().filter(|entry| entry.path.starts_with(path)) {
+        match if is_moved { None } else { live_kind(&entry.path)? } {
+            Some(kind) => taken.push((entry, kind)),
+            None => missing.push(entry),
+        }
+    }
+    if missing.is_empty() {
+        let (code, text) = match taken.iter().any(|(entry, _)| entry.path == path) {
+            true => (Code::Exists, "the path exists: use --to, or `dfs versions`"),
+            false => (
+                Code::NotFound,
+                "the trash has nothing of yours at this path: see `dfs trash list`",
+            ),
+        };
+        return Err(FsError::new(code, text));
+    }
+    let paths = missing.iter().map(|entry| &entry.path).collect::<BTreeSet<_>>().len();
+    let (start, deletion) = latest_deletion(missing, path);
+    let chosen = without_temporary_files(store, deletion)?;
+    // In a live directory, a name that is taken has usually been replaced on purpose.
+    taken.retain(|(entry, kind)| {
+        seconds(entry) >= start
+            && removed_dirs.contains(&entry.removal.dir)
+            && !(is_dir(entry) && *kind == Kind::Directory)
+    });
+    let taken = Vec::from_iter(BTreeSet::from_iter(taken.into_iter().map(|(entry, _)| entry.path)));
+    let left = (paths - chosen.len()) as u64;
+    let is_present = |dir: &[Name]| match is_moved {
+        true => Ok(dir.len() < path.len()),
+        false => Ok(live_kind(dir)? == Some(Kind::Directory)),
+    };
+    Ok(Choice { entries: add_parents(chosen, &dirs, is_present)?, taken, left })
+}
+
+/// The second at which the latest deletion at or below `path` began, and its entries.
+fn latest_deletion(mut entries: Vec<Entry>, path: &[Name]) -> (i64, Vec<Entry>) {
+    let last = entries.iter().rfind(|entry| entry.path == path).or(entries.last());
+    let (last_id, last_time) = last.map_or((0, 0), |last| (last.id, seconds(last)));
+    entries.retain(|entry| entry.id <= last_id);
+    let start = start_of_deletion(entries.iter().map(seconds).collect(), last_time);
+    entries.retain(|entry| seconds(entry) >= start);
+    (start, entries)
+}
+
+/// Leaves out the short-lived files that were gone before another entry was created, such as the
+/// lock files of a program that ran just before the deletion.
+fn without_temporary_files(store: &dyn Read, entries: Vec<Entry>) -> Result<ByPath> {
+    let mut lives = Vec::new();
+    for entry in &entries {
+        let row = At { store, point: FINAL }.inode(Ino(entry.removal.ino))?;
+        // The removal was its last change.
+        lives.push(row.map(|row| [row.attr.btime, row.attr.ctime].map(records::nanos)));
+    }
+    let newest = lives.iter().flatten().map(|[created, _]| *created).max().unwrap_or(0);
+    let is_temporary = |[created, removed]: [i64; 2]| {
+        removed < newest && removed.saturating_sub(created) < TEMPORARY
+    };
+    let all = entries.into_iter().zip(lives);
+    let kept = all.filter(|(entry, life)| is_dir(entry) || !life.is_some_and(is_temporary));
+    Ok(kept.map(|(entry, _)| (entry.path.clone(), entry)).collect())
+}
+
+/// Adds the removed directories above the `chosen` entries that are missing, and drops the entries
+/// that would be below a file.
+fn add_parents(
+    chosen: ByPath,
+    dirs: &ByPath,
+    is_present: impl Fn(&[Name]) -> Result<bool>,
+) -> Result<ByPath> {
+    let mut all = ByPath::new();
+    'entries: for (path, entry) in chosen {
+        for above in (1..path.len()).map(|depth| &path[..depth]) {
+            match all.get(above) {
+                Some(dir) if is_dir(dir) => {}
+                Some(_) => continue 'entries,
+                None if is_present(above)? => {}
+                None => {
+                    let dir = Place::Path(above.to_vec());
+                    let text = || format!("the directory {dir} is not in your trash");
+                    let dir =
+                        dirs.get(above).ok_or_else(|| FsError::new(Code::NotFound, text()))?;
+                    all.insert(above.to_vec(), dir.clone());
+                }
+            }
+        }
+        all.insert(path, entry);
+    }
+    Ok(all)
+}
