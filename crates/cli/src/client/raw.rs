@@ -5,6 +5,7 @@ use super::{Client, Entry, entry_of};
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
+use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -16,9 +17,11 @@ use dfs_proto::{convert, status};
 use tonic::Streaming;
 
 impl Client {
-    /// Returns the entry at `path`, or `None` if it does not exist.
+    /// Returns the entry at `path`, or `None` if it does not exist. As in a listing, an unlisted
+    /// `.snapshots` does not count.
     pub async fn lookup(&self, path: &TreePath) -> Result<Option<Entry>> {
         match self.node(path.place()).await {
+            Ok(entry) if matches!(numbered(entry.attr.ino), Numbered::Snapshots(_)) => Ok(None),
             Ok(entry) => Ok(Some(entry)),
             Err(error) if matches!(error.code, Code::NotFound | Code::NotDirectory) => Ok(None),
             Err(error) => Err(error),

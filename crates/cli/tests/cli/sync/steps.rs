@@ -282,3 +282,14 @@ fn daemons_follow_changes_and_catch_up_after_a_kill() {
     daemon.kill().unwrap();
     daemon.wait().unwrap();
 }
+
+#[test]
+fn local_directory_named_snapshots_is_synced_like_any_other() {
+    let world = World::new();
+    let dir = Dir::new(&world, "a");
+    dir.write("d/f", "first");
+    dir.once();
+    dir.write("d/.snapshots/g", "second");
+    dir.once();
+    assert_eq!(world.ok("cat /d/.snapshots/g"), "second");
+}
