@@ -2,6 +2,7 @@
 
 import io
 import multiprocessing
+import os
 import subprocess
 import sys
 import threading
@@ -147,3 +148,16 @@ def test_own_write_invalidates_the_memory_cache():
         assert dfs.read("own") == text
     file.close()
     assert dfs.read("own") == b"NEW"
+
+
+def test_snapshot_is_readable_but_not_writable(name):
+    dfs.mkdir(name)
+    dfs.write(f"{name}/f", "old")
+    command = Path(os.environ["DFS_BIN_DIR"], "dfs")
+    subprocess.run([command, "snapshot", "create", name, "s"], check=True, timeout=60)
+    dfs.write(f"{name}/f", "new")
+    assert dfs.listdir(f"{name}/.snapshots") == ["s"]
+    with dfs.open(f"{name}/.snapshots/s/f") as file:
+        assert file.read() == "old"
+    with pytest.raises(OSError, match="[Rr]ead-only"):
+        dfs.open(f"{name}/.snapshots/s/f", "w")

@@ -133,3 +133,25 @@ fn rust_program_is_notified_of_changes_by_a_mount() {
         assert!(printed.contains(both), "{printed}");
     });
 }
+
+#[test]
+fn c_program_reads_a_snapshot_but_cannot_write_it() {
+    const SOURCE: &str = r#"
+        #include <errno.h>
+        #include <pfs.h>
+        #include <stdio.h>
+        int main(void) {
+            char data[8] = "";
+            if (pfs_initialize() == -1) return 1;
+            if (pfs_open(".snapshots/s/f", PFS_READ_WRITE) != -1 || errno != EROFS) return 2;
+            if (pfs_read(pfs_open(".snapshots/s/f", PFS_READ), data, 7, 0) == -1) return 3;
+            return fputs(data, stdout) == EOF;
+        }"#;
+    world::run(LIMIT, |w| {
+        let (server, _mount) = with_mount(w);
+        crate::history::sh(w, &server, "echo old > a/f; dfs snapshot create / s; echo new > a/f");
+        fs::write(w.dir().join("read.c"), SOURCE).unwrap();
+        let program = compile(w, &w.dir().join("read.c"));
+        assert_eq!(run(command(w, &program, &server), &[]), "old\n");
+    });
+}

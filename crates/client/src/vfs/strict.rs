@@ -7,6 +7,7 @@ use crate::content::tokens::{self, TokenFile, Write};
 use crate::metadata::Xattrs;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
+use dfs_core::history::view::is_old;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -120,6 +121,10 @@ impl Vfs {
     ) -> Result<Opened> {
         if flags.write || flags.truncate {
             self.writable()?;
+            if is_old(ino) {
+                // The server would refuse only the first write.
+                return Err(FsError::new(Code::ReadOnly, "snapshots are read-only"));
+            }
         }
         if options.write_back && flags.write {
             // Only a commit clears these bits, and they must not apply to the new bytes.
