@@ -259,6 +259,25 @@ fn history_survives_a_crash_and_a_backup() {
     });
 }
 
+#[test]
+fn lost_data_is_reported_for_snapshots_but_not_for_the_trash() {
+    world::run(LIMIT, |w| {
+        let script = "
+            head -c 200000 /dev/urandom > random; echo small > small
+            dfs mkdir /d; dfs put random /d/f; dfs put random /outside
+            dfs snapshot create /d s
+            dfs put small /d/f; dfs put small /outside; dfs put random /removed; dfs rm /removed
+            until dfs scrub | grep '^4 files'; do sleep 0.1; done
+            rm data/objects/??/??/*
+            refused '/d/f: in a snapshot: bytes 0 to 200000 are lost' dfs scrub
+            refused '1 objects of 1 files are lost' dfs health
+            refused 'no intact copy' dfs backup first
+            dfs snapshot delete /d s
+            dfs scrub; dfs health; dfs backup second; dfs backup --verify second";
+        sh(w, &w.server(), script);
+    });
+}
+
 /// Writes far more than a disk of 256 MiB holds, while little of it is live.
 pub const CHURN: &str = r#"
     head -c 30000000 /dev/urandom > random

@@ -7,7 +7,8 @@ use super::check::paths_of;
 use super::storage::{Storage, intact};
 use crate::cluster::{Cluster, Membership};
 use crate::nameserver::NameServer;
-use crate::storage::metadata::{MetaStore, Row};
+use crate::nameserver::timeline::each_stripe_of_snapshots;
+use crate::storage::metadata::{MetaStore, Row, Stripe};
 use crate::storage::objects::Depth;
 use crate::storeserver::VERIFY_BATCH_MAX;
 use crate::timers::timers;
@@ -225,17 +226,7 @@ fn references(
     lacking: &BTreeMap<ObjectName, usize>,
 ) -> Result<[References; 2]> {
     let mut found = <[References; 2]>::default();
-    // A removed file keeps its rows for a while. Inodes come before stripes.
-    let mut removed = BTreeSet::new();
-    store.each_row(&mut |row| {
-        let (ino, extents) = match row {
-            Ok(Row::Stripe(ino, _, extents)) if !removed.contains(&ino) => (ino, extents),
-            Ok(Row::Inode(row)) if row.attr.nlink == 0 => {
-                removed.insert(row.attr.ino);
-                return;
-            }
-            _ => return,
-        };
+    let mut add = |ino: Ino, extents: Stripe| {
         for extent in extents {
             if let Source::Object(object, _) = extent.source
                 && let Some(count) = lacking.get(&object)
@@ -245,6 +236,14 @@ fn references(
                 references.files.insert(ino);
             }
         }
+    };
+    // A removed file keeps its rows for a while. Inodes come before stripes.
+    let mut removed = BTreeSet::new();
+    store.each_row(&mut |row| match row {
+        Ok(Row::Stripe(ino, _, extents)) if !removed.contains(&ino) => add(ino, extents),
+        Ok(Row::Inode(row)) if row.attr.nlink == 0 => drop(removed.insert(row.attr.ino)),
+        _ => {}
     })?;
+    each_stripe_of_snapshots(store, add)?;
     Ok(found)
 }

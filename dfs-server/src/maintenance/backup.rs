@@ -69,7 +69,7 @@ impl Backup {
             names.dedup();
             Ok((metadata, names, metadata_losses(store)?))
         });
-        let (_snapshot, (metadata, names, damaged)) = copy.await?;
+        let (_snapshot, (metadata, names, (damaged, needed))) = copy.await?;
         let others = match secured {
             false => vec![Other::Metadata, Other::Text(layout::FORMAT, layout::FORMAT_OPEN)],
             true => vec![
@@ -81,12 +81,13 @@ impl Backup {
         let objects = Vec::with_capacity(names.len());
         let mut backup = Backup { _snapshot, storage, metadata, objects, others, damaged };
         for batch in names.chunks(VERIFY_BATCH_MAX) {
-            backup.list(batch).await?;
+            backup.list(batch, &needed).await?;
         }
         Ok(backup)
     }
 
-    async fn list(&mut self, names: &[ObjectName]) -> Result<()> {
+    /// A missing object is a fault only if it is among the sorted `needed` ones.
+    async fn list(&mut self, names: &[ObjectName], needed: &[ObjectName]) -> Result<()> {
         let lengths: Vec<_> = match &mut self.storage {
             Storage::Local(store) => {
                 names.iter().map(|name| store.file_len(*name)).collect::<Result<_>>()?
@@ -101,6 +102,7 @@ impl Backup {
         for (name, len) in names.iter().zip(lengths) {
             match len {
                 Some(len) => self.objects.push((*name, len)),
+                None if needed.binary_search(name).is_err() => {}
                 None => self.damaged.push(describe(*name, fault)),
             }
         }
@@ -166,8 +168,9 @@ impl Backup {
     }
 }
 
-/// Describes the corruption of metadata that loses data; wrong counts lose none.
-fn metadata_losses(store: &dyn MetaStore) -> Result<Vec<String>> {
+/// Describes the corruption of metadata that loses data; wrong counts lose none. Also returns the
+/// objects of files and snapshots, sorted.
+fn metadata_losses(store: &dyn MetaStore) -> Result<(Vec<String>, Vec<ObjectName>)> {
     let (checked, mut found) = read_rows(store)?;
     let is_harmless = |damage: &Inconsistency| {
         use Inconsistency::{Entries, Kind, Links, Parent};
@@ -179,7 +182,8 @@ fn metadata_losses(store: &dyn MetaStore) -> Result<Vec<String>> {
         Some(path) => format!("/{}: {what}", path.escape_ascii()),
         None => format!("metadata: {what}"),
     };
-    Ok(found.into_iter().map(describe).collect())
+    let needed = checked.uses.iter().map(|used| used.object).collect();
+    Ok((found.into_iter().map(describe).collect(), needed))
 }
 
 fn open_local(store: &ObjectStore, name: ObjectName) -> Result<Opened> {

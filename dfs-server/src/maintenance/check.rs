@@ -5,10 +5,13 @@ use super::repair::repair;
 use super::storage::Storage;
 use crate::nameserver::NameServer;
 use crate::nameserver::data::snapshot::Snapshot;
+use crate::nameserver::timeline::each_stripe_of_snapshots;
 use crate::paths;
 use crate::storage::metadata::{MetaStore, Row};
 use crate::storage::objects::Depth;
-use dfs_core::fsck::{CheckOutcome, Inconsistency, Tree};
+use dfs_core::extent::Source;
+use dfs_core::fsck::{CheckOutcome, Inconsistency, ObjectUse, Tree};
+use dfs_core::history::view::{Numbered, numbered, snapshots_dir};
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -113,11 +116,28 @@ pub fn read_rows(store: &dyn MetaStore) -> Result<(CheckOutcome, Vec<Found>)> {
         Ok(Row::Stripe(ino, index, extents)) => tree.stripe(ino, index, &extents),
         Err(error) => unreadable.push(Found { what: error.message, ..Found::default() }),
     })?;
-    Ok((tree.finish(), unreadable))
+    let mut checked = tree.finish();
+    let scanned = each_stripe_of_snapshots(store, |ino, extents| {
+        // `add_paths` recognizes this number.
+        let ino = snapshots_dir(ino).unwrap_or(ino);
+        checked.uses.extend(extents.iter().filter_map(|extent| {
+            let Source::Object(object, offset) = extent.source else { return None };
+            Some(ObjectUse { object, ino, offset, range: extent.range })
+        }));
+    });
+    unreadable.extend(scanned.err().map(|error| Found { what: error.message, ..Found::default() }));
+    checked.uses.sort_unstable();
+    Ok((checked, unreadable))
 }
 
 /// Fills in the path of each finding. Scans all names unless no finding concerns an inode.
 pub fn add_paths(store: &dyn MetaStore, found: &mut [Found]) -> Result<()> {
+    for found in found.iter_mut() {
+        if let Some(Numbered::Snapshots(ino)) = found.ino.map(numbered) {
+            (found.ino, found.damage) = (Some(ino), None);
+            found.what.insert_str(0, "in a snapshot: ");
+        }
+    }
     let paths = paths_of(store, found.iter().filter_map(|found| found.ino).collect())?;
     for found in found {
         found.path = found.ino.and_then(|ino| paths.get(&ino).cloned());

@@ -6,7 +6,7 @@ mod retention;
 mod snapshots;
 pub(crate) mod trash;
 
-pub use prune::Keep;
+pub use prune::{Keep, each_stripe_of_snapshots};
 pub use snapshots::SnapshotKind;
 
 use super::coherence::Coherence;

@@ -3,11 +3,12 @@
 
 use crate::nameserver::catalog::Catalog;
 use crate::nameserver::resolve::lineage;
-use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
+use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value, is_stripe};
 use crate::storage::metadata::records::{self, Point, Scan, Table, Totals, end_of};
-use crate::storage::metadata::{Batch, Overlay, Read};
+use crate::storage::metadata::{Batch, Overlay, Read, Stripe};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
+use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, HashMap};
 
@@ -21,6 +22,31 @@ pub enum Keep {
     Snapshots,
     /// None does.
     Nothing,
+}
+
+/// Calls `each` for the past stripes that snapshots retain. Checks leave the rest of history out,
+/// so that removing a corrupt file ends its report.
+pub fn each_stripe_of_snapshots(store: &dyn Read, mut each: impl FnMut(Ino, Stripe)) -> Result<()> {
+    let catalog = Catalog::load(store, Timestamp::default())?;
+    if catalog.tables().snapshots().next().is_none() {
+        return Ok(());
+    }
+    let mut plan = Plan { spares_only_snapshots: true, ..Plan::new(store, &catalog) };
+    let mut previous: Option<(RowKey, u64)> = None;
+    Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec()).each(store, |key, value| {
+        if !is_stripe(&key) {
+            return Ok(());
+        }
+        let row = PastRow::decode(&key, &value)?;
+        let earlier = previous.replace((row.key.clone(), row.point));
+        let after = earlier.filter(|(key, _)| *key == row.key).map_or(0, |(_, point)| point);
+        let is_retained = plan.points.get(&row.point).is_some_and(|its| plan.needs_rows(its))
+            || plan.target(&row)?.is_some_and(|id| id > after);
+        if let (true, Some(Value::Stripe(extents))) = (is_retained, row.value) {
+            each(row.key.ino(), extents);
+        }
+        Ok(())
+    })
 }
 
 /// The records of one commit. Its maker holds the catalog's `editing` lock until that.
