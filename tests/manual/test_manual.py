@@ -171,13 +171,23 @@ def test_backup_guide(network: Network) -> None:
     page = Page("docs/admin/backup.md")
     server = installed(network, "server")
     server.type("dfs-server --data /srv/dfs")
+    server.type("echo old >/tmp/old && dfs mkdir /docs && dfs put /tmp/old /docs/report.txt")
     back_up_new_files(page, server, "backup")
+    [generations] = page.section("Generations")
+    listing = server.run(generations)[-1]
+    assert "--keep-monthly 12" in listing
+    generation = re.search(r"generations/(\S+)", listing)
+    assert generation
 
     [restore] = page.section("Restore")
     spare = installed(network, "spare")
     attach_backup_disk(spare, "backup")
     spare.run(restore)
     assert_restored(spare, "localhost")
+    [paths] = page.section("A single path")
+    spare.type("cd /tmp")
+    spare.run(paths, {"2026-03-01T020000Z": generation[1]})
+    assert spare.type("cat report.txt old-docs/report.txt") == "old\nold\n"
 
     restore_with_authentication(page, network)
     restore_into_a_cluster(page, network, spare)
