@@ -222,6 +222,19 @@ fn wrong_names_and_times_are_explained_and_change_nothing() {
 }
 
 #[test]
+fn strict_mount_reads_a_snapshot_but_cannot_open_it_for_writing() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let _a = w.mount_builder(&server, "a").option("mode=strict").start();
+        let script = "
+            echo old > a/f; dfs snapshot create / s; echo new > a/f
+            grep -x old a/.snapshots/s/f
+            refused Read-only sh -c ': >> a/.snapshots/s/f'";
+        sh(w, &server, script);
+    });
+}
+
+#[test]
 fn real_entry_named_snapshots_wins() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().arg("--no-history").start();

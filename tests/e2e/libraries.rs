@@ -143,8 +143,9 @@ fn c_program_reads_a_snapshot_but_cannot_write_it() {
         int main(void) {
             char data[8] = "";
             if (pfs_initialize() == -1) return 1;
-            if (pfs_open(".snapshots/s/f", PFS_READ_WRITE) != -1 || errno != EROFS) return 2;
-            if (pfs_read(pfs_open(".snapshots/s/f", PFS_READ), data, 7, 0) == -1) return 3;
+            int fd = pfs_open(".snapshots/s/f", PFS_READ_WRITE);
+            if (pfs_write(fd, "x", 1, 0) != -1 || errno != EROFS) return 2;
+            if (pfs_read(fd, data, 7, 0) == -1) return 3;
             return fputs(data, stdout) == EOF;
         }"#;
     world::run(LIMIT, |w| {

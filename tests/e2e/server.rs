@@ -165,7 +165,8 @@ fn server_start_does_not_wait_for_already_lapsed_clients() {
 #[test]
 fn server_frees_the_space_of_removed_files() {
     world::run_alone(Duration::from_secs(120), |w| {
-        let (server, a, b) = w.two_mounts();
+        let server = w.server_builder().arg("--no-history").start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let stored = || sys::disk_usage(&server.data().join("objects")) >> 20;
         std::fs::write(a.at("large"), vec![7; 100 << 20]).unwrap();
         assert_eq!(std::fs::metadata(b.at("large")).unwrap().len(), 100 << 20);
