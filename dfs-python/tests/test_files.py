@@ -159,5 +159,5 @@ def test_snapshot_is_readable_but_not_writable(name):
     assert dfs.listdir(f"{name}/.snapshots") == ["s"]
     with dfs.open(f"{name}/.snapshots/s/f") as file:
         assert file.read() == "old"
-    with pytest.raises(OSError, match="[Rr]ead-only"):
+    with pytest.raises(OSError, match=r"[Rr]ead-only"):
         dfs.open(f"{name}/.snapshots/s/f", "w")
