@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-const FILES: [&str; 16] = [
+const FILES: [&str; 17] = [
     "common",
     "session",
     "meta",
@@ -19,6 +19,7 @@ const FILES: [&str; 16] = [
     "lock",
     "history",
     "quota",
+    "transfer",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

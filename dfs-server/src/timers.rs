@@ -72,6 +72,11 @@ impl Timers {
         self.session.unwrap_or(dfs_core::limits::SESSION_TERM)
     }
 
+    /// How long the data of an interrupted upload is kept for its next attempt: one hour.
+    pub fn resume_term(&self) -> Duration {
+        self.collection * 30
+    }
+
     /// The shortest interval between periodic audits of all objects: one hour.
     pub fn audit(&self) -> Duration {
         self.collection * 30

@@ -6,6 +6,7 @@
 //! [`FsError`]: dfs_core::FsError
 
 pub mod backup;
+pub mod blocks;
 pub mod bulk;
 pub mod call;
 pub mod convert;

@@ -16,7 +16,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/golden");
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "admin",
     "auth",
     "care",
@@ -32,6 +32,7 @@ const FILES: [&str; 15] = [
     "session",
     "sync",
     "transaction",
+    "transfer",
 ];
 
 /// Decodes bytes as the generated type `name` and encodes them again.
@@ -53,6 +54,7 @@ fn reencode(name: &str, bytes: &[u8]) -> Vec<u8> {
         Cursor HistoryRep HistoryReq
         MaintenanceWindow RebalanceProgress SetMaintenanceRep SetMaintenanceReq
         DownloadRep DownloadReq FilePart UploadRep UploadReq
+        DigestsRep DigestsReq FetchFilesReq FileResult FilesRep SmallFile StoreFilesReq
         Watermark
         DelegateRep DelegateReq ReleasedLease
         AccessRep AccessReq Ack AcquireRep AcquireReq AddCopyRep AddCopyReq AllowRep AllowReq Attach Attached Attr AttrRep BackupFile BackupRep BackupReq BumpVersionRep BumpVersionReq CacheCheckRep CacheCheckReq CacheDropRep CacheDropReq CacheFetchRep CacheFetchReq CacheListRep CacheListReq CachePinRep CachePinReq CachedFile Caller CertificateRep Change ChangeReq CheckRep CheckReq CleanRep CleanReq ClientTraffic CloneReq CloseRep CloseReq ClusterInfo CollectRep CollectReq CommitRep CommitReq Condition ContentRep ContentsRep Copy CopyFileRep CopyFileReq CopyHeader CopyReq CreateObjectRep CreateObjectReq CreateRep CreateReq Data DeleteCopyRep DeleteCopyReq DeleteRep DeleteReq DirEntry DirNames DoCreateRep DoCreateReq DoDeleteRep DoDeleteReq DoReadRep DoReadReq DrainRep DrainReq DropAll Ended EntryRep EstablishRep EstablishReq Extent Fail FetchRep FetchReq FileLock FileSystemIdentity FindRep FindReq Finding FlushRep FlushReq Forget FromClient FromServer GetAttrReq GetContentReq GetContentsReq GetXattrsReq GlobRep GlobReq GossipRep GossipReq Grant GrantInfo GrantsRep GrantsReq HealthCheck HealthRep HealthReq HeartBeatRep HeartBeatReq HeldLock Holder Holders HoldersRep HoldersReq IdRange IntroduceRep IntroduceReq Inval InvalItem InviteRep InviteReq JoinReq Limits LinkReq ListCopiesRep ListCopiesReq ListRep ListReq LockHolder LockIdRep LockIdReq LockInfo LockRep LockReq LocksRep LocksReq LookupPathReq LookupReq Lost MakeDirReq MakeLinkReq Manifest Mark Member MembersRep MembersReq MkdirReq MknodReq MountRep MountReq MountStatusRep MountStatusReq MoveReq NamesRep NamesReq NewContent NewFile NewUploadRep NewUploadReq Node NodeRep ObjectHeader ObjectName OpenHold OrphanDone PinnedFile Place Progress QuarantineRep QuarantineReq QuarantinedObject Range ReadDirRep ReadDirReq ReadObjectRep ReadObjectReq ReadRangeRep ReadRangeReq Realm Recall ReclaimDoneRep ReclaimDoneReq ReclaimGrant ReclaimLock ReclaimPin ReclaimRep ReclaimReq ReclaimUpload Record RecordsRep RecordsReq RegisterRep RegisterReq ReleaseRep ReleaseReq RemoveRep RemoveXattrReq RenameRep RenameReq Renew RenewAck RenewReq ReplicaState RescueReq ReserveRep ReserveReq RevokeRep RevokeReq Revoked Rights RmdirReq SessionInfo SessionsRep SessionsReq SetAttr SetAttrReq SetTime SetXattrReq Shutdown StatFsRep StatFsReq StatReq StatusRep StatusReq Step StoreBeat StoreHeader StoreInfo StoreReq StoreTarget StoresRep StoresReq SymlinkReq TableRep TestLockRep TestLockReq TicketRep TicketReq Timestamp TrafficRep TrafficReq TransactRep TransactReq Trim Trust UnlinkReq UnlockFileRep UnlockFileReq UnlockIdRep UnlockIdReq UnlockRep UnlockReq Unpin UnsavedFile User UserXattrsRep UserXattrsReq VerifyRep VerifyReq Version WaitingCall WaitingRep WaitingReq WatchTableReq WhoAmIRep WhoAmIReq WhoHasRep WhoHasReq WriteRangeReq Xattr XattrsRep

@@ -63,6 +63,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/api/http/sessions.rs",
             "dfs-server/src/storage/metadata/recent.rs",
             "dfs-server/src/nameserver/namespace/lookups.rs",
+            "dfs-server/src/paths/digests.rs",
             "dfs-server/src/paths/fetched.rs",
         ],
     ),

@@ -44,11 +44,17 @@ const AGAIN: &str = "\
 Files with the same size and modification time are skipped, so repeating an interrupted copy
 resumes it. Use DIR/. to copy the contents of DIR into an existing directory.";
 
+const BLOCKS: &str = "\
+Files with the same size and modification time are skipped, and of a large file only the changed
+blocks are sent. A copy continues after a lost connection, and repeating an interrupted one resumes
+it. Use DIR/. to copy the contents of DIR into an existing directory.";
+
 const STEP: &str = "\
 Sync runs until it is stopped. If a file changed on both sides, both versions are kept: the server's
 version keeps the name, and the local one becomes NAME.conflict-HOST-TIME. DIR/.dfsignore lists the
-paths to ignore, in the syntax of .gitignore. Deleting more than half of the files needs --confirm.
-Local files that sync deletes or replaces are kept for 30 days: see --kept and --restore.";
+paths to ignore, in the syntax of .gitignore, and DIR/.dfsignore.local those of this machine only.
+Deleting more than half of the files needs --confirm. Local files that sync deletes or replaces are
+kept for 30 days: see --kept and --restore.";
 
 const BACKUP_HELP: &str = "\
 Running it again updates the backup; it exits with 1 if anything was skipped or is corrupt.
@@ -74,14 +80,14 @@ pub enum Command {
     /// Log in with an invitation, as this user or (when run as root) as this machine
     Login(Login),
     /// Copy files and directories from the server
-    #[command(after_help = AGAIN)]
+    #[command(after_help = BLOCKS)]
     Get(Get),
     /// Copy files and directories to the server
-    #[command(after_help = AGAIN)]
+    #[command(after_help = BLOCKS)]
     Put(Put),
     /// List a directory, or the paths that match a pattern
     Ls(Ls),
-    /// Synchronize a local directory with a directory on the server, in both directions
+    /// Synchronize a local directory with a directory on the server
     #[command(after_help = STEP)]
     Sync(Sync),
     /// Print the contents of files

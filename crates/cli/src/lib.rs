@@ -146,9 +146,10 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result
     let Source { server, here } = source;
     let of = (named != Named::Nothing).then_some(server.as_str());
     let client = || Client::connect(server, name);
+    let limited = |limit| Client::connect_limited(server, name, limit);
     match &cli.command {
-        Command::Get(args) => get::run(&client().await?, here, args).await,
-        Command::Put(args) => put::run(&client().await?, here, args).await,
+        Command::Get(args) => get::run(&limited(args.bandwidth).await?, here, args).await,
+        Command::Put(args) => put::run(&limited(args.bandwidth).await?, here, args).await,
         Command::Ls(args) => ls::ls(&client().await?, here, args).await,
         Command::Sync(args) => Box::pin(sync::run(source, args, named)).await,
         Command::Cat(args) => cat::run(&client().await?, here, args).await,

@@ -41,6 +41,11 @@ impl Progress {
         self.bar.inc(bytes);
     }
 
+    /// Starts to count a transfer that may have to be repeated.
+    pub fn attempt(&self) -> Attempt {
+        Attempt { progress: self.clone(), bytes: 0 }
+    }
+
     /// Writes to stderr without garbling the bar.
     pub fn eprint(&self, text: &str) {
         // There is nowhere to report a failure to write to stderr.
@@ -55,5 +60,26 @@ impl Progress {
     /// Removes the bar.
     pub fn end(&self) {
         self.bar.finish_and_clear();
+    }
+}
+
+/// The share of one attempt in a progress bar.
+pub struct Attempt {
+    progress: Progress,
+    bytes: u64,
+}
+
+impl Attempt {
+    /// Advances the bar.
+    pub fn add(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.progress.add(bytes);
+    }
+
+    /// Takes the bytes of a failed attempt off the bar.
+    pub fn end(self, has_succeeded: bool) {
+        if !has_succeeded {
+            self.progress.bar.dec(self.bytes);
+        }
     }
 }

@@ -160,6 +160,10 @@ pub const LOCK_WAIT_MEMORY: usize = 8 * MESSAGE_MAX;
 pub const REPLY_DATA_MAX: u32 = 1024 * 1024;
 /// Files whose content one call asks for.
 pub const CONTENTS_MAX: usize = 64;
+/// Files in one batch of the `Transfers` service.
+pub const BATCH_FILES: usize = 256;
+/// The data of all files of a batch, in bytes.
+pub const BATCH_BYTES: u64 = 1024 * 1024;
 /// Entries on one page of a listing.
 pub const READDIR_PAGE: usize = 1000;
 /// A page of a listing ends when its paths have this many bytes.

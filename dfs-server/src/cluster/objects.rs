@@ -6,17 +6,29 @@ use crate::storage::disk::Space;
 use crate::storage::objects::{ObjectStore, Replicated};
 use crate::storeserver::Peers;
 use bytes::Bytes;
-use dfs_core::extent::ObjectName;
+use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::range::Range;
 use dfs_core::stores::{Stripes, ranked};
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::blocks::{self, Digest};
+use dfs_proto::call::answer;
+use dfs_proto::convert::extent_to;
 use dfs_proto::objects::ObjectReader;
+use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
+use std::time::Duration;
+
+/// Longest time for a file store to hash one stripe.
+const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Replicated for Replicas {
     fn read(&self, name: ObjectName, part: Option<Range>) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(self.read_any(name, part))
+    }
+
+    fn hash<'a>(&'a self, extents: &'a [Extent], block: u64) -> BoxFuture<'a, Option<Vec<Digest>>> {
+        Box::pin(self.hash_at_holder(extents, block))
     }
 
     fn write(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
@@ -91,6 +103,33 @@ impl Replicas {
                 done => return done,
             }
         }
+    }
+
+    /// Asks the holders of the first object. The objects of a stripe normally share their stores.
+    async fn hash_at_holder(&self, extents: &[Extent], block: u64) -> Option<Vec<Digest>> {
+        let first = extents.iter().find_map(|extent| match extent.source {
+            Source::Object(name, _) => Some(name),
+            Source::Inline(_) | Source::Hole => None,
+        })?;
+        let count = extents.iter().map(|extent| extent.range.len()).sum::<u64>().div_ceil(block);
+        let extents = extents.iter().map(extent_to).collect();
+        let (request, peers) = (v1::HashReq { extents, block_bytes: block }, self.peers().ok()?);
+        let mut stores = self.holders(&ObjectStore::text(first)).ok()?;
+        if stores.is_empty() {
+            // A new replica is reported with a delay.
+            stores = self.with_room(self.key(first)).ok()?;
+        }
+        for store in stores {
+            let mut client = FileStoreClient::new(peers.to(&store).ok()?);
+            match Box::pin(answer(HASH_TIMEOUT, client.hash(request.clone()))).await {
+                Ok(reply) => {
+                    let digests = blocks::decode(&reply.digests).ok()?;
+                    return (digests.len() as u64 == count).then(|| digests.to_vec());
+                }
+                Err(error) => tracing::debug!(%error, store, "a file store did not hash a stripe"),
+            }
+        }
+        None
     }
 
     /// Tries the known holders, then all other stores: a new replica is reported with a delay.

@@ -124,6 +124,9 @@ impl Collector {
     pub async fn collect_now(&self, request: Request) -> Result<Report> {
         let mut suspects = self.state.lock().await;
         self.is_ready()?;
+        if !request.dry_run {
+            self.server.uploads.interrupted.clear();
+        }
         let mut report = self.audit(&mut suspects, request).await?;
         let pass = self.collect_garbage(self.storage.is_space_short(), request.dry_run).await?;
         report.removed = pass.removed;

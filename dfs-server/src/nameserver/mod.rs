@@ -293,6 +293,7 @@ impl NameServer {
 
     /// Frees space for a file store that is full, and whose disk is not visible here.
     pub async fn reclaim_for_store(&self) {
+        self.uploads.interrupted.clear();
         let target = self.timeline.expendable() - FOR_FULL_STORE;
         self.reclaim_until(|| self.timeline.expendable() <= target).await;
     }

@@ -28,17 +28,17 @@ pub struct Fetched {
 }
 
 /// The extents of a range of one version.
-struct Version {
-    attr: Attr,
+pub(super) struct Version {
+    pub(super) attr: Attr,
     range: Range,
-    extents: Vec<Extent>,
+    pub(super) extents: Vec<Extent>,
     /// Protects its objects while other clients overwrite the file.
     held: HeldObjects,
 }
 
 /// A version of a file whose objects are kept until this is dropped.
 pub struct HeldVersion {
-    version: Version,
+    pub(super) version: Version,
     session: EphemeralSession,
 }
 
@@ -157,7 +157,7 @@ impl Paths {
         self.explain(user, &[place], result).await
     }
 
-    async fn version(
+    pub(super) async fn version(
         &self,
         session: &EphemeralSession,
         mut attr: Attr,
@@ -166,11 +166,7 @@ impl Paths {
         for _ in 0..REREADS {
             let range = part(&attr).intersect(Range::new(0, attr.size));
             let extents = self.extents(session, &attr, range).await?;
-            let objects = extents.iter().flatten().filter_map(|extent| match extent.source {
-                Source::Object(name, _) => Some(name),
-                Source::Inline(_) | Source::Hole => None,
-            });
-            let held = self.server.files.hold_objects(objects.collect());
+            let held = self.hold(extents.as_deref().unwrap_or_default());
             let now = self.reread(session, attr.ino).await?;
             match extents {
                 // The version is still current, so its objects existed when they were held.
@@ -181,6 +177,15 @@ impl Paths {
             }
         }
         Err(busy("file"))
+    }
+
+    /// Protects the objects of these extents from garbage collection.
+    pub(super) fn hold(&self, extents: &[Extent]) -> HeldObjects {
+        let objects = extents.iter().filter_map(|extent| match extent.source {
+            Source::Object(name, _) => Some(name),
+            Source::Inline(_) | Source::Hole => None,
+        });
+        self.server.files.hold_objects(objects.collect())
     }
 
     /// All extents of a range of this version; `None`: there is a newer one.

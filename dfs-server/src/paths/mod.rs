@@ -5,8 +5,10 @@
 //! operations, so it obeys the same permissions, leases and invalidations as a mount. Timed locks
 //! are the only state that this module keeps between calls.
 
+mod batch;
 mod change;
 mod copy;
+mod digests;
 mod errors;
 mod exact;
 mod fetch;
@@ -16,6 +18,7 @@ mod list;
 mod names;
 mod persistent_locks;
 mod quotas;
+mod resumable;
 mod store;
 mod strict;
 mod table;
@@ -23,6 +26,7 @@ mod timed_locks;
 mod transaction;
 mod watch;
 
+pub use digests::Digests;
 pub use exact::{Seen, Xattrs};
 pub use fetch::{Fetched, HeldVersion};
 pub use fetched::{Callback, Known};
@@ -30,6 +34,7 @@ pub use history::{Listed, Purged, RestoreSource, Restored, Trashed, Version};
 pub use list::{Filter, Page, Step};
 pub use names::paths_to;
 pub use quotas::{EntryUsage, ListedQuota};
+pub use resumable::{Base, ResumingFeeder};
 pub use store::{Feeder, Source, StoreOptions};
 pub use timed_locks::TimedLock;
 pub use transaction::{Budget, Part, Parts};
@@ -75,6 +80,7 @@ pub const DIR_MODE: u32 = 0o755;
 pub struct Paths {
     server: Arc<NameServer>,
     locks: Arc<Locks>,
+    digest_cache: Arc<digests::Cache>,
     /// Bounds the queries for user names in error messages.
     name_queries: Arc<Semaphore>,
     /// The caller is the server itself.
@@ -86,7 +92,7 @@ impl Paths {
     pub fn new(server: Arc<NameServer>) -> Paths {
         let locks = Arc::new(Locks::new(server.leader_epoch));
         let name_queries = Arc::new(Semaphore::new(errors::NAME_QUERIES_MAX));
-        Paths { server, locks, name_queries, own: false }
+        Paths { server, locks, digest_cache: Arc::default(), name_queries, own: false }
     }
 
     /// The path API for the server's own use, without root squash.

@@ -58,11 +58,11 @@ impl<S: Source> Feeder for S {
 }
 
 /// The destination file of an upload.
-struct Target<'a> {
-    lease: LeaseGuard<'a>,
+pub(super) struct Target<'a> {
+    pub(super) lease: LeaseGuard<'a>,
     base_ver: u64,
     /// The directory and name, if the file is new.
-    new: Option<(Ino, Name)>,
+    pub(super) new: Option<(Ino, Name)>,
 }
 
 impl Paths {
@@ -126,7 +126,7 @@ impl Paths {
         self.explain(user, &[place], result).await
     }
 
-    async fn target<'a>(
+    pub(super) async fn target<'a>(
         &'a self,
         (session, user): (&'a EphemeralSession, &User),
         place: &Place,
@@ -195,7 +195,7 @@ impl Paths {
         Ok(Target { lease, base_ver: 0, new: place })
     }
 
-    async fn commit(
+    pub(super) async fn commit(
         &self,
         session: &EphemeralSession,
         target: Target<'_>,

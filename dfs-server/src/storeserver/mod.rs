@@ -12,6 +12,7 @@ mod bump;
 mod deletions;
 mod gossip;
 mod guard;
+mod hash;
 pub mod names;
 mod order;
 mod peers;

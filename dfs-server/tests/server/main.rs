@@ -33,4 +33,5 @@ mod session_limits;
 mod standing;
 mod standing_many;
 mod transactions;
+mod transfers;
 mod watch;

@@ -151,6 +151,12 @@ extern "C" fn fsync(fd: c_int) -> c_int {
     sync(fd, SYS_fsync)
 }
 
+/// See syncfs(2). Only `dfs sync` calls it, on disks whose every flush covers all files.
+#[unsafe(no_mangle)]
+extern "C" fn syncfs(fd: c_int) -> c_int {
+    sync(fd, libc::SYS_syncfs)
+}
+
 /// See fdatasync(2).
 #[unsafe(no_mangle)]
 extern "C" fn fdatasync(fd: c_int) -> c_int {

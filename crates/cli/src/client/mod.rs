@@ -3,26 +3,38 @@
 //! This client has no session and no cache. It addresses files by path, retries calls during the
 //! server's grace period, and validates every path that the server returns.
 
+mod bandwidth;
+mod batch;
 mod content;
 mod direct;
 mod history;
 mod listings;
 mod locks;
 mod maintenance;
+mod patch;
 mod piece;
 mod raw;
 mod resolve;
+mod retries;
 mod sync;
+mod task;
+mod upload;
 
-pub use content::{Content, Header};
+pub use bandwidth::Bandwidth;
+pub use batch::NewFile;
+pub use content::Content;
 pub use history::failure as history_failure;
 pub use maintenance::Snapshot;
+pub use patch::{DELTA_MIN, local_digests};
 pub use piece::Piece;
 pub use raw::WatchUpdate;
+pub use retries::Retries;
+pub use upload::Header;
 
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::path::TreePath;
+use bandwidth::Pacers;
 use dfs_client::config::{Address, Dialer};
 use dfs_client::rpc::transaction::Transaction;
 use dfs_client::transport::{self, reason};
@@ -71,8 +83,9 @@ pub struct Client {
     names: Box<NameServerClient<Channel>>,
     // Boxed, because every transfer in flight holds a clone of this struct.
     maintenance: Box<CareClient<Channel>>,
-    /// The file stores; `None` if a dialer is the only way out.
+    /// The file stores; `None` with a dialer or a bandwidth limit.
     direct: Option<Arc<Direct>>,
+    pacers: Arc<Pacers>,
     user: User,
 }
 
@@ -113,10 +126,10 @@ pub struct Page {
 }
 
 /// On failure, returns a message for the user.
-async fn open_channel(address: Address) -> std::result::Result<Channel, String> {
+async fn open_channel(address: Address, limit: Bandwidth) -> std::result::Result<Channel, String> {
     let endpoint = Endpoint::from_static("http://dfs")
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(limit.window(STREAM_WINDOW))
         .initial_connection_window_size(CONNECTION_WINDOW);
     let connecting = Box::pin(transport::connect_now(endpoint, address, REPLY_TIMEOUT));
     match timeout(CONNECT_TIMEOUT, connecting).await {
@@ -134,6 +147,11 @@ fn unreachable(server: &str, why: &str) -> Failure {
 impl Client {
     /// Connects to `HOST:PORT` or `unix:/path`. `command` identifies this client to the server.
     pub async fn connect(server: &str, command: &str) -> Result<Client> {
+        Client::connect_limited(server, command, Bandwidth::default()).await
+    }
+
+    /// Like [`Client::connect`], with a limit on the rate of file data.
+    pub async fn connect_limited(server: &str, command: &str, limit: Bandwidth) -> Result<Client> {
         let failure = |why: &str| unreachable(server, why);
         let is_local = server.starts_with("unix:");
         let address = match server.strip_prefix("unix:") {
@@ -143,20 +161,22 @@ impl Client {
                 Address::Tcp(server.to_owned())
             }
         };
-        let channel = open_channel(address.clone()).await.map_err(|why| failure(&why))?;
-        let direct = Some(Arc::new(Direct::new(address, channel.clone())));
+        let channel = open_channel(address.clone(), limit).await.map_err(|why| failure(&why))?;
+        // Direct transfers send whole objects in bursts, and a slow link gains nothing from them.
+        let direct = limit.rate().is_none().then(|| Direct::new(address, channel.clone()).into());
+        let pacers = Arc::new(limit.pacers());
         if !is_local {
             // A failed renewal is retried later; some commands run for months.
             let _ = timeout(RENEW_TIMEOUT, Box::pin(transport::renew(server))).await;
             let server = Address::Tcp(server.to_owned());
             tokio::spawn(async move { transport::keep(&server).await });
         }
-        Ok(Client { direct, ..Client::new(channel, local::caller(command)) })
+        Ok(Client { direct, pacers, ..Client::new(channel, local::caller(command)) })
     }
 
     /// Connects as root through a dialer. `name` describes this client.
     pub async fn connect_with(dialer: Dialer, name: &str) -> Result<Client> {
-        let channel = open_channel(Address::Through(dialer)).await;
+        let channel = open_channel(Address::Through(dialer), Bandwidth::default()).await;
         let channel = channel.map_err(|why| unreachable("of the dialer", &why))?;
         Ok(Client::new(channel, User { client: name.to_owned(), ..User::default() }))
     }
@@ -169,6 +189,7 @@ impl Client {
             names: NameServerClient::new(channel.clone()).into(),
             maintenance: CareClient::new(channel).max_decoding_message_size(MESSAGE_MAX).into(),
             direct: None,
+            pacers: Arc::default(),
             user,
         }
     }

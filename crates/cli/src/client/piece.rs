@@ -2,6 +2,10 @@
 
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::blocks::Hasher;
+use dfs_proto::call::Reply;
+use dfs_proto::status;
+use tonic::Streaming;
 
 /// One piece of a file. Pieces are sent in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +27,27 @@ impl Piece {
             Piece::End => 0,
         }
     }
+
+    /// Removes and returns its first `len` bytes.
+    pub fn split_to(&mut self, len: u64) -> Piece {
+        match self {
+            Piece::Data(data) => Piece::Data(data.split_to(len as usize)),
+            Piece::Hole(rest) => {
+                *rest -= len;
+                Piece::Hole(len)
+            }
+            Piece::End => Piece::End,
+        }
+    }
+
+    /// Adds it to the block digests of its file.
+    pub fn hash(&self, hasher: &mut Hasher) {
+        match self {
+            Piece::Data(data) => hasher.add(data),
+            Piece::Hole(len) => hasher.add_zeros(*len),
+            Piece::End => hasher.end_block(),
+        }
+    }
 }
 
 /// Verifies received bytes against their CRC-32C.
@@ -31,4 +56,11 @@ pub fn check(data: &[u8], crc: u32) -> Result<()> {
         true => Ok(()),
         false => Err(FsError::new(Code::BadChecksum, "data was corrupted in transit")),
     }
+}
+
+/// The next reply of a transfer, or its error.
+pub async fn reply<R: Reply>(replies: &mut Streaming<R>) -> Result<R> {
+    let message = replies.message().await.map_err(|s| status::to_error(&s))?;
+    let cut = || FsError::new(Code::Unavailable, "the transfer ended prematurely");
+    message.ok_or_else(cut)?.into_result()
 }

@@ -34,7 +34,8 @@ impl Sides {
         let _exclusive = self.mode_changes.lock().await;
         // A step can be denied once on each side.
         for _ in 0..2 {
-            let Some(here) = is_denied_locally(&result) else { break };
+            let denied = is_denied_locally(&result);
+            let Some(here) = denied.filter(|here| self.direction.may_change(*here)) else { break };
             match self.make_writable(paths, here).await {
                 Ok(true) => result = Box::pin(step()).await,
                 Ok(false) | Err(StepError::Refused(_)) => break,

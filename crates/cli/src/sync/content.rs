@@ -2,10 +2,12 @@
 
 use super::error::StepError;
 use super::local_fs::{Location, Stamp};
-use crate::client::Piece;
+use crate::client::{Piece, local_digests};
 use crate::transfer::partial::set_attrs;
 use crate::transfer::put::Pieces;
+use bytes::Bytes;
 use dfs_core::sync::SyncedAttrs;
+use dfs_proto::blocks::Digest;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fs::{File, OpenOptions};
 use std::hash::Hasher;
@@ -53,15 +55,40 @@ impl Sum {
     }
 }
 
-/// Reads a file in the state `stamp`, sends its pieces to `receiver`, and returns its checksum.
-/// Stops early if the receiver is closed. Fails with `Changed` if the file was written meanwhile.
+/// The state of a file that is to be read.
+#[derive(Clone, Copy, Debug)]
+pub struct Expected {
+    /// Its stamp.
+    pub stamp: Stamp,
+    /// It may have grown since. The bytes beyond the size of the stamp are left out.
+    pub may_grow: bool,
+    /// The checksum of an earlier read. Only that shows that a growing file was just appended to.
+    pub checksum: Option<u128>,
+}
+
+impl From<Stamp> for Expected {
+    fn from(stamp: Stamp) -> Expected {
+        Expected { stamp, may_grow: false, checksum: None }
+    }
+}
+
+impl Expected {
+    fn check(&self, file: &File) -> Result<(), StepError> {
+        let (now, then) = (Stamp::of(&file.metadata()?), self.stamp);
+        let has_grown = self.may_grow && now.ino == then.ino && now.size > then.size;
+        if now == then || has_grown { Ok(()) } else { Err(StepError::Changed) }
+    }
+}
+
+/// Reads a file, sends its pieces to `receiver`, and returns its checksum. Stops early if the
+/// receiver is closed. Fails with `Changed` if the file is not as expected.
 pub async fn read(
     location: &Location,
-    stamp: &Stamp,
+    expected: Expected,
     receiver: Option<mpsc::Sender<Piece>>,
 ) -> Result<u128, StepError> {
-    let file = opened(location, stamp)?;
-    let (mut sum, mut pieces) = (Sum::default(), Pieces::new(&file, stamp.size));
+    let file = opened(location, expected)?;
+    let (mut sum, mut pieces) = (Sum::default(), Pieces::new(&file, expected.stamp.size));
     let is_complete = 'reading: loop {
         let piece = match pieces.read() {
             Ok(Piece::End) => break Ok(true),
@@ -77,12 +104,43 @@ pub async fn read(
             }
         }
     };
-    check(&file, stamp)?;
+    expected.check(&file)?;
     if let (true, Some(receiver)) = (is_complete?, receiver) {
+        if expected.checksum.is_some_and(|first| first != sum.end()) {
+            return Err(StepError::Changed);
+        }
         // A receiver that has stopped reports the reason.
         let _ = receiver.send(Piece::End).await;
     }
     Ok(sum.end())
+}
+
+/// The block digests of a file. Fails with `Changed` if it is not as expected.
+pub fn digests(
+    location: &Location,
+    expected: Expected,
+    block: u64,
+) -> Result<Vec<Digest>, StepError> {
+    let file = location.open()?;
+    let digests = local_digests(&file, expected.stamp.size, block);
+    expected.check(&file)?;
+    Ok(digests?)
+}
+
+/// The data of a small file that the caller has flushed. Fails with `Changed` if it does not match
+/// `stamp`.
+pub fn read_small(location: &Location, stamp: Stamp) -> Result<Bytes, StepError> {
+    let (file, mut data) = (location.open()?, vec![0; stamp.size as usize]);
+    let read = file.read_exact_at(&mut data, 0);
+    Expected::from(stamp).check(&file)?;
+    Ok(read.map(|()| data.into())?)
+}
+
+/// The checksum of a whole file.
+pub fn checksum(data: &Bytes) -> u128 {
+    let mut sum = Sum::default();
+    sum.add(&Piece::Data(data.clone()));
+    sum.end()
 }
 
 /// Splits a long hole, and leaves other pieces as they are.
@@ -94,20 +152,28 @@ fn parts(piece: Piece) -> impl Iterator<Item = Piece> {
     (0..full).map(|_| Piece::Hole(HOLE_MAX)).chain([last])
 }
 
-/// Opens and syncs the file, if it still matches `stamp`. The sync ensures that the server never
+/// Opens and syncs the file, if it is still as expected. The sync ensures that the server never
 /// has newer data than this disk after a power loss, and that later writes through a memory mapping
 /// update the file's times.
-fn opened(location: &Location, stamp: &Stamp) -> Result<File, StepError> {
+fn opened(location: &Location, expected: Expected) -> Result<File, StepError> {
     let file = location.open()?;
-    check(&file, stamp)?;
+    expected.check(&file)?;
     file.sync_all()?;
     location.sync()?;
-    check(&file, stamp)?;
+    expected.check(&file)?;
     Ok(file)
 }
 
-fn check(file: &File, stamp: &Stamp) -> Result<(), StepError> {
-    if Stamp::of(&file.metadata()?) == *stamp { Ok(()) } else { Err(StepError::Changed) }
+/// Writes a new small file without flushing it, and returns its stamp.
+pub fn write_small(path: &Path, kept: SyncedAttrs, data: &[u8]) -> io::Result<Stamp> {
+    let file = create(path)?;
+    file.write_all_at(data, 0)?;
+    set_attrs(&file, kept)?;
+    Ok(Stamp::of(&file.metadata()?))
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Writes and syncs a new file. Returns its checksum and stamp, or `None` if the pieces ended
@@ -117,7 +183,7 @@ pub async fn write(
     kept: SyncedAttrs,
     mut pieces: mpsc::Receiver<Piece>,
 ) -> io::Result<Option<(u128, Stamp)>> {
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let file = create(path)?;
     let mut sum = Sum::default();
     while let Some(piece) = pieces.recv().await {
         if let Piece::Data(data) = &piece {
@@ -173,7 +239,7 @@ mod tests {
         let stamp = Stamp::of(&location.meta().unwrap().unwrap());
         let (sender, mut receiver) = mpsc::channel(1);
         let take_one = async move { receiver.recv().await };
-        let (read, first) = tokio::join!(read(&location, &stamp, Some(sender)), take_one);
+        let (read, first) = tokio::join!(read(&location, stamp.into(), Some(sender)), take_one);
         assert!(read.is_ok());
         assert_eq!(first, Some(Piece::Hole(HOLE_MAX)));
     }

@@ -6,8 +6,7 @@ use super::journal::Record;
 use super::local_fs::{Location, Stamp};
 use super::sides::{Local, Sides, stored};
 use super::step::{OWNER_ACCESS, Outcome};
-use super::workdir::TEMPORARY;
-use crate::client::{Entry, Header, Piece};
+use crate::client::{Entry, Header, Retries};
 use crate::transfer::PIECES_AHEAD;
 use crate::xattrs;
 use dfs_core::Code;
@@ -17,18 +16,7 @@ use dfs_core::time::Timestamp;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
-
-/// A temporary file in the work directory. It is removed on drop unless it was renamed.
-struct TempFile(PathBuf);
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        // Normally the file has already been renamed.
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
 
 impl Sides {
     /// Downloads the server's entry, replacing the local entry `here`.
@@ -45,7 +33,7 @@ impl Sides {
             return Err(StepError::Changed);
         };
         location.check_writable()?;
-        let partial = self.temp_file();
+        let mut partial = self.temp_file_for(path, &there);
         let stamp = expected.as_ref().map(|(stamp, _)| stamp);
         let (RemoteState { state, version, ino }, has_xattrs) = match there.state.thing {
             EntryContent::Directory => {
@@ -53,7 +41,7 @@ impl Sides {
                 return Ok(Outcome::Again { last: true });
             }
             EntryContent::Link(target) => {
-                std::os::unix::fs::symlink(OsStr::from_bytes(&target), &partial.0)?;
+                std::os::unix::fs::symlink(OsStr::from_bytes(&target), &partial.path)?;
                 let state =
                     State { thing: EntryContent::Link(target), kept: SyncedAttrs::default() };
                 (RemoteState { state, version: 0, ino: there.ino }, false)
@@ -64,7 +52,7 @@ impl Sides {
                     Some((_, here)) => SyncedAttrs::merged(before, *here, there).mode,
                     None => there.mode,
                 };
-                self.receive(path, &partial.0, kept).await?
+                Box::pin(self.receive(path, &mut partial, kept)).await?
             }
         };
         // The directory may have been moved out of the tree during the download.
@@ -77,11 +65,11 @@ impl Sides {
             _ => Vec::new(),
         };
         if !xattrs.is_empty() {
-            xattrs::write(&partial.0, &xattrs)?;
+            xattrs::write(&partial.path, &xattrs)?;
         }
-        let new = partial.0.symlink_metadata()?;
+        let new = partial.path.symlink_metadata()?;
         let (new, new_mode) = (Stamp::of(&new), new.mode() & 0o777);
-        self.install_file(&partial.0, &location, path, stamp)?;
+        self.install_file(&partial.path, &location, path, stamp)?;
         // The rename changed the ctime. If anything else changed too, the file is read again.
         let placed = location.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
@@ -110,59 +98,15 @@ impl Sides {
         self.host.blocking(async move { location.sync() }).await
     }
 
-    fn temp_file(&self) -> TempFile {
-        TempFile(self.root.work_path(&format!("{TEMPORARY}{}", self.number())))
-    }
-
     /// Adds the server's version of a file to the kept files.
     async fn keep_remote_version(&self, path: &[u8]) -> Result<(), StepError> {
-        let partial = self.temp_file();
-        self.receive(path, &partial.0, |kept| kept.mode).await?;
-        let stamp = Stamp::of(&partial.0.symlink_metadata()?);
-        let id = self.retention().add(&partial.0, path, "overwritten", stamp)?;
+        let mut partial = self.temp_file();
+        Box::pin(self.receive(path, &mut partial, |kept| kept.mode)).await?;
+        let stamp = Stamp::of(&partial.path.symlink_metadata()?);
+        let id = self.retention().add(&partial.path, path, "overwritten", stamp)?;
         self.log
             .event(path, &format!("the server's version is newer than the upload; kept as @{id}"));
         Ok(())
-    }
-
-    /// Downloads a file to `to`. Returns its state on the server, and whether it may have extended
-    /// attributes.
-    async fn receive(
-        &self,
-        path: &[u8],
-        to: &Path,
-        mode: impl Fn(SyncedAttrs) -> u32,
-    ) -> Result<(RemoteState, bool), StepError> {
-        let mut content = self.client.content(&self.remote_path(path)).await?;
-        let there = stored(&content.entry)?;
-        let EntryContent::File { size, .. } = there.state.thing else {
-            return Err(StepError::Changed);
-        };
-        let kept = SyncedAttrs { mode: mode(there.state.kept), ..there.state.kept };
-        let (pieces, arrived) = mpsc::channel(PIECES_AHEAD);
-        let to = to.to_owned();
-        let writing = self.host.blocking(async move { content::write(&to, kept, arrived).await });
-        let received = loop {
-            let piece = match content.piece().await {
-                Ok(piece) => piece,
-                Err(error) => break Err(error),
-            };
-            let is_last = piece == Piece::End;
-            // A writer that has stopped reports its own error.
-            if pieces.send(piece).await.is_err() || is_last {
-                break Ok(());
-            }
-        };
-        drop(pieces);
-        let written = writing.await?;
-        received?;
-        let (checksum, stamp) = written.ok_or(StepError::Changed)?;
-        if stamp.size != size {
-            return Err(StepError::Changed);
-        }
-        let thing = EntryContent::File { size, checksum: Some(checksum) };
-        let state = State { thing, kept: there.state.kept };
-        Ok((RemoteState { state, ..there }, content.entry.attr.has_xattrs))
     }
 
     /// Uploads the local entry, replacing the server's entry `there`.
@@ -211,25 +155,16 @@ impl Sides {
         there: Option<RemoteState>,
         known: Option<&Record>,
     ) -> Result<Outcome, StepError> {
-        let Local { location, state, stamp } = here;
+        let (kept, size) = (here.state.kept, here.stamp.size);
         // An older time suggests a file from a backup, and the server may have the only newer copy.
-        if there.as_ref().is_some_and(|there| state.kept.mtime < there.state.kept.mtime) {
+        if there.as_ref().is_some_and(|there| kept.mtime < there.state.kept.mtime) {
             self.keep_remote_version(path).await?;
         }
         let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
         let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
-        let kept = state.kept;
         let if_version = Some(version).filter(|_| !planted(Fault::SyncUploadUnconditional));
-        let header = Header { mode: kept.mode, mtime: kept.mtime, if_version, empty };
-        let (pieces, read) = mpsc::channel(PIECES_AHEAD);
-        let reading = self.host.blocking(async move {
-            let sum = content::read(&location, &stamp, Some(pieces)).await;
-            (sum, location)
-        });
-        let sent = self.client.store(&self.remote_path(path), header, read).await;
-        let (sum, location) = reading.await;
-        // Report a local error first: it is the cause of an incomplete upload.
-        let checksum = sum?;
+        let header = Header { size, mode: kept.mode, mtime: kept.mtime, if_version, empty };
+        let (mut here, checksum, sent) = Box::pin(self.send(path, here, header)).await?;
         let entry = match sent {
             Ok(entry) => entry,
             Err(error) => return self.create_failed(path, error).await,
@@ -238,14 +173,13 @@ impl Sides {
             return Err(StepError::Changed);
         }
         let made = stored(&entry)?;
-        let thing = EntryContent::File { size: stamp.size, checksum: Some(checksum) };
+        here.state.thing = EntryContent::File { size, checksum: Some(checksum) };
         // An existing file keeps its mode and extended attributes, which are then compared with the
         // last synchronized state. A new file has no extended attributes.
         let before = known.map(|known| known.stored.state.kept);
         let mode = before.map_or(made.state.kept.mode, |before| before.mode);
         let xattrs = before.filter(|_| !is_new).map_or(0, |before| before.xattrs);
         let has_xattrs = xattrs != 0 || kept.xattrs != 0 || entry.attr.has_xattrs;
-        let here = Local { location, state: State { thing, kept }, stamp };
         self.record_synchronized(
             path,
             &here,
@@ -255,6 +189,35 @@ impl Sides {
         match mode == kept.mode && made.state.kept == kept && !has_xattrs {
             true => Ok(Outcome::Synchronized),
             false => Ok(Outcome::Again { last: false }),
+        }
+    }
+
+    /// Uploads a file, and resumes for as long as that makes progress. Returns the file, its
+    /// checksum and the server's reply.
+    async fn send(
+        &self,
+        path: &[u8],
+        mut here: Local,
+        header: Header,
+    ) -> Result<(Local, u128, dfs_core::Result<Entry>), StepError> {
+        let retries = Retries::default();
+        loop {
+            let (pieces, read) = mpsc::channel(PIECES_AHEAD);
+            let reading = self.host.blocking(async move {
+                (content::read(&here.location, here.expected(), Some(pieces)).await, here)
+            });
+            let sent = self.client.store(&self.remote_path(path), header, read, &retries).await;
+            let sum;
+            (sum, here) = reading.await;
+            // Report a local error first: it is the cause of an incomplete upload.
+            let checksum = sum?;
+            match sent {
+                // A restored server may have reused the version that the upload is to replace.
+                Err(error) if retries.has_begun() && retries.again(&error).await => {
+                    self.guard_server().await?;
+                }
+                sent => return Ok((here, checksum, sent)),
+            }
         }
     }
 

@@ -1,12 +1,13 @@
 //! Receives the changes of both sides and schedules the paths to synchronize, several at a time.
 
 mod changes;
+mod dispatch;
 
 use super::deletions::DeletionGuard;
 use super::error::{Refusal, StepError};
 use super::report::Report;
 use super::sides::Sides;
-use super::step::{Outcome, StepContext, sync_path};
+use super::step::Outcome;
 use super::watcher::{LocalWatcher, Scan};
 use crate::failure::{Failure, Result};
 use crate::path::split;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Maximum number of paths in flight.
+/// Maximum number of steps and batches in flight.
 const CONCURRENCY_MAX: usize = 8;
 /// Delay before retrying a rename whose source or destination has a step in flight.
 const RENAME_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -48,7 +49,12 @@ struct Attempts {
     since: BootTime,
     /// The steps that count for the backoff.
     tries: u32,
+    /// It has only waited for the server so far, and so may still be part of a batch.
+    may_batch: bool,
 }
+
+/// The paths of a step or a batch, with their outcomes.
+type Outcomes = Vec<(Vec<u8>, std::result::Result<Outcome, StepError>)>;
 
 /// The scheduler: the known state of both sides and the pending work.
 pub struct Engine {
@@ -56,7 +62,7 @@ pub struct Engine {
     pub sides: Arc<Sides>,
     watcher: Arc<LocalWatcher>,
     queue: Queue,
-    tasks: JoinSet<(Vec<u8>, std::result::Result<Outcome, StepError>)>,
+    tasks: JoinSet<Outcomes>,
     scans: JoinSet<(Vec<u8>, Scan)>,
     /// The pending deletions.
     pub deletions: DeletionGuard,
@@ -212,16 +218,8 @@ impl Engine {
                 self.queue.add(&path, now, last);
             }
         }
-        while self.tasks.len() < CONCURRENCY_MAX
-            && now >= self.paused_until
-            && let Some((path, last)) = self.queue.begin(now)
-        {
-            let turn = StepContext { last, remove: self.deletions.may_remove(&path) };
-            let sides = self.sides.clone();
-            self.tasks.spawn(async move {
-                let outcome = Box::pin(sync_path(&sides, &path, turn)).await;
-                (path, outcome)
-            });
+        if now >= self.paused_until {
+            self.dispatch(now);
         }
         Ok(())
     }
@@ -235,8 +233,8 @@ impl Engine {
             due.into_iter().chain(retry).chain([self.deletions.pause()]).min().unwrap_or_default();
         tokio::select! {
             Some(ended) = self.tasks.join_next() => {
-                let (path, outcome) = joined(ended);
-                self.handle_outcome(path, outcome)
+                let mut outcomes = joined(ended).into_iter();
+                outcomes.try_for_each(|(path, outcome)| self.handle_outcome(path, outcome))
             }
             Some(ended) = self.scans.join_next() => {
                 let (from, below) = joined(ended);
@@ -266,8 +264,9 @@ impl Engine {
         if outcome.is_ok() && self.is_watching {
             self.unreachable_since = None;
         }
-        let first = Attempts { steps: 0, since: now, tries: 0 };
+        let first = Attempts { steps: 0, since: now, tries: 0, may_batch: true };
         let mut attempts = self.attempts.remove(&path).unwrap_or(first);
+        attempts.may_batch &= matches!(outcome, Err(StepError::Unreachable));
         let has_problem_below = |all: &BTreeMap<_, _>| all.range(below(&path)).next().is_some();
         let is_hopeless = self.deletions.once
             && attempts.steps >= STEPS_MAX
@@ -404,7 +403,7 @@ impl Engine {
         self.tasks.spawn(async move {
             let renamed =
                 sides.with_access(&[&from, &path], || sides.rename(&from, &path, follow)).await;
-            (path, renamed.map(|()| Outcome::Again { last: false }))
+            vec![(path, renamed.map(|()| Outcome::Again { last: false }))]
         });
     }
 
@@ -412,9 +411,13 @@ impl Engine {
     pub fn enqueue(&mut self, path: &[u8], due: BootTime) {
         if !path.is_empty() && !self.sides.ignore.has_any_kind(path) {
             self.queue.add(path, due, false);
-            if self.follow_until.is_none() {
-                self.initial.insert(path.to_vec());
-            }
+            self.note_initial(path);
+        }
+    }
+
+    fn note_initial(&mut self, path: &[u8]) {
+        if self.follow_until.is_none() {
+            self.initial.insert(path.to_vec());
         }
     }
 

@@ -1,6 +1,6 @@
 //! What a sync needs from its machine besides files and clocks. The simulator replaces it.
 
-use crate::client::Client;
+use crate::client::{Bandwidth, Client};
 use crate::failure::{Result, joined};
 use dfs_client::config::Dialer;
 use dfs_threads::Threads;
@@ -41,10 +41,10 @@ impl dyn Host {
         async move { joined(running.await) }
     }
 
-    pub(super) async fn connect(&self, server: &str) -> Result<Client> {
+    pub(super) async fn connect(&self, server: &str, limit: Bandwidth) -> Result<Client> {
         match self.dialer() {
             Some(dialer) => Client::connect_with(dialer, &self.name()).await,
-            None => Client::connect(server, "sync").await,
+            None => Client::connect_limited(server, "sync", limit).await,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The ignore rules: paths that sync leaves untouched on both sides.
 //!
 //! The local rule file and the server's both apply. They differ only until the file itself is
-//! synchronized, which is when a new machine or a fresh edit needs the rules most.
+//! synchronized, which is when a new machine or a fresh edit needs the rules most. A third file has
+//! the rules of this machine, and is never synchronized.
 
 use super::journal::CONFLICT;
 use super::local_fs::{Root, Stamp, WORK_DIR, is_absent};
@@ -15,6 +16,8 @@ use std::path::PathBuf;
 
 /// The rule file, at the top of the directory.
 pub const FILE: &str = ".dfsignore";
+/// The rule file of this machine, next to it.
+const MACHINE_FILE: &str = ".dfsignore.local";
 /// The rule file of the server, in messages.
 pub const REMOTE_FILE: &str = ".dfsignore on the server";
 /// Largest rule file.
@@ -44,7 +47,11 @@ impl Ignore {
             Ok(set) => rules.sets.push(set),
             Err(failure) => (rules.error, rules.is_invalid_locally) = (Some(failure), true),
         }
-        rules.is_private = rules.has(FILE.as_bytes(), false);
+        match rules.read_file(root, MACHINE_FILE.as_ref()) {
+            Ok(set) => rules.sets.push(set),
+            Err(failure) => rules.error = rules.error.take().or(Some(failure)),
+        }
+        rules.is_private = rules.matches(FILE.as_bytes(), false);
         // Rules that lost a conflict keep protecting their files until the user edits the winner.
         let edited = rules.sources[0].1.map(|stamp| stamp.mtime);
         for name in conflict_copies(root) {
@@ -67,9 +74,9 @@ impl Ignore {
             false => Err(io::Error::other("is not a regular file")),
         });
         match read {
-            Ok(bytes) => parse(FILE, &bytes),
+            Ok(bytes) => parse(&name.to_string_lossy(), &bytes),
             Err(error) if is_absent(&error) => Ok(Gitignore::empty()),
-            Err(error) => Err(Failure::of_system(FILE, &error)),
+            Err(error) => Err(Failure::of_system(name.display(), &error)),
         }
     }
 
@@ -88,14 +95,17 @@ impl Ignore {
 
     /// Whether a path, or one of its parent directories, is ignored.
     pub fn has(&self, path: &[u8], is_dir: bool) -> bool {
-        if self.error.is_some() {
-            return path != FILE.as_bytes();
-        }
+        (self.error.is_some() && path != FILE.as_bytes())
+            || ((self.error.is_none() || self.is_private) && self.matches(path, is_dir))
+    }
+
+    fn matches(&self, path: &[u8], is_dir: bool) -> bool {
         let matches = |set: &Gitignore| {
             let mut steps = above(path).map(|dir| (dir, true)).chain([(path, is_dir)]);
             steps.any(|(path, is_dir)| set.matched(OsStr::from_bytes(path), is_dir).is_ignore())
         };
         path.split(|byte| *byte == b'/').any(|name| name.starts_with(WORK_DIR.as_bytes()))
+            || path == MACHINE_FILE.as_bytes()
             || self.sets.iter().any(matches)
     }
 

@@ -208,6 +208,13 @@ impl Journal {
         Ok(())
     }
 
+    /// Records several paths in one transaction.
+    pub fn set_all(&mut self, records: Vec<(Vec<u8>, Record)>) -> Result<()> {
+        self.run("BEGIN", params![])?;
+        records.into_iter().try_for_each(|(path, record)| self.set(&path, Some(record)))?;
+        self.run("COMMIT", params![])
+    }
+
     /// The paths that had one of these inode numbers.
     pub fn paths_of(&self, inodes: Inodes) -> Result<Vec<Vec<u8>>> {
         let number = |ino: Option<u64>| ino.unwrap_or_default() as i64;

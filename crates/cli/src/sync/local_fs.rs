@@ -116,6 +116,11 @@ impl Root {
         sync_dir(&self.dir)
     }
 
+    /// Makes all changes on its file system durable, which is cheaper than flushing many files.
+    pub fn sync_file_system(&self) -> io::Result<()> {
+        Ok(nix::unistd::syncfs(&self.dir)?)
+    }
+
     /// The location of one of its own entries.
     pub fn at(&self, name: &OsStr) -> PathBuf {
         proc_path(&self.dir, name)

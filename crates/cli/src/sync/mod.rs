@@ -2,13 +2,15 @@
 //!
 //! `dfs_core::sync` decides what to do with a path. `local_fs`, `watcher` and `content` access the
 //! local directory, `remote_watch` follows the server, and `journal` records the last common state.
-//! `step`, `copy` and `replacement` synchronize one path; `engine` schedules them, and `deletions`
-//! holds back mass deletions. `reconcile` validates the journal before each run, and `guard` ends a
-//! run whose assumptions no longer hold. No data is lost: each version is current, was replaced or
-//! deleted on purpose, or is in a conflict copy. `retention` keeps the replaced and deleted local
-//! files.
+//! `step`, `copy` and `replacement` synchronize one path, and `batch` many new small files. `engine`
+//! schedules them, and `deletions` holds back mass deletions. `reconcile` validates the journal
+//! before each run, and `guard` ends a run whose assumptions no longer hold. No data is lost: each
+//! version is current, was replaced or deleted on purpose, or is in a conflict copy. `retention`
+//! keeps the replaced and deleted local files.
 
 mod access;
+mod batch;
+mod conflict;
 mod content;
 mod copy;
 mod daemon;
@@ -23,6 +25,7 @@ mod journal;
 mod local_fs;
 mod log;
 mod preview;
+mod receive;
 mod reconcile;
 mod remote_watch;
 mod rename;
@@ -40,11 +43,13 @@ mod submounts;
 mod watcher;
 mod workdir;
 
+use crate::client::Bandwidth;
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::source::{Named, Source};
 use clap::Args;
 pub use daemon::Daemon;
+use dfs_core::sync::Direction;
 pub use host::{Host, NextEvents};
 use journal::Journal;
 use report::Answer;
@@ -63,6 +68,11 @@ pub struct Sync {
     /// Directory on the server [default: the one used last time, or the base of relative paths]
     #[arg(long, value_name = "PATH")]
     pub remote: Option<OsString>,
+    /// both; upload: never change DIR; download: never change the server [default: as last time]
+    #[arg(long, value_name = "DIRECTION", value_parser = direction)]
+    pub direction: Option<Direction>,
+    #[command(flatten)]
+    pub bandwidth: Bandwidth,
     /// Exit when both sides are synchronized
     #[arg(long)]
     pub once: bool,
@@ -94,6 +104,10 @@ pub struct Sync {
     /// Disk space limit for kept files, such as 5G [default: a tenth of the file system]
     #[arg(long, value_name = "SIZE", value_parser = crate::text::bytes)]
     pub keep_size: Option<u64>,
+}
+
+fn direction(typed: &str) -> std::result::Result<Direction, &'static str> {
+    Direction::named(typed).ok_or("expected both, upload or download")
 }
 
 impl Sync {
@@ -168,8 +182,12 @@ fn check_same_remote(
     if let Some((_, server)) = other.filter(|_| named != Named::Nothing) {
         return refuse(format!("--server {server}"));
     }
-    let recorded =
-        local_fs::Root::open(&state_dir.dir).ok().and_then(|root| workdir::remote(&root));
+    let root = local_fs::Root::open(&state_dir.dir).ok();
+    let running = root.as_ref().and_then(|root| workdir::direction(root).ok());
+    if let Some(running) = running.filter(|its| args.direction.is_some_and(|new| new != *its)) {
+        return refuse(format!("--direction {}", running.name()));
+    }
+    let recorded = root.and_then(|root| workdir::remote(&root));
     let wanted =
         args.remote.as_ref().map(|path| TreePath::new(&source.here, path.as_encoded_bytes()));
     match recorded.zip(wanted) {

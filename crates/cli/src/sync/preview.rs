@@ -3,14 +3,16 @@
 use super::error::{Refusal, StepError};
 use super::reconcile::{RemoteTree, remote_tree};
 use super::sides::Sides;
+use super::step::diverged;
 use super::watcher;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::Output;
 use crate::text;
 use dfs_core::BootTime;
-use dfs_core::sync::{DeletionBurst, EntryContent, Follow, Step, above};
+use dfs_core::sync::{DeletionBurst, Direction, EntryContent, Follow, OneWay, Step, above};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Attempts to examine a path that is being changed.
 const ATTEMPTS: usize = 10;
@@ -46,7 +48,7 @@ pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
         if is_renamed || above(path).any(|dir| renamed.contains(dir)) {
             continue;
         }
-        if let Some(action) = action(plan) {
+        if let Some(action) = action(plan, sides.direction) {
             output.line(&format!("{}: would be {action}", text::safe(path)))?;
         }
         let journal = sides.journal();
@@ -87,11 +89,18 @@ async fn paths(sides: &Sides, errors: &mut ErrorReporter) -> Result<BTreeSet<Vec
 
 async fn plan(sides: &Arc<Sides>, path: &[u8]) -> Result<Plan, StepError> {
     for _ in 0..ATTEMPTS {
-        match Box::pin(sides.examine(path)).await {
-            Ok(found) => {
-                let rename = found.origin.map(|(from, follow)| Plan::Rename(from, follow));
-                return Ok(rename.unwrap_or(Plan::Step(found.step)));
-            }
+        match Box::pin(sides.examine(path, Duration::ZERO)).await {
+            Ok(found) => match (found.origin, found.action) {
+                (Some((from, follow)), _) => return Ok(Plan::Rename(from, follow)),
+                (None, OneWay::Step(step)) => return Ok(Plan::Step(step)),
+                (None, OneWay::Diverged) => {
+                    return Err(StepError::Refused(diverged(sides.direction)));
+                }
+                (None, OneWay::Forget) if found.record.is_none() => {
+                    return Ok(Plan::Step(Step::Nothing));
+                }
+                (None, OneWay::Forget) => sides.journal().set(path, None)?,
+            },
             Err(StepError::Wait(pause)) => tokio::time::sleep(pause).await,
             Err(StepError::Changed) => {}
             Err(error) => return Err(error),
@@ -100,7 +109,7 @@ async fn plan(sides: &Arc<Sides>, path: &[u8]) -> Result<Plan, StepError> {
     Err(StepError::Refused(Refusal::Rule("it keeps changing")))
 }
 
-fn action(plan: &Plan) -> Option<String> {
+fn action(plan: &Plan, direction: Direction) -> Option<String> {
     let action = match plan {
         Plan::Rename(_, Follow::Neither) => return None,
         Plan::Rename(from, follow) => {
@@ -113,6 +122,9 @@ fn action(plan: &Plan) -> Option<String> {
         Plan::Step(Step::Store) => "uploaded",
         Plan::Step(Step::DeleteHere) => "deleted locally",
         Plan::Step(Step::DeleteThere) => "deleted on the server",
+        Plan::Step(Step::Conflict) if direction == Direction::Upload => {
+            "uploaded, with the server's version as a conflict copy"
+        }
         Plan::Step(Step::Conflict) => "downloaded, with the local version as a conflict copy",
     };
     Some(action.to_owned())

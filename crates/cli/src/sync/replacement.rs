@@ -2,6 +2,7 @@
 //! atomically. It then joins the kept files if it is unchanged, and becomes a conflict copy if not.
 //! The journal records the private name beforehand, so a crash in between loses nothing.
 
+use super::conflict::ATTEMPTS;
 use super::error::StepError;
 use super::journal::Replacement;
 use super::local_fs::{Location, Stamp, exchange, rename_new};
@@ -10,7 +11,6 @@ use super::sides::Sides;
 use super::workdir::{self, TEMPORARY};
 use crate::failure::Result as Done;
 use crate::path::split;
-use crate::text;
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
 use std::io;
@@ -20,8 +20,6 @@ use std::path::Path;
 const PRIVATE_PREFIX: &str = "left-";
 /// The path used for a file whose original path is unknown.
 const LOST: &[u8] = b"recovered";
-/// Maximum number of names to try for a conflict copy.
-const ATTEMPTS: usize = 1000;
 
 impl Sides {
     /// Installs a new file in place of `expected`, or of nothing. Fails with `Changed` otherwise.
@@ -132,31 +130,6 @@ impl Sides {
     /// Uses the top directory if the former one is read-only or otherwise unusable.
     fn copy_from_work_directory(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, StepError> {
         self.rename_to_copy(from, path).or_else(|_| self.rename_to_copy(from, split(path).1))
-    }
-
-    /// Renames a local entry to a conflict copy of `path`, and returns the new path.
-    pub fn rename_to_copy(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, StepError> {
-        for attempt in 0..ATTEMPTS {
-            let mut copy = self.copy_of(path, attempt);
-            let location = match self.root.locate(&copy)? {
-                Some(location) => location,
-                // Its directory is gone, so use the top directory.
-                None => {
-                    copy = split(&copy).1.to_vec();
-                    self.root.locate(&copy)?.ok_or(StepError::Changed)?
-                }
-            };
-            match rename_new(from, &location.at()) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error.into()),
-                Ok(()) => {
-                    let event = format!("conflict; the local version is now {}", text::safe(&copy));
-                    self.log.event(path, &event);
-                    return Ok(copy);
-                }
-            }
-        }
-        Err(StepError::Changed)
     }
 
     /// Cleans up after a crash: finishes holds, removes partial downloads, and turns files with an

@@ -17,6 +17,8 @@ const OVERHEAD_BYTES: u64 = 4096;
 /// Without `--keep-size`, the area may take the size of the file system divided by this.
 const DISK_DIVISOR: u64 = 10;
 const DAY_SECONDS: i64 = 86_400;
+/// A path with more kept versions than this is the first to lose some when space is short.
+const VERSIONS_MANY: usize = 10;
 /// The path of a file whose description was lost.
 const UNKNOWN: &str = "recovered";
 
@@ -128,39 +130,59 @@ impl Retention {
         Some(file)
     }
 
-    /// Removes the oldest files until the limits hold, except those that a program has open or has
-    /// written. Returns the files that had to go early because of the size limit.
+    /// Removes files until the limits hold, except those that a program has open or has written.
+    /// Returns the files that had to go early because of the size limit.
     pub fn expire(&mut self, limits: Limits) -> io::Result<Vec<KeptFile>> {
         let bytes_max = match limits.bytes {
             Some(bytes) => bytes,
             None => self.root.disk_bytes()?.map_or(u64::MAX, |bytes| bytes / DISK_DIVISOR),
         };
         let oldest = now().seconds - i64::from(limits.days) * DAY_SECONDS;
-        let (mut open, mut early, mut from) = (None, Vec::new(), 0);
-        while let Some((&id, file)) = self.files.range(from..).next() {
-            let is_old = file.seconds <= oldest;
-            if !is_old && self.disk_bytes <= bytes_max {
-                break;
-            }
-            from = id + 1;
-            let open = open.get_or_insert_with(open_files);
-            let meta = self.at(id).symlink_metadata();
-            if meta.is_ok_and(|meta| open.contains(&(meta.dev(), meta.ino())))
-                || self.was_written(id)
-            {
-                continue;
-            }
-            match std::fs::remove_file(self.at(id)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => early.extend(self.forget(id).filter(|_| !is_old)),
+        let (mut open, mut early) = (None, Vec::new());
+        let old = self.files.iter().take_while(|(_, file)| file.seconds <= oldest);
+        for id in old.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove(id, &mut open)?;
+        }
+        if self.disk_bytes > bytes_max {
+            for id in self.by_priority() {
+                if self.disk_bytes > bytes_max {
+                    early.extend(self.remove(id, &mut open)?);
+                }
             }
         }
         Ok(early)
     }
+
+    /// All files in the order in which they give way: oldest first, but before them the middle
+    /// versions of paths that have many. Otherwise a growing log would displace all other files.
+    fn by_priority(&self) -> Vec<u64> {
+        let mut versions = BTreeMap::<&[u8], Vec<u64>>::new();
+        self.files.iter().for_each(|(id, file)| versions.entry(&file.path).or_default().push(*id));
+        let many = versions.values().filter(|ids| ids.len() > VERSIONS_MANY);
+        let middle: HashSet<_> = many.flat_map(|ids| &ids[1..=ids.len() - VERSIONS_MANY]).collect();
+        let mut all: Vec<u64> = self.files.keys().copied().collect();
+        all.sort_by_key(|id| !middle.contains(id));
+        all
+    }
+
+    /// Removes a file unless it is in use. `open` caches the open files.
+    fn remove(&mut self, id: u64, open: &mut Option<OpenFiles>) -> io::Result<Option<KeptFile>> {
+        let (open, meta) = (open.get_or_insert_with(open_files), self.at(id).symlink_metadata());
+        if meta.is_ok_and(|meta| open.contains(&(meta.dev(), meta.ino()))) || self.was_written(id) {
+            return Ok(None);
+        }
+        match std::fs::remove_file(self.at(id)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(self.forget(id)),
+        }
+    }
 }
 
-/// The device and inode numbers of the kept files that visible processes have open.
-fn open_files() -> HashSet<(u64, u64)> {
+/// Device and inode numbers.
+type OpenFiles = HashSet<(u64, u64)>;
+
+/// The kept files that visible processes have open.
+fn open_files() -> OpenFiles {
     let entries = |dir: PathBuf| dir.read_dir().into_iter().flatten().flatten();
     let descriptors =
         entries("/proc".into()).flat_map(|process| entries(process.path().join("fd")));

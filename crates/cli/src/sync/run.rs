@@ -11,6 +11,7 @@ use super::sides::{QUIET, Sides};
 use super::start::Start;
 use super::state_dir::StateDir;
 use super::watcher::{LocalEvent, LocalWatcher};
+use super::workdir;
 use crate::client::WatchUpdate;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::source::Source;
@@ -122,6 +123,7 @@ impl Run<'_> {
                 self.engine.rescue_all_late_writes();
                 if self.engine.is_done() {
                     sides.guard_remote_rules().await?;
+                    workdir::remove_resumable(&sides.root);
                     return maintain(&sides, self.limits).await;
                 }
             }
@@ -162,6 +164,9 @@ impl Run<'_> {
         let is_due = self.checkpoint.is_empty() && self.checkpointed.elapsed() >= interval;
         if is_due && std::mem::take(&mut sides.journal().needs_checkpoint) {
             self.checkpointed = Instant::now();
+            if self.engine.is_done() {
+                workdir::remove_resumable(&sides.root);
+            }
             self.checkpoint.spawn(async move { Box::pin(maintain(&sides, limits)).await });
         }
     }

@@ -1,10 +1,10 @@
 //! The local and the remote side of a sync, and reading a path on either.
 
-use super::content;
+use super::content::{self, Expected};
 use super::error::{Refusal, StepError};
 use super::host::Host;
 use super::ignore::Ignore;
-use super::journal::{CONFLICT, Journal, Record};
+use super::journal::{CONFLICT, Journal};
 use super::local_fs::{Location, Root, Stamp, kind, now, with_suffix};
 use super::log::Log;
 use super::retention::Retention;
@@ -14,7 +14,8 @@ use crate::client::{Client, Entry};
 use crate::path::TreePath;
 use crate::xattrs;
 use dfs_core::attr::Kind;
-use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs};
+use dfs_core::sync::{Direction, EntryContent, RemoteState, State, SyncedAttrs};
+use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,10 @@ use std::time::Duration;
 /// A file changed this recently may still be being written. Longer than the file system's timestamp
 /// granularity, so that any later write changes the time.
 pub const QUIET: Duration = Duration::from_millis(200);
+/// A file that does not stop growing is uploaded after this long, and after a further second for
+/// each `GROWING_BYTES_PER_SECOND` of its size, because every upload reads all of it.
+const GROWING_DELAY: Duration = Duration::from_secs(4);
+const GROWING_BYTES_PER_SECOND: u64 = 20 << 20;
 
 /// The two sides and their last synchronized state.
 pub struct Sides {
@@ -37,6 +42,8 @@ pub struct Sides {
     pub remote_ino: u64,
     /// The ignore rules.
     pub ignore: Ignore,
+    /// The sides that may be changed.
+    pub direction: Direction,
     /// This machine.
     pub host: Arc<dyn Host>,
     /// The log of deletions.
@@ -78,6 +85,19 @@ pub struct Local {
     pub state: State,
     /// Its stamp when it was read.
     pub stamp: Stamp,
+    /// It is being appended to, and `state` describes the bytes that it had at the stamp.
+    pub is_growing: bool,
+}
+
+impl Local {
+    /// What another read of the file must find.
+    pub fn expected(&self) -> Expected {
+        let checksum = match self.state.thing {
+            EntryContent::File { checksum, .. } => checksum.filter(|_| self.is_growing),
+            _ => None,
+        };
+        Expected { stamp: self.stamp, may_grow: self.is_growing, checksum }
+    }
 }
 
 impl Sides {
@@ -85,7 +105,7 @@ impl Sides {
     pub fn new(
         (root, journal, retention): (Arc<Root>, Journal, Retention),
         Remote { client, path: remote, ino: remote_ino }: Remote,
-        (ignore, baseline): (Ignore, Baseline),
+        (ignore, baseline, direction): (Ignore, Baseline, Direction),
         host: Arc<dyn Host>,
         log: Log,
     ) -> Sides {
@@ -97,6 +117,7 @@ impl Sides {
             remote,
             remote_ino,
             ignore,
+            direction,
             host,
             log,
             mode_changes: tokio::sync::Mutex::default(),
@@ -156,12 +177,12 @@ impl Sides {
         Ok(Some(there))
     }
 
-    /// Reads the local entry. Computes a checksum only if `there` or the journal has a file of the
-    /// same size to compare it with.
+    /// Reads the local entry, which has not been synchronized for the time `unsettled`.
     pub async fn read_local(
-        self: &std::sync::Arc<Self>,
+        &self,
         path: &[u8],
         there: Option<&RemoteState>,
+        unsettled: Duration,
     ) -> Result<Option<Local>, StepError> {
         let Some(location) = self.root.locate(path)? else { return Ok(None) };
         let Some(meta) = location.meta()? else { return Ok(None) };
@@ -174,66 +195,98 @@ impl Sides {
         };
         let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
         let known = self.journal().get(path).cloned();
-        let thing = match kind {
-            Kind::Directory => EntryContent::Directory,
-            Kind::Symlink => {
+        let thing = match (kind, &known) {
+            (Kind::Directory, _) => EntryContent::Directory,
+            (Kind::Symlink, _) => {
                 EntryContent::Link(location.at().read_link()?.as_os_str().as_bytes().to_vec())
             }
-            _ => match &known {
-                Some(Record { stored, stamp: before }) if *before == stamp => {
-                    stored.state.thing.clone()
-                }
-                _ => {
-                    is_quiet(&stamp)?;
-                    let others = [there, known.as_ref().map(|known| &known.stored)];
-                    let has_size = |other: &&RemoteState| matches!(other.state.thing, EntryContent::File { size, .. } if size == stamp.size);
-                    let needed = others.iter().flatten().any(has_size);
-                    return self
-                        .with_checksum(
-                            location,
-                            State { thing: sized(&stamp), kept },
-                            stamp,
-                            needed,
-                        )
-                        .await;
-                }
-            },
+            (_, Some(known)) if known.stamp == stamp => known.stored.state.thing.clone(),
+            _ => {
+                let size = stamp.size;
+                let delay = GROWING_DELAY + Duration::from_secs(size / GROWING_BYTES_PER_SECOND);
+                let before = known.as_ref().map_or(0, |known| known.stamp.size);
+                let is_growing = unsettled >= delay && size > before;
+                let state = State { thing: EntryContent::File { size, checksum: None }, kept };
+                let others = [there, known.as_ref().map(|known| &known.stored)];
+                let local = Local { location, state, stamp, is_growing };
+                return Box::pin(self.read_changed(local, others)).await.map(Some);
+            }
         };
-        Ok(Some(Local { location, state: State { thing, kept }, stamp }))
+        Ok(Some(Local { location, state: State { thing, kept }, stamp, is_growing: false }))
     }
 
-    async fn with_checksum(
+    /// Adds the checksum of a changed file if it is growing, or if one of `others` has its size.
+    async fn read_changed(
         &self,
-        location: Location,
-        mut state: State,
-        stamp: Stamp,
-        needed: bool,
-    ) -> Result<Option<Local>, StepError> {
-        if !needed {
-            return Ok(Some(Local { location, state, stamp }));
+        local: Local,
+        others: [Option<&RemoteState>; 2],
+    ) -> Result<Local, StepError> {
+        let size = local.stamp.size;
+        let has_size = |other: &&RemoteState| matches!(other.state.thing, EntryContent::File { size: its, .. } if its == size);
+        if !local.is_growing {
+            is_quiet(&local.stamp)?;
+            if !others.iter().flatten().any(has_size) {
+                return Ok(local);
+            }
         }
         let counting = self.host.blocking(async move {
-            let sum = content::read(&location, &stamp, None).await;
-            (location, sum)
+            (content::read(&local.location, local.expected(), None).await, local)
         });
-        let (location, sum) = counting.await;
-        state.thing = EntryContent::File { size: stamp.size, checksum: Some(sum?) };
-        Ok(Some(Local { location, state, stamp }))
+        let (sum, mut local) = counting.await;
+        local.state.thing = EntryContent::File { size, checksum: Some(sum?) };
+        if local.is_growing {
+            // The second read must come late enough to notice a program that also rewrites data.
+            tokio::time::sleep(QUIET).await;
+        }
+        Ok(local)
+    }
+
+    /// Whether the server's entry matches the journal.
+    pub fn is_unchanged_remotely(&self, entry: &Entry) -> bool {
+        let journal = self.journal();
+        let (Some(record), Ok(there)) = (journal.get(&entry.path), stored(entry)) else {
+            return false;
+        };
+        let noted = &record.stored;
+        let may_hide_entries = entry.attr.kind == Kind::Directory
+            && entry.attr.size > 0
+            && journal.below(&entry.path).next().is_none();
+        (noted.version, noted.ino) == (there.version, there.ino)
+            && !may_hide_entries
+            && !entry.attr.has_xattrs
+            && noted.state.kept == there.state.kept
+            && is_same_kind(&noted.state.thing, &there.state.thing)
+    }
+
+    /// Whether a local file matches the journal.
+    pub fn is_unchanged_locally(&self, path: &[u8], meta: &Metadata) -> bool {
+        let stamp = Stamp::of(meta);
+        let (journal, Some(kind)) = (self.journal(), kind(meta)) else { return false };
+        let Some(record) = journal.get(path) else { return false };
+        // A change of the extended attributes would have changed the ctime.
+        let xattrs = record.stored.state.kept.xattrs;
+        let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
+        let is_same = match record.stored.state.thing {
+            EntryContent::Directory => meta.is_dir(),
+            _ => record.stamp == stamp,
+        };
+        is_same && kept == record.stored.state.kept
     }
 }
 
+/// Whether two entries have the same type and, for links, the same target.
+fn is_same_kind(one: &EntryContent, other: &EntryContent) -> bool {
+    matches!((one, other), (EntryContent::File { .. }, EntryContent::File { .. })) || one == other
+}
+
 /// Fails with `Wait` if the file changed within `QUIET`.
-fn is_quiet(stamp: &Stamp) -> Result<(), StepError> {
+pub fn is_quiet(stamp: &Stamp) -> Result<(), StepError> {
     let age = now().as_nanos() - stamp.ctime.as_nanos();
     // A time in the future comes from a wrong clock.
     match age >= 0 && age < QUIET.as_nanos() as i128 {
         true => Err(StepError::Wait(QUIET)),
         false => Ok(()),
     }
-}
-
-fn sized(stamp: &Stamp) -> EntryContent {
-    EntryContent::File { size: stamp.size, checksum: None }
 }
 
 /// Converts a server entry, without its extended attributes.

@@ -22,6 +22,7 @@ use crate::path::TreePath;
 use crate::source::Source;
 use crate::sync::Sync;
 use crate::text;
+use dfs_core::sync::Direction;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -40,6 +41,7 @@ pub struct Start<'a> {
     source: &'a Source,
     args: &'a Sync,
     remote: TreePath,
+    direction: Direction,
     state_dir: PathBuf,
     root: Arc<Root>,
     host: Arc<dyn Host>,
@@ -70,6 +72,7 @@ impl<'a> Start<'a> {
         let (host, log) = (state_dir.host.clone(), Log::new(folder, state_dir.host.clone()));
         Ok(Start {
             remote,
+            direction: args.direction.map_or_else(|| workdir::direction(&root), Ok)?,
             source,
             args,
             state_dir: folder.to_owned(),
@@ -127,7 +130,7 @@ impl<'a> Start<'a> {
         let sides = Sides::new(
             (root, journal, retention),
             remote,
-            (ignore, baseline),
+            (ignore, baseline, self.direction),
             self.host.clone(),
             log,
         );
@@ -173,6 +176,7 @@ impl<'a> Start<'a> {
         workdir::create(&root).map_err(failure)?;
         self.lock_work_directory()?;
         workdir::probe(&root)?;
+        workdir::write_direction(&root, self.direction).map_err(failure)?;
         // The dropped records must be gone for good before the evidence of a rollback is.
         journal.set_durably(&[(ROOT, &root.identity())])?;
         let mark = match journal.value(MARK)? {
@@ -204,13 +208,16 @@ impl<'a> Start<'a> {
         &self,
         reconciler: &mut Reconciler<'_>,
     ) -> Result<(Remote, Ignore, ServerState), StepError> {
-        let client = match self.host.connect(&self.source.server).await {
+        let client = match self.host.connect(&self.source.server, self.args.bandwidth).await {
             Err(_) if self.is_daemon() => return Err(StepError::Unreachable),
             client => client?,
         };
         let path = self.remote.clone();
         let mut found = client.lookup(&path).await?;
         let state = reconciler.server(&client, &path, found.as_ref()).await?;
+        if found.is_none() && self.direction == Direction::Download {
+            return Err(Failure::new(&path, "no such directory on the server").into());
+        }
         if found.is_none() && !self.args.dry_run {
             found = Some(self.create_remote(&client).await?);
         }

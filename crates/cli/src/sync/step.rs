@@ -8,11 +8,14 @@ use super::sides::{Local, Sides};
 use crate::path::{TreePath, split};
 use crate::xattrs::{self, Xattrs};
 use dfs_core::attr::Kind;
-use dfs_core::sync::{EntryContent, Follow, RemoteState, State, Step, SyncedAttrs, above};
+use dfs_core::sync::{
+    Direction, EntryContent, Follow, OneWay, RemoteState, State, Step, SyncedAttrs, above,
+};
 use dfs_core::time::Timestamp;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The permissions that the owner needs to add and remove directory entries.
 pub const OWNER_ACCESS: u32 = 0o700;
@@ -37,7 +40,7 @@ pub enum Outcome {
     /// One side deleted the path and the other changed it, so it is to be restored. Rename
     /// detection runs first.
     Restore,
-    /// The local entry became a conflict copy at this path, which must be examined too.
+    /// An entry became a conflict copy at this path, which must be examined too.
     Copied(Vec<u8>),
     /// The entry was renamed from this path, and the other side must follow.
     Renamed(Vec<u8>, Follow),
@@ -50,6 +53,8 @@ pub struct StepContext {
     pub last: bool,
     /// The path may be deleted or restored.
     pub remove: bool,
+    /// The time since the first step that did not synchronize the path.
+    pub unsettled: Duration,
 }
 
 /// Executes the next step for a path.
@@ -63,10 +68,11 @@ pub async fn sync_path(
 
 /// Runs the checks that a decision needs before it is executed.
 async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<(), StepError> {
-    if found.step != Step::Nothing {
+    let OneWay::Step(step) = found.action else { return sides.guard_local() };
+    if step != Step::Nothing {
         sides.guard_local()?;
     }
-    let follows_server = match found.step {
+    let follows_server = match step {
         Step::DeleteHere => turn.remove,
         Step::Fetch | Step::Keep(_) => found.record.is_some(),
         _ => false,
@@ -74,19 +80,42 @@ async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<
     if follows_server {
         sides.guard_server().await?;
     }
-    if follows_server && found.step == Step::DeleteHere {
+    if follows_server && step == Step::DeleteHere {
         sides.guard_remote_rules().await?;
     }
     Ok(())
 }
 
 async fn advance(sides: &Arc<Sides>, path: &[u8], turn: StepContext) -> Result<Outcome, StepError> {
-    let found = sides.examine(path).await?;
+    let found = Box::pin(sides.examine(path, turn.unsettled)).await?;
     guard(sides, &found, turn).await?;
-    let Examination { local, remote, record, origin, step, was_compared } = found;
-    if let Some((from, follow)) = origin {
-        return Ok(Outcome::Renamed(from, follow));
+    match (&found.origin, found.action) {
+        (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
+        (None, OneWay::Step(step)) => execute(sides, path, (step, found), turn).await,
+        (None, OneWay::Diverged) => Err(StepError::Refused(diverged(sides.direction))),
+        (None, OneWay::Forget) if found.record.is_none() => Ok(Outcome::Synchronized),
+        (None, OneWay::Forget) => {
+            sides.journal().set(path, None)?;
+            Ok(Outcome::Again { last: false })
+        }
     }
+}
+
+/// The report about a file that the destination of a one-way sync has changed.
+pub fn diverged(direction: Direction) -> Refusal {
+    Refusal::Rule(match direction {
+        Direction::Upload => "was changed on the server; remove it there to upload it again",
+        _ => "was changed locally and is not uploaded; remove it to download it again",
+    })
+}
+
+async fn execute(
+    sides: &Arc<Sides>,
+    path: &[u8],
+    (step, found): (Step, Examination),
+    turn: StepContext,
+) -> Result<Outcome, StepError> {
+    let Examination { local, remote, record, was_compared, .. } = found;
     if let (true, Step::DeleteThere, Some(record), Some(remote)) =
         (was_compared, step, &record, &remote)
     {
@@ -145,7 +174,7 @@ async fn advance(sides: &Arc<Sides>, path: &[u8], turn: StepContext) -> Result<O
                 record.is_some_and(|record| record.stored.state.thing != EntryContent::Directory);
             Ok(Outcome::Remove { here: step == Step::DeleteHere, file })
         }
-        (Step::Conflict, Some(local), _) => sides.conflict(path, &local),
+        (Step::Conflict, Some(local), _) => sides.conflict(path, &local).await,
         _ => Err(StepError::Changed),
     }
 }
@@ -252,8 +281,8 @@ impl Sides {
         } else if let Err(error) = std::fs::remove_dir(here.location.at()) {
             let is_full = error.kind() == std::io::ErrorKind::DirectoryNotEmpty;
             return match is_full {
-                true if other => self.conflict(path, &here),
-                true if self.has_only_ignored(path)? => {
+                true if other => self.conflict(path, &here).await,
+                true if self.has_only_ignored(path)? || self.has_only_foreign(path) => {
                     self.journal().set(path, None)?;
                     Ok(Outcome::Synchronized)
                 }
@@ -309,7 +338,8 @@ impl Sides {
             };
             if page.entries.iter().any(is_synced) {
                 return match here {
-                    Some(here) => self.conflict(path, &here),
+                    Some(here) => self.conflict(path, &here).await,
+                    None if self.has_only_foreign(path) => break,
                     None if self.is_blocked_locally(path)? => Err(StepError::Blocked),
                     None => Err(StepError::NotEmpty),
                 };
@@ -341,10 +371,9 @@ impl Sides {
         Ok(false)
     }
 
-    /// Renames the local entry to a conflict copy, to make room for the server's.
-    fn conflict(&self, path: &[u8], here: &Local) -> Result<Outcome, StepError> {
-        let copy = self.rename_to_copy(&here.location.at(), path)?;
-        Ok(Outcome::Copied(copy))
+    /// Whether a one-way sync leaves all entries of a directory, because it has not put them there.
+    fn has_only_foreign(&self, path: &[u8]) -> bool {
+        self.direction != Direction::Both && self.journal().below(path).next().is_none()
     }
 
     /// Whether a local directory has entries, and each is ignored, special, or such a directory.

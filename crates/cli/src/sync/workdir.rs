@@ -6,6 +6,7 @@
 use super::local_fs::{Root, exchange, set_mtime};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
+use dfs_core::sync::Direction;
 use dfs_core::time::Timestamp;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -17,6 +18,10 @@ pub const MARK: &str = "mark";
 pub const GENERATION: &str = "generation";
 /// The file with the remote directory of the last run.
 const REMOTE: &str = "remote";
+/// The file with the direction of the last run; missing for both directions.
+const DIRECTION: &str = "direction";
+/// The prefix of the data of interrupted downloads, which stays until the sync is idle.
+pub const RESUMABLE: &str = "resume-";
 /// The subdirectory with deleted and replaced files.
 pub const KEPT: &str = "kept";
 /// The prefix of temporary files, which the next start removes.
@@ -73,6 +78,36 @@ pub fn write_remote(root: &Root, path: &TreePath) -> io::Result<()> {
     match remote(root) {
         Some(recorded) if recorded.absolute() == path.absolute() => Ok(()),
         _ => overwrite(root, REMOTE, &path.absolute()),
+    }
+}
+
+/// The direction of the last run. An unreadable record must not turn into both directions.
+pub fn direction(root: &Root) -> Result<Direction> {
+    let text = match std::fs::read_to_string(root.work_path(DIRECTION)) {
+        Err(error) if super::local_fs::is_absent(&error) => return Ok(Direction::Both),
+        text => text.unwrap_or_default(),
+    };
+    Direction::named(text.trim()).ok_or_else(|| {
+        Failure::new(crate::text::shown(&root.path), "the direction of the last run is unreadable")
+            .hint("give it with --direction")
+    })
+}
+
+/// Records the direction durably.
+pub fn write_direction(root: &Root, new: Direction) -> io::Result<()> {
+    match direction(root) {
+        Ok(recorded) if recorded == new => Ok(()),
+        _ => overwrite(root, DIRECTION, new.name().as_bytes()),
+    }
+}
+
+/// Removes the data of interrupted downloads. No download may be in flight.
+pub fn remove_resumable(root: &Root) {
+    let entries = root.work_path("").read_dir().into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(RESUMABLE))
+    {
+        // The next idle period tries again.
+        let _ = std::fs::remove_file(entry.path());
     }
 }
 

@@ -1,11 +1,12 @@
 //! `dfs get`: from the server to this machine.
 
 use super::attributes::{Attributes, owner};
-use super::partial::{self, set_attrs};
+use super::download::{self, attrs_to_copy};
+use super::partial::set_attrs;
 use super::replace::{PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, PIECES_AHEAD, joined, mtime, reading, receive};
-use crate::client::{Client, Entry, Filter};
+use super::{CopyPool, mtime, reading};
+use crate::client::{Bandwidth, Client, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
 use crate::path::{self, DestinationKind, TreePath};
@@ -13,7 +14,6 @@ use crate::progress::Progress;
 use crate::text;
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::sync::SyncedAttrs;
 use std::ffi::OsStr;
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File, Metadata, Permissions};
@@ -22,11 +22,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
 
 /// `dfs get`
 #[derive(Debug, Args)]
 pub struct Get {
+    #[command(flatten)]
+    pub bandwidth: Bandwidth,
     /// Use the state at this time: '10m ago', '2026-01-31 10:00'
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub at: Option<String>,
@@ -98,10 +99,11 @@ impl Plan {
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::replace(&mut self.errors, ErrorReporter::new()));
         for (from, to) in self.files.drain(..) {
-            pool.begin(file(client.clone(), from, to, progress.clone())).await?;
+            pool.begin(Box::pin(download::file(client.clone(), from, to, progress.clone())))
+                .await?;
         }
         for (from, to) in self.streams.drain(..) {
-            pool.begin(stream(client.clone(), from, to, progress.clone())).await?;
+            pool.begin(download::stream(client.clone(), from, to, progress.clone())).await?;
         }
         for known in self.up_to_date.drain(..) {
             pool.begin(complete(client.clone(), known)).await?;
@@ -279,34 +281,4 @@ async fn finish(client: &Client, Original { from, to, attr }: &Original) -> Resu
         set_attrs(&file, attrs_to_copy(attr)).and(given)
     });
     set.map_err(|error| Failure::of_local(to, &error)).and(read)
-}
-
-async fn file(client: Client, from: TreePath, to: PathBuf, progress: Progress) -> Result<()> {
-    let mut content = Box::pin(client.fetch(&from)).await?;
-    let kept = attrs_to_copy(&content.entry.attr);
-    let (others, read) = Attributes::read_remote(&client, &from, &content.entry.attr).await;
-    let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
-    let target = to.clone();
-    let write = move || partial::write(&target, (kept, &others), || arrived.blocking_recv());
-    let writing = tokio::task::spawn_blocking(write);
-    let received = receive(&mut content, pieces, &progress).await;
-    let written = joined(writing.await).map_err(|error| Failure::of_local(&to, &error));
-    received.and(written).and(read)
-}
-
-async fn stream(client: Client, from: TreePath, to: PathBuf, progress: Progress) -> Result<()> {
-    let mut content = Box::pin(client.fetch(&from)).await?;
-    let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
-    let target = to.clone();
-    let write = move || partial::write_stream(&target, || arrived.blocking_recv());
-    let writing = tokio::task::spawn_blocking(write);
-    let received = receive(&mut content, pieces, &progress).await;
-    let written = joined(writing.await).map_err(|error| Failure::of_local(&to, &error));
-    // The writer's error is the cause of an interrupted transfer, so it takes precedence.
-    written.and(received)
-}
-
-/// Drops the set-ID bits: a copy must not grant its owner's privileges to others.
-fn attrs_to_copy(attr: &Attr) -> SyncedAttrs {
-    SyncedAttrs { mode: attr.mode & 0o777, mtime: attr.mtime, xattrs: 0 }
 }

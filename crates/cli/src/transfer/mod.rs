@@ -5,6 +5,7 @@
 
 pub mod attributes;
 pub mod cp;
+mod download;
 pub mod get;
 pub mod partial;
 pub mod put;
@@ -107,15 +108,29 @@ pub async fn receive(
     to: mpsc::Sender<Piece>,
     progress: &Progress,
 ) -> Result<()> {
-    loop {
-        let piece = content.next().await?;
+    forward(content, to, progress).await.map_err(|error| content.failure(&error))
+}
+
+/// Like [`receive`], but returns the server's error.
+pub async fn forward(
+    content: &mut Content,
+    to: mpsc::Sender<Piece>,
+    progress: &Progress,
+) -> dfs_core::Result<()> {
+    let mut progress = progress.attempt();
+    let received = loop {
+        let piece = match content.piece().await {
+            Ok(piece) => piece,
+            Err(error) => break Err(error),
+        };
         let is_last = piece == Piece::End;
-        let len = piece.length();
+        progress.add(piece.length());
         if to.send(piece).await.is_err() || is_last {
-            return Ok(());
+            break Ok(());
         }
-        progress.add(len);
-    }
+    };
+    progress.end(received.is_ok());
+    received
 }
 
 /// The modification time of a local file.

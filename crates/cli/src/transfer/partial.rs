@@ -1,7 +1,7 @@
 //! Writes a downloaded file under a temporary name, and renames it once it is complete.
 
 use super::attributes::Attributes;
-use crate::client::Piece;
+use crate::client::{DELTA_MIN, Piece};
 use dfs_core::sync::SyncedAttrs;
 use dfs_core::time::Timestamp;
 use std::fs::{File, FileTimes, OpenOptions, Permissions};
@@ -28,7 +28,8 @@ fn system_time(t: Timestamp) -> io::Result<SystemTime> {
 }
 
 /// A download under a temporary name in its target directory. It is removed if dropped unfinished.
-struct PartialFile {
+#[derive(Debug)]
+pub struct PartialFile {
     file: File,
     temporary: PathBuf,
     size: u64,
@@ -42,6 +43,14 @@ impl PartialFile {
         let temporary = target.with_file_name(name);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         Ok(PartialFile { file, temporary, size: 0 })
+    }
+
+    /// Leaves the data for the next download of `target`, if there is enough of it.
+    pub fn keep_for(self, target: &Path) {
+        if self.size >= DELTA_MIN {
+            // Otherwise the next download starts over.
+            let _ = std::fs::rename(&self.temporary, leftover(target));
+        }
     }
 
     fn end(self, target: &Path, kept: SyncedAttrs, others: &Attributes) -> io::Result<()> {
@@ -60,13 +69,20 @@ impl Drop for PartialFile {
     }
 }
 
+/// The file with the data of an interrupted download of `target`.
+pub fn leftover(target: &Path) -> PathBuf {
+    let name = crc32c::crc32c(target.file_name().unwrap_or_default().as_encoded_bytes());
+    target.with_file_name(format!(".dfs-get-{name:08x}.part"))
+}
+
 /// Writes a file from its pieces, replacing `target`. If they end before [`Piece::End`], nothing
-/// changes. After an error of [`Attributes::apply_local`], the file exists without those attributes.
+/// changes and the unfinished file is returned. After an error of [`Attributes::apply_local`], the
+/// file exists without those attributes.
 pub fn write(
     target: &Path,
     (kept, others): (SyncedAttrs, &Attributes),
     mut next: impl FnMut() -> Option<Piece>,
-) -> io::Result<()> {
+) -> io::Result<Option<PartialFile>> {
     let mut partial = PartialFile::create_for(target)?;
     while let Some(piece) = next() {
         match piece {
@@ -75,10 +91,10 @@ pub fn write(
                 partial.size += data.len() as u64;
             }
             Piece::Hole(len) => partial.size = partial.size.saturating_add(len),
-            Piece::End => return partial.end(target, kept, others),
+            Piece::End => return partial.end(target, kept, others).map(|()| None),
         }
     }
-    Ok(())
+    Ok(Some(partial))
 }
 
 /// Writes pieces into a device, a pipe or a file descriptor. A redirection with `>>` keeps its data.

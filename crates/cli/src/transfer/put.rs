@@ -7,10 +7,12 @@ use super::reading::Version;
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, PIECES_AHEAD, destination_kind, joined, mtime, reading};
-use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, with_grace_retries};
+use crate::client::{
+    Bandwidth, Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries,
+};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
-use crate::progress::Progress;
+use crate::progress::{Attempt, Progress};
 use crate::{mounts, text};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
@@ -27,6 +29,8 @@ use tokio::sync::mpsc;
 /// `dfs put`
 #[derive(Debug, Args)]
 pub struct Put {
+    #[command(flatten)]
+    pub bandwidth: Bandwidth,
     /// Local files and directories
     #[arg(required = true)]
     pub local: Vec<PathBuf>,
@@ -305,10 +309,13 @@ async fn content(
     to: &TreePath,
     progress: &Progress,
 ) -> Result<Attr> {
-    for _ in 0..READ_ATTEMPTS {
-        match with_grace_retries(|| upload(client, file.clone(), to, progress.clone())).await {
+    let (retries, mut reads) = (Retries::default(), 0);
+    while reads < READ_ATTEMPTS {
+        let attempt = || upload(client, file.clone(), to, progress.attempt(), &retries);
+        match with_grace_retries(attempt).await {
             Ok(Ok(Some(stored))) => return Ok(stored),
-            Ok(Ok(None)) => {}
+            Ok(Ok(None)) => reads += 1,
+            Err(error) if retries.again(&error).await => {}
             Ok(Err(error)) => return Err(Failure::of_local(from, &error)),
             Err(error) if error.code == dfs_core::Code::NotFound => {
                 return Err(Failure::of_server(to, &error).hint(MAKE_PARENTS));
@@ -324,7 +331,8 @@ async fn upload(
     client: &Client,
     file: Arc<File>,
     to: &TreePath,
-    progress: Progress,
+    mut progress: Attempt,
+    retries: &Retries,
 ) -> dfs_core::Result<io::Result<Option<Attr>>> {
     let same = file.clone();
     let version = match joined(tokio::task::spawn_blocking(move || Version::of(&same)).await) {
@@ -332,17 +340,21 @@ async fn upload(
         Err(error) => return Ok(Err(error)),
     };
     let mode = version.status.mode() & PERMISSIONS;
-    let header = Header { mode, mtime: mtime(&version.status), if_version: None, empty: None };
+    let (size, mtime) = (version.status.len(), mtime(&version.status));
+    let header = Header { size, mode, mtime, if_version: None, empty: None };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
     let reading = tokio::task::spawn_blocking(move || {
-        version.send(&file, |piece| {
+        let sent = version.send(&file, |piece| {
             progress.add(piece.length());
             pieces.blocking_send(piece).is_ok()
-        })
+        });
+        (sent, progress)
     });
-    let stored = client.store(to, header, read).await;
+    let stored = client.store(to, header, read, retries).await;
+    let (sent, progress) = joined(reading.await);
+    progress.end(stored.is_ok());
     // Report a local error first: it is the cause of an incomplete upload.
-    match joined(reading.await) {
+    match sent {
         Err(error) => Ok(Err(error)),
         Ok(false) => Ok(Ok(None)),
         Ok(true) => stored.map(|entry| Ok(Some(entry.attr))),

@@ -231,3 +231,17 @@ fn name_server_relays_what_the_client_cannot_transfer_directly() {
         assert!(cluster.has("copy", &bytes), "{rule:?}");
     }
 }
+
+#[test]
+fn changed_blocks_go_to_the_stores_of_a_secured_cluster() {
+    let (cluster, mut data) = (Cluster::start(3, true), crate::link::random(12 * MIB, 1));
+    for changed in [0, 5 * MIB, 12 * MIB - 1] {
+        data[changed as usize] ^= 1;
+        cluster.write("a", &data);
+        cluster.ok("put a /f");
+        cluster.ok("get /f b");
+        assert!(cluster.has("b", &data));
+    }
+    assert_eq!(cluster.stripes(), [1, 1, 1], "the unchanged data was stored once");
+    assert!(cluster.relayed()[1] == 0);
+}

@@ -12,6 +12,7 @@ mod direct;
 mod files;
 mod firewall;
 mod insight;
+mod link;
 mod locks;
 mod login;
 mod manual;
@@ -19,6 +20,7 @@ mod mistakes;
 mod recovered;
 mod reference;
 mod sync;
+mod transfers;
 mod world;
 
 use std::net::TcpListener;

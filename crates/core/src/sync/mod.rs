@@ -6,6 +6,7 @@
 //! removed.
 
 mod burst;
+mod direction;
 mod history;
 mod queue;
 mod rename;
@@ -13,6 +14,7 @@ mod rename;
 mod tests;
 
 pub use burst::{DELETIONS_ALWAYS_ALLOWED, DeletionBurst};
+pub use direction::{Direction, OneWay};
 pub use history::{Comparison, Continuity, Watermark, distrusted};
 pub use queue::{Queue, above, below, is_below};
 pub use rename::{Follow, Inodes, follow};

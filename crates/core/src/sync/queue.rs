@@ -3,6 +3,7 @@
 
 use crate::time::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The waiting and in-flight paths.
 #[derive(Debug, Default)]
@@ -21,13 +22,25 @@ struct Wait {
     due: BootTime,
     /// Process it after all paths below it.
     last: bool,
+    /// The time beyond which it cannot be postponed, once it has been.
+    latest: Option<BootTime>,
 }
 
 impl Queue {
     /// Schedules a path for `due`, even if it is already waiting or in flight. `last`: process it
     /// after all paths below it.
     pub fn add(&mut self, path: &[u8], due: BootTime, last: bool) {
-        let wait = Wait { due, last };
+        self.insert(path, Wait { due, last, latest: None });
+    }
+
+    /// Like [`add`](Queue::add), but repeated calls delay a path by at most `max`.
+    pub fn postpone(&mut self, path: &[u8], due: BootTime, max: Duration) {
+        let latest = self.waiting.get(path).and_then(|wait| wait.latest).unwrap_or(due + max);
+        self.insert(path, Wait { due: due.min(latest), last: false, latest: Some(latest) });
+    }
+
+    fn insert(&mut self, path: &[u8], wait: Wait) {
+        let Wait { due, last, .. } = wait;
         if let Some(again) = self.in_flight.get_mut(path) {
             *again = Some(wait);
             return;
@@ -145,7 +158,6 @@ pub fn below(dir: &[u8]) -> std::ops::Range<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     const NOW: BootTime = BootTime(Duration::ZERO);
 
@@ -222,6 +234,15 @@ mod tests {
         assert_eq!((next(&mut queue).as_str(), queue.len()), ("", 1));
         queue.done(b"a");
         assert_eq!(next(&mut queue), "a");
+    }
+
+    #[test]
+    fn queue_bounds_the_delay_of_a_path_that_is_postponed_constantly() {
+        let (mut queue, second) = (Queue::default(), Duration::from_secs(1));
+        for n in 1..10 {
+            queue.postpone(b"a", NOW + second * n, second * 3);
+            assert_eq!(queue.next_deadline(), Some(NOW + second * n.min(4)));
+        }
     }
 
     #[test]

@@ -161,6 +161,11 @@ impl FileStore for Services {
         self.answer("file_verify", NOBODY, Box::pin(work)).await
     }
 
+    async fn hash(&self, req: Request<HashReq>) -> Answer<HashRep> {
+        let work = async { self.admin_store()?.hash(req.into_inner()).await };
+        self.answer("file_hash", NOBODY, Box::pin(work)).await
+    }
+
     async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
         let work = async { self.admin_store()?.quarantine(req.into_inner()).await };
         self.answer("file_quarantine", NOBODY, Box::pin(work)).await

@@ -3,7 +3,7 @@
 //! An empty element of a list takes two bytes on the wire and hundreds in memory, so the limit on
 //! the size of a message is not enough where the elements are large.
 
-use dfs_core::limits::{MESSAGE_MAX, TXN_PARTS};
+use dfs_core::limits::{BATCH_FILES, MESSAGE_MAX, TXN_PARTS};
 use dfs_core::{Code, FsError, Result};
 
 /// Top-level fields of one message. No valid element of a list is shorter than 8 bytes.
@@ -26,6 +26,8 @@ impl FieldLimit {
     pub const REQUEST: FieldLimit = FieldLimit { max: FIELDS_MAX, is_envelope: false };
     /// For `Calls`.
     pub const ENVELOPE: FieldLimit = FieldLimit { max: FIELDS_MAX, is_envelope: true };
+    /// For `Transfers`. A batch that is slightly too long still gets a precise error.
+    pub const BATCH: FieldLimit = FieldLimit { max: 16 * BATCH_FILES, is_envelope: false };
     /// For `Transactions`.
     pub const TRANSACTION: FieldLimit = FieldLimit { max: TXN_FIELDS_MAX, is_envelope: false };
 }

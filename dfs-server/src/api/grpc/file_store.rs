@@ -165,6 +165,10 @@ impl file_store_server::FileStore for StoreService {
         answer("file_verify", self.0.verify(req.into_inner()).await)
     }
 
+    async fn hash(&self, req: Request<HashReq>) -> Answer<HashRep> {
+        answer("file_hash", self.0.hash(req.into_inner()).await)
+    }
+
     async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
         answer("file_quarantine", self.0.quarantine(req.into_inner()).await)
     }

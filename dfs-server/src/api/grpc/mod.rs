@@ -23,6 +23,7 @@ mod paths;
 mod quotas;
 mod session;
 mod transaction;
+mod transfers;
 
 use super::caller::authorize;
 pub use super::log_refusal;
@@ -190,6 +191,7 @@ impl Services {
         use v1::quotas_server::QuotasServer;
         use v1::session_server::SessionServer;
         use v1::transactions_server::TransactionsServer;
+        use v1::transfers_server::TransfersServer;
         macro_rules! server {
             ($server:ident) => {
                 $server::new(self.clone()).max_decoding_message_size(MESSAGE_MAX)
@@ -210,6 +212,7 @@ impl Services {
             .add_service(Bounded::new(memory, fields, server!(CareServer)))
             .add_service(Bounded::new(memory, fields, server!(HistoryServer)))
             .add_service(Bounded::new(memory, fields, server!(QuotasServer)))
+            .add_service(Bounded::new(memory, FieldLimit::BATCH, server!(TransfersServer)))
             .add_service(
                 AuthServer::new(self.clone())
                     .max_decoding_message_size(UNAUTHENTICATED_MESSAGE_MAX),

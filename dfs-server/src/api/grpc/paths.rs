@@ -71,7 +71,7 @@ pub(super) fn shown(path: &[u8]) -> (String, Vec<u8>) {
     }
 }
 
-fn node(path: &[u8], attr: &Option<Attr>) -> Node {
+pub(super) fn node(path: &[u8], attr: &Option<Attr>) -> Node {
     let (path, raw_path) = shown(path);
     Node { path, raw_path: raw_path.into(), attr: attr_of(attr) }
 }

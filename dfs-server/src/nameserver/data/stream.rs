@@ -10,6 +10,7 @@ use dfs_core::limits::{FILE_SIZE_MAX, INLINE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 /// Maximum number of reserved objects of one upload that are not complete.
@@ -47,6 +48,9 @@ pub struct UploadStream<'a> {
     reserved: BTreeMap<ObjectName, u64>,
     /// The in-flight object write, which overlaps with receiving the next stripe.
     writing: Option<JoinHandle<Result<()>>>,
+    /// The length and the extents of the data that [`keep`](Self::keep) refers to.
+    base: (u64, Arc<[Extent]>),
+    has_kept: bool,
 }
 
 impl<'a> UploadStream<'a> {
@@ -66,7 +70,55 @@ impl<'a> UploadStream<'a> {
             extents: Vec::new(),
             reserved: BTreeMap::new(),
             writing: None,
+            base: (0, Arc::default()),
+            has_kept: false,
         }
+    }
+
+    /// Sets the data that may be kept. The caller holds its objects until the session has ended.
+    pub fn set_base(&mut self, len: u64, extents: Arc<[Extent]>) {
+        self.base = (len, extents);
+    }
+
+    /// Whether any data of the base was kept.
+    pub fn has_kept(&self) -> bool {
+        self.has_kept
+    }
+
+    /// Appends the next `len` bytes of the base. Its objects are shared, not copied.
+    pub async fn keep(&mut self, len: u64) -> Result<()> {
+        if len > self.base.0.saturating_sub(self.end()) {
+            let text = format!("the base has no {len} bytes at {}", self.end());
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        self.has_kept = true;
+        for extent in extent::plan(&self.base.1, Range::of_len(self.end(), len)) {
+            match extent.source {
+                extent::Source::Hole => self.take(Piece::Hole(extent.range.len())).await?,
+                extent::Source::Inline(bytes) => self.take(Piece::Data(bytes, None)).await?,
+                extent::Source::Object(..) => {
+                    let buffered = self.segmenter.flush();
+                    self.write(buffered).await?;
+                    self.segmenter.skip(extent.range.len());
+                    self.extents.push(extent);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores what an interrupted stream has received. Returns the length and the extents of the
+    /// part before the first incomplete object.
+    pub async fn salvage(&mut self) -> Result<(u64, Vec<Extent>)> {
+        let buffered = self.segmenter.flush();
+        self.write(buffered).await?;
+        self.written().await?;
+        let is_incomplete = |extent: &&Extent| match extent.source {
+            extent::Source::Object(name, _) => self.reserved.contains_key(&name),
+            _ => false,
+        };
+        let len = self.extents.iter().find(is_incomplete).map_or(self.end(), |it| it.range.start);
+        Ok((len, extent::cut(&self.extents, len)))
     }
 
     /// The number of bytes received.

@@ -1,6 +1,7 @@
 //! The life cycle of uploads (PROTOCOL 4.3). An upload is a version number, which protects the
 //! objects that are named after it until they are committed or the upload ends.
 
+use super::interrupted::InterruptedUploads;
 use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Guard;
@@ -17,11 +18,13 @@ const HEADROOM: u64 = 1 << 20;
 /// Begins, checks and ends uploads.
 pub struct UploadManager {
     state: Arc<State>,
+    /// The data of uploads that may be resumed.
+    pub interrupted: Arc<InterruptedUploads>,
 }
 
 impl UploadManager {
     pub(in crate::nameserver) fn new(state: &Arc<State>) -> UploadManager {
-        UploadManager { state: state.clone() }
+        UploadManager { state: state.clone(), interrupted: Arc::default() }
     }
 
     /// Reserves a version number for objects that a commit will name.
@@ -145,9 +148,11 @@ impl UploadManager {
     /// Collects garbage first if the local disk is too full for `bytes` more.
     pub async fn make_room(&self, bytes: u64) {
         let needed = bytes.saturating_add(HEADROOM);
-        self.state
-            .reclaim_until(|| self.state.objects.local().room().map_or(true, |room| room >= needed))
-            .await;
+        let has_room = || self.state.objects.local().room().map_or(true, |room| room >= needed);
+        if !has_room() {
+            self.interrupted.clear();
+            self.state.reclaim_until(has_room).await;
+        }
     }
 
     /// Ends an upload of any session.

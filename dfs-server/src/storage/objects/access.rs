@@ -10,6 +10,7 @@ use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::range::Range;
 use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::blocks::{Digest, Hasher};
 use dfs_proto::objects::chunks;
 use dfs_threads::Threads;
 use futures_util::future::BoxFuture;
@@ -27,6 +28,9 @@ pub trait Replicated: Send + Sync {
     /// Fails with `NotFound` or `BadChecksum` if there is none, `Retry` if a store that may have
     /// one is unreachable, and `Grace` if a store has not registered yet.
     fn read(&self, name: ObjectName, part: Option<Range>) -> BoxFuture<'_, Result<Bytes>>;
+    /// The digests of consecutive extents in blocks of `block` bytes, from a file store that has
+    /// all their objects. `None` if no store computes them.
+    fn hash<'a>(&'a self, extents: &'a [Extent], block: u64) -> BoxFuture<'a, Option<Vec<Digest>>>;
     /// Writes the replicas of a new object, except for the local one, which is already written.
     fn write(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>>;
     /// Length of an object as the stores have reported it; `None` if none has.
@@ -139,6 +143,22 @@ impl Objects {
             bytes[at..at + len as usize].copy_from_slice(&data);
         }
         Ok(bytes)
+    }
+
+    /// The block digests of `range`, which `extents` cover. A file store computes them if it can.
+    /// Fails as [`read`](Objects::read).
+    pub async fn hash(&self, extents: &[Extent], range: Range, block: u64) -> Result<Vec<Digest>> {
+        if let Some(stores) = &self.replicated
+            && let Some(digests) = stores.hash(extents, block).await
+        {
+            return Ok(digests);
+        }
+        let (bytes, mut hasher) = (self.read_extents(extents, range).await?, Hasher::new(block));
+        self.on_disk(async move {
+            hasher.add(&bytes);
+            hasher.finish()
+        })
+        .await
     }
 
     /// As [`read`](Objects::read), in message-sized chunks with their CRC-32C.

@@ -170,6 +170,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         | "FileStore.BumpVersion"
         | "FileStore.Quarantine"
         | "FileStore.Verify"
+        | "FileStore.Hash"
         | "FileStore.Gossip" => (Vec::new(), all),
         "Admin.Status" | "Admin.Health" | "Auth.WhoAmI" | "NameServer.Stores"
         | "NameServer.Find" => (Vec::new(), no),
@@ -275,6 +276,10 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
             let header = Some(StoreHeader { user, place: new, ..StoreHeader::default() });
             ask!(no, UploadReq { header })
         }
+        "Transfers.Digests" => ask!(readers, DigestsReq { user, place: file }),
+        // Each file has its own result; see `transfers.rs` for their permissions.
+        "Transfers.FetchFiles" => ask!(no, FetchFilesReq { user }),
+        "Transfers.StoreFiles" => ask!(no, StoreFilesReq { user }),
         "Paths.Unlock" => ask!(all, UnlockFileReq { user, lock: "x".to_owned() }),
         "Paths.Delete" => ask!(all, DeleteReq { user, place: file }),
         "Paths.MakeDir" => ask!(all, MakeDirReq { user, place: new }),

@@ -1,8 +1,9 @@
 //! The client of `Paths.Download`: reads the objects of a file concurrently, and returns their
 //! bytes in order.
 
-use super::{Direct, Share, Task, reply};
-use crate::client::piece::{Piece, check};
+use super::{Direct, Share};
+use crate::client::piece::{Piece, check, reply};
+use crate::client::task::Task;
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::object_from;
@@ -88,7 +89,8 @@ impl Download {
         if self.objects <= self.share.window() / 2 && self.listed < self.size {
             self.list_more().await?;
         }
-        let Some(pieces) = task.join().await else {
+        // The relay reports lasting errors.
+        let Ok(pieces) = task.join().await else {
             self.share.0.suspend();
             self.parts.clear();
             (self.objects, self.listed, self.is_relayed) = (0, self.returned, true);

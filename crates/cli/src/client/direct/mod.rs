@@ -7,18 +7,14 @@ mod download;
 mod upload;
 
 pub use download::Download;
+pub use upload::Upload;
 
 use dfs_client::config::Address;
 use dfs_client::rpc::StoreClient;
-use dfs_core::{Code, FsError, Result};
-use dfs_proto::call::Reply;
-use dfs_proto::status;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::Streaming;
 use tonic::transport::Channel;
 
 /// Objects in flight for all transfers together. Each takes up to 4 MiB of memory.
@@ -61,7 +57,7 @@ impl Direct {
     }
 
     /// Sends the next transfers through the name server.
-    fn suspend(&self) {
+    pub fn suspend(&self) {
         *self.usable() = Some((false, Instant::now()));
     }
 
@@ -93,25 +89,4 @@ impl Drop for Share {
     fn drop(&mut self) {
         self.0.transfers.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-/// A read or write of an object in the background. Dropping it cancels the work.
-struct Task<T>(JoinSet<Result<T>>);
-
-impl<T: Send + 'static> Task<T> {
-    fn spawn(work: impl Future<Output = Result<T>> + Send + 'static) -> Task<T> {
-        Task(JoinSet::from_iter([work]))
-    }
-
-    /// Waits for the result, which is `None` after a failure. The relay reports lasting errors.
-    async fn join(&mut self) -> Option<T> {
-        crate::failure::joined(self.0.join_next().await?).ok()
-    }
-}
-
-/// The next reply of a transfer, or its error.
-async fn reply<R: Reply>(replies: &mut Streaming<R>) -> Result<R> {
-    let message = replies.message().await.map_err(|s| status::to_error(&s))?;
-    let cut = || FsError::new(Code::Unavailable, "the transfer ended prematurely");
-    message.ok_or_else(cut)?.into_result()
 }

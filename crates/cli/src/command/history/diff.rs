@@ -70,11 +70,13 @@ pub async fn print(
             [Some(old), None] => ("- ", "removed", old),
             [Some(old), Some(new)] => {
                 let files = trees.map(|tree| tree.below(&path));
-                // What cannot be read cannot be shown to be equal.
-                if matches!(is_modified(client, files, &old, &new).await, Ok(false)) {
-                    continue;
+                match Box::pin(is_modified(client, files, &old, &new)).await {
+                    Ok(true) => ("M ", "modified", new),
+                    compared => {
+                        errors.take(compared.map(drop))?;
+                        continue;
+                    }
                 }
-                ("M ", "modified", new)
             }
             [None, None] => continue,
         };

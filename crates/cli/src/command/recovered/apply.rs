@@ -2,7 +2,7 @@
 
 use super::areas::RecoveredFile;
 use super::{Apply, assemble, failure};
-use crate::client::{Entry, Header};
+use crate::client::{Entry, Header, Retries};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::transfer::PIECES_AHEAD;
@@ -74,6 +74,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         _ => None,
     };
     let header = Header {
+        size: found.entry.size,
         mode: current.as_ref().map_or(MODE, |(_, entry)| entry.attr.mode & 0o777),
         mtime: found.entry.meta.time,
         // Never overwrite a concurrent change, even with `--force`.
@@ -81,8 +82,9 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         empty: None,
     };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
-    let (sent, stored) =
-        tokio::join!(assemble::send(found, theirs, pieces), client.store(&target, header, read));
+    let retries = Retries::default();
+    let storing = client.store(&target, header, read, &retries);
+    let (sent, stored) = tokio::join!(assemble::send(found, theirs, pieces), storing);
     sent?;
     stored.map_err(|error| match error.code {
         Code::StaleVersion => {

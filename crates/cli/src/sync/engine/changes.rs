@@ -1,17 +1,16 @@
 //! Turns scans, local events and the server's notifications into paths to examine.
 
 use super::Engine;
-use crate::client::{Entry, WatchUpdate};
+use crate::client::WatchUpdate;
 use crate::failure::Failure;
 use crate::sync::error::{Refusal, StepError};
 use crate::sync::ignore::FILE;
-use crate::sync::local_fs::{Stamp, WORK_DIR, kind};
-use crate::sync::sides::stored;
+use crate::sync::local_fs::WORK_DIR;
 use crate::sync::watcher::{self, LocalEvent, Scan};
 use crate::sync::workdir::KEPT;
 use dfs_core::attr::Kind;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::sync::{EntryContent, Inodes, SyncedAttrs, is_below};
+use dfs_core::sync::{Inodes, is_below};
 use std::collections::HashSet;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -19,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// A file is examined after this long without an event.
 const DEBOUNCE: Duration = Duration::from_millis(300);
+/// A file whose events do not stop is examined after this long.
+const POSTPONE_MAX: Duration = Duration::from_secs(4);
 
 impl Engine {
     /// Scans the whole directory and the kept files.
@@ -76,8 +77,10 @@ impl Engine {
             let gone = gone.filter(|path| !found.contains(&path[..]) && !is_closed(path));
             changed.extend(gone.cloned());
         }
-        let news =
-            below.found.into_iter().filter(|(path, meta)| !self.is_unchanged_locally(path, meta));
+        let news = below
+            .found
+            .into_iter()
+            .filter(|(path, meta)| !self.sides.is_unchanged_locally(path, meta));
         changed.extend(news.map(|(path, _)| path));
         for path in changed {
             self.enqueue(&path, now);
@@ -137,11 +140,12 @@ impl Engine {
         // Most events come from our own changes.
         if meta
             .as_ref()
-            .is_some_and(|meta| self.is_unchanged_locally(&path, meta) || is_ignored(meta))
+            .is_some_and(|meta| self.sides.is_unchanged_locally(&path, meta) || is_ignored(meta))
         {
             return Ok(());
         }
-        self.enqueue(&path, due);
+        self.queue.postpone(&path, due, POSTPONE_MAX);
+        self.note_initial(&path);
         // The kernel reports only the name by which a file was written.
         if let Some(meta) = meta.filter(|meta| meta.nlink() > 1 && meta.is_file()) {
             let names =
@@ -192,7 +196,7 @@ impl Engine {
         for entry in update.found {
             let is_ignored = self.sides.ignore.has(&entry.path, entry.attr.kind == Kind::Directory)
                 && self.sides.journal().get(&entry.path).is_none();
-            if !is_ignored && !self.is_unchanged_remotely(&entry) {
+            if !is_ignored && !self.sides.is_unchanged_remotely(&entry) {
                 self.enqueue(&entry.path, now);
             }
             if !self.complete {
@@ -214,41 +218,4 @@ impl Engine {
         }
         Ok(())
     }
-
-    /// Whether the server's entry matches the journal.
-    fn is_unchanged_remotely(&self, entry: &Entry) -> bool {
-        let journal = self.sides.journal();
-        let (Some(record), Ok(there)) = (journal.get(&entry.path), stored(entry)) else {
-            return false;
-        };
-        let noted = &record.stored;
-        let may_hide_entries = entry.attr.kind == Kind::Directory
-            && entry.attr.size > 0
-            && journal.below(&entry.path).next().is_none();
-        (noted.version, noted.ino) == (there.version, there.ino)
-            && !may_hide_entries
-            && !entry.attr.has_xattrs
-            && noted.state.kept == there.state.kept
-            && is_same_kind(&noted.state.thing, &there.state.thing)
-    }
-
-    /// Whether a local file matches the journal.
-    fn is_unchanged_locally(&self, path: &[u8], meta: &Metadata) -> bool {
-        let stamp = Stamp::of(meta);
-        let (journal, Some(kind)) = (self.sides.journal(), kind(meta)) else { return false };
-        let Some(record) = journal.get(path) else { return false };
-        // A change of the extended attributes would have changed the ctime.
-        let xattrs = record.stored.state.kept.xattrs;
-        let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
-        let is_same = match record.stored.state.thing {
-            EntryContent::Directory => meta.is_dir(),
-            _ => record.stamp == stamp,
-        };
-        is_same && kept == record.stored.state.kept
-    }
-}
-
-/// Whether two entries have the same type and, for links, the same target.
-fn is_same_kind(one: &EntryContent, other: &EntryContent) -> bool {
-    matches!((one, other), (EntryContent::File { .. }, EntryContent::File { .. })) || one == other
 }

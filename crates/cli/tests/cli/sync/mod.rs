@@ -5,6 +5,8 @@ mod ignored;
 mod kept;
 mod local;
 mod mistakes;
+mod one_way;
 mod renames;
 mod steps;
 mod stops;
+mod transfers;

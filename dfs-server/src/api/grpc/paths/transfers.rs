@@ -1,5 +1,5 @@
 //! `Paths.Upload` and `Paths.Download`, whose clients access the file stores directly
-//! (PROTOCOL 6.10).
+//! (PROTOCOL 6.10) or leave out the blocks that the server has (PROTOCOL 6.11).
 //!
 //! The call holds the lease, the upload or the objects until its stream ends. The server chooses
 //! every object name, and each capability covers a single object.
@@ -8,19 +8,21 @@ use super::{node, place_from, store_options};
 use crate::api::grpc::{NOBODY, Services, log_refusal};
 use crate::nameserver::data::stream::UploadStream;
 use crate::nameserver::session::traffic::Counts;
-use crate::paths::{Feeder, HeldVersion, Piece};
+use crate::paths::{Base, Feeder, HeldVersion, Piece, ResumingFeeder};
 use crate::request_memory::{Reservation, receive};
 use crate::storage::objects::ObjectStore;
 use bytes::Bytes;
 use dfs_core::extent::{self, Source};
 use dfs_core::stores::Right;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::blocks;
 use dfs_proto::call::Reply;
 use dfs_proto::convert::{object_from, object_to};
 use dfs_proto::link::Link;
 use dfs_proto::status::to_error;
 use dfs_proto::v1::{DownloadRep, DownloadReq, FilePart, UploadRep, UploadReq};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -40,6 +42,36 @@ struct Uploader<'a> {
     replies: &'a ReplySender<UploadRep>,
     link: Link,
     is_accepted: bool,
+    /// The bytes per block of a resumable upload.
+    block_bytes: u64,
+    /// Set once a resumable upload has begun. It then notices a disconnect by itself, and saves
+    /// what it has received.
+    is_resuming: &'a AtomicBool,
+    file_digest: Bytes,
+}
+
+impl ResumingFeeder for Uploader<'_> {
+    async fn offer(&mut self, Base { len, resumed, mut digests }: Base) -> Result<()> {
+        self.is_accepted = true;
+        self.is_resuming.store(true, Ordering::Relaxed);
+        let first = UploadRep {
+            use_store: !self.services.offers_stores(),
+            block_bytes: self.block_bytes,
+            base_bytes: len,
+            resumed_bytes: resumed,
+            ..UploadRep::default()
+        };
+        self.reply(first).await?;
+        while let Some(page) = digests.next_page().await? {
+            let digests = page.into_flattened().into();
+            self.reply(UploadRep { digests, ..UploadRep::default() }).await?;
+        }
+        Ok(())
+    }
+
+    fn file_digest(&self) -> &[u8] {
+        &self.file_digest
+    }
 }
 
 impl Feeder for Uploader<'_> {
@@ -61,11 +93,18 @@ impl Feeder for Uploader<'_> {
             stream.take(Piece::Hole(req.hole_bytes)).await?;
         }
         if req.reserve_bytes > 0 {
+            if !self.services.offers_stores() {
+                return Err(FsError::new(Code::Invalid, "this client cannot use file stores"));
+            }
             let name = stream.reserve(req.reserve_bytes).await?;
             self.counts.written(req.reserve_bytes);
             rep.object = Some(object_to(name));
             rep.capability = self.services.capability(Right::Create, ObjectStore::text(name));
         }
+        if req.keep_bytes > 0 {
+            Box::pin(stream.keep(req.keep_bytes)).await?;
+        }
+        self.file_digest = req.digest;
         if req.object.is_some() || req.reserve_bytes > 0 {
             self.reply(rep).await?;
         }
@@ -97,13 +136,20 @@ impl Services {
         let reservation = Reservation::current();
         let reservation = reservation.unwrap_or_else(|| Reservation::new(self.memory.clone()));
         tokio::spawn(reservation.scope(async move {
-            let work = Box::pin(services.receive_upload(requests, link, &replies));
+            let is_resuming = AtomicBool::new(false);
+            let work = Box::pin(services.receive_upload(requests, link, &replies, &is_resuming));
+            let cancelled = async {
+                replies.closed().await;
+                if is_resuming.load(Ordering::Relaxed) {
+                    std::future::pending::<()>().await;
+                }
+            };
             tokio::select! {
                 last = services.answer("paths.upload", NOBODY, work) => {
                     // The client may have disconnected.
                     let _ = replies.send(last.map(tonic::Response::into_inner)).await;
                 }
-                () = replies.closed() => {}
+                () = cancelled => {}
             }
         }));
         ReceiverStream::new(stream)
@@ -115,16 +161,33 @@ impl Services {
         mut requests: Streaming<UploadReq>,
         link: Link,
         replies: &ReplySender<UploadRep>,
+        is_resuming: &AtomicBool,
     ) -> Result<UploadRep> {
-        let (user, place, how) = store_options(next(&mut requests).await?.header)?;
-        if !self.offers_stores() {
+        let UploadReq { header, size, .. } = next(&mut requests).await?;
+        let (user, place, how) = store_options(header)?;
+        let block = blocks::block_bytes(size).filter(|_| size > 0 && how.lock.is_none());
+        if block.is_none() && !self.offers_stores() {
             return Ok(UploadRep { use_store: true, ..UploadRep::default() });
         }
         let user = self.user(user);
         let counts = self.server.traffic.program(&user.client);
-        let mut client =
-            Uploader { services: self, counts, requests, replies, link, is_accepted: false };
-        let attr = self.paths.store(&user, &place, how, &mut client).await?;
+        let mut client = Uploader {
+            services: self,
+            counts,
+            requests,
+            replies,
+            link,
+            is_accepted: false,
+            block_bytes: block.unwrap_or_default(),
+            is_resuming,
+            file_digest: Bytes::new(),
+        };
+        let attr = match block {
+            Some(block) => {
+                self.paths.store_resumable((&user, &place), how, (size, block), &mut client).await?
+            }
+            None => self.paths.store(&user, &place, how, &mut client).await?,
+        };
         Ok(UploadRep { node: Some(node(&place.path(), &Some(attr))), ..UploadRep::default() })
     }
 

@@ -75,6 +75,10 @@ impl FileStore for Fake {
         Err(not_for_mounts())
     }
 
+    async fn hash(&self, _: Request<HashReq>) -> Answer<HashRep> {
+        Err(not_for_mounts())
+    }
+
     async fn quarantine(&self, _: Request<QuarantineReq>) -> Answer<QuarantineRep> {
         Err(not_for_mounts())
     }

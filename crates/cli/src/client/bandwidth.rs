@@ -1,0 +1,86 @@
+//! `--bwlimit`: paces file data. All transfers of a process share the limit of each direction.
+
+use clap::Args;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// The lowest limit in bytes per second. The server ends an upload that pauses for 30 s.
+const RATE_MIN: u64 = 10 << 10;
+/// Unused time that a transfer may make up for, which covers the delays of timers.
+const CREDIT: Duration = Duration::from_millis(50);
+/// The smallest flow control window of HTTP/2 that does not need to be negotiated first.
+const WINDOW_MIN: u64 = 64 << 10;
+
+/// The bandwidth option of a command.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct Bandwidth {
+    /// Limit file data to this many bytes per second in each direction, such as 500K or 2M
+    #[arg(long, value_name = "RATE", value_parser = rate)]
+    bwlimit: Option<u64>,
+}
+
+fn rate(typed: &str) -> Result<u64, String> {
+    match crate::text::bytes(typed)? {
+        1..RATE_MIN => Err("the lowest limit is 10K; a number without a unit is in bytes".into()),
+        rate => Ok(rate),
+    }
+}
+
+impl Bandwidth {
+    /// Bytes per second; `None` without a limit, which 0 also selects.
+    pub fn rate(self) -> Option<u64> {
+        self.bwlimit.filter(|rate| *rate > 0)
+    }
+
+    /// The bytes that the server may send ahead on one stream. A large window would be a burst.
+    pub(super) fn window(self, usual: u32) -> u32 {
+        self.rate().map_or(usual, |rate| (rate / 8).clamp(WINDOW_MIN, usual.into()) as u32)
+    }
+
+    pub(super) fn pacers(self) -> Pacers {
+        let pacer = || Pacer(self.rate().map(|rate| (rate, Mutex::new(Instant::now()))));
+        Pacers { up: pacer(), down: pacer() }
+    }
+}
+
+/// The pacers of both directions.
+#[derive(Default)]
+pub struct Pacers {
+    pub up: Pacer,
+    pub down: Pacer,
+}
+
+/// The rate, and the time until which it is used up.
+#[derive(Default)]
+pub struct Pacer(Option<(u64, Mutex<Instant>)>);
+
+impl Pacer {
+    /// Waits for the time that these bytes take, after those of earlier calls.
+    pub async fn pace(&self, bytes: usize) {
+        let Some((rate, used_until)) = &self.0 else { return };
+        let due = {
+            let mut used_until = used_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let idle_since = Instant::now().checked_sub(CREDIT).unwrap_or(*used_until);
+            let time = Duration::from_secs_f64(bytes as f64 / *rate as f64);
+            *used_until = idle_since.max(*used_until) + time;
+            *used_until
+        };
+        sleep_until(due).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_transfers_share_the_limit_and_a_pause_is_not_saved_up() {
+        let pacers = Bandwidth { bwlimit: Some(100_000) }.pacers();
+        // The clock is simulated.
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let (began, up) = (Instant::now(), &pacers.up);
+        tokio::join!(up.pace(100_000), up.pace(200_000), pacers.down.pace(300_000));
+        assert_eq!(began.elapsed(), Duration::from_secs(3) - CREDIT);
+    }
+}

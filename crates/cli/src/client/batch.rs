@@ -1,0 +1,73 @@
+//! Calls that handle many small files in one round trip. An old server fails them with `TooOld`.
+
+use super::piece::check;
+use super::{Client, with_grace_retries};
+use crate::path::TreePath;
+use bytes::Bytes;
+use dfs_core::attr::Attr;
+use dfs_core::sync::SyncedAttrs;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::call::Reply;
+use dfs_proto::v1::transfers_client::TransfersClient;
+use dfs_proto::v1::{FetchFilesReq, FileResult, FilesRep, SmallFile, StoreFilesReq};
+use dfs_proto::{convert, status};
+
+/// A small file to create on the server.
+pub struct NewFile {
+    /// Its path.
+    pub path: TreePath,
+    /// Its mode and modification time.
+    pub attrs: SyncedAttrs,
+    /// Its data.
+    pub data: Bytes,
+}
+
+/// For each file of a batch, its attributes and any data.
+type Results = Vec<Result<(Attr, Bytes)>>;
+
+impl Client {
+    /// Looks up paths and, `with_data`, downloads them.
+    pub async fn fetch_files(&self, paths: &[TreePath], with_data: bool) -> Result<Results> {
+        let places = paths.iter().map(TreePath::place).collect();
+        let request = FetchFilesReq { user: Some(self.user.clone()), places, with_data };
+        let files = with_grace_retries(|| async {
+            let reply =
+                TransfersClient::new(self.server.clone()).fetch_files(request.clone()).await;
+            results(reply, paths.len())
+        });
+        let files = files.await?;
+        self.pacers.down.pace(files.iter().flatten().map(|(_, data)| data.len()).sum()).await;
+        Ok(files)
+    }
+
+    /// Creates files whose paths do not exist.
+    pub async fn store_files(&self, files: Vec<NewFile>) -> Result<Results> {
+        let (count, bytes) = (files.len(), files.iter().map(|file| file.data.len()).sum());
+        self.pacers.up.pace(bytes).await;
+        let files = files.into_iter().map(|NewFile { path, attrs, data }| SmallFile {
+            place: Some(path.place()),
+            mode: attrs.mode,
+            mtime: Some(convert::time_to(attrs.mtime)),
+            crc: crc32c::crc32c(&data),
+            data,
+        });
+        let request = StoreFilesReq { user: Some(self.user.clone()), files: files.collect() };
+        results(TransfersClient::new(self.server.clone()).store_files(request).await, count)
+    }
+}
+
+fn results(
+    reply: Result<tonic::Response<FilesRep>, tonic::Status>,
+    count: usize,
+) -> Result<Results> {
+    let files = reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()?.files;
+    if files.len() != count {
+        return Err(FsError::new(Code::Invalid, "the server sent a wrong number of results"));
+    }
+    let result = |file: FileResult| {
+        let FileResult { attr, data, crc, .. } = file.into_result()?;
+        check(&data, crc)?;
+        Ok((convert::need_attr(attr)?, data))
+    };
+    Ok(files.into_iter().map(result).collect())
+}

@@ -1,0 +1,205 @@
+//! Assembles a download from local files and from the blocks that they lack (PROTOCOL 6.11).
+//!
+//! Every block is checked against the server's digest, wherever it came from. So the result is the
+//! version whose digests were sent, even if either side changes meanwhile.
+
+use super::content::{Stream, changed};
+use super::piece::reply;
+use super::task::Task;
+use super::{Client, Entry, Piece, entry_of, with_grace_retries};
+use crate::failure::joined;
+use crate::path::TreePath;
+use crate::transfer::put::Pieces;
+use dfs_core::range::Range;
+use dfs_core::{Code, Result};
+use dfs_proto::blocks::{self, Digest, Hasher};
+use dfs_proto::status;
+use dfs_proto::v1::transfers_client::TransfersClient;
+use dfs_proto::v1::{DigestsRep, DigestsReq, Place};
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use tokio::task::spawn_blocking;
+
+/// A smaller file is transferred whole, which saves a round trip.
+pub const DELTA_MIN: u64 = 256 << 10;
+/// Adjacent blocks of one origin are read together, up to this many bytes.
+const RUN_BYTES: u64 = 1 << 20;
+/// Runs in flight.
+const RUNS_AHEAD: usize = 4;
+
+/// The block digests of one version of a file on the server.
+pub struct Blocks {
+    /// The attributes of that version.
+    pub entry: Entry,
+    /// Bytes per block.
+    pub block: u64,
+    /// One for each block.
+    pub digests: Vec<Digest>,
+}
+
+impl Client {
+    /// The block digests of a file; `None` if the server does not compute them.
+    pub async fn blocks(&self, path: &TreePath) -> Result<Option<Blocks>> {
+        let request = DigestsReq { user: Some(self.user.clone()), place: Some(path.place()) };
+        let blocks = with_grace_retries(|| async {
+            let replies = TransfersClient::new(self.server.clone()).digests(request.clone()).await;
+            let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
+            let DigestsRep { node, block_bytes: block, .. } = reply(&mut replies).await?;
+            let (entry, mut digests) = (entry_of(node)?, Vec::new());
+            while digests.len() < blocks::count(entry.attr.size, block)? {
+                digests.extend_from_slice(blocks::decode(&reply(&mut replies).await?.digests)?);
+            }
+            digests.truncate(blocks::count(entry.attr.size, block)?);
+            Ok(Blocks { entry, block, digests })
+        });
+        match blocks.await {
+            Err(error) if matches!(error.code, Code::TooOld | Code::NotSupported) => Ok(None),
+            blocks => blocks.map(Some),
+        }
+    }
+}
+
+/// The block digests of the first `size` bytes of a local file.
+pub fn local_digests(file: &File, size: u64, block: u64) -> io::Result<Vec<Digest>> {
+    let (mut pieces, mut hasher) = (Pieces::new(file, size), Hasher::new(block));
+    loop {
+        match pieces.read()? {
+            Piece::End => return Ok(hasher.finish()),
+            piece => piece.hash(&mut hasher),
+        }
+    }
+}
+
+/// Where a block comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Zeros,
+    /// The local file with this index.
+    Base(usize),
+    Server,
+}
+
+/// What the runs of a download share.
+struct Sources {
+    client: Client,
+    place: Place,
+    blocks: Blocks,
+    bases: Vec<File>,
+}
+
+/// A download in progress.
+pub struct Patch {
+    sources: Arc<Sources>,
+    runs: VecDeque<(Origin, Range)>,
+    in_flight: VecDeque<Task<Vec<Piece>>>,
+    ready: VecDeque<Piece>,
+}
+
+impl Patch {
+    /// Compares the server's file with `bases`. `None` if that saves nothing.
+    pub async fn plan(
+        client: &Client,
+        path: &TreePath,
+        mut bases: Vec<File>,
+    ) -> Result<Option<(Entry, Patch)>> {
+        bases.retain(|base| base.metadata().is_ok_and(|meta| meta.len() >= DELTA_MIN));
+        if bases.is_empty() {
+            return Ok(None);
+        }
+        let Some(blocks) = client.blocks(path).await? else { return Ok(None) };
+        let sources =
+            Arc::new(Sources { client: client.clone(), place: path.place(), blocks, bases });
+        let compared = sources.clone();
+        let runs = joined(spawn_blocking(move || compared.runs()).await);
+        let saves = runs.iter().any(|(origin, _)| matches!(origin, Origin::Base(_)));
+        let (entry, (in_flight, ready)) = (sources.blocks.entry.clone(), Default::default());
+        Ok(saves.then_some((entry, Patch { sources, runs, in_flight, ready })))
+    }
+
+    /// The next verified piece. Repeats [`Piece::End`] at the end.
+    pub async fn piece(&mut self) -> Result<Piece> {
+        while self.ready.is_empty() {
+            while self.in_flight.len() < RUNS_AHEAD
+                && let Some((origin, range)) = self.runs.pop_front()
+            {
+                self.in_flight.push_back(Task::spawn(self.sources.clone().read(origin, range)));
+            }
+            let Some(mut run) = self.in_flight.pop_front() else { break };
+            self.ready = run.join().await?.into();
+        }
+        Ok(self.ready.pop_front().unwrap_or(Piece::End))
+    }
+}
+
+impl Sources {
+    /// Cuts the file into runs. A base that cannot be read has no blocks.
+    fn runs(&self) -> VecDeque<(Origin, Range)> {
+        let Blocks { entry, block, digests } = &self.blocks;
+        let of_base =
+            |base: &File| local_digests(base, base.metadata()?.len().min(entry.attr.size), *block);
+        let local: Vec<_> =
+            self.bases.iter().map(|base| of_base(base).unwrap_or_default()).collect();
+        let mut zeros = Hasher::new(*block);
+        zeros.add_zeros(*block);
+        let mut runs = VecDeque::<(Origin, Range)>::new();
+        for (index, range) in Range::new(0, entry.attr.size).cut(*block).enumerate() {
+            let base = local.iter().position(|its| its.get(index) == Some(&digests[index]));
+            let origin = match digests[index] == zeros.digests()[0] {
+                true => Origin::Zeros,
+                false => base.map_or(Origin::Server, Origin::Base),
+            };
+            match runs.back_mut() {
+                Some((last, run))
+                    if *last == origin && (origin == Origin::Zeros || run.len() < RUN_BYTES) =>
+                {
+                    run.end = range.end;
+                }
+                _ => runs.push_back((origin, range)),
+            }
+        }
+        runs
+    }
+
+    /// Reads a run. If a base has changed since it was compared, the server supplies the run.
+    async fn read(self: Arc<Self>, origin: Origin, range: Range) -> Result<Vec<Piece>> {
+        match origin {
+            Origin::Zeros => return Ok(vec![Piece::Hole(range.len())]),
+            Origin::Base(index) => {
+                let sources = self.clone();
+                if let Some(pieces) =
+                    joined(spawn_blocking(move || sources.copy(index, range)).await)
+                {
+                    return Ok(pieces);
+                }
+            }
+            Origin::Server => {}
+        }
+        let (mut stream, mut pieces) =
+            (Stream::new(&self.client, self.place.clone(), range), vec![]);
+        loop {
+            match Box::pin(stream.piece()).await? {
+                Piece::End => return self.verified(range, pieces).ok_or_else(changed),
+                piece => pieces.push(piece),
+            }
+        }
+    }
+
+    fn copy(&self, base: usize, range: Range) -> Option<Vec<Piece>> {
+        let mut data = vec![0; range.len() as usize];
+        self.bases[base].read_exact_at(&mut data, range.start).ok()?;
+        self.verified(range, vec![Piece::Data(data.into())])
+    }
+
+    fn verified(&self, range: Range, pieces: Vec<Piece>) -> Option<Vec<Piece>> {
+        let Blocks { block, digests, .. } = &self.blocks;
+        if pieces.iter().map(Piece::length).fold(0, u64::saturating_add) != range.len() {
+            return None;
+        }
+        let mut hasher = Hasher::new(*block);
+        pieces.iter().for_each(|piece| piece.hash(&mut hasher));
+        digests[(range.start / block) as usize..].starts_with(&hasher.finish()).then_some(pieces)
+    }
+}

@@ -1,0 +1,76 @@
+//! Decides whether a transfer tries again after a lost connection.
+
+use dfs_core::{Code, FsError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a transfer that has made progress tries to make more.
+const AFTER_PROGRESS: Duration = Duration::from_secs(10);
+/// The same before any progress. Another transfer may have hit the end of their connection.
+const AT_START: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// A transfer continues for as long as its attempts make progress.
+#[derive(Default)]
+pub struct Retries(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    position: Option<u64>,
+    has_advanced: bool,
+    until: Option<Instant>,
+}
+
+impl Retries {
+    /// Records the position that the transfer has reached.
+    pub fn reached(&self, position: u64) {
+        let mut state = self.state();
+        state.has_advanced |= state.position.replace(position) != Some(position);
+    }
+
+    /// Whether the transfer has reached any position.
+    pub fn has_begun(&self) -> bool {
+        self.state().position.is_some()
+    }
+
+    /// Whether to try again after this error. If so, it returns after a pause.
+    pub async fn again(&self, error: &FsError) -> bool {
+        let (now, until) = (Instant::now(), {
+            let mut state = self.state();
+            if std::mem::take(&mut state.has_advanced) {
+                state.until = Some(Instant::now() + AFTER_PROGRESS);
+            }
+            *state.until.get_or_insert(Instant::now() + AT_START)
+        });
+        let is_worthwhile = error.code == Code::Unavailable && now < until;
+        if is_worthwhile {
+            sleep(PAUSE).await;
+        }
+        is_worthwhile
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn retries_end_when_progress_does() {
+        let (retries, lost) = (Retries::default(), Code::Unavailable.into());
+        for position in 0..1000 {
+            retries.reached(position);
+            assert!(retries.again(&lost).await);
+        }
+        assert!(!retries.again(&Code::NoSpace.into()).await);
+        let began = Instant::now();
+        while retries.again(&lost).await {
+            retries.reached(999);
+        }
+        assert_eq!(began.elapsed(), AFTER_PROGRESS - PAUSE);
+    }
+}

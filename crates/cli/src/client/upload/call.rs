@@ -1,0 +1,90 @@
+//! One call of `Paths.Upload`.
+
+use super::Part;
+use crate::client::piece::reply;
+use bytes::Bytes;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::blocks::{self, Digest};
+use dfs_proto::status;
+use dfs_proto::v1::paths_client::PathsClient;
+use dfs_proto::v1::{UploadRep, UploadReq};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+/// Interval of the messages that keep the server from ending an upload as stalled.
+const KEEPALIVE: Duration = Duration::from_secs(5);
+
+/// An upload that the server has accepted. Dropping it leaves the file unchanged.
+pub struct Call {
+    requests: mpsc::Sender<UploadReq>,
+    replies: Streaming<UploadRep>,
+    keepalive_at: Instant,
+}
+
+impl Call {
+    /// Sends the first message, and returns the first reply.
+    pub async fn start(
+        mut paths: PathsClient<Channel>,
+        first: UploadReq,
+    ) -> Result<(Call, UploadRep)> {
+        let (requests, stream) = mpsc::channel(1);
+        // The queue is new and holds one message.
+        let _ = requests.try_send(first);
+        let replies = paths.upload(ReceiverStream::new(stream)).await;
+        let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
+        let accepted = reply(&mut replies).await?;
+        Ok((Call { requests, replies, keepalive_at: Instant::now() + KEEPALIVE }, accepted))
+    }
+
+    /// Receives the digests of the base that the first reply has announced.
+    pub async fn base(&mut self, accepted: &UploadRep) -> Result<Vec<Digest>> {
+        let (count, mut all) = (blocks::count(accepted.base_bytes, accepted.block_bytes)?, vec![]);
+        while all.len() < count {
+            all.extend_from_slice(blocks::decode(&reply(&mut self.replies).await?.digests)?);
+        }
+        Ok(all)
+    }
+
+    /// When the next message is due.
+    pub fn keepalive_at(&self) -> Instant {
+        self.keepalive_at
+    }
+
+    /// Sends a part of the file through the name server.
+    pub async fn relay(&mut self, part: Part) -> Result<()> {
+        self.send(match part {
+            Part::Data(data) => with_data(data, UploadReq::default()),
+            Part::Hole(hole_bytes) => UploadReq { hole_bytes, ..UploadReq::default() },
+            Part::Keep(keep_bytes) => UploadReq { keep_bytes, ..UploadReq::default() },
+        })
+        .await
+    }
+
+    /// Sends a request that has a reply.
+    pub async fn round_trip(&mut self, request: UploadReq) -> Result<UploadRep> {
+        self.send(request).await?;
+        reply(&mut self.replies).await
+    }
+
+    /// Queues a request. No reply is due at this point, so one that arrives is a failure.
+    pub async fn send(&mut self, request: UploadReq) -> Result<()> {
+        self.keepalive_at = Instant::now() + KEEPALIVE;
+        tokio::select! {
+            biased;
+            Ok(()) = self.requests.send(request) => Ok(()),
+            early = reply(&mut self.replies) => {
+                early?;
+                Err(FsError::new(Code::Invalid, "the server sent an unexpected reply"))
+            }
+        }
+    }
+}
+
+/// Adds data and its checksum to a request.
+pub fn with_data(data: Bytes, request: UploadReq) -> UploadReq {
+    UploadReq { crc: crc32c::crc32c(&data), data, ..request }
+}

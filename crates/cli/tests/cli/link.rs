@@ -1,0 +1,99 @@
+//! A poor network link in front of a server, which counts the bytes that it carries.
+
+use crate::world::World;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+pub const MB: u64 = 1_000_000;
+
+/// Data in which no two blocks are alike.
+pub fn random(len: u64, seed: u64) -> Vec<u8> {
+    let mut bytes = vec![0; len as usize];
+    StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
+    bytes
+}
+
+/// A TCP proxy for the socket of a server.
+pub struct Link {
+    /// The option that makes a command use it.
+    pub option: String,
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Bytes to the server, and from it.
+    carried: [AtomicU64; 2],
+    /// The bytes after which each connection drops.
+    per_connection: AtomicU64,
+    /// The counted bytes after which the link is down.
+    total: AtomicU64,
+}
+
+impl Link {
+    pub fn to(world: &World) -> Link {
+        let (listener, socket) =
+            (TcpListener::bind("127.0.0.1:0").unwrap(), world.folder.join("s"));
+        let option = format!("--server {}", listener.local_addr().unwrap());
+        let link = Link { option, state: Arc::default() };
+        link.limit(u64::MAX, u64::MAX);
+        let state = link.state.clone();
+        std::thread::spawn(move || {
+            for near in listener.incoming().flatten() {
+                let Ok(far) = UnixStream::connect(&socket) else { continue };
+                near.set_nodelay(true).unwrap();
+                let ends = Arc::new((near, far, AtomicU64::new(0)));
+                for side in 0..2 {
+                    let (ends, state) = (ends.clone(), state.clone());
+                    std::thread::spawn(move || {
+                        let (near, far, carried) = &*ends;
+                        match side {
+                            0 => state.copy(near, far, side, carried),
+                            _ => state.copy(far, near, side, carried),
+                        }
+                        // The other direction may have closed them.
+                        let _ = (near.shutdown(Shutdown::Both), far.shutdown(Shutdown::Both));
+                    });
+                }
+            }
+        });
+        link
+    }
+
+    /// Drops each connection after `per_connection` bytes, and all after `total` counted bytes.
+    pub fn limit(&self, per_connection: u64, total: u64) {
+        self.state.per_connection.store(per_connection, SeqCst);
+        self.state.total.store(total, SeqCst);
+    }
+
+    /// The bytes to the server and from it since the last call.
+    pub fn take(&self) -> [u64; 2] {
+        self.state.carried.each_ref().map(|bytes| bytes.swap(0, SeqCst))
+    }
+
+    /// Asserts that each direction has carried fewer bytes since the last count.
+    #[track_caller]
+    pub fn assert_below(&self, most: u64) {
+        let carried = self.take();
+        assert!(carried.iter().all(|bytes| *bytes < most), "{carried:?} bytes, limit {most}");
+    }
+}
+
+impl State {
+    fn copy(&self, mut from: impl Read, mut to: impl Write, side: usize, carried: &AtomicU64) {
+        let mut bytes = vec![0; 16 << 10];
+        while let Ok(len @ 1..) = from.read(&mut bytes) {
+            let total: u64 = self.carried.iter().map(|bytes| bytes.load(SeqCst)).sum();
+            let is_up = carried.fetch_add(len as u64, SeqCst) < self.per_connection.load(SeqCst)
+                && total < self.total.load(SeqCst);
+            self.carried[side].fetch_add(len as u64, SeqCst);
+            if !is_up || to.write_all(&bytes[..len]).is_err() {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! `dfs put` and `dfs get` on a poor link: changed blocks, resumption and `--bwlimit`.
+
+use crate::backup_safety::flip_bit;
+use crate::link::{Link, MB, random};
+use crate::world::{World, run};
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::time::{Duration, Instant};
+
+/// Copies `a` to the server and from there to `b`, and checks the result.
+fn round_trip(world: &World, link: &Link) {
+    world.ok(&format!("put a /f {}", link.option));
+    world.ok(&format!("get /f b {}", link.option));
+    let [a, b] = ["a", "b"].map(|name| fs::read(world.folder.join(name)).unwrap());
+    assert!(a == b, "the copy differs");
+}
+
+fn leftovers(world: &World) -> usize {
+    let names = fs::read_dir(&world.folder).unwrap().map(|entry| entry.unwrap().file_name());
+    names.filter(|name| name.to_string_lossy().starts_with(".dfs-get")).count()
+}
+
+#[test]
+fn put_and_get_transfer_only_changed_blocks() {
+    let world = World::new();
+    let (link, file) = (Link::to(&world), File::create(world.folder.join("a")).unwrap());
+    file.write_all_at(&random(20 * MB, 1), 0).unwrap();
+    round_trip(&world, &link);
+    assert!(link.take().iter().all(|bytes| *bytes > 20 * MB));
+    let changes: [(&dyn Fn() -> std::io::Result<()>, u64); 6] = [
+        (&|| file.write_all_at(b"changed", 9 * MB), 120_000),
+        (&|| file.write_all_at(b"appended", 20 * MB), 120_000),
+        (&|| file.set_modified(std::time::UNIX_EPOCH), 40_000),
+        (&|| file.set_len(13 * MB), 120_000),
+        (&|| file.write_all_at(b"after a hole", 40 * MB), 240_000),
+        (&|| file.write_all_at(&[0; 300_000], 4 * MB), 420_000),
+    ];
+    for (change, most) in changes {
+        change().unwrap();
+        round_trip(&world, &link);
+        link.assert_below(most);
+    }
+    assert!(fs::metadata(world.folder.join("b")).unwrap().blocks() * 512 < 15 * MB, "holes stay");
+    world.ok("gc");
+    world.ok("scrub");
+}
+
+#[test]
+fn put_and_get_finish_on_a_link_that_keeps_dropping() {
+    let world = World::new();
+    let link = Link::to(&world);
+    for (seed, drop_after) in [(1, 6 * MB), (2, 3 * MB / 2)] {
+        link.limit(drop_after, u64::MAX);
+        fs::write(world.folder.join("a"), random(10 * MB, seed)).unwrap();
+        round_trip(&world, &link);
+        link.assert_below(20 * MB);
+    }
+    assert_eq!(leftovers(&world), 0);
+}
+
+#[test]
+fn repeated_put_and_get_resume_inside_the_file() {
+    let world = World::new();
+    let (link, mut data) = (Link::to(&world), random(10 * MB, 1));
+    fs::write(world.folder.join("a"), &data).unwrap();
+    for command in ["put a /f", "get /f b"] {
+        link.limit(u64::MAX, 8 * MB);
+        world.fails(&format!("{command} {}", link.option));
+        assert!(!world.folder.join("b").exists());
+        if command.starts_with("put") {
+            assert_eq!(world.ok("ls"), "");
+            // What was sent before this change must not end up in the file.
+            data[100] ^= 1;
+            fs::write(world.folder.join("a"), &data).unwrap();
+        }
+        link.take();
+        link.limit(u64::MAX, u64::MAX);
+        world.ok(&format!("{command} {}", link.option));
+        link.assert_below(4 * MB);
+    }
+    assert!(fs::read(world.folder.join("b")).unwrap() == data);
+    assert_eq!(leftovers(&world), 0);
+}
+
+#[test]
+fn gc_removes_the_data_of_an_interrupted_upload() {
+    let world = World::new();
+    let link = Link::to(&world);
+    fs::write(world.folder.join("a"), random(10 * MB, 1)).unwrap();
+    link.limit(u64::MAX, 8 * MB);
+    world.fails(&format!("put a /f {}", link.option));
+    world.ok("gc");
+    link.take();
+    link.limit(u64::MAX, u64::MAX);
+    round_trip(&world, &link);
+    assert!(link.take()[0] > 10 * MB);
+}
+
+#[test]
+fn put_repairs_a_corrupt_file_instead_of_keeping_its_blocks() {
+    let world = World::new();
+    let (link, file) = (Link::to(&world), File::create(world.folder.join("a")).unwrap());
+    file.write_all_at(&vec![b'a'; MB as usize], 0).unwrap();
+    round_trip(&world, &link);
+    // The server has computed the digests once.
+    File::open(world.folder.join("b")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    round_trip(&world, &link);
+    flip_bit(&world.object("data", b'a'));
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    fs::remove_file(world.folder.join("b")).unwrap();
+    round_trip(&world, &link);
+}
+
+#[test]
+fn bwlimit_is_shared_by_all_files_and_refuses_a_missing_unit() {
+    let world = World::new();
+    fs::create_dir(world.folder.join("d")).unwrap();
+    for (seed, len) in [600_000, 300_000, 50_000, 50_000].into_iter().enumerate() {
+        fs::write(world.folder.join(format!("d/{seed}")), random(len, seed as u64)).unwrap();
+    }
+    for command in ["put d /d", "get /d e"] {
+        let began = Instant::now();
+        world.ok(&format!("{command} --bwlimit 500K"));
+        assert!(began.elapsed() > Duration::from_millis(1800), "{command}");
+    }
+    assert_eq!(run(&mut world.shell("diff -r d e")).code, 0);
+    let said = run(&mut world.dfs("put d /d --bwlimit 500"));
+    assert!(said.code == 2 && said.stderr.contains("the lowest limit is 10K"), "{said:?}");
+}

@@ -1,0 +1,132 @@
+//! The `Transfers` service: block digests, and batches of small files.
+
+use super::paths::{node, place_from};
+use super::{NOBODY, Services, log_refusal};
+use crate::paths::{self, Piece, StoreOptions};
+use dfs_core::attr::Attr;
+use dfs_core::limits::BATCH_FILES;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::blocks;
+use dfs_proto::call::Reply;
+use dfs_proto::convert::{attr_to, time_from};
+use dfs_proto::v1::transfers_server::Transfers;
+use dfs_proto::v1::*;
+use futures_util::future::join_all;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+type Answer<T> = Result<Response<T>, Status>;
+type Sent = Result<DigestsRep, Status>;
+
+/// Messages that may wait for the network.
+const QUEUE: usize = 16;
+
+/// The only piece of a small file.
+struct Whole(Option<Piece>);
+
+impl paths::Source for Whole {
+    async fn next(&mut self) -> Result<Option<Piece>> {
+        Ok(self.0.take())
+    }
+}
+
+fn check_count(files: usize) -> Result<()> {
+    match files <= BATCH_FILES {
+        true => Ok(()),
+        false => {
+            Err(FsError::new(Code::Invalid, format!("a batch has at most {BATCH_FILES} files")))
+        }
+    }
+}
+
+fn files_rep(verb: &'static str, files: Vec<Result<(Attr, Vec<u8>)>>) -> FilesRep {
+    let result = |file: Result<(Attr, Vec<u8>)>| match file {
+        Ok((attr, data)) => {
+            let (attr, crc) = (Some(attr_to(&attr)), crc32c::crc32c(&data));
+            FileResult { fail: None, attr, data: data.into(), crc }
+        }
+        Err(error) => {
+            log_refusal(verb, 0, &error);
+            FileResult::refuse(&error)
+        }
+    };
+    FilesRep { fail: None, files: files.into_iter().map(result).collect() }
+}
+
+impl Services {
+    async fn send_digests(&self, req: DigestsReq, to: &mpsc::Sender<Sent>) -> Result<()> {
+        let (user, place) = (self.user(req.user), place_from(req.place)?);
+        let version = self.paths.hold_version(&user, &place).await?;
+        let too_large = || FsError::new(Code::NotSupported, "the file has too many blocks");
+        let block_bytes = blocks::block_bytes(version.attr().size).ok_or_else(too_large)?;
+        let node = Some(node(&place.path(), &Some(version.attr().clone())));
+        let mut next = Some(DigestsRep { node, block_bytes, ..DigestsRep::default() });
+        let mut digests = self.paths.digests(&version, block_bytes);
+        while let Some(rep) = next {
+            if to.send(Ok(rep)).await.is_err() {
+                break;
+            }
+            let page = digests.next_page().await?.map(|page| page.into_flattened().into());
+            next = page.map(|digests| DigestsRep { digests, ..DigestsRep::default() });
+        }
+        Ok(())
+    }
+
+    async fn fetch_batch(&self, req: FetchFilesReq) -> Result<FilesRep> {
+        check_count(req.places.len())?;
+        let places = req.places.into_iter().map(|place| place_from(Some(place)));
+        let (user, places) = (self.user(req.user), places.collect::<Result<Vec<_>>>()?);
+        let files = self.paths.fetch_files(&user, &places, req.with_data).await?;
+        let bytes = files.iter().flatten().map(|(_, data)| data.len() as u64).sum();
+        self.server.traffic.program(&user.client).read(bytes);
+        Ok(files_rep("transfers.fetch_files", files))
+    }
+
+    /// The files are stored concurrently, so that they share their commits.
+    async fn store_batch(&self, req: StoreFilesReq) -> Result<FilesRep> {
+        check_count(req.files.len())?;
+        let user = self.user(req.user);
+        let bytes = req.files.iter().map(|file| file.data.len() as u64).sum();
+        self.server.traffic.program(&user.client).written(bytes);
+        let stores = req.files.into_iter().map(|file| Box::pin(self.store_small(&user, file)));
+        Ok(files_rep("transfers.store_files", join_all(stores).await))
+    }
+
+    async fn store_small(&self, user: &paths::User, file: SmallFile) -> Result<(Attr, Vec<u8>)> {
+        let SmallFile { place, mode, mtime, data, crc } = file;
+        let mtime = mtime.map(|at| time_from(Some(at))).transpose()?;
+        let how = StoreOptions { mode, mtime, if_version: Some(0), ..StoreOptions::default() };
+        let mut source = Whole(Some(Piece::Data(data, Some(crc))));
+        Ok((self.paths.store(user, &place_from(place)?, how, &mut source).await?, Vec::new()))
+    }
+}
+
+#[tonic::async_trait]
+impl Transfers for Services {
+    type DigestsStream = ReceiverStream<Sent>;
+
+    async fn digests(&self, req: Request<DigestsReq>) -> Answer<Self::DigestsStream> {
+        self.metrics.rpc("transfers.digests");
+        let (req, services, (to, replies)) = (req.into_inner(), self.clone(), mpsc::channel(QUEUE));
+        // Ends after the last digest or when the client disconnects.
+        tokio::spawn(async move {
+            if let Err(error) = Box::pin(services.send_digests(req, &to)).await {
+                log_refusal("transfers.digests", 0, &error);
+                // The client may have disconnected.
+                let _ = to.send(Ok(DigestsRep::refuse(&error))).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(replies)))
+    }
+
+    async fn fetch_files(&self, req: Request<FetchFilesReq>) -> Answer<FilesRep> {
+        let work = Box::pin(self.fetch_batch(req.into_inner()));
+        self.answer("transfers.fetch_files", NOBODY, work).await
+    }
+
+    async fn store_files(&self, req: Request<StoreFilesReq>) -> Answer<FilesRep> {
+        let work = Box::pin(self.store_batch(req.into_inner()));
+        self.answer("transfers.store_files", NOBODY, work).await
+    }
+}

@@ -1,0 +1,120 @@
+//! What interrupted uploads have stored, kept for their next attempts (PROTOCOL 6.11).
+//!
+//! It is only a hint: an upload reads these objects again before it offers them to its client.
+
+use super::content::HeldObjects;
+use crate::nameserver::resolve::Place;
+use crate::timers::timers;
+use dfs_core::Ino;
+use dfs_core::extent::Extent;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use tokio::sync::{OwnedMutexGuard, watch};
+
+/// The number of uploads whose data is kept. The oldest goes first.
+const RETAINED_MAX: usize = 256;
+
+/// Identifies the attempts that may use each other's data.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Destination {
+    pub uid: u32,
+    /// The caller's root directory.
+    pub root: Ino,
+    pub place: Place,
+}
+
+/// The beginning of a file.
+pub struct Prefix {
+    pub len: u64,
+    pub extents: Vec<Extent>,
+    pub _held: HeldObjects,
+}
+
+/// The attempts of one client at one destination.
+struct Attempts {
+    of: (Destination, String),
+    started: watch::Sender<()>,
+    running: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The attempt that runs. The next one starts when it is dropped.
+pub struct Attempt {
+    next: watch::Receiver<()>,
+    _running: OwnedMutexGuard<()>,
+    _attempts: Arc<Attempts>,
+}
+
+impl Attempt {
+    /// Waits until the client starts another attempt.
+    pub async fn superseded(&mut self) {
+        // The sender lives as long as `self`.
+        let _ = self.next.changed().await;
+    }
+}
+
+/// The table of a name server.
+#[derive(Default)]
+pub struct InterruptedUploads {
+    retained: Mutex<VecDeque<(Destination, Arc<Prefix>)>>,
+    attempts: Mutex<Vec<Weak<Attempts>>>,
+}
+
+impl InterruptedUploads {
+    /// Ends the client's previous attempt, whose connection may have failed silently, and waits
+    /// until its data is retained.
+    pub async fn begin(&self, destination: &Destination, client: &str) -> Attempt {
+        let of = (destination.clone(), client.to_owned());
+        let attempts = {
+            let mut all = lock(&self.attempts);
+            all.retain(|attempts| attempts.strong_count() > 0);
+            let found = all.iter().filter_map(Weak::upgrade).find(|attempts| attempts.of == of);
+            found.unwrap_or_else(|| {
+                let (started, running) = Default::default();
+                let new = Arc::new(Attempts { of, started, running });
+                all.push(Arc::downgrade(&new));
+                new
+            })
+        };
+        attempts.started.send_replace(());
+        let next = attempts.started.subscribe();
+        Attempt { next, _running: attempts.running.clone().lock_owned().await, _attempts: attempts }
+    }
+
+    /// The data that is kept for a destination.
+    pub fn get(&self, destination: &Destination) -> Option<Arc<Prefix>> {
+        let retained = lock(&self.retained);
+        retained.iter().find(|(its, _)| its == destination).map(|(_, prefix)| prefix.clone())
+    }
+
+    /// Keeps `prefix` in place of earlier data.
+    pub fn retain(self: &Arc<Self>, destination: Destination, prefix: Prefix) {
+        let (table, prefix) = (Arc::downgrade(self), Arc::new(prefix));
+        let expiring = Arc::downgrade(&prefix);
+        self.forget(&destination);
+        let mut retained = lock(&self.retained);
+        if retained.len() == RETAINED_MAX {
+            retained.pop_front();
+        }
+        retained.push_back((destination, prefix));
+        tokio::spawn(async move {
+            tokio::time::sleep(timers().resume_term()).await;
+            if let Some(table) = table.upgrade() {
+                lock(&table.retained).retain(|(_, its)| Arc::as_ptr(its) != expiring.as_ptr());
+            }
+        });
+    }
+
+    /// Releases the data of one destination.
+    pub fn forget(&self, destination: &Destination) {
+        lock(&self.retained).retain(|(its, _)| its != destination);
+    }
+
+    /// Releases all data, to free space.
+    pub fn clear(&self) {
+        lock(&self.retained).clear();
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,102 @@
+//! Computes the block digests of stored data, one stripe at a time.
+
+use super::{HeldVersion, Paths};
+use dfs_core::Result;
+use dfs_core::extent::{Extent, ObjectName, Source, plan};
+use dfs_core::limits::STRIPE_UNIT;
+use dfs_core::range::Range;
+use dfs_proto::blocks::Digest;
+use lru::LruCache;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The stripes whose digests are remembered: 32 GiB of data in about 17 MiB.
+const CACHED_STRIPES: NonZeroUsize = NonZeroUsize::new(8192).expect("not 0");
+/// A page has the digests of this many stripes.
+const PAGE_STRIPES: usize = 16;
+/// The digest of a block that cannot be read. No data has it.
+const UNREADABLE: Digest = [0; 32];
+
+/// The block size, and the length and object of each part of a stripe. Objects are immutable, so
+/// this determines the digests.
+type Key = (u64, Vec<(u64, Option<(ObjectName, u64)>)>);
+
+/// The digests of recently read stripes.
+pub(super) struct Cache(Mutex<LruCache<Key, Vec<Digest>>>);
+
+impl Default for Cache {
+    fn default() -> Cache {
+        Cache(Mutex::new(LruCache::sparse(CACHED_STRIPES)))
+    }
+}
+
+impl Cache {
+    fn lock(&self) -> MutexGuard<'_, LruCache<Key, Vec<Digest>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Yields the digests of the beginning of a file. The caller holds its objects.
+pub struct Digests {
+    paths: Paths,
+    extents: Arc<[Extent]>,
+    rest: Range,
+    block: u64,
+    is_for_reuse: bool,
+}
+
+impl Paths {
+    /// The digests of a held version.
+    pub fn digests(&self, held: &HeldVersion, block: u64) -> Digests {
+        Digests::new(self, held.version.extents[..].into(), held.attr().size, block)
+    }
+}
+
+impl Digests {
+    pub(super) fn new(paths: &Paths, extents: Arc<[Extent]>, len: u64, block: u64) -> Digests {
+        let (paths, rest) = (paths.clone(), Range::new(0, len));
+        Digests { paths, extents, rest, block, is_for_reuse: false }
+    }
+
+    /// For data that a new version may keep. It is always read, and unreadable blocks match
+    /// nothing, so that an upload repairs a corrupt file.
+    pub(super) fn for_reuse(self) -> Digests {
+        Digests { is_for_reuse: true, ..self }
+    }
+
+    /// The next digests; `None` after the last.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<Digest>>> {
+        let mut page = Vec::new();
+        for stripe in self.rest.cut(STRIPE_UNIT).take(PAGE_STRIPES) {
+            page.extend(match self.of_stripe(stripe).await {
+                Err(error) if self.is_for_reuse => {
+                    tracing::debug!(%error, "an upload cannot keep a part of the old data");
+                    vec![UNREADABLE; stripe.len().div_ceil(self.block) as usize]
+                }
+                digests => digests?,
+            });
+            self.rest.start = stripe.end;
+        }
+        Ok((!page.is_empty()).then_some(page))
+    }
+
+    async fn of_stripe(&self, stripe: Range) -> Result<Vec<Digest>> {
+        let (parts, cache) = (plan(&self.extents, stripe), &self.paths.digest_cache);
+        let key = parts.iter().map(|part| match part.source {
+            Source::Object(name, off) => Some((part.range.len(), Some((name, off)))),
+            Source::Hole => Some((part.range.len(), None)),
+            Source::Inline(_) => None,
+        });
+        let key = key.collect::<Option<Vec<_>>>().map(|key| (self.block, key));
+        let is_hole = parts.iter().all(|part| part.source == Source::Hole);
+        let trusted = key.as_ref().filter(|_| is_hole || !self.is_for_reuse);
+        if let Some(digests) = trusted.and_then(|key| cache.lock().get(key).cloned()) {
+            return Ok(digests);
+        }
+        let digests = Box::pin(self.paths.server.objects.hash(&parts, stripe, self.block)).await?;
+        if let Some(key) = key {
+            cache.lock().put(key, digests.clone());
+        }
+        Ok(digests)
+    }
+}
