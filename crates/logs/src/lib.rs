@@ -2,8 +2,10 @@
 //! or a file.
 
 mod filter;
+mod format;
 mod repeats;
 mod sink;
 
 pub use filter::filter;
-pub use sink::{reopen, start};
+pub use format::Format;
+pub use sink::{is_json_on_stderr, reopen, start, start_as};

@@ -1,5 +1,6 @@
 //! The log destination: stderr, or a file that can be reopened at run time.
 
+use crate::Format;
 use crate::repeats::Repeats;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -18,10 +19,10 @@ static SINK: OnceLock<Sink> = OnceLock::new();
 
 struct Sink {
     path: Option<PathBuf>,
+    format: Format,
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
     /// None: stderr.
     file: Option<File>,
@@ -33,13 +34,28 @@ struct State {
 ///
 /// Fails if the file cannot be opened.
 pub fn start(filter: EnvFilter, path: Option<&Path>) -> io::Result<()> {
+    start_as(Format::Text, filter, path)
+}
+
+/// Like [`start`], in the given format.
+pub fn start_as(format: Format, filter: EnvFilter, path: Option<&Path>) -> io::Result<()> {
     let file = path.map(open).transpose()?;
-    let state = Mutex::new(State { file, ..State::default() });
-    let sink = SINK.get_or_init(|| Sink { path: path.map(Path::to_owned), state });
-    let builder = tracing_subscriber::fmt().with_env_filter(filter);
+    let state = Mutex::new(State { file, repeats: Repeats::new(format) });
+    let sink = SINK.get_or_init(|| Sink { path: path.map(Path::to_owned), format, state });
+    let builder =
+        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(sink);
     // Fails only if a subscriber is already installed.
-    let _ = builder.with_ansi(false).with_writer(sink).try_init();
+    let _ = match sink.format {
+        Format::Text => builder.try_init(),
+        Format::Json => builder.json().try_init(),
+    };
     Ok(())
+}
+
+/// Whether errors are logged to stderr as JSON, where a program must not print plain text.
+pub fn is_json_on_stderr() -> bool {
+    SINK.get().is_some_and(|sink| sink.format == Format::Json && sink.path.is_none())
+        && tracing::enabled!(Level::ERROR)
 }
 
 /// Reopens the log file after external rotation. On failure, logging continues to the old file.

@@ -1,0 +1,42 @@
+//! The format of log lines.
+
+use std::str::FromStr;
+
+/// The format of log lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Format {
+    /// Plain text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl FromStr for Format {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Format, Self::Err> {
+        match text {
+            "text" => Ok(Format::Text),
+            "json" => Ok(Format::Json),
+            _ => Err("expected text or json"),
+        }
+    }
+}
+
+impl Format {
+    /// Splits a line after its timestamp, which comes first in both formats.
+    pub(crate) fn split(self, line: &str) -> (&str, &str) {
+        let separator = if self == Format::Json { ',' } else { ' ' };
+        line.split_once(separator).unwrap_or(("", line))
+    }
+
+    /// Joins the parts from [`split`](Format::split) into a line with a repeat count.
+    pub(crate) fn repeated(self, (time, rest): (&str, &str), count: u32, minutes: u64) -> String {
+        let rest = rest.trim_end();
+        match self {
+            Format::Text => format!("{time} {rest} (repeated {count} times in {minutes} min)\n"),
+            Format::Json => format!("{time},\"repeated\":{count},\"minutes\":{minutes},{rest}\n"),
+        }
+    }
+}
