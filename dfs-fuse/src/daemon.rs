@@ -4,12 +4,13 @@
 //! two send notifications, one watches waiting requests, one waits for signals.
 
 use crate::cli::MountArgs;
-use crate::control::ControlServer;
+use crate::control::{ControlServer, ListenerGuard};
 use crate::daemonize::{self, Reporter, Side};
 use crate::driver::{Diagnostics, Driver};
 use crate::exit::{Failure, Result};
 use crate::holder::Holder;
 use crate::location::CacheLocation;
+use crate::metrics::Endpoint;
 use crate::mounting::OwnMount;
 use crate::notifier::{Device, Notifier};
 use crate::registry::{CacheLock, TAKE_OVER};
@@ -44,8 +45,8 @@ pub fn mount(args: MountArgs) -> Result<()> {
             let result = serve(&args, mountpoint, &location, lock, &mut reporter);
             if let Err(failure) = &result {
                 tracing::error!(%failure, "mount failed");
-                if reporter.failed(failure) {
-                    std::process::exit(failure.status.into()); // The caller prints it.
+                if reporter.failed(failure) || dfs_logs::is_json_on_stderr() {
+                    std::process::exit(failure.status.into()); // The caller or the log has it.
                 }
             }
             result
@@ -62,9 +63,8 @@ fn serve(
     reporter: &mut Reporter,
 ) -> Result<()> {
     let (options, source) = (&args.options, args.source_text.as_str());
-    let filter = logs::filter(&options.log)
-        .map_err(|why| Failure::usage(format!("option 'log={}' {why}", options.log)))?;
-    logs::start(filter, (!args.foreground).then_some(&location.log_file))?;
+    start_log(args, location)?;
+    let endpoint = options.metrics_listen.as_deref().map(Endpoint::bind).transpose()?;
     signals::block()?;
     one_name();
     small_pages();
@@ -109,12 +109,8 @@ fn serve(
     signals::watch(own.clone(), move || for_signals.finish())
         .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
     tracing::info!(source, mountpoint = %mountpoint.display(), place = ?location, "mounted");
-    let control =
-        ControlServer { vfs: shutdown.vfs.clone(), insight, mountpoint: mountpoint.clone() };
-    let listening = control.listen();
-    if let Err(error) = &listening {
-        tracing::warn!(%error, "cannot open the control socket");
-    }
+    let control = ControlServer { vfs: shutdown.vfs.clone(), insight, mountpoint };
+    let _listening = listen(control, endpoint);
     report_ready(reporter);
 
     shutdown.serves(own);
@@ -122,6 +118,22 @@ fn serve(
     let ended = session.run();
     shutdown.finish();
     ended.map_err(|e| Failure::system(format!("the kernel connection failed: {e}")))
+}
+
+fn start_log(args: &MountArgs, location: &CacheLocation) -> Result<()> {
+    let options = &args.options;
+    let filter = logs::filter(&options.log)
+        .map_err(|why| Failure::usage(format!("option 'log={}' {why}", options.log)))?;
+    logs::start_as(options.log_format, filter, (!args.foreground).then_some(&location.log_file))
+}
+
+/// Serves the control socket and the metrics. The mount works without them.
+fn listen(control: ControlServer, endpoint: Option<Endpoint>) -> Option<ListenerGuard> {
+    if let Some(Err(error)) = endpoint.map(|endpoint| endpoint.start(control.vfs.clone())) {
+        tracing::error!(%error, "cannot serve metrics");
+    }
+    let listening = control.listen();
+    listening.inspect_err(|error| tracing::warn!(%error, "cannot open the control socket")).ok()
 }
 
 /// Tells the caller and the service manager that the mount is usable.

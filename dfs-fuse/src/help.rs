@@ -69,9 +69,11 @@ Sharing:
   rdwr_lease=open        opening read-write waits for the write lease
   rwlock=on|off          opening for reading takes a read lease too (default: off)
 
-Logs:
+Logs and metrics:
   log=LEVEL              error, warn, info, debug or trace, or a filter (default: info)
   log_file=PATH          log file (default: log/dfs-fuse.log in the cache directory)
+  log_format=text|json   plain text, or one JSON object per line (default: text)
+  metrics_listen=ADDR    serve Prometheus metrics at HOST:PORT, without authentication
 
 Changing a mount:
   mount -o remount,ro MOUNTPOINT   refuse changes from now on; fails while files are being written

@@ -28,6 +28,7 @@ pub mod holder;
 pub mod isolated;
 pub mod location;
 pub mod logs;
+mod metrics;
 pub mod mountinfo;
 pub mod mounting;
 pub mod notifier;

@@ -1,6 +1,7 @@
 //! Log setup.
 
 use crate::exit::{Failure, Result};
+use dfs_logs::Format;
 use std::path::Path;
 use tracing_subscriber::EnvFilter;
 
@@ -21,8 +22,13 @@ const MOVED: &[(&str, &str)] = &[
 
 /// Appends the log to a file, or writes it to stderr for `-f`.
 pub fn start(filter: EnvFilter, path: Option<&Path>) -> Result<()> {
+    start_as(Format::Text, filter, path)
+}
+
+/// Like [`start`], in the given format.
+pub fn start_as(format: Format, filter: EnvFilter, path: Option<&Path>) -> Result<()> {
     let named = || path.unwrap_or(Path::new("stderr")).display();
-    dfs_logs::start(filter, path)
+    dfs_logs::start_as(format, filter, path)
         .map_err(|e| Failure::system(format!("cannot open log file {}: {e}", named())))
 }
 

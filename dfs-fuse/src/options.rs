@@ -53,6 +53,10 @@ pub struct Options {
     pub log: String,
     /// `log_file=PATH`.
     pub log_file: Option<PathBuf>,
+    /// `log_format=text|json`.
+    pub log_format: dfs_logs::Format,
+    /// `metrics_listen=HOST:PORT`.
+    pub metrics_listen: Option<String>,
     /// `remount`: change an existing mount.
     pub remount: bool,
     /// The flags that only the kernel uses.
@@ -98,6 +102,8 @@ impl Default for Options {
             allow_other: None,
             log: "info".to_owned(),
             log_file: None,
+            log_format: dfs_logs::Format::Text,
+            metrics_listen: None,
             remount: false,
             flags: KernelFlags::default(),
         }
@@ -124,6 +130,8 @@ impl Options {
             ("allow_other", others(self) == others(other)),
             ("log", self.log == other.log),
             ("log_file", self.log_file == other.log_file),
+            ("log_format", self.log_format == other.log_format),
+            ("metrics_listen", self.metrics_listen == other.metrics_listen),
         ];
         same.into_iter().find(|(_, same)| !same).map(|(name, _)| name)
     }

@@ -99,6 +99,7 @@ mod tests {
             ("remount,cache_size=1g", Some("cache_size")),
             ("remount,passthrough=off", Some("passthrough")),
             ("remount,log=debug", Some("log")),
+            ("remount,metrics_listen=localhost:9441", Some("metrics_listen")),
         ] {
             assert_eq!(changed(made, list), name, "{list}");
         }

@@ -45,7 +45,8 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let Err(error) = dfs_logs::start(filter, options.log_file.as_deref()) {
+    if let Err(error) = dfs_logs::start_as(options.log_format, filter, options.log_file.as_deref())
+    {
         let path = options.log_file.unwrap_or_default();
         eprintln!("dfs-server: cannot open log file {}: {error}", path.display());
         return ExitCode::FAILURE;
@@ -59,7 +60,12 @@ fn main() -> ExitCode {
     match dfs_server::app::server::run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("dfs-server: {error:#}");
+            if options.log_format == dfs_logs::Format::Json {
+                tracing::error!(error = format!("{error:#}"), "the server has failed");
+            }
+            if !dfs_logs::is_json_on_stderr() {
+                eprintln!("dfs-server: {error:#}");
+            }
             ExitCode::FAILURE
         }
     }

@@ -1,134 +1,24 @@
-//! The server's Prometheus metrics. All metric names and help texts are defined here.
+//! The server's Prometheus metrics. All metric names and help texts are defined in this module and
+//! its submodules.
 
+mod process;
 mod roles;
-mod rows;
+mod sample;
+mod stores;
 
+pub(crate) use process::count_fault;
+pub(crate) use roles::{count_store_request, store_request_done};
 pub use roles::{standby_text, store_text};
 
+use crate::cluster::Membership;
+use crate::gc::Collector;
 use crate::maintenance::availability::Scan;
+use crate::storage::row_counts::METADATA_READ;
+use dfs_metrics::{Counters, Latencies, Page};
 use dfs_proto::v1::{SessionInfo, StoresRep};
-use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::encoding::text::{encode, encode_registry};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::{Registry, Unit};
+use sample::{MetadataSampler, Usage};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Verb {
-    op: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Part {
-    part: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Store {
-    store: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Leader {
-    leader: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct State {
-    state: &'static str,
-}
-
-/// The last scan of the replicas. There are no counts without a successful scan.
-#[derive(Default)]
-struct Availability {
-    objects: Family<State, Gauge>,
-    files: Family<State, Gauge>,
-    age: Gauge,
-}
-
-impl Availability {
-    fn register(&self, registry: &mut Registry) {
-        let text = "Objects that files refer to: intact, under_replicated, unavailable or lost";
-        registry.register("objects", text, self.objects.clone());
-        let text = "Files with an object that is under_replicated, unavailable or lost";
-        registry.register("files_affected", text, self.files.clone());
-        let text = "Age of the scan that counted them; -1: there is no successful scan";
-        registry.register_with_unit("scan_age", text, Unit::Seconds, self.age.clone());
-    }
-
-    fn set(&self, scan: Option<&Scan>) {
-        let Some(Scan { report: Ok(report), began, .. }) = scan else {
-            self.objects.clear();
-            self.files.clear();
-            self.age.set(-1);
-            return;
-        };
-        let mut intact = report.objects;
-        for (state, affected) in [
-            ("lost", &report.lost),
-            ("unavailable", &report.unavailable),
-            ("under_replicated", &report.under_replicated),
-        ] {
-            self.objects.get_or_create(&State { state }).set(affected.objects as i64);
-            self.files.get_or_create(&State { state }).set(affected.files as i64);
-            intact -= affected.objects;
-        }
-        self.objects.get_or_create(&State { state: "intact" }).set(intact as i64);
-        self.age.set(began.elapsed().as_secs() as i64);
-    }
-}
-
-/// The metrics of the file stores.
-#[derive(Default)]
-struct Stores {
-    there: Gauge,
-    planned: Gauge,
-    missing: Gauge,
-    stored: Family<Store, Gauge>,
-    free: Family<Store, Gauge>,
-    leader: Family<Leader, Gauge>,
-}
-
-impl Stores {
-    fn register(&self, registry: &mut Registry) {
-        let gauges = [
-            ("stores", "Registered file stores; 0 on a single server", &self.there),
-            ("stores_planned", "File stores in the complete cluster", &self.planned),
-            ("copies_missing", "Replicas that are missing", &self.missing),
-        ];
-        for (name, text, gauge) in gauges {
-            registry.register(name, text, gauge.clone());
-        }
-        let bytes = [
-            ("store_stored", "Size of the replicas in a file store", &self.stored),
-            ("store_free", "Free space of a file store", &self.free),
-        ];
-        for (name, text, family) in bytes {
-            registry.register_with_unit(name, text, Unit::Bytes, family.clone());
-        }
-        registry.register("leads", "1 for the leading name server", self.leader.clone());
-    }
-
-    fn set(&self, seen: &StoresRep) {
-        self.there.set(seen.stores.len() as i64);
-        self.planned.set(seen.planned.into());
-        self.missing.set(seen.missing as i64);
-        self.stored.clear();
-        self.free.clear();
-        for info in &seen.stores {
-            let store = Store { store: info.address.clone() };
-            self.stored.get_or_create(&store).set(info.stored_bytes as i64);
-            self.free.get_or_create(&store).set(info.free_bytes as i64);
-        }
-        if !seen.leader.is_empty() {
-            self.leader.get_or_create(&Leader { leader: seen.leader.clone() }).set(1);
-        }
-    }
-}
 
 /// The state that is sampled for each scrape.
 #[derive(Debug, Default)]
@@ -145,80 +35,71 @@ pub struct Seen {
     pub object_bytes: (u64, u64),
 }
 
-/// All metrics of one server.
+/// All metrics of one name server.
 pub struct Metrics {
-    registry: Registry,
-    rpcs: Family<Verb, Counter>,
-    refusals: Family<Verb, Counter>,
-    sessions: Gauge,
-    promises: Gauge,
-    serial: Family<Part, Counter<f64, AtomicU64>>,
-    object_bytes: Family<Verb, Counter>,
-    stores: Stores,
-    availability: Availability,
+    rpcs: Counters,
+    refusals: Counters,
+    latencies: Latencies,
+    collector: Option<Arc<Collector>>,
+    metadata: Arc<MetadataSampler>,
 }
 
 impl Metrics {
     /// Fresh counters.
     pub fn new() -> Metrics {
-        let mut registry = Registry::with_prefix("dfs");
-        let (rpcs, refusals) = (Family::default(), Family::default());
-        let (sessions, promises) = (Gauge::default(), Gauge::default());
-        registry.register("rpc", "Calls received, by operation", rpcs.clone());
-        registry.register("rpc_refused", "Calls refused, by operation", refusals.clone());
-        registry.register("sessions", "Live sessions", sessions.clone());
-        registry.register("promises", "Callback promises of all sessions", promises.clone());
-        let serial = Family::default();
-        let text = "Time in serialized sections, by part; at a rate of 1, more threads do not help";
-        registry.register_with_unit("serial", text, Unit::Seconds, serial.clone());
-        let object_bytes = Family::default();
-        let text = "File data that the name server itself read or wrote, excluding inline data";
-        registry.register_with_unit("object_io", text, Unit::Bytes, object_bytes.clone());
-        let stores = Stores::default();
-        stores.register(&mut registry);
-        let availability = Availability::default();
-        availability.register(&mut registry);
         Metrics {
-            availability,
-            registry,
-            rpcs,
-            refusals,
-            sessions,
-            promises,
-            serial,
-            object_bytes,
-            stores,
+            rpcs: Counters::new("op", &[]),
+            refusals: Counters::new("op", &[]),
+            latencies: Latencies::default(),
+            collector: None,
+            metadata: Arc::default(),
         }
+    }
+
+    /// Also reports whether this garbage collector is suspended.
+    pub fn with_collector(self, collector: Arc<Collector>) -> Metrics {
+        Metrics { collector: Some(collector), ..self }
     }
 
     /// Counts a call.
     pub fn rpc(&self, op: &'static str) {
-        self.rpcs.get_or_create(&Verb { op }).inc();
+        self.rpcs.inc(op);
     }
 
     /// Counts a failed call.
     pub fn refused(&self, op: &'static str) {
-        self.refusals.get_or_create(&Verb { op }).inc();
+        self.refusals.inc(op);
     }
 
-    /// All metrics in the Prometheus text format.
+    /// Records the time until a call was answered or refused.
+    pub fn observe(&self, op: &'static str, took: Duration) {
+        self.latencies.observe(op, took);
+    }
+
+    /// The counters and `seen` in the Prometheus text format. See also [`Metrics::scrape`].
     pub fn text(&self, seen: &Seen) -> String {
-        self.sessions.set(seen.sessions.len() as i64);
-        self.promises.set(seen.sessions.iter().map(|s| s.promises as i64).sum());
-        for (part, time) in &seen.serial {
-            let total = self.serial.get_or_create(&Part { part });
-            total.inner().store(time.as_secs_f64().to_bits(), Ordering::Relaxed);
-        }
-        for (op, bytes) in [("read", seen.object_bytes.0), ("write", seen.object_bytes.1)] {
-            self.object_bytes.get_or_create(&Verb { op }).inner().store(bytes, Ordering::Relaxed);
-        }
-        self.stores.set(&seen.stores);
-        self.availability.set(seen.scan.as_deref());
-        let mut text = String::new();
-        // Writing into a String cannot fail.
-        let _ = encode_registry(&mut text, &self.registry);
-        let _ = encode(&mut text, &rows::of_name_server());
-        text
+        self.page(seen, &Membership::default()).text()
+    }
+
+    fn page(&self, seen: &Seen, membership: &Membership) -> Page {
+        let mut page = Page::new("dfs");
+        page.counters("rpc", "Calls received, by operation", &self.rpcs);
+        page.counters("rpc_refused", "Calls refused, by operation", &self.refusals);
+        page.latencies("rpc_duration_seconds", "Time until the reply to a call", &self.latencies);
+        page.gauge("sessions", "Live sessions", seen.sessions.len());
+        let promises: i64 = seen.sessions.iter().map(|session| session.promises as i64).sum();
+        page.gauge("promises", "Callback promises of all sessions", promises);
+        let help = "Time in serialized sections, by part; at a rate of 1, more threads do not help";
+        page.times("serial_seconds", help, "part", &seen.serial);
+        let help = "File data that the name server itself read or wrote, excluding inline data";
+        page.totals("object_io_bytes", help, ["op"], by_direction(seen.object_bytes));
+        let help = "Rows read from the metadata database";
+        page.total("metadata_rows_read", help, METADATA_READ.get());
+        stores::add(&mut page, &seen.stores, membership);
+        add_scan(&mut page, seen.scan.as_deref());
+        process::add_replica_rows(&mut page);
+        process::add_faults(&mut page);
+        page
     }
 }
 
@@ -226,6 +107,60 @@ impl Default for Metrics {
     fn default() -> Metrics {
         Metrics::new()
     }
+}
+
+fn by_direction((read, written): (u64, u64)) -> [([&'static str; 1], u64); 2] {
+    [(["read"], read), (["write"], written)]
+}
+
+/// Adds the last scan of the replicas. There are no counts without a successful scan.
+fn add_scan(page: &mut Page, scan: Option<&Scan>) {
+    let mut age = -1;
+    if let Some(Scan { report: Ok(report), began, .. }) = scan {
+        let states = [
+            ("lost", &report.lost),
+            ("unavailable", &report.unavailable),
+            ("under_replicated", &report.under_replicated),
+        ];
+        let objects = states.map(|(state, affected)| (state, affected.objects));
+        let intact = report.objects - objects.iter().map(|(_, count)| count).sum::<u64>();
+        let help = "Objects that files refer to: intact, under_replicated, unavailable or lost";
+        page.gauges("objects", help, "state", objects.into_iter().chain([("intact", intact)]));
+        let help = "Files with an object that is under_replicated, unavailable or lost";
+        let files = states.map(|(state, affected)| (state, affected.files));
+        page.gauges("files_affected", help, "state", files);
+        age = began.elapsed().as_secs() as i64;
+    }
+    let help = "Age of the scan that counted them; -1: there is no successful scan";
+    page.gauge("scan_age_seconds", help, age);
+}
+
+fn add_usage(page: &mut Page, usage: &Usage) {
+    let help = "File data that clients read or wrote through the name server";
+    page.totals("client_io_bytes", help, ["op"], by_direction(usage.client_bytes));
+    let retained = &usage.retained;
+    for (name, help, bytes) in [
+        ("history_bytes", "Space that automatic history retains", retained.automatic),
+        ("snapshot_bytes", "Space that snapshots retain", retained.snapshots),
+        ("trash_bytes", "Space that the trash retains", retained.trash),
+    ] {
+        page.gauge(name, help, bytes.max(0));
+    }
+    let help = "Usage of the fullest quota; 0 without quotas";
+    page.ratio("quota_fullest_ratio", help, usage.fullest_quota_percent as f64 / 100.0);
+    let help = "1 if garbage collection waits for an administrator";
+    page.gauge("gc_suspended", help, usage.is_gc_suspended);
+    page.gauge("metadata_up", "1 if the metadata database responds", usage.is_metadata_up);
+    let Some(metadata) = &usage.metadata else { return };
+    page.gauge("capacity_bytes", "Size of the file system", metadata.total_bytes);
+    page.gauge("available_bytes", "Space for new file data", metadata.available_bytes);
+    page.gauge("inodes", "Files, directories and other inodes", metadata.inodes);
+    // The clock of the current leader may be behind the one that recorded the time.
+    let age = |time_s: Option<i64>| time_s.map_or(-1, |time_s| (usage.now_s - time_s).max(0));
+    let help = "Age of the data in the last complete backup; -1: there is none";
+    page.gauge("backup_age_seconds", help, age(metadata.backup_s));
+    let help = "Time since the last scrub ended; -1: there is none";
+    page.gauge("scrub_age_seconds", help, age(metadata.scrub_s));
 }
 
 #[cfg(test)]

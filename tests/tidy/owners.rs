@@ -24,6 +24,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/compat.rs",
             "crates/client/src/transport/channel.rs",
             "crates/client/src/transport/connector.rs",
+            "dfs-fuse/src/metrics/endpoint.rs",
             "dfs-server/src/api/http/serving.rs",
             "dfs-server/src/auth/channel.rs",
             "tests/sim/src/network.rs",
@@ -98,7 +99,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("pin_project_lite", &["crates/client/src/interrupt.rs"]),
-    ("prometheus_client", &["dfs-server/src/metrics"]),
+    ("prometheus_client", &["crates/metrics/"]),
     // Besides the wire protocol, the metadata store and the client's deferred creates are stored as
     // protocol buffer messages.
     (
@@ -108,6 +109,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "proto/src/bulk/reader.rs",
             "proto/src/bulk/body.rs",
             "proto/src/mount.rs",
+            "crates/client/src/metrics.rs",
             "crates/client/src/pending/creates/journal.rs",
             "crates/client/src/rpc/transaction.rs",
             "crates/client/src/session/reclaim.rs",

@@ -1,8 +1,10 @@
-//! The client's counters. Reading them is lock-free.
+//! The client's counters and call latencies. Reading a counter is lock-free.
 
 use crate::transport::Verb;
+use dfs_metrics::Latencies;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 /// A monotonic counter.
 #[derive(Debug, Default)]
@@ -44,6 +46,17 @@ pub struct Metrics {
     pub lapses: Counter,
     /// Sessions established, the first included.
     pub sessions: Counter,
+    /// Opens for reading of a file whose data was completely cached. Reads cannot be counted,
+    /// because the kernel serves most of them itself.
+    pub data_hits: Counter,
+    /// Opens for reading of any other file that is not empty.
+    pub data_misses: Counter,
+    /// Bytes of requests and of uploaded objects.
+    pub sent_bytes: Counter,
+    /// Bytes of replies and of downloaded objects.
+    pub received_bytes: Counter,
+    /// The duration of each attempt of a call.
+    pub latencies: Latencies,
 }
 
 impl Default for Metrics {
@@ -57,6 +70,11 @@ impl Default for Metrics {
             acks: Counter::default(),
             lapses: Counter::default(),
             sessions: Counter::default(),
+            data_hits: Counter::default(),
+            data_misses: Counter::default(),
+            sent_bytes: Counter::default(),
+            received_bytes: Counter::default(),
+            latencies: Latencies::default(),
         }
     }
 }
@@ -67,13 +85,23 @@ impl Metrics {
         self.rpcs[verb as usize].inc();
     }
 
+    /// Records the duration of an attempt that ends now.
+    pub(crate) fn ended(&self, verb: Verb, begun: Instant) {
+        self.latencies.observe(verb.name(), begun.elapsed());
+    }
+
+    /// Counts the bytes of a reply.
+    pub(crate) fn received(&self, reply: &impl prost::Message) {
+        self.received_bytes.add(reply.encoded_len() as u64);
+    }
+
     /// Calls sent so far, without those never used.
     pub fn rpcs(&self) -> BTreeMap<&'static str, u64> {
         let all = Verb::ALL.iter().map(|verb| (verb.name(), self.rpcs[*verb as usize].get()));
         all.filter(|(_, n)| *n > 0).collect()
     }
 
-    /// Every counter with its name; calls as `rpc.<verb>`.
+    /// The counters of calls, metadata and sessions with their names; calls as `rpc.<verb>`.
     pub fn snapshot(&self) -> BTreeMap<String, u64> {
         let mut all: BTreeMap<String, u64> =
             self.rpcs().into_iter().map(|(verb, n)| (format!("rpc.{verb}"), n)).collect();

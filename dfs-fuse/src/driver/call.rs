@@ -179,6 +179,7 @@ fn guarded<T>(
 fn report(op: &'static str, panic: &(dyn Any + Send)) {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+    crate::metrics::count_io_error();
     tracing::error!(op, panic = text.as_deref(), "bug: a request panicked, it gets EIO");
 }
 
@@ -186,6 +187,7 @@ fn report(op: &'static str, panic: &(dyn Any + Send)) {
 pub fn fail<R: Fail>(op: &'static str, ino: Ino, reply: R, error: &FsError) {
     let errno = attr::errno(error);
     if errno == Errno::EIO {
+        crate::metrics::count_io_error();
         tracing::warn!(op, inode = %ino, %error, "request failed");
     } else {
         tracing::debug!(op, inode = %ino, %error, "request failed");

@@ -141,6 +141,7 @@ impl Driver {
     fn call<'a>(&'a self, op: &'static str, request: &'a Request, ino: INodeNo) -> Call<'a> {
         let ino = self.numbers.from_kernel(ino);
         let turn = self.busy_poll.request_read(request.pid(), op);
+        crate::metrics::count_request(op);
         Call { driver: self, op, request, tid: request.pid(), ino, turn }
     }
 }

@@ -6,6 +6,7 @@ use crate::{fstab, logs};
 use dfs_client::config::{RdwrLease, Reads, RetryPolicy};
 use dfs_core::FsError;
 use dfs_core::limits::JEOPARDY;
+use dfs_logs::Format;
 
 /// All known options, for "did you mean". Keys that need a value end in `=`.
 const KNOWN: &[&str] = &[
@@ -33,6 +34,8 @@ const KNOWN: &[&str] = &[
     "default_permissions",
     "log=",
     "log_file=",
+    "log_format=",
+    "metrics_listen=",
     "remount",
     "dev",
     "nodev",
@@ -113,6 +116,11 @@ impl Options {
                 self.log = text.to_owned();
             }
             "log_file" => self.log_file = Some(value::path(text)?),
+            "log_format" => {
+                let choices = [("text", Format::Text), ("json", Format::Json)];
+                self.log_format = value::choice(text, &choices)?;
+            }
+            "metrics_listen" => self.metrics_listen = Some(value::address(text)?),
             _ => return Ok(false),
         }
         Ok(true)

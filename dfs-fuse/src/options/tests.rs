@@ -53,6 +53,8 @@ fn options_every_word_sets_its_field() {
         ("log=warning", with(|o| o.log = "warning".into())),
         ("log=dfs_client::cache=trace", with(|o| o.log = "dfs_client::cache=trace".into())),
         ("log_file=/l", with(|o| o.log_file = Some("/l".into()))),
+        ("log_format=json", with(|o| o.log_format = dfs_logs::Format::Json)),
+        ("metrics_listen=[::1]:9", with(|o| o.metrics_listen = Some("[::1]:9".into()))),
         ("remount,ro", with(|o| (o.remount, o.read_only) = (true, true))),
         (
             "dev,suid,exec",
@@ -105,6 +107,8 @@ fn options_mistakes_are_named_in_one_line() {
         ("log=a=b=c", LOG),
         ("log=verbose", LOG),
         ("log_file=l", "is not an absolute path"),
+        ("log_format=xml", "is unknown: write text or json"),
+        ("metrics_listen=9441", "is not an address: write HOST:PORT, as in 127.0.0.1:9441"),
         ("ro=1", "takes no value"),
         ("context=a:b:c", "cannot be honoured: each file keeps the security label it was given"),
         ("nosymfollow", "cannot be honoured: symbolic links are followed"),

@@ -32,6 +32,14 @@ pub fn choice<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
     Err(format!("is unknown: write {}", words.join(" or ")))
 }
 
+/// `HOST:PORT`. The host is resolved when the address is used.
+pub fn address(text: &str) -> Result<String, String> {
+    match text.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
+        Some((host, Ok(1..))) if !host.is_empty() => Ok(text.to_owned()),
+        _ => Err("is not an address: write HOST:PORT, as in 127.0.0.1:9441".to_owned()),
+    }
+}
+
 /// An absolute path: the daemon works in `/`.
 pub fn path(text: &str) -> Result<PathBuf, String> {
     if text.starts_with('/') {

@@ -9,8 +9,9 @@ pub mod http;
 
 use dfs_core::{Code, FsError};
 
-/// Logs a failed request at the level that its error code deserves.
+/// Logs a failed request at the level that its error code deserves, and counts faults.
 pub fn log_refusal(op: &'static str, session: u64, error: &FsError) {
+    crate::metrics::count_fault(error.code);
     match error.code {
         Code::Io | Code::BadChecksum | Code::StaleLeader => {
             tracing::error!(op, session, %error, "call failed");

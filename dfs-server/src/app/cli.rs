@@ -79,6 +79,8 @@ pub struct Options {
     pub log: String,
     /// Where to log; none: stderr.
     pub log_file: Option<PathBuf>,
+    /// The format of log lines.
+    pub log_format: dfs_logs::Format,
 }
 
 /// The action that the command line selects.

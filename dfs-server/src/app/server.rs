@@ -220,7 +220,7 @@ async fn serve(
     Started { server, security, sharing, collector }: Started,
     signals: &mut Signals,
 ) -> Result<()> {
-    let metrics = Arc::new(Metrics::new());
+    let metrics = Arc::new(Metrics::new().with_collector(collector.clone()));
     let (stop, stopped) = watch::channel(false);
     let mut services =
         Services::new(server.clone(), metrics.clone(), collector.clone(), stopped.clone());

@@ -11,6 +11,7 @@ pub mod contents;
 pub mod extract;
 pub mod health;
 pub mod import;
+pub(crate) mod last_run;
 pub mod moving;
 pub mod repair;
 pub mod restore;

@@ -1,47 +1,53 @@
 //! The metrics of a process that runs no name server: a file store, or a standby.
 
-use super::Leader;
+use super::{by_direction, process};
+use dfs_metrics::{Counters, Latencies, Page};
 use dfs_proto::v1::StoreInfo;
-use prometheus_client::encoding::text::encode;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+static STORE_REQUESTS: LazyLock<Counters> = LazyLock::new(|| Counters::new("op", &[]));
+static STORE_LATENCIES: LazyLock<Latencies> = LazyLock::new(Latencies::default);
+
+/// Counts a request to the file store of this process, and returns its start time.
+pub(crate) fn count_store_request(op: &'static str) -> Instant {
+    STORE_REQUESTS.inc(op);
+    Instant::now()
+}
+
+/// Records the duration of a request to the file store of this process.
+pub(crate) fn store_request_done(op: &'static str, began: Instant) {
+    STORE_LATENCIES.observe(op, began.elapsed());
+}
 
 /// The metrics of a file store in the Prometheus text format.
 pub fn store_text(store: &StoreInfo, is_registered: bool) -> String {
-    let mut registry = super::rows::of_replicas("dfs_filestore");
+    let mut page = Page::new("dfs_filestore");
+    let capacity = store.stored_bytes.saturating_add(store.free_bytes);
     for (name, help, value) in [
         ("registered", "1 if this file store is registered with a leader", is_registered.into()),
         ("replicas", "Replicas in this file store", store.copies),
         ("stored_bytes", "Size of the replicas in this file store", store.stored_bytes),
         ("free_bytes", "Space for further replicas in this file store", store.free_bytes),
+        ("capacity_bytes", "Stored and free bytes of this file store", capacity),
     ] {
-        registry.register(name, help, gauge(value));
+        page.gauge(name, help, value);
     }
-    text(&registry)
+    page.counters("requests", "Requests received, by operation", &STORE_REQUESTS);
+    page.latencies("request_duration_seconds", "Duration of a request", &STORE_LATENCIES);
+    let bytes = by_direction((store.read_bytes, store.written_bytes));
+    page.totals("io_bytes", "File data that this file store read or wrote", ["op"], bytes);
+    process::add_replica_rows(&mut page);
+    let mut shared = Page::new("dfs");
+    process::add_faults(&mut shared);
+    page.text() + &shared.text()
 }
 
 /// The metrics of a name server that does not serve yet. `leader` is the one that does.
 pub fn standby_text(leader: Option<String>) -> String {
-    let mut registry = Registry::with_prefix("dfs");
-    registry.register("standby", "1 if this name server is waiting to serve", gauge(1));
-    let leaders = Family::<Leader, Gauge>::default();
-    if let Some(leader) = leader {
-        leaders.get_or_create(&Leader { leader }).set(1);
-    }
-    registry.register("standby_leader", "The leader that this standby follows", leaders);
-    text(&registry)
-}
-
-fn gauge(value: u64) -> Gauge {
-    let gauge = Gauge::default();
-    gauge.set(value as i64);
-    gauge
-}
-
-fn text(registry: &Registry) -> String {
-    let mut text = String::new();
-    // Writing into a String cannot fail.
-    let _ = encode(&mut text, registry);
-    text
+    let mut page = Page::new("dfs");
+    page.gauge("standby", "1 if this name server is waiting to serve", 1);
+    let leader = leader.as_deref().map(|leader| (leader, 1));
+    page.gauges("standby_leader", "The leader that this standby follows", "leader", leader);
+    page.text()
 }

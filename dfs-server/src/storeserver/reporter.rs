@@ -317,12 +317,15 @@ impl Reporter {
         let store = self.0.store.clone();
         // Two zeros would mean that the store does not measure its space.
         let free_bytes = free_bytes.max(u64::from(stored_bytes == 0));
+        let (read_bytes, written_bytes) = file_store.objects.transferred();
         Ok(v1::StoreInfo {
             stored_bytes,
             free_bytes,
             copies,
             quarantined,
             quarantined_bytes,
+            read_bytes,
+            written_bytes,
             ..store
         })
     }

@@ -240,7 +240,10 @@ fn operator_sees_clients_leases_locks_and_space() {
         let status = site.ask("GET /v1/status").await.json();
         assert!(status["total_bytes"].as_u64() > status["available_bytes"].as_u64());
         let metrics = site.ask("GET /metrics").await;
-        assert_eq!(metrics.header("content-type"), Some("text/plain; version=0.0.4"));
+        assert_eq!(
+            metrics.header("content-type"),
+            Some("text/plain; version=0.0.4; charset=utf-8")
+        );
         let text = String::from_utf8(metrics.body).unwrap();
         assert!(text.contains("dfs_sessions 1") && text.contains("op=\"http.get\""), "{text}");
     });

@@ -118,6 +118,9 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
         update.directory.remove_object(*object)?;
     }
     update.summary.unpruned = prune(&update.directory, rule, time).err();
+    if update.summary.problems.is_empty() {
+        runtime.block_on(update.snapshot.complete());
+    }
     Ok(update.summary)
 }
 

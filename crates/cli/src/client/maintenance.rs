@@ -10,6 +10,7 @@ use dfs_proto::v1::{
     BackupFile, BackupRep, BackupReq, CheckRep, CheckReq, CleanRep, CleanReq, HealthCheck,
     HealthReq,
 };
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -18,6 +19,8 @@ use tonic::Streaming;
 const FILES_PER_REQUEST: usize = 1000;
 /// Maximum number of bytes of digests in one message.
 const DIGEST_BYTES_PER_REQUEST: usize = 32 << 10;
+/// Longest wait for the server to record a complete backup.
+const COMPLETION_WAIT: Duration = Duration::from_secs(10);
 
 /// A consistent snapshot of a server's data directory. The server keeps it until this is dropped.
 pub struct Snapshot {
@@ -148,6 +151,19 @@ impl Snapshot {
                 }
             }
         });
+    }
+
+    /// Reports that the backup is complete, and waits until the server has recorded that. A
+    /// failure does not affect the backup; the server's metrics then show an older one.
+    pub async fn complete(self) {
+        let Snapshot { requests, mut replies, .. } = self;
+        let report = async move {
+            let _ = requests.send(BackupReq { completed: true, ..BackupReq::default() }).await;
+            // An earlier release ignores the flag, and ends the call when the requests end.
+            drop(requests);
+            while let Ok(Some(_)) = replies.message().await {}
+        };
+        let _ = tokio::time::timeout(COMPLETION_WAIT, report).await;
     }
 
     /// Receives the next chunk of the requested files.

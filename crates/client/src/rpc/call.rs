@@ -91,7 +91,7 @@ impl Rpc {
             }
             request.set_caller(self.caller(identity, op.as_ref(), creds));
             self.stamp(&mut request);
-            check_size(&request)?;
+            self.metrics.sent_bytes.add(check_size(&request)? as u64);
             self.metrics.sent(Q::VERB);
             let begun = Instant::now();
             let ahead = match sent.take() {
@@ -123,7 +123,8 @@ impl Rpc {
                 }
                 other => other?,
             };
-            match answer {
+            self.metrics.ended(Q::VERB, begun);
+            match answer.inspect(|reply| self.metrics.received(reply)) {
                 Ok(reply) => match reply.into_result() {
                     Ok(reply) => {
                         self.answers(true);
@@ -244,11 +245,11 @@ impl Rpc {
 }
 
 /// Refuses a request that exceeds the message limit. The transport reports that like a lost
-/// connection, so the request would be retried forever.
-fn check_size<Q: Call>(request: &Q) -> Result<()> {
+/// connection, so the request would be retried forever. Returns its size.
+fn check_size<Q: Call>(request: &Q) -> Result<usize> {
     let len = request.encoded_len();
     if len + ENVELOPE <= MESSAGE_MAX {
-        return Ok(());
+        return Ok(len);
     }
     let text =
         format!("{}: the request has {len} bytes, the limit is {MESSAGE_MAX}", Q::VERB.name());

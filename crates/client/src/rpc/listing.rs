@@ -82,6 +82,7 @@ impl Pages {
     async fn page(&mut self) -> Result<Result<v1::ReadDirRep, FsError>> {
         let late = || FsError::new(Code::Unavailable, "directory listing timed out");
         let link = self.rpc.channels.link().clone();
+        let begun = std::time::Instant::now();
         if self.stream.is_none() {
             let identity = self.rpc.session.identity();
             let request = v1::ReadDirReq {
@@ -103,7 +104,11 @@ impl Pages {
         Ok(match interrupt::wait(link.timeout(PAGE, stream.message())).await? {
             Err(_) => Err(late()),
             Ok(Err(s)) => Err(status::to_error(&s)),
-            Ok(Ok(Some(page))) => page.into_result(),
+            Ok(Ok(Some(page))) => {
+                self.rpc.metrics.ended(Verb::ReadDir, begun);
+                self.rpc.metrics.received(&page);
+                page.into_result()
+            }
             Ok(Ok(None)) => {
                 Err(FsError::new(Code::Unavailable, "a listing ended without its last page"))
             }

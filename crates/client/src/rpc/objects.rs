@@ -93,6 +93,8 @@ impl Rpc {
             let identity = attempts.ready().await?;
             let caller = Some(self.caller(identity, None, creds));
             self.metrics.sent(Verb::CreateObject);
+            self.metrics.sent_bytes.add(bytes.len() as u64);
+            let begun = Instant::now();
             let written = match self.has_stores() {
                 true => {
                     let wanted = self.wanted(caller, name.ino, name);
@@ -107,6 +109,7 @@ impl Rpc {
                     objects::create(self.channels.data(), header, bytes.clone()).await
                 }
             };
+            self.metrics.ended(Verb::CreateObject, begun);
             let failure = match written {
                 Ok(()) => return Ok(()),
                 // An earlier attempt succeeded; a name is never reused for other bytes.
@@ -146,7 +149,7 @@ impl Rpc {
         // Pieces received before a failure stay valid, because objects are immutable.
         let mut pieces: Vec<Bytes> = Vec::new();
         loop {
-            let have = pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+            let have = length(&pieces);
             let identity = attempts.ready().await?;
             let request = v1::ReadObjectReq {
                 name: Some(convert::object_to(name)),
@@ -157,6 +160,7 @@ impl Rpc {
                 ..v1::ReadObjectReq::default()
             };
             self.metrics.sent(Verb::ReadObject);
+            let begun = Instant::now();
             let reading = async {
                 if self.has_stores() {
                     let wanted = self.wanted(request.caller, file, name);
@@ -168,10 +172,17 @@ impl Rpc {
                 }
                 objects::read(self.channels.data(), request, &mut pieces).await
             };
-            match interrupt::wait(Box::pin(reading)).await? {
+            let read = interrupt::wait(Box::pin(reading)).await?;
+            self.metrics.ended(Verb::ReadObject, begun);
+            self.metrics.received_bytes.add(length(&pieces).saturating_sub(have));
+            match read {
                 Ok(()) => return Ok(pieces),
                 Err(failure) => attempts.again(identity.sid, failure).await?,
             }
         }
     }
+}
+
+fn length(pieces: &[Bytes]) -> u64 {
+    pieces.iter().map(|piece| piece.len() as u64).sum()
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 /// A unary request, its reply, and how it is sent.
 pub trait Call: Request + prost::Message + Sync {
     /// The reply type.
-    type Reply: Reply;
+    type Reply: Reply + prost::Message;
     /// Which call it is.
     const VERB: Verb;
     /// Whether it changes state at the server and so needs an operation number (PROTOCOL 2.7).

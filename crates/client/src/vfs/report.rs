@@ -10,7 +10,7 @@ impl Vfs {
     /// The client's status, without what only the caller knows: the process, the mount point, and
     /// the kernel's reasons for not using passthrough.
     pub fn report(&self) -> MountStatusRep {
-        let (config, cache) = (&self.client.config, self.content.cache.stats());
+        let config = &self.client.config;
         let without_passthrough = match config.reads == Reads::Snapshot || config.rwlock {
             true => "readers stay on a version or take leases (reads=snapshot, rwlock=on)",
             false => "",
@@ -18,16 +18,25 @@ impl Vfs {
         let health = self.content.cache.check_directory();
         MountStatusRep {
             version: dfs_core::VERSION.clone(),
-            silent_ms: self.silent_ms(),
             refusal: self.client.session.refusal().unwrap_or_default(),
             cache: config.cache_dir.as_os_str().as_bytes().to_vec().into(),
-            used_bytes: cache.used_bytes,
-            limit_bytes: cache.limit_bytes,
             without_passthrough: without_passthrough.to_owned(),
-            unsaved: self.content.unsaved(),
-            recovered: self.content.rescuer.recovered.count(),
             cache_failure: health.failure.map(|error| error.message).unwrap_or_default(),
             cache_recreated_ms: health.recreated.map(|at| at.elapsed().as_millis() as u64),
+            ..self.usage()
+        }
+    }
+
+    /// The part of [`report`](Vfs::report) that needs no write to the cache directory: the
+    /// connection, the size of the cache, and unsaved and recovered files.
+    pub fn usage(&self) -> MountStatusRep {
+        let cache = self.content.cache.stats();
+        MountStatusRep {
+            silent_ms: self.silent_ms(),
+            used_bytes: cache.used_bytes,
+            limit_bytes: cache.limit_bytes,
+            unsaved: self.content.unsaved(),
+            recovered: self.content.rescuer.recovered.count(),
             ..MountStatusRep::default()
         }
     }

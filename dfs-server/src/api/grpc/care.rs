@@ -7,6 +7,7 @@ use crate::maintenance::backup::Backup;
 use crate::maintenance::check::{Check, Options};
 use crate::maintenance::contents::Found;
 use crate::maintenance::health;
+use crate::maintenance::last_run::Task;
 use crate::maintenance::storage::Storage;
 use dfs_core::limits::{CHUNK, READDIR_PAGE};
 use dfs_core::{Code, FsError, Result};
@@ -97,6 +98,7 @@ impl Services {
         let first = next(&mut asked).await?.unwrap_or_default();
         self.is_for(first.user)?;
         let (storage, secured) = (self.storage().await, self.security.is_some());
+        let began_s = self.server.clock.wall().seconds;
         let mut backup = Box::pin(Backup::begin(&self.server, storage, secured)).await?;
         if !backup.damaged.is_empty() && !first.keeps_damaged {
             backup.prevent_pruning();
@@ -116,6 +118,10 @@ impl Services {
         replies.send(last).await?;
         let mut digests = Vec::new();
         while let Some(request) = next(&mut asked).await? {
+            if request.completed {
+                Task::Backup.record(&self.server, began_s).await;
+                break;
+            }
             if digests.len() + request.digests.len() > DIGESTS_BYTES_MAX {
                 return Err(FsError::new(Code::Invalid, "the client sent too many digests"));
             }
@@ -183,6 +189,9 @@ impl Services {
             if end {
                 findings.extend(self.check_counts(repair).await);
                 findings.extend(if repair { self.recount_usage().await } else { None });
+            }
+            if end && data {
+                Task::Scrub.record(&self.server, self.server.clock.wall().seconds).await;
             }
             replies.send(CheckRep { end, findings, ..progress }).await?;
             if end {

@@ -3,6 +3,7 @@
 use super::bounded::Bounded;
 use super::fields::FieldLimit;
 use crate::auth::Peer;
+use crate::metrics::{count_store_request, store_request_done};
 use crate::request_memory::RequestMemory;
 use crate::storeserver::FileStore;
 use crate::storeserver::names::Name;
@@ -29,7 +30,11 @@ const QUEUE: usize = 4;
 #[derive(Clone)]
 pub struct StoreService(pub Arc<FileStore>);
 
-fn answer<R: Reply>(op: &'static str, done: Result<R>) -> Answer<R> {
+/// Counts and runs a call. An error is logged and turned into a reply.
+async fn answer<R: Reply>(op: &'static str, work: impl Future<Output = Result<R>>) -> Answer<R> {
+    let began = count_store_request(op);
+    let done = work.await;
+    store_request_done(op, began);
     Ok(Response::new(done.unwrap_or_else(|error| {
         super::log_refusal(op, 0, &error);
         R::refuse(&error)
@@ -65,6 +70,7 @@ pub fn sent(
     let store = store.clone();
     // Ends at the end of the data or when the client disconnects.
     tokio::spawn(async move {
+        let began = count_store_request("file_read");
         let done = async {
             let name = match req.path.as_str() {
                 "" if !(1..=STRIPE_UNIT).contains(&req.len) => {
@@ -77,7 +83,9 @@ pub fn sent(
             store.guard().admit(&peer, Right::Read, &name.to_string(), &req.capability)?;
             store.send(&name, (req.off, req.len), req.replica, &tx).await
         };
-        if let Err(error) = done.await {
+        let done = done.await;
+        store_request_done("file_read", began);
+        if let Err(error) = done {
             super::log_refusal("file_read", 0, &error);
             // The client may have disconnected.
             let _ = tx.send(ReadObjectRep::refuse(&error)).await;
@@ -132,9 +140,10 @@ impl file_store_server::FileStore for StoreService {
             let first = first.filter(|first| first.header.is_some());
             let first = first.ok_or_else(|| FsError::new(Code::Invalid, "missing header"))?;
             may_create(&self.0, &peer, first.header.as_ref().unwrap_or(&ObjectHeader::default()))?;
-            Box::pin(self.0.receive(first, &mut stream)).await
+            Box::pin(self.0.receive(first, &mut stream)).await?;
+            Ok(CreateObjectRep::default())
         };
-        answer("file_create", work.await.map(|()| CreateObjectRep::default()))
+        answer("file_create", Box::pin(work)).await
     }
 
     type ReadStream = tokio_stream::Empty<std::result::Result<ReadObjectRep, Status>>;
@@ -145,7 +154,7 @@ impl file_store_server::FileStore for StoreService {
     }
 
     async fn delete(&self, req: Request<DeleteCopyReq>) -> Answer<DeleteCopyRep> {
-        answer("file_delete", delete(&self.0, req.into_inner()).await)
+        answer("file_delete", Box::pin(delete(&self.0, req.into_inner()))).await
     }
 
     type ListFilesAndTombstonesStream = ReceiverStream<std::result::Result<ListCopiesRep, Status>>;
@@ -154,27 +163,28 @@ impl file_store_server::FileStore for StoreService {
         &self,
         req: Request<ListCopiesReq>,
     ) -> Answer<Self::ListFilesAndTombstonesStream> {
+        count_store_request("file_list");
         Ok(listed(&self.0, req.into_inner()))
     }
 
     async fn copy_file(&self, req: Request<CopyFileReq>) -> Answer<CopyFileRep> {
-        answer("file_copy", copy(&self.0, req.into_inner()).await)
+        answer("file_copy", Box::pin(copy(&self.0, req.into_inner()))).await
     }
 
     async fn verify(&self, req: Request<VerifyReq>) -> Answer<VerifyRep> {
-        answer("file_verify", self.0.verify(req.into_inner()).await)
+        answer("file_verify", Box::pin(self.0.verify(req.into_inner()))).await
     }
 
     async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
-        answer("file_quarantine", self.0.quarantine(req.into_inner()).await)
+        answer("file_quarantine", Box::pin(self.0.quarantine(req.into_inner()))).await
     }
 
     async fn gossip(&self, req: Request<GossipReq>) -> Answer<GossipRep> {
-        answer("file_gossip", self.0.gossip(req.into_inner()).await)
+        answer("file_gossip", Box::pin(self.0.gossip(req.into_inner()))).await
     }
 
     async fn bump_version(&self, req: Request<BumpVersionReq>) -> Answer<BumpVersionRep> {
-        answer("file_bump", bump(&self.0, req.into_inner()).await)
+        answer("file_bump", Box::pin(bump(&self.0, req.into_inner()))).await
     }
 }
 

@@ -248,6 +248,7 @@ impl Services {
         work: impl Future<Output = Result<R>>,
     ) -> Result<Response<R>, Status> {
         self.count(verb, session);
+        let began = std::time::Instant::now();
         let span = tracing::debug_span!("rpc", op = verb, session, request);
         let done = work.instrument(span.clone()).await.and_then(|reply| {
             // If the lease has lapsed, another leader may have contradicted this reply.
@@ -257,6 +258,7 @@ impl Services {
                 false => Err(FsError::new(Code::StaleLeader, "leadership may have been lost")),
             }
         });
+        self.metrics.observe(verb, began.elapsed());
         match done {
             Ok(reply) => Ok(Response::new(reply)),
             Err(error) => {

@@ -48,10 +48,12 @@ pub async fn watch(State(guard): State<Guard>, request: Request, next: Next) -> 
         _ => "http.other",
     };
     guard.http.metrics.rpc(op);
+    let began = std::time::Instant::now();
     let mut response = match check(guard.origin, &request) {
         Ok(()) => admit(&guard.http, &guard.routes, guard.origin, request, next).await,
         Err(refusal) => refusal.into_response(),
     };
+    guard.http.metrics.observe(op, began.elapsed());
     if let Some(error) = response.extensions().get::<FsError>() {
         log_refusal(op, 0, error);
         guard.http.metrics.refused(op);

@@ -3,7 +3,6 @@
 use super::Http;
 use super::answer::{Answer, json_of, json_text};
 use super::url::Query;
-use crate::metrics::Seen;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -18,10 +17,6 @@ use futures_util::stream;
 use serde_json::Value;
 use std::convert::Infallible;
 use std::iter::once;
-use std::time::Duration;
-
-/// Longest wait for a scan of the replicas, well below the timeout of a Prometheus scrape.
-const SCAN_WAIT: Duration = Duration::from_secs(2);
 
 /// Lists the sessions.
 pub async fn sessions(State(http): State<Http>, query: Query) -> Answer {
@@ -69,13 +64,7 @@ pub async fn status(State(http): State<Http>, query: Query) -> Answer {
 
 /// Returns the metrics in the Prometheus text format.
 pub async fn metrics(State(http): State<Http>) -> Response {
-    let stores = http.cluster.as_ref().map(|cluster| cluster.known()).unwrap_or_default();
-    let (sessions, serial) = (http.server.sessions.session_list(), http.server.serial().into());
-    let cluster = http.cluster.as_ref().filter(|cluster| cluster.is_shared());
-    let scan = http.monitor.scan_for_metrics(&http.server, cluster, SCAN_WAIT).await;
-    let seen =
-        Seen { sessions, serial, stores, scan, object_bytes: http.server.objects.transferred() };
-    prometheus(http.metrics.text(&seen))
+    prometheus(http.metrics.scrape(&http.server, http.cluster.as_ref(), &http.monitor).await)
 }
 
 /// Serves `text` at every path, for a process that runs no name server.
@@ -91,5 +80,5 @@ where
 }
 
 fn prometheus(text: String) -> Response {
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+    ([(header::CONTENT_TYPE, dfs_metrics::CONTENT_TYPE)], text).into_response()
 }

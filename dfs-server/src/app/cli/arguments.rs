@@ -163,6 +163,9 @@ struct Logging {
     /// Append the log to this file instead of stderr; SIGHUP reopens it
     #[arg(long, value_name = "PATH")]
     log_file: Option<PathBuf>,
+    /// text, or json for one object per line
+    #[arg(long, value_name = "FORMAT", default_value = "text")]
+    log_format: dfs_logs::Format,
     /// Append each login, refusal and administrative action to this file
     #[arg(long, value_name = "PATH")]
     audit: Option<OsString>,
@@ -280,6 +283,7 @@ impl Arguments {
             audit: logging.audit.map(PathBuf::from),
             log: logging.log,
             log_file: logging.log_file,
+            log_format: logging.log_format,
             data: storage.data.ok_or(MISSING_DATA)?,
         })
     }

@@ -16,6 +16,14 @@ pub struct Counts {
     calls: AtomicU64,
     read: AtomicU64,
     written: AtomicU64,
+    totals: Arc<Totals>,
+}
+
+/// The bytes of all clients, including those that are no longer tracked.
+#[derive(Debug, Default)]
+struct Totals {
+    read: AtomicU64,
+    written: AtomicU64,
 }
 
 impl Counts {
@@ -27,11 +35,13 @@ impl Counts {
     /// Counts file data sent to the client.
     pub fn read(&self, bytes: u64) {
         self.read.fetch_add(bytes, Ordering::Relaxed);
+        self.totals.read.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Counts file data received from the client.
     pub fn written(&self, bytes: u64) {
         self.written.fetch_add(bytes, Ordering::Relaxed);
+        self.totals.written.fetch_add(bytes, Ordering::Relaxed);
     }
 
     fn shown(&self, sid: u64, client: String) -> ClientTraffic {
@@ -52,17 +62,23 @@ type Table<Who> = RwLock<HashMap<Who, Arc<Counts>>>;
 pub struct Traffic {
     sessions: Table<SessionId>,
     programs: Table<String>,
+    totals: Arc<Totals>,
 }
 
 impl Traffic {
     /// The counters of a mount.
     pub fn session(&self, sid: SessionId) -> Arc<Counts> {
-        counts_of(&self.sessions, &sid)
+        counts_of(&self.sessions, &sid, &self.totals)
     }
 
     /// The counters of a path API client, by its description.
     pub fn program(&self, client: &str) -> Arc<Counts> {
-        counts_of(&self.programs, &client.to_owned())
+        counts_of(&self.programs, &client.to_owned(), &self.totals)
+    }
+
+    /// The bytes that all clients have read and written since the start. They never decrease.
+    pub fn totals(&self) -> (u64, u64) {
+        (self.totals.read.load(Ordering::Relaxed), self.totals.written.load(Ordering::Relaxed))
     }
 
     /// All counters. Those of closed sessions are discarded.
@@ -79,7 +95,11 @@ impl Traffic {
     }
 }
 
-fn counts_of<Who: Clone + Eq + Hash>(table: &Table<Who>, who: &Who) -> Arc<Counts> {
+fn counts_of<Who: Clone + Eq + Hash>(
+    table: &Table<Who>,
+    who: &Who,
+    totals: &Arc<Totals>,
+) -> Arc<Counts> {
     if let Some(counts) = table.read().unwrap_or_else(PoisonError::into_inner).get(who) {
         return counts.clone();
     }
@@ -87,7 +107,8 @@ fn counts_of<Who: Clone + Eq + Hash>(table: &Table<Who>, who: &Who) -> Arc<Count
     if table.len() >= CLIENTS_MAX {
         table.clear();
     }
-    table.entry(who.clone()).or_default().clone()
+    let new = || Arc::new(Counts { totals: totals.clone(), ..Counts::default() });
+    table.entry(who.clone()).or_insert_with(new).clone()
 }
 
 #[cfg(test)]
@@ -118,5 +139,6 @@ mod tests {
             traffic.program(&number.to_string()).call();
         }
         assert!(traffic.all(&[]).len() <= CLIENTS_MAX);
+        assert_eq!(traffic.totals(), (3, 5));
     }
 }

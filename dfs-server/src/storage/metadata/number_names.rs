@@ -18,3 +18,7 @@ pub const RECORDS_LOOKUPS: &str = "records_lookups";
 pub const NAMED_EPOCH: &str = "named_epoch";
 /// Replica versions up to this one may have been named without a path record.
 pub const UNRECORDED_VERSIONS: &str = "unrecorded_versions";
+/// When the snapshot of the last complete backup was taken, in seconds since the Unix epoch.
+pub const LAST_BACKUP: &str = "last_backup_s";
+/// When the last scrub ended, in seconds since the Unix epoch.
+pub const LAST_SCRUB: &str = "last_scrub_s";

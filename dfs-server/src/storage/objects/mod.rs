@@ -91,6 +91,8 @@ struct Inner {
     dir: PathBuf,
     options: Options,
     next_temp: AtomicU64,
+    bytes_read: AtomicU64,
+    bytes_written: AtomicU64,
     /// Buffers for direct I/O.
     buffers: direct::Pool,
     /// Recent reads.
@@ -128,6 +130,8 @@ impl ObjectStore {
             dir: dir.to_path_buf(),
             options,
             next_temp: AtomicU64::new(0),
+            bytes_read: AtomicU64::new(0),
+            bytes_written: AtomicU64::new(0),
             buffers: direct::Pool::default(),
             read_once: once::ReadOnce::new(),
             sealing: Mutex::new(()),
@@ -184,6 +188,12 @@ impl ObjectStore {
         leaves.sort_unstable();
         leaves.dedup();
         leaves.into_iter().try_for_each(|leaf| disk::sync_directory(&self.leaf_path(leaf)))
+    }
+
+    /// The file data that was read and written since the store was opened, excluding scrubs.
+    pub fn transferred(&self) -> (u64, u64) {
+        let Inner { bytes_read, bytes_written, .. } = &*self.inner;
+        (bytes_read.load(Ordering::Relaxed), bytes_written.load(Ordering::Relaxed))
     }
 
     /// Bytes available for new objects. Fails with `Io`.

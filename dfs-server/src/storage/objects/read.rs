@@ -14,6 +14,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 /// Bytes per read when scanning a whole object.
 const STEP: u64 = 16 * CHECKSUM_BLOCK;
@@ -25,13 +26,17 @@ impl ObjectStore {
     /// Fails with `NotFound`, `Invalid` (not within the object), `BadChecksum` (this replica is
     /// corrupt; the message names the object and block) or `Io`.
     pub fn read(&self, name: ObjectName, off: u64, len: u64) -> Result<Bytes> {
-        self.sealed(name)?.read(off, len)
+        self.sealed(name)?.read(off, len).inspect(|bytes| self.count_read(bytes))
     }
 
     /// Reads and verifies a whole object. Fails as [`read`](ObjectStore::read).
     pub fn read_whole(&self, name: ObjectName) -> Result<Bytes> {
         let sealed = self.sealed(name)?;
-        sealed.read(0, sealed.len)
+        sealed.read(0, sealed.len).inspect(|bytes| self.count_read(bytes))
+    }
+
+    fn count_read(&self, bytes: &[u8]) {
+        self.inner.bytes_read.fetch_add(bytes.len() as u64, Ordering::Relaxed);
     }
 
     fn sealed(&self, name: ObjectName) -> Result<Sealed> {
@@ -62,6 +67,7 @@ impl ObjectStore {
                 true => sealed.read_direct(at, stop - at, pool)?,
                 false => sealed.read(at, stop - at)?,
             };
+            self.count_read(&step);
             for cut in (0..step.len()).step_by(CHUNK) {
                 let piece = step.slice(cut..step.len().min(cut + CHUNK));
                 let sum = sealed.sum(at + cut as u64, &piece);

@@ -115,6 +115,7 @@ impl Writer {
         if ends && !self.written.is_multiple_of(CHECKSUM_BLOCK) {
             self.table.push(last);
         }
+        self.store.inner.bytes_written.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         let result = self.out.write(chunk);
         result.map_err(|e| disk::failed(format_args!("write {}", name::text(self.name)), &e))
     }

@@ -6,6 +6,7 @@
 //! reports each failure once per handle.
 
 mod create;
+mod hit_rate;
 
 use crate::cache::Cache;
 use crate::client::Client;
@@ -89,6 +90,7 @@ impl Opener {
         self.client.session.gate().await?;
         let known = self.files.known(ino)?;
         let is_known = known.is_some();
+        let cached = self.cached_version(ino, known.as_deref(), flags)?;
         let file = match known {
             Some(file) => file,
             None => self.revalidator.current(creds, ino, false, data_max(flags)).await?,
@@ -110,6 +112,7 @@ impl Opener {
             let lease_request = lease_request(creds, flags);
             self.leases.read_lease(&file, &lease_request).await?;
         }
+        self.count_hit(&file, cached, flags);
         let snapshot = self.snapshot(&file, flags).await?;
         interrupt::wait(file.wait_for_invalidations()).await?;
         if flags.read && !flags.strict {
@@ -154,6 +157,7 @@ impl Opener {
             return None;
         }
         let counted = OpenGuard::new(self, &file, flags).ok()?;
+        self.count_hit(&file, self.cached_version(ino, Some(&file), flags).ok()?, flags);
         self.prefetcher.fetch_early(&file);
         Some(self.opened(counted, creds, flags, None))
     }
