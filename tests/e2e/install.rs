@@ -339,6 +339,8 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
             "/usr/local/lib/systemd/system/dfs-server.service",
             "/usr/local/lib/systemd/system/dfs-mount@.service",
             "/usr/local/lib/systemd/user/dfs-sync@.service",
+            "/usr/local/share/dfs/alerts.yml",
+            "/usr/local/share/dfs/dashboard.json",
         ];
         for file in files {
             assert!(Path::new(file).is_file() && said.contains(file), "{file}: {said}");
