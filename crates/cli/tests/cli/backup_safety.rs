@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 pub const LARGE: usize = 200_000;
 /// Creates a backup that keeps no generations.
 const WITHOUT_GENERATIONS: &str = "backup bk --keep-last 0 --keep-daily 0 --keep-weekly 0";
+/// History would keep the object of a file that is replaced after more than a second.
+const WITHOUT_HISTORY: &str = "history disable --yes";
 
 /// The files below `dir` that hold an object filled with `byte`.
 pub fn objects_of(dir: &Path, byte: u8) -> Vec<PathBuf> {
@@ -62,6 +64,7 @@ impl World {
 #[test]
 fn backup_keeps_its_copy_of_data_that_the_server_lost() {
     let world = World::new();
+    world.ok(WITHOUT_HISTORY);
     for (path, byte) in [("/missing", b'a'), ("/short", b'b'), ("/replaced", b'c')] {
         world.put_large(path, byte);
     }
@@ -142,6 +145,7 @@ fn backup_refuses_a_server_that_went_back_in_time() {
 #[test]
 fn backup_leaves_unrelated_files_alone() {
     let world = World::new();
+    world.ok(WITHOUT_HISTORY);
     world.put_large("/file", b'a');
     world.ok(WITHOUT_GENERATIONS);
     let leaf = world.object("bk", b'a').with_file_name("notes");
