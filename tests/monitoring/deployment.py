@@ -102,8 +102,8 @@ class Deployment:
         address = self.addresses.setdefault(name, free_address())
         self.endpoints[name] = free_address()
         listen = ["--listen", address, "--metrics-listen", self.endpoints[name]]
-        program = [PROGRAMS / "dfs-server", "--data", self.directory / name]
-        self.start(name, *program, *listen, "--log-format=json", *flags)
+        data = ["--data", str(self.directory / name)]
+        self.start(name, PROGRAMS / "dfs-server", *data, *listen, "--log-format=json", *flags)
         until(f"{name} serves metrics", lambda: self.scrape(name))
 
     def await_leader(self) -> None:
@@ -116,7 +116,7 @@ class Deployment:
         path.mkdir()
         cache = f"cache={self.directory / 'cache'},cache_size=256m"
         options = f"{cache},log_format=json,metrics_listen={self.endpoints['mount']},{options}"
-        self.cleanup.callback(subprocess.run, ["umount", "-ilc", path], timeout=TIMEOUT_S)
+        self.cleanup.callback(lambda: subprocess.run(["umount", "-ilc", path], timeout=TIMEOUT_S))
         source = self.addresses["names"]
         self.start("mount", PROGRAMS / "dfs-fuse", "-f", source, path, "-o", options)
         until("the mount serves metrics", lambda: self.scrape("mount"))
@@ -128,9 +128,8 @@ class Deployment:
         data.mkdir()
         shutil.chown(data, "nobody")
         user = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
-        create = [POSTGRESQL / "initdb", "-D", data]
-        settings = ["--no-sync", "--auth=trust", "--username=dfs"]
-        command: list[str | Path] = [*user, *create, *settings]
+        settings = [f"--pgdata={data}", "--no-sync", "--auth=trust", "--username=dfs"]
+        command = [*user, str(POSTGRESQL / "initdb"), *settings]
         subprocess.run(command, check=True, cwd=data, timeout=TIMEOUT_S)
         host, port = address.split(":")
         listen = ["-h", host, "-p", port, "-k", ""]
