@@ -52,6 +52,7 @@ pub struct Check {
     pub contents: Contents,
     /// Number of inodes.
     pub inodes: u64,
+    has_unreadable_rows: bool,
 }
 
 impl Check {
@@ -62,8 +63,9 @@ impl Check {
         options: Options,
     ) -> Result<Check> {
         let (snapshot, (checked, mut first)) = server.snapshot(read_rows).await?;
+        let has_unreadable_rows = !first.is_empty();
         // An unreadable inode looks like a name without one, which a repair would remove.
-        let options = Options { repair: options.repair && first.is_empty(), ..options };
+        let options = Options { repair: options.repair && !has_unreadable_rows, ..options };
         let mut damages = checked.damages;
         for ino in checked.removed {
             if server.references.is_forgotten(ino).await? {
@@ -79,7 +81,13 @@ impl Check {
         let depth = if options.data { Depth::Content } else { Depth::Footers };
         let mut contents = Contents::new(storage, depth, checked.uses, options.rate);
         contents.repairs_replicas = options.repair_replicas;
-        Ok(Check { snapshot, options, first: Some(first), contents, inodes: checked.inodes })
+        let (first, inodes) = (Some(first), checked.inodes);
+        Ok(Check { snapshot, options, first, contents, inodes, has_unreadable_rows })
+    }
+
+    /// Whether the findings include metadata that cannot be read.
+    pub fn has_unreadable_rows(&self) -> bool {
+        self.has_unreadable_rows
     }
 
     /// Checks some more and returns the findings; `None` at the end. Blocks on the disk.

@@ -181,8 +181,12 @@ impl Services {
             }
             let mut findings = Vec::new();
             if end {
-                findings.extend(self.check_counts(repair).await);
-                findings.extend(if repair { self.recount_usage().await } else { None });
+                let mut counts = vec![("references", self.check_counts(repair).await)];
+                if repair {
+                    counts.push(("usage", self.recount_usage().await));
+                }
+                let is_explained = check.has_unreadable_rows();
+                findings.extend(counts.into_iter().filter_map(|its| of_recount(its, is_explained)));
             }
             replies.send(CheckRep { end, findings, ..progress }).await?;
             if end {
@@ -217,20 +221,31 @@ impl Services {
     }
 
     /// Counts the usage for quotas again, while all changes wait.
-    async fn recount_usage(&self) -> Option<Finding> {
-        let wrong = self.server.timeline.recount().await.ok().filter(|wrong| *wrong > 0)?;
-        let what = format!("{wrong} counts of usage are wrong");
-        Some(Finding { what, repair: "they were recounted".into(), ..Finding::default() })
+    async fn recount_usage(&self) -> Result<Option<Finding>> {
+        let wrong = self.server.timeline.recount().await?;
+        let (what, repair) = (format!("{wrong} counts of usage are wrong"), "they were recounted");
+        Ok((wrong > 0).then(|| Finding { what, repair: repair.into(), ..Finding::default() }))
     }
 
-    /// Compares the reference counts with a recount. The tree check has reported unreadable rows.
-    async fn check_counts(&self, repair: bool) -> Option<Finding> {
-        let wrong =
-            Box::pin(self.collector.recount(repair)).await.ok().filter(|wrong| *wrong > 0)?;
+    /// Compares the reference counts with a recount.
+    async fn check_counts(&self, repair: bool) -> Result<Option<Finding>> {
+        let wrong = Box::pin(self.collector.recount(repair)).await?;
         let what = format!("{wrong} reference counts are wrong");
         let repair = if repair { "they were recounted" } else { "" }.into();
-        Some(Finding { what, repair, ..Finding::default() })
+        Ok((wrong > 0).then(|| Finding { what, repair, ..Finding::default() }))
     }
+}
+
+/// The finding of a recount. A failure is one too, unless `is_explained`: the tree check has
+/// reported unreadable rows, which make every recount fail.
+fn of_recount(
+    (counted, recount): (&str, Result<Option<Finding>>),
+    is_explained: bool,
+) -> Option<Finding> {
+    recount.unwrap_or_else(|error| {
+        let what = format!("cannot recount the {counted}: {error}");
+        (!is_explained).then(|| Finding { what, ..Finding::default() })
+    })
 }
 
 fn finding(found: Found) -> Finding {
@@ -302,4 +317,14 @@ impl Care for Services {
     async fn clean(&self, req: Request<CleanReq>) -> Answer<CleanRep> {
         self.answer("clean", NOBODY, self.clean_now(req.into_inner())).await
     }
+}
+
+#[test]
+fn failed_recount_is_a_finding_unless_the_tree_check_explains_it() {
+    let failed = || ("usage", Err(FsError::new(Code::NoSpace, "the disk is full")));
+    let found = of_recount(failed(), false).unwrap();
+    assert!(found.what.starts_with("cannot recount the usage: ") && found.repair.is_empty());
+    assert!(found.what.contains("the disk is full"));
+    assert_eq!(of_recount(failed(), true), None);
+    assert_eq!(of_recount(("usage", Ok(None)), false), None);
 }
