@@ -1,8 +1,8 @@
 //! The JSON forms of server state, shared by `dfs --json` and the HTTP API.
 
 use crate::v1::{
-    GrantInfo, LockInfo, MaintenanceWindow, RebalanceProgress, Rights, SessionInfo, StatusRep,
-    StoreInfo, StoresRep,
+    GrantInfo, HealthCheck, LockInfo, MaintenanceWindow, RebalanceProgress, Rights, SessionInfo,
+    StatusRep, StoreInfo, StoresRep,
 };
 use serde_json::{Value, json};
 
@@ -156,6 +156,14 @@ pub fn rights_from(value: &Value) -> Result<Rights, String> {
         // Records of earlier releases lack this field.
         store: !value["store"].is_null() && flag("store")?,
     })
+}
+
+/// The result of a health check.
+pub fn health_check(check: &HealthCheck) -> Value {
+    let HealthCheck { name, ok, found, hint, paths, warning } = check;
+    let paths: Vec<_> = paths.iter().map(|path| String::from_utf8_lossy(path)).collect();
+    let hint = (!hint.is_empty()).then_some(hint);
+    json!({"check": name, "ok": ok, "warning": warning, "found": found, "hint": hint, "paths": paths})
 }
 
 /// The status of a server. The client count is given only to operators.

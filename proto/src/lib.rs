@@ -10,6 +10,7 @@ pub mod bulk;
 pub mod call;
 pub mod convert;
 pub mod fail;
+pub mod health;
 pub mod json;
 pub mod link;
 mod lock_info;

@@ -44,17 +44,7 @@ fn is_harmful(c: char) -> bool {
         || matches!(c, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Formats a size with one decimal: `1.2 GiB`.
-pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let unit = (bytes.ilog2() / 10) as usize;
-    // Round down, so that free space is never overstated.
-    let tenths = (u128::from(bytes) * 10) >> (10 * unit);
-    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit - 1])
-}
+pub use dfs_core::size::format as size;
 
 /// Parses a size: `500`, `64M`, `1.5G`.
 pub fn bytes(typed: &str) -> Result<u64, String> {

@@ -25,6 +25,18 @@ fn parse_exactly(text: &str) -> Result<u64, Error> {
     Config::new().with_binary().parse_size(text)
 }
 
+/// Formats a size with one decimal: `1.2 GiB`.
+pub fn format(bytes: u64) -> String {
+    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let unit = (bytes.ilog2() / 10) as usize;
+    // Round down, so that free space is never overstated.
+    let tenths = (u128::from(bytes) * 10) >> (10 * unit);
+    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit - 1])
+}
+
 #[test]
 fn sizes_keep_the_meaning_of_every_released_spelling() {
     for (texts, bytes) in [

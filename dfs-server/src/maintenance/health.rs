@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Longest wait for a scan of the replicas.
 const SCAN_WAIT: Duration = Duration::from_secs(20);
+/// The same for a caller that polls.
+const POLL_SCAN_WAIT: Duration = Duration::from_secs(2);
 /// The age of a scan is shown from this age on.
 const STALE: Duration = Duration::from_secs(30);
 
@@ -29,7 +31,7 @@ pub struct Context<'a> {
     pub server: &'a Arc<NameServer>,
     /// The cluster, if the server has separate file stores.
     pub cluster: Option<&'a Arc<Cluster>>,
-    collector: &'a Collector,
+    collector: Option<&'a Collector>,
     scan: Option<Arc<Scan>>,
 }
 
@@ -46,12 +48,32 @@ pub async fn run(
     monitor: &Arc<Monitor>,
     collector: &Collector,
 ) -> Vec<HealthCheck> {
+    run_after(monitor.scan(server, cluster, SCAN_WAIT), server, cluster, Some(collector)).await
+}
+
+/// Like [`run`], for a caller that polls: it reuses a recent scan and waits only briefly for a new
+/// one. Without a collector, garbage collection is not checked.
+pub async fn poll(
+    server: &Arc<NameServer>,
+    cluster: Option<&Arc<Cluster>>,
+    monitor: &Arc<Monitor>,
+    collector: Option<&Collector>,
+) -> Vec<HealthCheck> {
+    let scan = monitor.scan_for_metrics(server, cluster, POLL_SCAN_WAIT);
+    run_after(scan, server, cluster, collector).await
+}
+
+async fn run_after(
+    scan: impl Future<Output = Option<Arc<Scan>>>,
+    server: &Arc<NameServer>,
+    cluster: Option<&Arc<Cluster>>,
+    collector: Option<&Collector>,
+) -> Vec<HealthCheck> {
     // The other checks would wait for the database.
     if let Err(error) = server.store.check_available() {
         return vec![failed("metadata", error.message, "check PostgreSQL and the server's log")];
     }
-    let scan = monitor.scan(server, cluster, SCAN_WAIT).await;
-    let context = Context { server, cluster, collector, scan };
+    let context = Context { server, cluster, collector, scan: scan.await };
     CHECKS.iter().filter_map(|check| check(&context)).collect()
 }
 
@@ -69,14 +91,14 @@ fn with_paths(check: HealthCheck, affected: &Affected) -> HealthCheck {
 }
 
 fn collection(context: &Context<'_>) -> Option<HealthCheck> {
-    let quarantine = match context.collector.quarantine_totals() {
+    let quarantine = match context.collector?.quarantine_totals() {
         Ok(Totals { objects: 0, .. }) => "the quarantine is empty".to_owned(),
         Ok(Totals { objects, bytes }) => {
             format!("{objects} objects in quarantine, {} MiB", bytes.div_ceil(1 << 20))
         }
         Err(error) => return Some(failed("gc", error.message, "check the object directory")),
     };
-    Some(match context.collector.obstacle() {
+    Some(match context.collector?.obstacle() {
         None => passed("gc", quarantine),
         Some((why, remedy)) => failed("gc", format!("suspended: {why}; {quarantine}"), remedy),
     })

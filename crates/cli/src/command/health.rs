@@ -7,27 +7,20 @@ use crate::mounts::{self, Mount};
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
 use clap::Args;
+use dfs_proto::health::{check, of_status};
+use dfs_proto::json;
 use dfs_proto::v1::{
     GrantInfo, HealthCheck, LockInfo, MountStatusRep, MountStatusReq, SessionInfo, StatusRep,
     StoresRep,
 };
-use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// The space check fails if less than 1/N of the disk is free.
-const SPACE_PART: u64 = 20;
 /// A wait this long suggests that the lock was never released.
 const LOCK_WAIT_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Data that stays unsaved this long is stuck, not just queued for write-back.
 const UNSAVED_AGE_THRESHOLD: Duration = Duration::from_secs(60);
-
-/// The result of a check that this command makes itself.
-fn check(name: &str, ok: bool, found: String, hint: Option<&str>) -> HealthCheck {
-    let (name, hint) = (name.into(), hint.unwrap_or_default().into());
-    HealthCheck { name, ok, found, hint, ..HealthCheck::default() }
-}
 
 /// The server's replies to the health queries.
 #[derive(Default)]
@@ -78,7 +71,7 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     checks.extend(mounts.iter().flat_map(|(mount, answer)| of_mount(mount, answer)));
     let mut out = Output::new();
     if args.table.json {
-        out.json(&checks.iter().map(to_json).collect())?;
+        out.json(&checks.iter().map(json::health_check).collect())?;
     } else {
         let mut rows = Vec::new();
         for c in &checks {
@@ -101,13 +94,6 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     }
     out.flush()?;
     if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Reported) }
-}
-
-fn to_json(check: &HealthCheck) -> serde_json::Value {
-    let HealthCheck { name, ok, found, hint, paths, warning } = check;
-    let paths: Vec<_> = paths.iter().map(|path| String::from_utf8_lossy(path)).collect();
-    let hint = (!hint.is_empty()).then_some(hint);
-    json!({"check": name, "ok": ok, "warning": warning, "found": found, "hint": hint, "paths": paths})
 }
 
 async fn query(server: &str) -> Result<Replies> {
@@ -145,44 +131,20 @@ fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
 fn checks(replies: &Replies) -> Vec<HealthCheck> {
     let Replies { latency, status, reported, operator, sessions, grants, locks, stores, .. } =
         replies;
-    let (free, total) = (status.available_bytes, status.total_bytes);
     let away = sessions.iter().filter(|session| session.state != "active").count();
     let waiters: u32 = grants.iter().map(|grant| grant.waiters).sum();
     let waiting = locks.iter().filter(|lock| lock.waiting_ms.is_some()).count();
     let is_long = |ms: u64| Duration::from_millis(ms) >= LOCK_WAIT_THRESHOLD;
     let long = locks.iter().filter(|lock| lock.waiting_ms.is_some_and(is_long)).count();
     let when = |is, hint| if is { Some(hint) } else { None };
-    let full = free < total / SPACE_PART;
     let other = status.version != env!("CARGO_PKG_VERSION");
-    let mut checks = vec![
-        check(
-            "server",
-            true,
-            format!("version {}, replied in {}", status.version, text::duration(*latency)),
-            when(
-                other,
-                concat!("this is dfs ", env!("CARGO_PKG_VERSION"), ": update the older one"),
-            ),
-        ),
-        check(
-            "access",
-            true,
-            if status.secured { "authentication required" } else { "no authentication" }.into(),
-            when(!status.secured, "for trusted networks only; see `dfs-server secure`"),
-        ),
-        check(
-            "changes",
-            !status.recovering,
-            if status.recovering { "waiting for clients to reconnect" } else { "accepted" }.into(),
-            when(status.recovering, "the grace period after a restart ends within 15 s"),
-        ),
-        check(
-            "space",
-            !full,
-            format!("{} free of {}", text::size(free), text::size(total)),
-            when(full, "`dfs df` and `dfs du /` show what uses the space"),
-        ),
-    ];
+    let mut checks = vec![check(
+        "server",
+        true,
+        format!("version {}, replied in {}", status.version, text::duration(*latency)),
+        when(other, concat!("this is dfs ", env!("CARGO_PKG_VERSION"), ": update the older one")),
+    )];
+    checks.extend(of_status(status));
     checks.extend(reported.clone().unwrap_or_else(|| Vec::from_iter(of_stores(stores))));
     if !operator {
         return checks;
