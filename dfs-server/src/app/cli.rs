@@ -9,6 +9,7 @@ mod values;
 
 pub use cluster::{Cluster, Role};
 
+use crate::api::http::PublicUrl;
 use crate::auth::{TlsFiles, command};
 use crate::identity::Abandon;
 use crate::nameserver::RootDir;
@@ -63,6 +64,8 @@ pub struct Options {
     pub metrics: Option<SocketAddr>,
     /// Where to serve files over HTTP, encrypted unless that is a loopback address.
     pub http: Option<SocketAddr>,
+    /// The URL under which a reverse proxy serves the HTTP listener.
+    pub http_public_url: Option<PublicUrl>,
     /// The user of unauthenticated HTTP requests.
     pub http_user: Credentials,
     /// Treat root of clients as nobody.
@@ -218,7 +221,9 @@ mod tests {
 
     #[test]
     fn cli_errors_are_one_line_with_the_cause() {
-        let cases: [(&[&str], &str); 12] = [
+        let cases: [(&[&str], &str); 14] = [
+            (&["--data", "/d", "--http-public-url", "https://a.example"], "requires --http-listen"),
+            (&["--data", "/d", "--http-public-url", "a.example"], "url a.example: it must begin"),
             (&["--data", "/d", "--http-listen", "0.0.0.0:7480"], "must be a loopback address"),
             (&["--data", "/d", "--http-user", "no such"], "--http-user no such: no user"),
             (&["--data", "/d", "--root-owner", "no such"], "no user 'no such'"),

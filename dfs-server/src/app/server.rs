@@ -242,6 +242,7 @@ async fn serve(
     let http = Http::new(paths, metrics, options.http_user.clone(), stopped.clone());
     let http =
         http.secured(security.clone()).of_cluster(cluster).with_monitor(services.monitor.clone());
+    let http = http.with_collector(collector.clone()).behind(options.http_public_url.clone());
     if let Some(address) = options.metrics {
         let (listener, router) = (bind(address).await?, http.clone().counters());
         tasks.spawn(http::serve(listener, router, None, stopped.clone()).map(Ok));
@@ -281,6 +282,12 @@ fn page(
     let Some(security) = security else {
         anyhow::ensure!(address.ip().is_loopback(), "remote HTTP requires authentication");
         tracing::info!("files and a page for browsers are at http://{address}/");
+        if let Some(url) = &options.http_public_url {
+            tracing::warn!(
+                "authentication is disabled: anyone who can reach {url}/ acts as --http-user and \
+                 may use the operator routes; see `dfs-server secure`"
+            );
+        }
         return Ok(None);
     };
     let (place, encrypted) = match address.ip().is_loopback() {
@@ -293,6 +300,7 @@ fn page(
             )
         }
     };
+    let place = options.http_public_url.as_ref().map_or(place, ToString::to_string);
     tracing::info!("`dfs-server token` prints the link to the page at {place}/");
     security.note_page(&place)?;
     Ok(encrypted)

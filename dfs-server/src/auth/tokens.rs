@@ -45,6 +45,21 @@ pub fn create(members: &Members, name: &str, rights: Rights, days: u32) -> Resul
 }
 
 impl Security {
+    /// Creates a user's token on behalf of the administrator `by`, and audits that. Fails with
+    /// `Invalid` unless `rights` are those of one user. An empty name becomes a random one.
+    pub fn create_token(&self, by: &str, name: &str, rights: Rights, days: u32) -> Result<String> {
+        let name = if name.is_empty() { random_name()? } else { name.into() };
+        let invalid = |text| Err(FsError::new(Code::Invalid, text));
+        let created = if rights.user.is_empty() {
+            invalid("a token acts as one user: 'user' is missing")
+        } else if rights.admin || rights.root || rights.store {
+            invalid("a token cannot be combined with 'admin', 'root' or 'store'")
+        } else {
+            create(&self.members, &name, rights, days)
+        };
+        self.audit.outcome("token", by, created, |_| name)
+    }
+
     /// Whether this is the operator's token.
     pub fn is_token(&self, token: &str) -> bool {
         // Digests are compared, so that timing reveals nothing about the token.

@@ -92,6 +92,12 @@ impl Paths {
         paths
     }
 
+    /// The name of a user, or the uid as text if the server's host does not know it.
+    pub async fn user_name(&self, uid: u32) -> String {
+        let mut names = self.names_of(BTreeSet::from([uid.into()])).await;
+        names.pop_first().map_or_else(|| uid.to_string(), |(_, name)| name)
+    }
+
     /// The names of those users that the server's host knows.
     async fn names_of(&self, uids: BTreeSet<u64>) -> BTreeMap<u64, String> {
         let permit = (!uids.is_empty()).then(|| self.name_queries.clone().try_acquire_owned());

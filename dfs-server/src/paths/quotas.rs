@@ -24,6 +24,14 @@ pub struct EntryUsage {
     pub usage: Option<Usage>,
 }
 
+impl EntryUsage {
+    /// Its bytes, and its inodes other than directories; both 0 if the caller may not read it.
+    pub fn bytes_and_files(&self) -> (u64, u64) {
+        let Usage { bytes, inodes, directories, .. } = self.usage.unwrap_or_default();
+        (bytes.max(0).cast_unsigned(), (inodes - directories).max(0).cast_unsigned())
+    }
+}
+
 /// A quota, with the path of its directory from the caller's root.
 pub type ListedQuota = (Account, Vec<u8>, Quota);
 

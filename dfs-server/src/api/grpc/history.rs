@@ -121,12 +121,7 @@ impl Services {
         };
         let (place, to) =
             (place_from(req.place)?, req.to.map(|to| place_from(Some(to))).transpose()?);
-        let (paths, user) = (self.paths.clone(), self.user(req.user));
-        // In a task, so that a disconnect does not stop it halfway.
-        let task =
-            tokio::spawn(async move { paths.restore(&user, (&place, to.as_ref()), source).await });
-        let done =
-            task.await.map_err(|_| FsError::new(Code::Io, "the restore was interrupted"))??;
+        let done = self.paths.restore_to_end(self.user(req.user), (place, to), source).await?;
         Ok(RestoreRep {
             fail: None,
             restored: done.restored,

@@ -31,10 +31,10 @@ fn quota_info((account, path, quota): ListedQuota) -> QuotaInfo {
     }
 }
 
-fn entry_usage(paths::EntryUsage { name, ino, usage }: paths::EntryUsage) -> EntryUsage {
-    let (closed, usage) = (usage.is_none(), usage.unwrap_or_default());
-    let (bytes, files) = (count(usage.bytes), count(usage.inodes - usage.directories));
-    EntryUsage { name: name.as_bytes().to_vec().into(), file_id: ino.0, bytes, files, closed }
+fn entry_usage(entry: paths::EntryUsage) -> EntryUsage {
+    let ((bytes, files), closed) = (entry.bytes_and_files(), entry.usage.is_none());
+    let name = entry.name.as_bytes().to_vec().into();
+    EntryUsage { name, file_id: entry.ino.0, bytes, files, closed }
 }
 
 impl Services {

@@ -1,58 +1,53 @@
-//! Member administration and HTTP authentication. A server with authentication enabled accepts the
-//! operator's token, a user's token, or a Kerberos ticket (RFC 4559).
+//! HTTP authentication. A server with authentication enabled accepts the operator's token, a user's
+//! token, or a Kerberos ticket (RFC 4559).
 
-use super::Http;
-use super::answer::{Answer, Refusal, json_of, json_with};
-use super::document::document;
-use super::origin::Origin;
-use super::url::Query;
-use crate::auth::{self, HttpUser, Member, Security};
-use axum::Router;
-use axum::body::Body;
-use axum::extract::{Path, Request, State};
+use super::answer::Refusal;
+use super::{Http, caller, cookie, page};
+use crate::auth::{self, HttpUser, Security};
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use dfs_core::{Code, FsError};
-use dfs_proto::json;
-use dfs_proto::v1::Rights;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use tower::ServiceExt;
-
-/// The cookie that holds a browser's token.
-const COOKIE: &str = "dfs-token";
 
 /// The scheme for Kerberos in `Authorization` and `WWW-Authenticate`.
 const NEGOTIATE: &str = "Negotiate";
 
 /// Paths that require an administrator or the operator's token.
-const FOR_OPERATORS: [&str; 6] =
-    ["/v1/sessions", "/v1/leases", "/v1/locks", "/v1/auth/members", "/v1/stores", "/metrics"];
+const FOR_OPERATORS: [&str; 7] = [
+    "/v1/sessions",
+    "/v1/leases",
+    "/v1/locks",
+    "/v1/auth/members",
+    "/v1/stores",
+    "/v1/health",
+    "/metrics",
+];
 /// Path prefixes with the same restriction.
 const ALL_FOR_OPERATORS: [&str; 3] = ["/v1/auth/members/", "/v1/stores/", "/v1/copies"];
 
-/// Longest invitation request in bytes.
-const DOCUMENT_MAX: usize = 64 * 1024;
-
 /// Authenticates a request. A user's request is dispatched to `routes` with that user's
 /// permissions.
-pub async fn admit(
-    http: &Http,
-    routes: &Router<Http>,
-    origin: Origin,
-    request: Request,
-    next: Next,
-) -> Response {
-    let Some(security) = &http.security else { return next.run(request).await };
+pub async fn admit(http: &Http, routes: &Router<Http>, request: Request, next: Next) -> Response {
+    let Some(security) = &http.security else {
+        return caller::explain_denial(http, next.run(request).await).await;
+    };
+    // The console's scripts and styles contain no data, and the sign-in form needs them.
+    if request.method() == Method::GET && request.uri().path().starts_with("/console/") {
+        return next.run(request).await;
+    }
     if let Some(ticket) = ticket(request.headers()) {
         return by_ticket(http, routes, security, ticket, request).await;
     }
     let linked = request.uri().query().and_then(|query| query.strip_prefix("token="));
     let linked = linked.filter(|_| request.uri().path() == "/");
-    let Some(token) = linked.or_else(|| token(request.headers())).map(Arc::<str>::from) else {
+    let sent = bearer(request.headers()).or_else(|| cookie::token(request.headers()));
+    let Some(token) = linked.or(sent).map(Arc::<str>::from) else {
         let text = "a token is required: `dfs-server token` prints the link to open";
         return challenge(security, &request, text);
     };
@@ -64,8 +59,8 @@ pub async fn admit(
         },
     };
     match user {
-        _ if linked.is_some() => set_cookie(origin, &token),
-        None => next.run(request).await,
+        _ if linked.is_some() => cookie::redirect(http, &token),
+        None => caller::explain_denial(http, next.run(request).await).await,
         Some(user) => {
             as_user(&Http { token: Some(token), ..http.clone() }, routes, user, request).await
         }
@@ -93,8 +88,7 @@ async fn by_ticket(
         Ok(shown) => shown,
         Err(error) => {
             security.audit().note("refused", auth::UNAUTHENTICATED, &error.to_string());
-            return Refusal::new(StatusCode::UNAUTHORIZED, error.code, error.message)
-                .into_response();
+            return unauthorized(&request, error);
         }
     };
     let mut response = as_user(http, routes, user, request).await;
@@ -142,132 +136,45 @@ fn ticket(headers: &HeaderMap) -> Option<dfs_core::Result<Vec<u8>>> {
     is_it.then(|| BASE64_STANDARD.decode(token.trim()).map_err(wrong))
 }
 
-/// The token in `Authorization`, or else in the cookie.
-fn token(headers: &HeaderMap) -> Option<&str> {
-    let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let bearer = shown.and_then(|shown| shown.split_once(' '));
-    let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
-    bearer.map(|(_, token)| token.trim()).or_else(|| cookie(headers))
-}
-
-/// Moves a valid token from a link into a cookie that scripts cannot read.
-fn set_cookie(origin: Origin, token: &str) -> Response {
-    let mut response = Redirect::to("/").into_response();
-    let secure = if origin == Origin::Encrypted { "; Secure" } else { "" };
-    let cookie = format!("{COOKIE}={token}; HttpOnly; SameSite=Strict; Path=/{secure}");
-    // A valid token is a valid header value.
-    if let Ok(cookie) = HeaderValue::from_str(&cookie) {
-        response.headers_mut().insert(header::SET_COOKIE, cookie);
-    }
-    response
+/// The token in `Authorization`.
+pub fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("Bearer").then(|| token.trim())
 }
 
 /// Refuses a request without a valid token.
 fn challenge(security: &Security, request: &Request, text: &str) -> Response {
-    security.audit().note("refused", OPERATOR, request.uri().path());
-    let refusal = Refusal::new(StatusCode::UNAUTHORIZED, Code::NotPermitted, text);
-    let mut response = refusal.into_response();
+    security.audit().note("refused", caller::OPERATOR, request.uri().path());
+    let mut response = unauthorized(request, FsError::new(Code::NotPermitted, text));
     for scheme in ["Bearer", NEGOTIATE] {
         response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
     }
     response
 }
 
-fn cookie(headers: &HeaderMap) -> Option<&str> {
-    let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs =
-        all.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, _)| *name == COOKIE).map(|(_, value)| value)
-}
-
-/// The audit log name for a holder of the operator's token.
-const OPERATOR: &str = "HTTP";
-
-fn operator(http: &Http) -> Arc<str> {
-    http.name.clone().unwrap_or_else(|| OPERATOR.into())
-}
-
-fn member(member: &Member) -> Value {
-    let mut value = json::rights(&member.rights);
-    value["name"] = member.name.as_str().into();
-    value["invited"] = member.is_invited().into();
-    value["token"] = member.is_token().into();
-    value["until"] = member.until().into();
-    value
-}
-
-/// Returns the caller's identity and whether authentication is enabled.
-pub async fn who(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
-    let name = http.security.is_some().then(|| http.name.as_deref().unwrap_or("operator"));
-    Ok(json_of(
-        &json!({ "secured": http.security.is_some(), "name": name, "uid": http.user.who.uid }),
-    ))
-}
-
-/// Lists members and pending invitations.
-pub async fn members(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
-    let members = auth::ask(http.security.as_ref(), |its| its.members().all()).await?;
-    Ok(json_of(&members.iter().map(member).collect()))
-}
-
-/// Creates an invitation and returns its code.
-pub async fn invite(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
-    let asked: Value = document(body, DOCUMENT_MAX).await?;
-    let asked = asked.as_object().ok_or_else(|| Refusal::invalid("the body must be an object"))?;
-    let mut all = json::rights(&Rights::default());
-    (all["name"], all["days"]) = ("".into(), 0.into());
-    for (key, value) in asked {
-        match all.get_mut(key) {
-            // It would mean "no restriction".
-            Some(_) if value.as_str().is_some_and(|text| text.trim().is_empty()) => {
-                return Err(Refusal::invalid(format!("'{key}' is empty: give a value or omit it")));
-            }
-            Some(known) => *known = value.clone(),
-            None => {
-                return Err(Refusal::invalid(format!(
-                    "unknown field '{key}'; the fields are {all}"
-                )));
-            }
-        }
+/// Status 401. A browser that opens the console gets its page, which shows the sign-in form.
+fn unauthorized(request: &Request, error: FsError) -> Response {
+    let accepted = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let is_browser = accepted.is_some_and(|accepted| accepted.contains("text/html"));
+    if is_browser && request.method() == Method::GET && request.uri().path() == "/" {
+        return (StatusCode::UNAUTHORIZED, Extension(error), page::index()).into_response();
     }
-    let rights = json::rights_from(&all).map_err(Refusal::invalid)?;
-    let name =
-        all["name"].as_str().ok_or_else(|| Refusal::invalid("name must be text"))?.to_owned();
-    let days = all["days"].as_u64().and_then(|days| u32::try_from(days).ok());
-    let days = days.ok_or_else(|| Refusal::invalid("days must be a number"))?;
-    let by = operator(&http);
-    let invite = move |its: &Security| {
-        let invitation = its.invite(&by, &name, rights.clone(), days)?;
-        let mut reply = json!({ "invitation": invitation.to_string() });
-        if let Some(warning) = its.path_warning(&rights) {
-            reply["warning"] = warning.into();
-        }
-        Ok(reply)
-    };
-    Ok(json_with(StatusCode::CREATED, &auth::ask(http.security.as_ref(), invite).await?))
-}
-
-/// Revokes a member's access.
-pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, query: Query) -> Answer {
-    query.only(&[])?;
-    let by = operator(&http);
-    auth::ask(http.security.as_ref(), move |its| its.revoke(&by, &name)).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Refusal::new(StatusCode::UNAUTHORIZED, error.code, error.message).into_response()
 }
 
 #[test]
 fn each_route_is_public_or_restricted_to_operators() {
     use dfs_core::access::Credentials;
-    for (path, _) in super::routes() {
+    for (path, _) in super::all_routes() {
         let for_all = match path.trim_start_matches("/v1/").split('{').next().unwrap() {
             "files/" | "ids/" | "fetch/" | "store/" | "names" | "names/" | "stat/" | "list/"
             | "directories/" | "move" | "transactions" | "changes" | "changes/" | "locks/"
-            | "auth" | "status" | "openapi.json" => true,
+            | "auth" | "status" | "openapi.json" | "auth/session" | "versions/" | "trash/"
+            | "snapshots/" | "restore" | "usage/" | "quotas" | "archive/" => true,
+            // The handler admits only administrators.
+            "quotas/" => true,
             "sessions" | "leases" | "locks" | "auth/members" | "auth/members/" | "stores"
-            | "stores/" | "copies/" | "/metrics" => false,
+            | "stores/" | "copies/" | "health" | "/metrics" => false,
             _ => panic!("classify the new route {path} as public or operator-only"),
         };
         let may = |admin, read_only, method| {

@@ -15,14 +15,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The longest request body in bytes: two fully percent-encoded paths.
-const DOCUMENT_MAX: usize = 64 * 1024;
+pub const DOCUMENT_MAX: usize = 64 * 1024;
 
 /// The JSON for a path. `attr` is `None` if the user may not see the attributes.
 pub fn node(path: &[u8], attr: Option<&Attr>) -> Value {
-    let mut value = json!({
-        "path": format!("/{}", String::from_utf8_lossy(path)),
-        "url_path": format!("/{}", url::encode(path)),
-    });
+    let mut value = node_with(path, json!({}));
     let Some(attr) = attr else { return value };
     value["kind"] = attr.kind.name().into();
     value["size"] = attr.size.into();
@@ -41,6 +38,13 @@ pub fn node(path: &[u8], attr: Option<&Attr>) -> Value {
         _ => {}
     }
     value
+}
+
+/// Adds `path` and `url_path` to the object `fields`.
+pub fn node_with(path: &[u8], mut fields: Value) -> Value {
+    fields["path"] = format!("/{}", String::from_utf8_lossy(path)).into();
+    fields["url_path"] = format!("/{}", url::encode(path)).into();
+    fields
 }
 
 /// Returns the attributes of a path.

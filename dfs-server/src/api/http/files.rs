@@ -6,6 +6,7 @@ use super::conditions::{Preconditions, Validators, Verdict, part};
 use super::url::{At, Query};
 use super::{locks, sessions};
 use crate::api::log_refusal;
+use crate::nameserver::session::traffic::Counts;
 use crate::paths::{self, FILE_MODE, Fetched, Piece, Place, Precondition, StoreOptions};
 use axum::body::{Body, BodyDataStream};
 use axum::extract::State;
@@ -19,6 +20,7 @@ use futures_util::stream::{StreamExt, unfold};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -26,7 +28,7 @@ use tokio::time::timeout;
 /// How long the body of a rejected upload is drained.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The buffer from which holes are sent.
-static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
+pub static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 /// File extensions that a browser may display inline because they cannot contain scripts.
 const SHOWN: [(&str, &str); 11] = [
     ("csv", "text/plain; charset=utf-8"),
@@ -79,7 +81,8 @@ pub async fn read(
         _ => {
             let part = format!("bytes {}-{}/{}", range.start, range.end.max(1) - 1, attr.size);
             let part = (status == StatusCode::PARTIAL_CONTENT).then_some(part);
-            (content(status, &place, range.len(), pieces), part)
+            let body = body(pieces, http.server.traffic.program(&user.client));
+            (content(status, &place, range.len(), body), part)
         }
     };
     let place_of_part = place_of_part.map(|text| (header::CONTENT_RANGE, text));
@@ -111,12 +114,7 @@ fn select(
 }
 
 /// A response with file data. It is an attachment unless its type is known to be safe.
-fn content(
-    status: StatusCode,
-    place: &Place,
-    len: u64,
-    pieces: mpsc::Receiver<dfs_core::Result<Piece>>,
-) -> Response {
+fn content(status: StatusCode, place: &Place, len: u64, body: Body) -> Response {
     let path = PathBuf::from(OsString::from_vec(place.path().to_ascii_lowercase()));
     let ending = path.extension().and_then(OsStr::to_str);
     let shown = SHOWN.iter().find(|(known, _)| ending == Some(known));
@@ -129,25 +127,28 @@ fn content(
         (header::CONTENT_DISPOSITION, way),
         (header::CONTENT_LENGTH, &len.to_string()),
     ];
-    (status, headers, body(pieces)).into_response()
+    (status, headers, body).into_response()
 }
 
 /// Streams the pieces. An error truncates the body, which then falls short of `Content-Length`.
-fn body(pieces: mpsc::Receiver<dfs_core::Result<Piece>>) -> Body {
-    Body::from_stream(unfold((pieces, 0), async |(mut pieces, hole)| {
+fn body(pieces: mpsc::Receiver<dfs_core::Result<Piece>>, counts: Arc<Counts>) -> Body {
+    Body::from_stream(unfold((pieces, counts, 0), async |(mut pieces, counts, hole)| {
         let piece = match hole {
             0 => pieces.recv().await?,
             hole => Ok(Piece::Hole(hole)),
         };
         Some(match piece {
-            Ok(Piece::Data(bytes, _)) => (Ok(bytes), (pieces, 0)),
+            Ok(Piece::Data(bytes, _)) => {
+                counts.read(bytes.len() as u64);
+                (Ok(bytes), (pieces, counts, 0))
+            }
             Ok(Piece::Hole(len)) => {
                 let now = len.min(ZEROS.len() as u64);
-                (Ok(Bytes::from_static(&ZEROS[..now as usize])), (pieces, len - now))
+                (Ok(Bytes::from_static(&ZEROS[..now as usize])), (pieces, counts, len - now))
             }
             Err(error) => {
                 log_refusal("http.get", 0, &error);
-                (Err(error), (pieces, 0))
+                (Err(error), (pieces, counts, 0))
             }
         })
     }))
@@ -158,6 +159,8 @@ struct Incoming {
     stream: BodyDataStream,
     /// Whether the client is sending; false while it waits for `100 Continue`.
     sent: bool,
+    /// The counters of the client, once the request has named it.
+    counts: Arc<Counts>,
 }
 
 impl Incoming {
@@ -179,6 +182,7 @@ impl paths::Source for Incoming {
         };
         self.sent = true;
         let bytes = self.stream.next().await.transpose().map_err(cut)?;
+        self.counts.written(bytes.as_ref().map_or(0, Bytes::len) as u64);
         Ok(bytes.map(|bytes| Piece::Data(bytes, None)))
     }
 }
@@ -192,7 +196,7 @@ pub async fn write(
     body: Body,
 ) -> Answer {
     let sent = !headers.contains_key(header::EXPECT);
-    let mut source = Incoming { stream: body.into_data_stream(), sent };
+    let mut source = Incoming { stream: body.into_data_stream(), sent, counts: Arc::default() };
     let answer = Box::pin(store(&http, &place, query, &headers, &mut source)).await;
     if answer.is_err() {
         source.discard().await;
@@ -208,6 +212,7 @@ async fn store(
     source: &mut Incoming,
 ) -> Answer {
     let user = super::client_name::user(http, &query.only(&["client"])?)?;
+    source.counts = http.server.traffic.program(&user.client);
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Refusal::invalid("Content-Range is not supported: send the whole file"));
     }

@@ -33,8 +33,6 @@ pub struct Guard {
     pub http: Http,
     /// The routes behind the middleware.
     pub routes: Router<Http>,
-    /// The server's origin.
-    pub origin: Origin,
 }
 
 /// Checks, authenticates and dispatches a request.
@@ -48,8 +46,8 @@ pub async fn watch(State(guard): State<Guard>, request: Request, next: Next) -> 
         _ => "http.other",
     };
     guard.http.metrics.rpc(op);
-    let mut response = match check(guard.origin, &request) {
-        Ok(()) => admit(&guard.http, &guard.routes, guard.origin, request, next).await,
+    let mut response = match check(&guard.http, &request) {
+        Ok(()) => admit(&guard.http, &guard.routes, request, next).await,
         Err(refusal) => refusal.into_response(),
     };
     if let Some(error) = response.extensions().get::<FsError>() {
@@ -61,16 +59,21 @@ pub async fn watch(State(guard): State<Guard>, request: Request, next: Next) -> 
     response
 }
 
-fn check(origin: Origin, request: &Request) -> Answer<()> {
+fn check(http: &Http, request: &Request) -> Answer<()> {
+    let (origin, public_url) = (http.origin, http.public_url.as_deref());
+    let is_public = |host| public_url.is_some_and(|url| url.is_at(host));
     let refuse = |status, text| Err(Refusal::new(status, Code::AccessDenied, text));
     let headers = request.headers();
     let mut hosts = headers.get_all(header::HOST).iter();
     // DNS rebinding can point a foreign name here, but it cannot forge the `Host` header.
     let host = match (hosts.next().map(HeaderValue::to_str), hosts.next()) {
-        (Some(Ok(host)), None) if origin.is_at(host) => host,
+        (Some(Ok(host)), None) if origin.is_at(host) || is_public(host) => host,
         _ => {
             let text = match origin {
-                Origin::Here(port) => format!("wrong Host header: use localhost:{port}"),
+                Origin::Here(port) => format!(
+                    "wrong Host header: use localhost:{port}, or set --http-public-url to the URL \
+                     of the reverse proxy"
+                ),
                 Origin::Encrypted => "the request has no valid Host header".into(),
             };
             return Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, Code::AccessDenied, text));
@@ -83,8 +86,13 @@ fn check(origin: Origin, request: &Request) -> Answer<()> {
     if says("sec-fetch-site", "cross-site") && !follows {
         return refuse(StatusCode::FORBIDDEN, "cross-site requests are not allowed");
     }
-    if !reads && !origin.is_own(headers, host) {
-        return refuse(StatusCode::FORBIDDEN, "cross-origin changes are not allowed");
+    // Behind a proxy, only the public URL determines the scheme and the port.
+    let is_own = origin.is_at(host) && origin.is_own(headers, host)
+        || public_url.is_some_and(|url| url.is_own(headers));
+    if !reads && !is_own {
+        let text = "cross-origin changes are not allowed; behind a reverse proxy, set \
+                    --http-public-url to its URL";
+        return refuse(StatusCode::FORBIDDEN, text);
     }
     Ok(())
 }

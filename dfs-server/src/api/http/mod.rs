@@ -6,19 +6,27 @@
 //! one configured user unless they carry a user's token or a Kerberos ticket.
 
 mod answer;
+mod archive;
 mod auth;
+mod caller;
 mod client_name;
 mod conditions;
+mod cookie;
 mod directories;
 mod document;
 mod files;
 mod guard;
+mod health;
+mod history;
 mod lock_list;
 mod locks;
+mod members;
 mod names;
 mod operators;
 mod origin;
 mod page;
+mod public_url;
+mod quotas;
 mod serving;
 mod sessions;
 mod stores;
@@ -26,10 +34,12 @@ mod transactions;
 mod url;
 
 pub use operators::metrics_router;
+pub use public_url::PublicUrl;
 pub use serving::{Encrypted, serve};
 
 use crate::auth::{HttpUser, Security};
 use crate::cluster::Cluster;
+use crate::gc::Collector;
 use crate::maintenance::availability::Monitor;
 use crate::metrics::Metrics;
 use crate::nameserver::NameServer;
@@ -61,11 +71,19 @@ pub struct Http {
     /// Set in a cluster.
     cluster: Option<Arc<Cluster>>,
     monitor: Arc<Monitor>,
+    collector: Option<Arc<Collector>>,
+    /// The origin of the listener.
+    origin: Origin,
+    /// Set behind a reverse proxy.
+    public_url: Option<Arc<PublicUrl>>,
+    /// Whether the caller may use the operator routes.
+    is_operator: bool,
     /// The member that sent the request; none for the operator's token.
     name: Option<Arc<str>>,
     /// The user's token with which it authenticated.
     token: Option<Arc<str>>,
     transactions: Arc<transactions::Memory>,
+    archives: archive::Slots,
 }
 
 impl Http {
@@ -88,9 +106,14 @@ impl Http {
             security: None,
             cluster: None,
             monitor: Arc::default(),
+            collector: None,
+            origin: Origin::Encrypted,
+            public_url: None,
+            is_operator: true,
             name: None,
             token: None,
             transactions: Arc::default(),
+            archives: archive::Slots::default(),
         }
     }
 
@@ -109,17 +132,28 @@ impl Http {
         Http { monitor, ..self }
     }
 
+    /// Adds garbage collection to the health checks.
+    pub fn with_collector(self, collector: Arc<Collector>) -> Http {
+        Http { collector: Some(collector), ..self }
+    }
+
+    /// Also accepts requests from a reverse proxy that serves `public_url`, if that is set.
+    pub fn behind(self, public_url: Option<PublicUrl>) -> Http {
+        Http { public_url: public_url.map(Arc::new), ..self }
+    }
+
     /// The state for one request of an authenticated user.
     fn of(&self, caller: HttpUser) -> Http {
         let user = User { who: caller.who, client: format!("HTTP {}", caller.name) };
-        Http { user, name: Some(caller.name.into()), ..self.clone() }
+        Http { user, name: Some(caller.name.into()), is_operator: caller.admin, ..self.clone() }
     }
 
     /// The router for a listener on `address`, which uses TLS unless it is a loopback address.
-    pub fn router(self, address: SocketAddr) -> Router {
+    pub fn router(mut self, address: SocketAddr) -> Router {
+        self.origin = Origin::of(address);
         let mut router = page::routes();
-        let known = routes().map(|(path, _)| path);
-        for (path, methods) in routes() {
+        let known: Vec<_> = all_routes().map(|(path, _)| path).collect();
+        for (path, methods) in all_routes() {
             if let Some(root) = path.strip_suffix("{*path}") {
                 router = router.route(root, methods.clone());
                 let bare = root.trim_end_matches('/');
@@ -138,7 +172,7 @@ impl Http {
                 refuse(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: see the Allow header")
             });
         let (http, routes) = (self.clone(), router.clone());
-        let guard = guard::Guard { http, routes, origin: Origin::of(address) };
+        let guard = guard::Guard { http, routes };
         router.layer(from_fn_with_state(guard, guard::watch)).with_state(self)
     }
 
@@ -153,6 +187,24 @@ fn refuse(status: StatusCode, text: &str) -> Refusal {
 }
 
 /// The API routes, as described in `openapi.json`.
+pub fn all_routes() -> impl Iterator<Item = (&'static str, MethodRouter<Http>)> {
+    let snapshots =
+        get(history::snapshots).post(history::create_snapshot).delete(history::delete_snapshot);
+    routes().into_iter().chain([
+        ("/v1/auth/session", post(cookie::sign_in).delete(cookie::sign_out)),
+        ("/v1/health", get(health::checks)),
+        ("/v1/versions/{*path}", get(history::versions)),
+        ("/v1/trash/{*path}", get(history::trash).delete(history::purge)),
+        ("/v1/snapshots/{*path}", snapshots),
+        ("/v1/restore", post(history::restore)),
+        ("/v1/usage/{*path}", get(quotas::usage)),
+        ("/v1/quotas", get(quotas::list)),
+        ("/v1/quotas/{*path}", put(quotas::set)),
+        ("/v1/archive/{*path}", get(archive::download)),
+    ])
+}
+
+/// A part of [`all_routes`]. The length is part of this public signature, so add new routes there.
 pub fn routes() -> [(&'static str, MethodRouter<Http>); 26] {
     [
         ("/v1/files/{*path}", get(files::read).put(files::write).delete(files::remove)),
@@ -172,9 +224,9 @@ pub fn routes() -> [(&'static str, MethodRouter<Http>); 26] {
         ("/v1/leases", get(operators::leases)),
         ("/v1/locks", get(lock_list::list)),
         ("/v1/locks/{lock}", get(locks::holders).put(locks::lock).delete(locks::unlock)),
-        ("/v1/auth", get(auth::who)),
-        ("/v1/auth/members", get(auth::members).post(auth::invite)),
-        ("/v1/auth/members/{name}", delete(auth::revoke)),
+        ("/v1/auth", get(caller::describe)),
+        ("/v1/auth/members", get(members::list).post(members::add)),
+        ("/v1/auth/members/{name}", delete(members::revoke)),
         ("/v1/stores", get(stores::all)),
         ("/v1/stores/{store}", delete(stores::drain).put(stores::undo)),
         ("/v1/copies/{*path}", get(stores::copies)),

@@ -11,7 +11,6 @@ use super::url::{At, Query};
 use crate::paths::{Callback, Known, Place, User, WatchEvent};
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use dfs_core::{Code, FsError, Result};
 use futures_util::stream::unfold;
@@ -115,8 +114,9 @@ fn events<T: Send + 'static>(
         }
         Some((Ok::<_, FsError>(text), (update, write, http, stream)))
     });
-    let kind = [(header::CONTENT_TYPE, "text/event-stream")];
-    let response: Response = (kind, Body::from_stream(body)).into_response();
+    // Without the second header, nginx holds events back until its buffer is full.
+    let headers = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
+    let response: Response = (headers, Body::from_stream(body)).into_response();
     Ok(response)
 }
 

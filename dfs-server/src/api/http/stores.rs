@@ -20,7 +20,10 @@ fn cluster(http: &Http) -> Answer<&Arc<Cluster>> {
 /// Lists the file stores.
 pub async fn all(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
-    Ok(json_of(&json::stores(&cluster(&http)?.known())))
+    let cluster = cluster(&http)?;
+    let mut stores = json::stores(&cluster.known());
+    stores["absent"] = cluster.membership().absent.into_iter().collect();
+    Ok(json_of(&stores))
 }
 
 /// Starts draining a store.

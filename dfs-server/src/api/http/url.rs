@@ -86,6 +86,12 @@ impl Query {
         text.map_err(|_| Refusal::invalid(format!("{key} is not valid UTF-8")))
     }
 
+    /// All values of a parameter that may be repeated.
+    pub fn all(&self, key: &str) -> impl Iterator<Item = &[u8]> {
+        let found = self.0.iter().filter(move |(found, _)| found == key.as_bytes());
+        found.map(|(_, value)| &value[..])
+    }
+
     /// A boolean parameter; false if absent.
     pub fn flag(&self, key: &str) -> Answer<bool> {
         match self.text(key)? {

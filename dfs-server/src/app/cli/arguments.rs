@@ -80,6 +80,9 @@ struct Network {
     /// Serve the HTTP API and the web page at HOST:PORT; only on loopback without authentication
     #[arg(long, value_name = "ADDRESS")]
     http_listen: Option<String>,
+    /// The URL under which a reverse proxy serves --http-listen, such as https://example.com/dfs/
+    #[arg(long, value_name = "URL")]
+    http_public_url: Option<String>,
     /// Threads that serve connections [default: one per two processors]
     #[arg(long, value_name = "N")]
     threads: Option<String>,
@@ -235,6 +238,9 @@ impl Arguments {
         if has_certificate != has_key {
             return Err("--tls-cert and --tls-key must be given together".into());
         }
+        if options.http_public_url.is_some() && options.http.is_none() {
+            return Err("--http-public-url requires --http-listen".into());
+        }
         options.http.map_or(Ok(()), |address| values::check_http(address, &options.data))?;
         options.cluster.check()?;
         Ok(Command::Serve(Box::new(options)))
@@ -268,6 +274,7 @@ impl Arguments {
             threads: threads.unwrap_or_else(default_threads),
             metrics: optional(&network.metrics_listen, |text| address("--metrics-listen", text))?,
             http: optional(&network.http_listen, |text| address("--http-listen", text))?,
+            http_public_url: optional(&network.http_public_url, values::public_url)?,
             http_user: http_user
                 .map_or_else(Credentials::nobody, |(uid, gid)| Credentials::new(uid, gid, vec![])),
             root_squash: access.root_squash,

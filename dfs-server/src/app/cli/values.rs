@@ -1,6 +1,7 @@
 //! Parsers for the values of options. Each error names its option.
 
 use super::{DEFAULT_LISTEN, Listen};
+use crate::api::http::PublicUrl;
 use crate::auth::machine;
 use crate::storage::datadir;
 use crate::storage::metadata::Durability;
@@ -19,6 +20,10 @@ pub fn durability(value: &str) -> Result<Durability, String> {
         "relaxed" => Ok(Durability::Relaxed),
         _ => Err(format!("--durability is strict or relaxed, not '{value}'")),
     }
+}
+
+pub fn public_url(value: &str) -> Result<PublicUrl, String> {
+    value.parse().map_err(|why| format!("--http-public-url {value}: {why}"))
 }
 
 /// User and group of `USER[:GROUP]`. Numeric IDs need not exist on this host.

@@ -53,6 +53,19 @@ fn not_found(text: impl Into<String>) -> FsError {
 }
 
 impl Paths {
+    /// Like [`restore`](Paths::restore), but dropping the future does not stop it halfway.
+    pub async fn restore_to_end(
+        &self,
+        user: User,
+        (place, to): (Place, Option<Place>),
+        source: Source,
+    ) -> Result<Restored> {
+        let paths = self.clone();
+        let task =
+            tokio::spawn(async move { paths.restore(&user, (&place, to.as_ref()), source).await });
+        task.await.map_err(|_| FsError::new(Code::Io, "the restore was interrupted"))?
+    }
+
     /// Restores a path, or copies its old state `to` a new path. Each 5,000 changes are atomic, and
     /// an interrupted call can be repeated. Errors: `NotFound`, `Exists`, and those of the changes.
     pub async fn restore(

@@ -1,0 +1,84 @@
+//! Member administration: invitations, users' tokens and revocation.
+
+use super::Http;
+use super::answer::{Answer, Refusal, json_of, json_with};
+use super::document::document;
+use super::url::Query;
+use crate::auth::{self, Member, Security};
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use dfs_proto::json;
+use dfs_proto::v1::Rights;
+use serde_json::{Value, json};
+
+/// Longest invitation request in bytes.
+const DOCUMENT_MAX: usize = 64 * 1024;
+
+fn member(member: &Member) -> Value {
+    let mut value = json::rights(&member.rights);
+    value["name"] = member.name.as_str().into();
+    value["invited"] = member.is_invited().into();
+    value["token"] = member.is_token().into();
+    value["until"] = member.until().into();
+    value
+}
+
+/// Lists members and pending invitations.
+pub async fn list(State(http): State<Http>, query: Query) -> Answer {
+    query.only(&[])?;
+    let members = auth::ask(http.security.as_ref(), |its| its.members().all()).await?;
+    Ok(json_of(&members.iter().map(member).collect()))
+}
+
+/// Creates an invitation or a user's token, and returns it.
+pub async fn add(State(http): State<Http>, query: Query, body: Body) -> Answer {
+    query.only(&[])?;
+    let asked: Value = document(body, DOCUMENT_MAX).await?;
+    let asked = asked.as_object().ok_or_else(|| Refusal::invalid("the body must be an object"))?;
+    let mut all = json::rights(&Rights::default());
+    (all["name"], all["days"], all["token"]) = ("".into(), 0.into(), false.into());
+    for (key, value) in asked {
+        match all.get_mut(key) {
+            // It would mean "no restriction".
+            Some(_) if value.as_str().is_some_and(|text| text.trim().is_empty()) => {
+                return Err(Refusal::invalid(format!("'{key}' is empty: give a value or omit it")));
+            }
+            Some(known) => *known = value.clone(),
+            None => {
+                return Err(Refusal::invalid(format!(
+                    "unknown field '{key}'; the fields are {all}"
+                )));
+            }
+        }
+    }
+    let rights = json::rights_from(&all).map_err(Refusal::invalid)?;
+    let name =
+        all["name"].as_str().ok_or_else(|| Refusal::invalid("name must be text"))?.to_owned();
+    let days = all["days"].as_u64().and_then(|days| u32::try_from(days).ok());
+    let days = days.ok_or_else(|| Refusal::invalid("days must be a number"))?;
+    let is_token =
+        all["token"].as_bool().ok_or_else(|| Refusal::invalid("token must be a boolean"))?;
+    let by = http.audit_name();
+    let invite = move |its: &Security| {
+        let mut reply = if is_token {
+            json!({ "token": its.create_token(&by, &name, rights.clone(), days)? })
+        } else {
+            json!({ "invitation": its.invite(&by, &name, rights.clone(), days)?.to_string() })
+        };
+        if let Some(warning) = its.path_warning(&rights) {
+            reply["warning"] = warning.into();
+        }
+        Ok(reply)
+    };
+    Ok(json_with(StatusCode::CREATED, &auth::ask(http.security.as_ref(), invite).await?))
+}
+
+/// Revokes a member's access.
+pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, query: Query) -> Answer {
+    query.only(&[])?;
+    let by = http.audit_name();
+    auth::ask(http.security.as_ref(), move |its| its.revoke(&by, &name)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
