@@ -21,7 +21,6 @@ mod late_changes;
 mod many;
 mod mutated;
 mod negotiation;
-mod page;
 mod paths;
 mod persistent_locks;
 mod protocol;

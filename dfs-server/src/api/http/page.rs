@@ -1,22 +1,85 @@
-//! Static files: the web page and the OpenAPI description.
+//! Static files: the web console and the OpenAPI description.
 
 use super::Http;
 use axum::Router;
-use axum::http::header;
-use axum::response::IntoResponse;
+use axum::extract::Path;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-/// The routes of the web page and its assets.
+/// Pairs each file name with the contents of that file in `console/`.
+macro_rules! embed {
+    ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("console/", $name)))),*] };
+}
+
+/// The files that are served below `/console/`.
+const ASSETS: &[(&str, &str)] = embed![
+    "files/browser.js",
+    "files/commands.js",
+    "files/frame.js",
+    "files/listing.js",
+    "files/local-files.js",
+    "files/preview.js",
+    "files/restore.js",
+    "files/snapshots.js",
+    "files/table.js",
+    "files/trash.js",
+    "files/upload.js",
+    "files/usage.js",
+    "files/versions.js",
+    "header.js",
+    "lib/api.js",
+    "lib/dialogs.js",
+    "lib/dom.js",
+    "lib/format.js",
+    "lib/icons.js",
+    "lib/notices.js",
+    "lib/panel.js",
+    "lib/paths.js",
+    "lib/widgets.js",
+    "logo.svg",
+    "main.js",
+    "members.js",
+    "overview/activity.js",
+    "overview/chart.js",
+    "overview/clients.js",
+    "overview/health.js",
+    "overview/metrics.js",
+    "overview/overview.js",
+    "overview/stores.js",
+    "overview/tile.js",
+    "sign-in.js",
+    "styles/base.css",
+    "styles/components.css",
+    "styles/files.css",
+    "styles/overview.css",
+];
+
+/// The routes of the web console and its assets.
 pub fn routes() -> Router<Http> {
-    Router::new()
-        .route("/", get(async || text("text/html", include_str!("page/page.html"))))
-        .route("/page.css", get(async || text("text/css", include_str!("page/page.css"))))
-        .route("/page.js", get(async || text("text/javascript", include_str!("page/page.js"))))
+    Router::new().route("/", get(async || index())).route("/console/{*name}", get(asset))
+}
+
+/// The console's only HTML page. It contains no data, so it can be sent before authentication.
+pub fn index() -> impl IntoResponse {
+    text("text/html; charset=utf-8", include_str!("console/index.html"))
 }
 
 /// The API description, in OpenAPI 3.1.
 pub async fn description() -> impl IntoResponse {
     text("application/json", include_str!("openapi.json"))
+}
+
+async fn asset(Path(name): Path<String>) -> Response {
+    let Some((_, contents)) = ASSETS.iter().find(|(known, _)| *known == name) else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let kind = match name.rsplit_once('.') {
+        Some((_, "css")) => "text/css; charset=utf-8",
+        Some((_, "svg")) => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    text(kind, contents).into_response()
 }
 
 fn text(kind: &'static str, text: &'static str) -> impl IntoResponse {

@@ -1,0 +1,78 @@
+// The entry point: identifies the user, and shows the view that the URL fragment names.
+//
+// Fragments are `#/DIR`, `#trash/DIR`, `#snapshots/DIR`, `#usage/DIR`, `#server` and `#members`.
+
+import { browserView } from "./files/browser.js";
+import { snapshotsView } from "./files/snapshots.js";
+import { trashView } from "./files/trash.js";
+import { usageView } from "./files/usage.js";
+import { headerContent } from "./header.js";
+import { get, hasStatus, session } from "./lib/api.js";
+import { closeDialogs } from "./lib/dialogs.js";
+import { fill, landmark } from "./lib/dom.js";
+import { messageOf } from "./lib/format.js";
+import { notify } from "./lib/notices.js";
+import { normalize } from "./lib/paths.js";
+import { banner, button } from "./lib/widgets.js";
+import { membersView } from "./members.js";
+import { overviewView } from "./overview/overview.js";
+import { signInView } from "./sign-in.js";
+
+/** @import { Context, Identity } from "./types.js" */
+
+/** @type {Map<string, {view: (context: Context) => HTMLElement, adminOnly?: boolean}>} */
+const ROUTES = new Map([
+  ["trash", { view: trashView }],
+  ["snapshots", { view: snapshotsView }],
+  ["usage", { view: usageView }],
+  ["server", { view: overviewView, adminOnly: true }],
+  ["members", { view: membersView, adminOnly: true }],
+]);
+
+/** @type {Identity | null} */
+let identity = null;
+let viewLifetime = new AbortController();
+
+function render() {
+  viewLifetime.abort();
+  viewLifetime = new AbortController();
+  closeDialogs();
+  if (!identity) {
+    fill(landmark("header"));
+    fill(landmark("view"), signInView(identify));
+    landmark("view").querySelector("input")?.focus();
+    return;
+  }
+  const [name, ...path] = location.hash.slice(1).split("/");
+  const route = ROUTES.get(name);
+  const isAllowed = route && (identity.admin || !route.adminOnly);
+  const view = isAllowed ? route.view : browserView;
+  const directory = normalize(path.join("/"));
+  fill(landmark("header"), ...headerContent(identity, isAllowed && route.adminOnly ? name : "/"));
+  fill(landmark("view"), view({ identity, directory, signal: viewLifetime.signal }));
+  landmark("view").focus({ preventScroll: true });
+  scrollTo(0, 0);
+}
+
+async function identify() {
+  try {
+    identity = await get("auth");
+  } catch (error) {
+    if (!hasStatus(error, 401)) {
+      fill(landmark("view"), banner("error", messageOf(error), button("Try again", identify)));
+      return;
+    }
+  }
+  render();
+}
+
+session.addEventListener("unauthenticated", () => {
+  if (!identity) return;
+  identity = null;
+  render();
+});
+addEventListener("hashchange", render);
+// No failure stays silent, also if it happens after its dialog was closed.
+addEventListener("error", (event) => notify("error", messageOf(event.error ?? event.message)));
+addEventListener("unhandledrejection", (event) => notify("error", messageOf(event.reason)));
+identify();

@@ -1,0 +1,182 @@
+// The documents of the HTTP API, as far as the console reads them, and the console's shared types.
+// `path` is for display. `url_path` is percent-encoded and identifies a file exactly.
+
+/** What a view needs in order to render. */
+export interface Context {
+  identity: Identity;
+  /** The percent-encoded directory of the route. */
+  directory: string;
+  /** Aborted when the user leaves the view. */
+  signal: AbortSignal;
+}
+
+export interface Identity {
+  secured: boolean;
+  name: string | null;
+  uid: number;
+  user: string;
+  admin: boolean;
+  read_only: boolean;
+  history: boolean;
+}
+
+export interface Located {
+  path: string;
+  url_path: string;
+}
+
+/** The attributes are absent if the user may list the directory but not search it. */
+export interface FileNode extends Located {
+  kind?: string;
+  size?: number;
+  mtime?: string;
+  etag?: string;
+  target?: string;
+}
+
+/** A row of a listing, with precomputed keys for sorting and searching. */
+export interface Entry {
+  node: FileNode;
+  /** The path relative to the listed directory. */
+  name: string;
+  searchKey: string;
+  isDirectory: boolean;
+  size: number;
+  time: number;
+}
+
+export interface Order {
+  key: "name" | "size" | "time";
+  descending: boolean;
+}
+
+export interface Version extends FileNode {
+  id: string;
+  source: string;
+}
+
+export interface TrashEntry extends Located {
+  kind: string;
+  time: string;
+  remover: number;
+  bytes: number;
+  entries: number;
+}
+
+export interface Snapshot extends Located {
+  name: string;
+  time: string;
+  scheduled: boolean;
+  removed: boolean;
+  expires: string | null;
+}
+
+export type RestoreSource = { version: string } | { snapshot: string } | { trash: true };
+
+export interface RestoreResult {
+  restored: number;
+  removed: number;
+  skipped: number;
+  skipped_paths: string[];
+  undo_snapshot: string | null;
+  left_in_trash: number;
+}
+
+export interface Usage extends Located {
+  bytes: number;
+  files: number;
+  closed: boolean;
+}
+
+export interface Quota {
+  kind: "directory" | "user" | "group";
+  path: string | null;
+  url_path: string | null;
+  id: number | null;
+  used_bytes: number;
+  used_inodes: number;
+  bytes: number | null;
+  inodes: number | null;
+}
+
+export interface Status {
+  version: string;
+  up_ms: number;
+  total_bytes: number;
+  available_bytes: number;
+  inodes: number;
+}
+
+export interface Check {
+  check: string;
+  ok: boolean;
+  warning: boolean;
+  found: string;
+  hint: string | null;
+  paths: string[];
+}
+
+export interface Store {
+  address: string;
+  group: string;
+  state: string;
+  copies: number;
+  stored_bytes: number;
+  free_bytes: number;
+}
+
+export interface Rebalance {
+  state: string;
+  reason: string | null;
+  moved_bytes: number;
+  remaining_bytes: number;
+}
+
+export interface Cluster {
+  stores: Store[];
+  absent: string[];
+  planned: number;
+  replicas: number;
+  missing: number;
+  leader: string;
+  rebalance: Rebalance | null;
+}
+
+export interface Session {
+  session: number;
+  client: string;
+  state: string;
+  promises: number;
+}
+
+export interface Lease {
+  inode: number;
+  session: number;
+  client: string | null;
+  access: string;
+  state: string;
+  waiters: number;
+}
+
+export interface Lock {
+  inode: number;
+  path: string | null;
+  client: string;
+  access: string;
+  kind: string;
+  waiting_ms: number | null;
+}
+
+export interface Member {
+  name: string;
+  user: string;
+  path: string;
+  root: boolean;
+  read_only: boolean;
+  admin: boolean;
+  store: boolean;
+  invited: boolean;
+  token: boolean;
+  /** Seconds since 1970. */
+  until: number;
+}

@@ -1,0 +1,168 @@
+"""The processes of one test, on loopback ports and in a directory of their own."""
+
+import contextlib
+import json
+import os
+import random
+import re
+import shutil
+import socket
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+PROGRAMS = Path(os.environ["DFS_BIN_DIR"]).resolve()
+REPOSITORY = Path(__file__).parents[2]
+TIMEOUT_S = 60
+# Below the ephemeral range, so that no outgoing connection takes a port before its server does.
+PORTS = iter(random.sample(range(10_000, 20_000), 10_000))
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    """Wait for a condition. A failed connection or request counts as false."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        with contextlib.suppress(OSError):
+            if condition():
+                return
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.05)
+
+
+def await_listener(address: str) -> None:
+    """Wait until an address accepts connections."""
+    host, port = address.split(":")
+
+    def connect() -> bool:
+        with socket.create_connection((host, int(port))):
+            return True
+
+    until(f"{address} accepts connections", connect)
+
+
+def free_port() -> int:
+    """Return a port that nothing listens on."""
+    while True:
+        port = next(PORTS)
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+
+
+def write_tree(root: Path, files: dict[str, bytes]) -> Path:
+    """Create local files with their directories, and return the root."""
+    for name, data in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(data)
+    return root
+
+
+class Site:
+    """A server with an HTTP listener, and whatever else a test starts."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.data = directory, directory / "data"
+        self.cleanup = contextlib.ExitStack()
+        self.env = {**os.environ, "DFS_IDENTITIES": str(directory / "identities")}
+        self.address = f"127.0.0.1:{free_port()}"
+        self.http_address = f"127.0.0.1:{free_port()}"
+        self.url = f"http://{self.http_address}/"
+        self.token = ""
+
+    def spawn(self, *command: str | Path) -> subprocess.Popen[bytes]:
+        """Start a process that ends with the test. pytest shows its output after a failure."""
+        process = subprocess.Popen(command, env=self.env)
+        self.cleanup.callback(process.wait)
+        self.cleanup.callback(process.kill)
+        return process
+
+    def run(self, program: str, *arguments: str | Path) -> str:
+        """Run a program of dfs, which must succeed, and return its output."""
+        command = [PROGRAMS / program, *arguments]
+        return subprocess.check_output(command, env=self.env, timeout=TIMEOUT_S, text=True)
+
+    def dfs(self, *arguments: str | Path) -> str:
+        """Run the `dfs` command."""
+        return self.run("dfs", "--server", self.address, *arguments)
+
+    def start(self, *flags: str, user: str | None = "root", secured: bool = False) -> None:
+        """Start the server, with `user` as `--http-user`."""
+        if secured:
+            self.run("dfs-server", "secure", "--data", self.data)
+        self.server = self.spawn(
+            PROGRAMS / "dfs-server",
+            f"--data={self.data}",
+            f"--listen={self.address}",
+            f"--http-listen={self.http_address}",
+            "--durability=relaxed",
+            *([f"--http-user={user}"] if user else []),
+            *flags,
+        )
+        await_listener(self.http_address)
+        if secured:
+            self.token = self.new_token()
+        until("the server replies", lambda: self.request("GET", "status"))
+
+    def start_with(self, files: dict[str, bytes], *flags: str, **options: Any) -> None:
+        """Start a server that has these files."""
+        tree = write_tree(self.directory / "import", files)
+        self.start(f"--import={tree}", *flags, **options)
+
+    def start_store(self) -> tuple[str, subprocess.Popen[bytes]]:
+        """Start a file store, and return its address and process."""
+        address = f"127.0.0.1:{free_port()}"
+        flags = ["--role=store", f"--listen={address}", f"--name-server={self.address}"]
+        return address, self.spawn(PROGRAMS / "dfs-server", f"--data={self.data}-{address}", *flags)
+
+    def start_nginx(self, port: int) -> None:
+        """Start nginx with the manual's configuration. Only addresses and file names change."""
+        manual = (REPOSITORY / "docs/guide/console.md").read_text()
+        [server] = re.findall(r"```nginx\n(.*?)```", manual, re.DOTALL)
+        for documented, actual in {
+            "listen 443": f"listen 127.0.0.1:{port}",
+            "files.example.org": "localhost",
+            "/etc/ssl/dfs": str(self.directory),
+            "127.0.0.1:7480": self.http_address,
+        }.items():
+            assert documented in server
+            server = server.replace(documented, actual)
+        kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        temporary = "".join(f"{kind}_temp_path {self.directory}/{kind};" for kind in kinds)
+        config = self.directory / "nginx.conf"
+        config.write_text(
+            f"daemon off; master_process off; pid {self.directory}/nginx.pid; events {{}}"
+            f"http {{ access_log off; {temporary} {server} }}"
+        )
+        certificate = "req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost"
+        openssl = ["openssl", *certificate.split(), "-keyout", "key.pem", "-out", "cert.pem"]
+        subprocess.run(openssl, cwd=self.directory, check=True, capture_output=True)
+        self.spawn(shutil.which("nginx") or "/usr/sbin/nginx", "-e", "stderr", "-c", config)
+        await_listener(f"127.0.0.1:{port}")
+
+    def new_token(self, *arguments: str) -> str:
+        """Return the token that `dfs-server token` prints."""
+        printed = self.run("dfs-server", "token", *arguments, "--data", self.data)
+        return str(re.findall(r"token=(\S+)", printed)[0])
+
+    def request(self, method: str, route: str, body: bytes | None = None) -> bytes:
+        """Send a request to the API, as an administrator."""
+        headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
+        request = urllib.request.Request(f"{self.url}v1/{route}", body, headers, method=method)
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(request, timeout=TIMEOUT_S) as response:
+            return bytes(response.read())
+
+    def json(self, route: str) -> Any:
+        """Read a document of the API."""
+        return json.loads(self.request("GET", route))
+
+    def read(self, path: str) -> bytes:
+        """Read a file."""
+        return self.request("GET", f"files/{quote(path)}")
+
+    def write(self, path: str | bytes, data: bytes = b"") -> None:
+        """Write a file."""
+        self.request("PUT", f"files/{quote(path)}", data)
