@@ -46,7 +46,7 @@ pub async fn admit(http: &Http, routes: &Router<Http>, request: Request, next: N
     }
     let linked = request.uri().query().and_then(|query| query.strip_prefix("token="));
     let linked = linked.filter(|_| request.uri().path() == "/");
-    let sent = bearer(request.headers()).or_else(|| cookie::token(request.headers()));
+    let sent = cookie::token(request.headers());
     let Some(token) = linked.or(sent).map(Arc::<str>::from) else {
         let text = "a token is required: `dfs-server token` prints the link to open";
         return challenge(security, &request, text);
@@ -134,12 +134,6 @@ fn ticket(headers: &HeaderMap) -> Option<dfs_core::Result<Vec<u8>>> {
     let wrong = |_| FsError::new(Code::NotPermitted, "the ticket is not valid base64");
     let is_it = scheme.eq_ignore_ascii_case(NEGOTIATE);
     is_it.then(|| BASE64_STANDARD.decode(token.trim()).map_err(wrong))
-}
-
-/// The token in `Authorization`.
-pub fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("Bearer").then(|| token.trim())
 }
 
 /// Refuses a request without a valid token.

@@ -1,9 +1,9 @@
-//! The cookie that holds a browser's token. Scripts cannot read it.
+//! Finds the token of a request, and keeps a browser's token in a cookie that scripts cannot read.
 
 use super::answer::{Answer, Refusal};
 use super::origin::Origin;
 use super::url::Query;
-use super::{Http, PublicUrl, auth};
+use super::{Http, PublicUrl};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -11,8 +11,17 @@ use dfs_core::{Code, FsError};
 
 const COOKIE: &str = "dfs-token";
 
-/// The token in the cookie of a request.
+/// The token in `Authorization`, or else in the cookie.
 pub fn token(headers: &HeaderMap) -> Option<&str> {
+    bearer(headers).or_else(|| in_cookie(headers))
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("Bearer").then(|| token.trim())
+}
+
+fn in_cookie(headers: &HeaderMap) -> Option<&str> {
     let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs =
         all.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
@@ -37,7 +46,7 @@ pub async fn sign_in(State(http): State<Http>, query: Query, headers: HeaderMap)
         return Err(FsError::new(Code::NotSupported, text).into());
     }
     let missing = || Refusal::invalid("send the token as 'Authorization: Bearer TOKEN'");
-    let token = auth::bearer(&headers).ok_or_else(missing)?;
+    let token = bearer(&headers).ok_or_else(missing)?;
     let cookie = format!("{token}; {}", attributes(&http, &headers));
     Ok(with_cookie(StatusCode::NO_CONTENT.into_response(), &cookie))
 }
