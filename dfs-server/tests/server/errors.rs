@@ -23,8 +23,9 @@ fn http_error_names_the_path_and_the_users() {
         Program::new(&site.running).await.make_dir("a/b").await;
         assert_eq!(
             site.put("a/b/f", b"data").await.json()["error"]["message"],
-            "'/a/b/f': '/a/b', owned by user root (0), denies access to user 3999999999 \
-             (permission denied)"
+            "'/a/b/f': '/a/b', owned by user root (0), denies access to user 3999999999; this \
+             request acted as the user 3999999999: start the server with --http-user USER, or give \
+             that user permission on the file or directory (permission denied)"
         );
         let missing = site.ask("GET /v1/files/a/missing").await.json();
         let message = missing["error"]["message"].as_str().unwrap();

@@ -74,7 +74,7 @@ pub async fn explain_denial(http: &Http, response: Response) -> Response {
     };
     let text = format!(
         "{}; this request acted as the user {user}: {token}start the server with --http-user USER, \
-         or give {user} permission on the file or directory",
+         or give that user permission on the file or directory",
         error.message
     );
     Refusal::new(response.status(), error.code, text).into_response()

@@ -2,6 +2,7 @@
 //! protobuf descriptors, so a new call without a row in `rows` fails the test.
 
 mod break_locks;
+mod http_console;
 mod numbers;
 mod rows;
 mod site;
@@ -188,8 +189,8 @@ fn page_opens_with_the_token_only() {
             );
             site::ask(address, &(head + body)).await
         };
-        let routes =
-            dfs_server::api::http::routes().map(|(path, _)| path.replace(['{', '*', '}'], ""));
+        let routes = dfs_server::api::http::all_routes();
+        let routes: Vec<_> = routes.map(|(path, _)| path.replace(['{', '*', '}'], "")).collect();
         for path in routes.iter().map(String::as_str).chain(["/"]) {
             for method in ["GET", "PUT", "POST", "DELETE"] {
                 let line = format!("{method} {path}");
