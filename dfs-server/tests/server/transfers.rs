@@ -100,7 +100,8 @@ fn each_file_of_a_batch_has_its_own_permissions_and_result() {
         a.put("large", &vec![1; MIB]).await;
         let places = ["private", "public", "missing", "large"].map(|path| at(path).unwrap());
         let fetch = FetchFilesReq { user: stranger(), places: places.into(), with_data: true };
-        let expected = [Some(Code::Access), None, Some(Code::NotFound), Some(Code::FileTooBig)];
+        let expected =
+            [Some(Code::AccessDenied), None, Some(Code::NotFound), Some(Code::FileTooBig)];
         assert_eq!(codes(transfers.fetch_files(fetch).await.unwrap()), expected);
 
         let file = |path, crc| {
@@ -112,7 +113,7 @@ fn each_file_of_a_batch_has_its_own_permissions_and_result() {
         let stored = transfers.store_files(StoreFilesReq { user: root(), files }).await.unwrap();
         assert_eq!(codes(stored), [Some(Code::Exists), Some(Code::BadChecksum), None]);
         let denied = StoreFilesReq { user: stranger(), files: vec![file("other", crc)] };
-        assert_eq!(codes(transfers.store_files(denied).await.unwrap()), [Some(Code::Access)]);
+        assert_eq!(codes(transfers.store_files(denied).await.unwrap()), [Some(Code::AccessDenied)]);
         assert_eq!(a.get("public", None).await.unwrap(), b"for all");
         assert_eq!(a.get("new", None).await.unwrap(), b"new");
         for path in ["corrupt", "other"] {

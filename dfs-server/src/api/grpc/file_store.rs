@@ -176,7 +176,7 @@ impl file_store_server::FileStore for StoreService {
     }
 
     async fn hash(&self, req: Request<HashReq>) -> Answer<HashRep> {
-        answer("file_hash", self.0.hash(req.into_inner()).await)
+        answer("file_hash", Box::pin(self.0.hash(req.into_inner()))).await
     }
 
     async fn quarantine(&self, req: Request<QuarantineReq>) -> Answer<QuarantineRep> {
