@@ -45,6 +45,18 @@ def test_keys_act_on_the_row_that_was_clicked(site: Site, console: Console) -> N
     expect(console.dialog).to_contain_text("Delete “second”")
 
 
+def test_selecting_does_not_move_the_rows(site: Site, console: Console) -> None:
+    site.start_with({"file": b""})
+    console.page.goto(site.url)
+    console.expect_names("file")
+    for width in [800, 1000, 1130]:
+        console.page.set_viewport_size({"width": width, "height": 700})
+        position = console.names.bounding_box()
+        console.select("file")
+        assert console.names.bounding_box() == position, width
+        console.click("Clear selection")
+
+
 def test_no_view_scrolls_sideways_on_a_phone(site: Site, console: Console) -> None:
     name = "long" * 40
     site.start_with({f"{name}/{name}": b"x" * 500, f"{name}/{name}2": b""}, secured=True)

@@ -64,9 +64,9 @@ function breadcrumbs(directory, route) {
 }
 
 /**
- * The name of a snapshot, or the local time of `@SECONDS`.
+ * The name of a snapshot, or the local form of `@TIME` in UTC.
  * @param {string} snapshot
  */
 export function snapshotLabel(snapshot) {
-  return /^@\d+$/.test(snapshot) ? time(Number(snapshot.slice(1)) * 1000) : printable(snapshot);
+  return (/^@.*Z$/.test(snapshot) && time(snapshot.slice(1))) || printable(snapshot);
 }

@@ -97,7 +97,10 @@ export function snapshotsView(context) {
 function timeTravelForm(directory) {
   /** @param {number} timeMs */
   const browse = (timeMs) =>
-    (location.hash = inSnapshot(directory, `@${Math.floor(timeMs / 1000)}`));
+    (location.hash = inSnapshot(
+      directory,
+      `@${new Date(timeMs).toISOString().replace(/\.\d+/, "")}`,
+    ));
   const input = h("input", {
     type: "datetime-local",
     step: "1",
