@@ -272,7 +272,7 @@ async fn serve(
     Ok(())
 }
 
-/// Logs the address of the web page, and returns the TLS settings for a non-loopback address.
+/// Logs the address of the console, and returns the TLS settings for a non-loopback address.
 fn page(
     options: &Options,
     address: SocketAddr,

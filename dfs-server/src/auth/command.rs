@@ -125,7 +125,7 @@ impl Command {
     }
 }
 
-/// The URL of the web page, without the token.
+/// The URL of the console, without the token.
 fn link(folder: &Path) -> Result<String> {
     let text = "the server was never started with --http-listen";
     let page = recorded(folder, PAGE).ok_or_else(|| FsError::new(Code::NotFound, text))?;

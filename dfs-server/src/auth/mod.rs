@@ -65,7 +65,7 @@ use tokio_rustls::TlsAcceptor;
 const CERTIFIED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// The file with the server's address, for administrative commands.
 const ADDRESS: &str = "address";
-/// The file with the address of the web page.
+/// The file with the address of the console.
 const PAGE: &str = "page";
 /// The file with the path of the audit log.
 const AUDIT: &str = "audit";
@@ -174,7 +174,7 @@ impl Security {
         Ok(Arc::new(config).into())
     }
 
-    /// Records the address of the web page.
+    /// Records the address of the console.
     pub fn note_page(&self, address: &str) -> Result<()> {
         datadir::replace(&self.folder, PAGE, address.as_bytes())
     }

@@ -1,4 +1,4 @@
-//! The HTTP API and web page: files and server state for programs, scripts and browsers. It is
+//! The HTTP API and console: files and server state for programs, scripts and browsers. It is
 //! plain HTTP on loopback and TLS on any other address.
 //!
 //! A request passes `guard` (cross-site checks), `auth` (if authentication is enabled) and then a

@@ -77,7 +77,7 @@ struct Network {
     /// Serve Prometheus metrics at HOST:PORT
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<String>,
-    /// Serve the HTTP API and the web page at HOST:PORT; only on loopback without authentication
+    /// Serve the HTTP API and the console at HOST:PORT; only on loopback without authentication
     #[arg(long, value_name = "ADDRESS")]
     http_listen: Option<String>,
     /// The URL under which a reverse proxy serves --http-listen, such as https://example.com/dfs/

@@ -41,7 +41,7 @@ impl Site {
         Site::start_with_page("127.0.0.1:0").await
     }
 
-    /// Starts a server whose web page listens on this address.
+    /// Starts a server whose console listens on this address.
     pub async fn start_with_page(address: &str) -> Site {
         Site::start_with(&[&format!("--http-listen={address}")]).await
     }

@@ -55,7 +55,7 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
     let names: BTreeSet<&[u8]> = query.all("name").collect();
     let (dir, mut selected) = (place.path(), Vec::new());
     for name in &names {
-        if matches!(name, b"" | b"." | b"..") || Name::new(*name).is_err() {
+        if matches!(*name, b"" | b"." | b"..") || Name::new(name).is_err() {
             return Err(Refusal::invalid("name must be the name of an entry of the directory"));
         }
         let attr = Box::pin(http.paths.stat(&http.user, &place_of(&dir, name)?)).await?;
