@@ -60,7 +60,22 @@ def test_user_sees_only_files_until_revoked(site: Site, console: Console) -> Non
 
     site.request("DELETE", "auth/members/guest")
     console.page.goto(f"{site.url}#trash/")
-    console.expect_text("Sign in to dfs")
+    console.expect_text("Your session has ended")
+
+
+def test_refused_link_is_explained(site: Site, console: Console) -> None:
+    site.start(secured=True)
+    link = f"{site.url}?token={site.new_token('guest', '--as=daemon')}"
+    site.request("DELETE", "auth/members/guest")
+    console.page.goto(link)
+    expect(console.page.get_by_role("alert")).to_contain_text("was revoked")
+    assert console.page.url == site.url
+
+    sign_in(console, site.token)
+    console.expect_text("Acting as root")
+    console.page.goto(link)
+    expect(console.notices).to_contain_text("Cannot sign in with this link")
+    console.expect_text("Acting as root")
 
 
 def test_read_only_user_is_offered_no_changes(site: Site, console: Console) -> None:

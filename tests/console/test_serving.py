@@ -48,3 +48,6 @@ def test_console_works_behind_the_documented_proxy(site: Site, console: Console)
     console.click("Sign in")
     console.expect_text("Acting as root")
     assert [request for request in requests if not request.startswith(f"{url}/")] == []
+
+    site.server.kill()
+    console.expect_text("The server is unreachable from the reverse proxy")

@@ -16,7 +16,7 @@ import { normalize } from "./lib/paths.js";
 import { banner, button } from "./lib/widgets.js";
 import { membersView } from "./members.js";
 import { overviewView } from "./overview/overview.js";
-import { signInView } from "./sign-in.js";
+import { checkLink, signInView } from "./sign-in.js";
 
 /** @import { Context, Identity } from "./types.js" */
 
@@ -31,6 +31,8 @@ const ROUTES = new Map([
 
 /** @type {Identity | null} */
 let identity = null;
+/** @type {string | null} The explanation on the sign-in form. */
+let signInReason = null;
 let viewLifetime = new AbortController();
 
 function render() {
@@ -39,7 +41,7 @@ function render() {
   closeDialogs();
   if (!identity) {
     fill(landmark("header"));
-    fill(landmark("view"), signInView(identify));
+    fill(landmark("view"), signInView(identify, signInReason));
     landmark("view").querySelector("input")?.focus();
     return;
   }
@@ -66,13 +68,21 @@ async function identify() {
   render();
 }
 
+async function start() {
+  signInReason = await checkLink();
+  await identify();
+  // The browser may still be signed in as a different user than that of the link.
+  if (identity && signInReason) notify("error", signInReason);
+}
+
 session.addEventListener("unauthenticated", () => {
   if (!identity) return;
   identity = null;
+  signInReason = "Your session has ended. Its link may have expired or been revoked.";
   render();
 });
 addEventListener("hashchange", render);
 // No failure stays silent, also if it happens after its dialog was closed.
 addEventListener("error", (event) => notify("error", messageOf(event.error ?? event.message)));
 addEventListener("unhandledrejection", (event) => notify("error", messageOf(event.reason)));
-identify();
+start();

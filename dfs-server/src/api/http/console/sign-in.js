@@ -1,7 +1,7 @@
 // The form that exchanges a token for a session cookie.
 
 import { logo } from "./header.js";
-import { request } from "./lib/api.js";
+import { hasStatus, request } from "./lib/api.js";
 import { fill, h } from "./lib/dom.js";
 import { messageOf } from "./lib/format.js";
 import { banner, field, withCode } from "./lib/widgets.js";
@@ -10,11 +10,41 @@ const HELP =
   "Ask your administrator for a console link. On the server, `dfs-server token` prints the " +
   "administrator's link.";
 
-/** @param {() => void} onSignedIn */
-export function signInView(onSignedIn) {
+/**
+ * Has the server store a token in the session cookie.
+ * @param {string} token
+ */
+async function signIn(token) {
+  if (!/^[!-~]+$/.test(token)) throw new Error("This is not a token or a console link.");
+  const headers = { Authorization: `Bearer ${token}` };
+  await request("v1/auth/session", { method: "POST", headers });
+}
+
+/**
+ * Removes the token from the page's URL, and returns the reason for its refusal, if any.
+ * The server redirects a valid link, so a token that is still in the URL was not accepted.
+ */
+export async function checkLink() {
+  const token = new URLSearchParams(location.search).get("token");
+  if (token === null) return null;
+  history.replaceState(null, "", location.pathname + location.hash);
+  try {
+    await signIn(token);
+    return null;
+  } catch (error) {
+    // A server without authentication needs no token.
+    return hasStatus(error, 501) ? null : `Cannot sign in with this link: ${messageOf(error)}`;
+  }
+}
+
+/**
+ * @param {() => void} onSignedIn
+ * @param {string | null} reason Why a link or the previous session is not valid.
+ */
+export function signInView(onSignedIn, reason) {
   document.title = "Sign in · dfs";
   const input = h("input", { type: "password", required: true, autocomplete: "current-password" });
-  const failure = h("div");
+  const failure = h("div", {}, reason && banner("error", withCode(reason)));
   const form = h(
     "form",
     "card sign-in",
@@ -26,11 +56,8 @@ export function signInView(onSignedIn) {
   );
   form.onsubmit = async (event) => {
     event.preventDefault();
-    const token = input.value.trim().replace(/^.*[?]token=/, "");
     try {
-      if (!/^[!-~]+$/.test(token)) throw new Error("This is not a token or a console link.");
-      const headers = { Authorization: `Bearer ${token}` };
-      await request("v1/auth/session", { method: "POST", headers });
+      await signIn(input.value.trim().replace(/^.*[?]token=/, ""));
       onSignedIn();
     } catch (error) {
       fill(failure, banner("error", withCode(messageOf(error))));

@@ -45,15 +45,16 @@ export function trashView(context) {
         [
           { title: "Path", cell: pathCell },
           {
-            title: "Size",
+            title: "Space used",
             className: "numeric optional muted",
             cell: (entry) => bytes(entry.bytes),
           },
           { title: "Deleted", className: "muted", cell: (entry) => time(entry.time) },
           {
-            title: "User ID",
+            title: "Deleted by",
             className: "optional muted",
-            cell: ({ remover }) => `${remover}`,
+            cell: ({ remover }) =>
+              remover === identity.uid ? printable(identity.user) : `user ID ${remover}`,
           },
           {
             title: "",

@@ -5,7 +5,7 @@ import { formDialog } from "../lib/dialogs.js";
 import { h, landmark } from "../lib/dom.js";
 import { bytes, count, messageOf, number, printable, quoted, time } from "../lib/format.js";
 import { notify } from "../lib/notices.js";
-import { parent, resolve } from "../lib/paths.js";
+import { decode, parent, resolve } from "../lib/paths.js";
 import { banner, button, checkbox, field, progressBar } from "../lib/widgets.js";
 
 /** @import { FileNode } from "../types.js" */
@@ -82,7 +82,9 @@ class Upload {
       } catch (error) {
         if (signal.aborted) return;
         const changed = hasStatus(error, 412) && "another client changed it during the upload";
-        this.#failures.push(`${printable(path)}: ${changed || messageOf(error)}`);
+        // The server's message can begin with the path, which the line already has.
+        const cause = messageOf(error).replace(`'${printable(decode(destination))}': `, "");
+        this.#failures.push(`${printable(path)}: ${changed || cause}`);
       }
     }
   }

@@ -3,7 +3,13 @@
 /** Dispatches `unauthenticated` when the server no longer accepts the browser's token. */
 export const session = new EventTarget();
 
-const UNREACHABLE = "The server is unreachable, or the connection was interrupted.";
+/** Explanations of the failures that do not come from the server, by HTTP status. */
+const FAILURES = new Map([
+  [0, "The server is unreachable, or the connection was interrupted."],
+  [413, "The reverse proxy refuses a request of this size (HTTP status 413)."],
+  [502, "The server is unreachable from the reverse proxy (HTTP status 502)."],
+  [504, "The server did not reply to the reverse proxy in time (HTTP status 504)."],
+]);
 
 /** A failed request. The status is 0 if no response arrived. */
 export class ApiError extends Error {
@@ -14,7 +20,7 @@ export class ApiError extends Error {
   constructor(status, body = "") {
     const detail = errorDetail(body);
     super(
-      detail?.message ?? (status ? `The request failed with HTTP status ${status}.` : UNREACHABLE),
+      detail?.message ?? FAILURES.get(status) ?? `The request failed with HTTP status ${status}.`,
     );
     this.status = status;
     this.code = detail?.code;
