@@ -117,6 +117,17 @@ class Site:
         flags = ["--role=store", f"--listen={address}", f"--name-server={self.address}"]
         return address, self.spawn(PROGRAMS / "dfs-server", f"--data={self.data}-{address}", *flags)
 
+    def mount(self) -> Path:
+        """Mount the file system until the test ends, and return the mount point."""
+        point = self.directory / "mount"
+        point.mkdir()
+        cache = f"cache={self.directory}/cache"
+        # Callbacks run in reverse order, so the client is dead by then and nothing can block.
+        self.cleanup.callback(subprocess.call, ["umount", "--lazy", str(point)], timeout=TIMEOUT_S)
+        self.spawn(PROGRAMS / "dfs-fuse", f"{self.address}:/", point, "-f", "-o", cache)
+        until("the file system is mounted", point.is_mount)
+        return point
+
     def start_nginx(self, port: int) -> None:
         """Start nginx with the manual's configuration. Only addresses and file names change."""
         manual = (REPOSITORY / "docs/guide/console.md").read_text()

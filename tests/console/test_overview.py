@@ -1,12 +1,17 @@
 """The administrator's overview."""
 
+import fcntl
 import itertools
+import os
+import random
 import re
+from pathlib import Path
 
+import pytest
 from playwright.sync_api import Route, expect
 
 from console import Console
-from servers import Site
+from servers import Site, until
 
 
 def test_single_server_and_its_outage(site: Site, console: Console) -> None:
@@ -32,6 +37,92 @@ def test_killed_store_is_shown_with_a_remedy(site: Site, console: Console) -> No
     expect(problem).to_contain_text("Remedy")
     expect(console.row(address)).to_contain_text("down")
     expect(console.card("File stores")).to_contain_text("1 of 2 up")
+
+
+def test_dead_store_is_down_before_its_registration_expires(site: Site, console: Console) -> None:
+    site.env["DFS_TEST_TIMERS"] = "session=600s"
+    site.start("--role=name", "--num-file-servers=2", "--replicas=2")
+    (address, process), _ = site.start_store(), site.start_store()
+    until("both stores have registered", lambda: len(site.json("stores")["stores"]) == 2)
+    # The health check contacts the stores in order to verify replicas.
+    site.write("file", random.randbytes(256 << 10))
+    process.kill()
+    process.wait()
+    console.page.goto(f"{site.url}#server")
+    expect(console.card("File stores")).to_contain_text("1 of 2 up")
+    expect(console.row(address)).to_contain_text("down")
+
+
+def test_rebalancing_shows_its_progress(site: Site, console: Console) -> None:
+    # At this rate, the rebalancing outlasts the test.
+    site.start("--role=name", "--num-file-servers=1", "--replicas=1", "--rebalance-rate=64K")
+    site.start_store()
+    until("the store has registered", lambda: site.json("stores")["stores"])
+    for number in range(24):
+        site.write(f"file{number}", random.randbytes(1 << 20))
+    address, _ = site.start_store()
+    console.page.goto(f"{site.url}#server")
+    stores = console.card("File stores")
+    expect(stores).to_contain_text(re.compile(r"[KM]iB moved, about [\d.]+ MiB left"))
+    expect(stores.get_by_role("progressbar", name="Rebalancing")).to_be_visible()
+    expect(console.row(address)).to_contain_text("ok")
+
+
+@pytest.mark.skipif(not Path("/dev/fuse").exists(), reason="needs /dev/fuse")
+def test_client_is_shown_with_its_lease_and_locks(site: Site, console: Console) -> None:
+    site.start_with({"database": b"", "report": b""})
+    mount = site.mount()
+    site.request("PUT", f"locks/{site.json('stat/report')['inode']}?client=job&mode=w")
+    inode = site.json("stat/database")["inode"]
+    with (mount / "database").open("r+b", buffering=0) as file:
+        file.write(b"data")
+        fcntl.lockf(file, fcntl.LOCK_EX, 100, 10)
+        until("the server has both locks", lambda: len(site.json("locks")) == 2)
+        console.page.goto(f"{site.url}#server")
+        client = re.compile(re.escape(str(mount)))
+        expected: dict[str, list[str | re.Pattern[str]]] = {
+            "Clients": [client, "active", re.compile(r"\d+")],
+            "Leases": [f"{inode}", client, "write", "held"],
+            "Locks": [
+                f"inode {inode}",
+                client,
+                f"{os.getpid()}",
+                "fcntl, write, bytes 10\N{EN DASH}109",
+                "held",
+            ],
+        }
+        for title, cells in expected.items():
+            row = console.card(title).get_by_role("row").filter(has_text=client)
+            expect(row.get_by_role("cell")).to_have_text(cells)
+    persistent = console.row("/report").get_by_role("cell")
+    expect(persistent).to_have_text(["/report", "HTTP job", "", "persistent, write", "held"])
+
+
+def test_charts_and_ages_follow_the_real_server(site: Site, console: Console) -> None:
+    local = site.directory / "local"
+    site.start()
+    site.dfs("scrub")
+    site.dfs("backup", site.directory / "backup")
+    console.page.goto(f"{site.url}#server")
+    pending = {
+        "Throughput": r"Read [\d.]+ [KM]iB/sWrite [\d.]+ [KM]iB/s",
+        "Latency": r"Median [\d.]+ .?s95th percentile [\d.]+ .?s",
+        "Requests": r"Clients [\d.]*[1-9][\d.]*/s",
+    }
+
+    def charts_have_shown_traffic() -> bool:
+        # `put` and `get` skip a file that is up to date.
+        local.write_bytes(random.randbytes(256 << 10))
+        site.dfs("put", local, "/file")
+        site.dfs("get", "/file", site.directory / "copy")
+        for title, pattern in list(pending.items()):
+            if re.search(pattern, console.card(title).text_content() or ""):
+                del pending[title]
+        return not pending
+
+    until("each chart has shown traffic", charts_have_shown_traffic)
+    for title in ["Last backup", "Last scrub"]:
+        expect(console.card(title)).to_contain_text(re.compile(r"\d+ (s|min) ago"))
 
 
 def test_charts_show_the_change_between_scrapes(site: Site, console: Console) -> None:

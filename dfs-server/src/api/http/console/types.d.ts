@@ -135,6 +135,7 @@ export interface Rebalance {
 export interface Cluster {
   stores: Store[];
   absent: string[];
+  maintenance: { address: string }[];
   planned: number;
   replicas: number;
   missing: number;
@@ -164,6 +165,11 @@ export interface Lock {
   client: string;
   access: string;
   kind: string;
+  /** Null for a persistent lock. */
+  pid: number | null;
+  first_byte: number;
+  /** 2^63 - 1 if the range extends to the end of the file. */
+  last_byte: number;
   waiting_ms: number | null;
 }
 

@@ -38,13 +38,27 @@ const LEASE_COLUMNS = [
 const LOCK_COLUMNS = [
   { title: "File", cell: ({ path, inode }) => printable(path ?? `inode ${inode}`) },
   { title: "Client", cell: ({ client }) => printable(client) },
-  { title: "Kind", className: "optional", cell: ({ kind, access }) => `${kind}, ${access}` },
+  { title: "PID", className: "numeric", cell: ({ pid }) => (pid ? `${pid}` : "") },
+  {
+    title: "Kind",
+    className: "optional",
+    cell: (lock) => `${lock.kind}, ${lock.access}${byteRange(lock)}`,
+  },
   {
     title: "State",
     cell: ({ waiting_ms: ms }) =>
       ms === null ? "held" : badge("warning", `waiting ${duration(ms / 1000)}`),
   },
 ];
+
+/**
+ * Empty for a lock on the whole file.
+ * @param {Lock} lock
+ */
+function byteRange({ first_byte: first, last_byte: last }) {
+  const hasEnd = last < 2 ** 63;
+  return first > 0 || hasEnd ? `, bytes ${first}–${hasEnd ? last : "end"}` : "";
+}
 
 /** @param {AbortSignal} signal */
 export function clientCards(signal) {

@@ -12,9 +12,17 @@ import { banner, card, withCode } from "../lib/widgets.js";
 const REFRESH_MS = 10_000;
 const PATHS_MAX = 10;
 
-/** @param {AbortSignal} signal */
-export function healthCard(signal) {
-  const load = () => get("health", signal);
+/**
+ * @param {AbortSignal} signal
+ * @param {(checks: Check[]) => void} onChecks Receives each result.
+ */
+export function healthCard(signal, onChecks) {
+  async function load() {
+    const checks = await get("health", signal);
+    onChecks(checks);
+    return checks;
+  }
+
   return card("Health", panel({ signal, load, render, refreshMs: REFRESH_MS }).element);
 }
 

@@ -20,16 +20,18 @@ export function overviewView({ signal }) {
   document.title = "Overview · dfs";
   const { charts, tiles } = activity(signal);
   const { sessions, leases, locks } = clientCards(signal);
+  const stores = storesCard(signal);
   return h(
     "div",
     "stack",
     h("h1", {}, "Overview"),
     h("div", "tiles", ...statusTiles(signal), ...tiles),
-    healthCard(signal),
-    storesCard(signal),
+    healthCard(signal, stores.setChecks),
+    stores.element,
     h("div", "columns", ...charts),
     sessions,
-    h("div", "columns", leases, locks),
+    leases,
+    locks,
   );
 }
 

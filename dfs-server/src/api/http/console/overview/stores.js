@@ -6,7 +6,7 @@ import { bytes, count, number, printable } from "../lib/format.js";
 import { panel } from "../lib/panel.js";
 import { badge, card, dataTable, progressBar, usageBar } from "../lib/widgets.js";
 
-/** @import { Cluster, Rebalance, Store } from "../types.js" */
+/** @import { Check, Cluster, Rebalance, Store } from "../types.js" */
 
 const REFRESH_MS = 3000;
 
@@ -15,10 +15,17 @@ const REFRESH_MS = 3000;
  * @param {AbortSignal} signal
  */
 export function storesCard(signal) {
+  /** @type {string[]} */
+  let unresponsive = [];
+
   /** @returns {Promise<Cluster | null>} */
   async function load() {
     try {
-      return await get("stores", signal);
+      /** @type {Cluster} */
+      const cluster = await get("stores", signal);
+      const registered = cluster.stores.map(({ address }) => address);
+      const down = registered.filter((address) => unresponsive.includes(address));
+      return { ...cluster, absent: [...new Set([...cluster.absent, ...down])] };
     } catch (error) {
       if (error instanceof ApiError && error.code === "NotSupported") return null;
       element.hidden = false;
@@ -33,12 +40,20 @@ export function storesCard(signal) {
     return cluster ? [summary(cluster), storeTable(cluster)] : [];
   }
 
-  const element = card(
-    "File stores",
-    panel({ signal, load, render, refreshMs: REFRESH_MS }).element,
-  );
+  /**
+   * A dead store stays registered for 30 s, but the health check contacts it and names it earlier.
+   * @param {Check[]} checks
+   */
+  function setChecks(checks) {
+    const found = checks.find(({ check }) => check === "stores")?.found ?? "";
+    unresponsive = found.split("down: ")[1]?.split(" ") ?? [];
+    content.reload();
+  }
+
+  const content = panel({ signal, load, render, refreshMs: REFRESH_MS });
+  const element = card("File stores", content.element);
   element.hidden = true;
-  return element;
+  return { element, setChecks };
 }
 
 /** @param {Cluster} cluster */
@@ -46,10 +61,11 @@ function summary({ stores, absent, planned, missing, replicas, leader, rebalance
   const up = stores.filter(({ address }) => !absent.includes(address)).length;
   const expected = Math.max(planned, up + absent.length);
   const present = stores.reduce((sum, store) => sum + store.copies, 0);
+  const state = up < stores.length ? "waiting for a store to time out" : "idle";
   const replication =
     missing > 0
       ? `${count(missing, "replica")} to create`
-      : `idle; the target is ${count(replicas, "replica")}`;
+      : `${state}; the target is ${count(replicas, "replica")}`;
   return h(
     "div",
     "card-body columns",
@@ -88,7 +104,13 @@ const figure = (title, text, bar) =>
   h("div", {}, h("strong", {}, title), h("p", "muted", text), bar);
 
 /** @param {Cluster} cluster */
-function storeTable({ stores, absent }) {
+function storeTable({ stores, absent, maintenance }) {
+  /** @param {string} address */
+  const downBadge = (address) =>
+    maintenance.some((entry) => entry.address === address)
+      ? badge("warning", "down for maintenance")
+      : badge("error", "down");
+
   /** @type {{address: string, store?: Store}[]} Stores that are down come first. */
   const rows = [
     ...absent.map((address) => ({ address })),
@@ -102,10 +124,8 @@ function storeTable({ stores, absent }) {
       { title: "Address", cell: ({ address }) => h("strong", {}, printable(address)) },
       {
         title: "State",
-        cell: ({ store }) =>
-          store
-            ? badge(store.state === "ok" ? "ok" : "warning", store.state)
-            : badge("error", "down"),
+        cell: ({ address, store }) =>
+          store ? badge(store.state === "ok" ? "ok" : "warning", store.state) : downBadge(address),
       },
       {
         title: "Group",
