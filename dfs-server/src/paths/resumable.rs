@@ -87,7 +87,14 @@ impl Paths {
             if stream.has_kept() {
                 self.verify(&uploaded, (size, block), client.file_digest()).await?;
             }
-            self.commit(&session, target, how, uploaded).await
+            let (len, extents) = (uploaded.size, uploaded.extents.clone());
+            let whole = Prefix { len, _held: self.hold(&extents), extents };
+            let committed = self.commit(&session, target, how, uploaded).await;
+            // The client will try again, and need not send the file each time.
+            if committed.as_ref().is_err_and(|error| error.code == Code::QuotaExceeded) {
+                interrupted.retain(destination, whole);
+            }
+            committed
         })
         .await;
         self.explain(user, &[place], result).await

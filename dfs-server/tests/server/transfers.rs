@@ -111,7 +111,7 @@ fn each_file_of_a_batch_has_its_own_permissions_and_result() {
         let crc = crc32c::crc32c(b"new");
         let files = vec![file("public", crc), file("corrupt", 7), file("new", crc)];
         let stored = transfers.store_files(StoreFilesReq { user: root(), files }).await.unwrap();
-        assert_eq!(codes(stored), [Some(Code::Exists), Some(Code::BadChecksum), None]);
+        assert_eq!(codes(stored), [Some(Code::StaleVersion), Some(Code::BadChecksum), None]);
         let denied = StoreFilesReq { user: stranger(), files: vec![file("other", crc)] };
         assert_eq!(codes(transfers.store_files(denied).await.unwrap()), [Some(Code::AccessDenied)]);
         assert_eq!(a.get("public", None).await.unwrap(), b"for all");

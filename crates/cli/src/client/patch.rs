@@ -3,13 +3,13 @@
 //! Every block is checked against the server's digest, wherever it came from. So the result is the
 //! version whose digests were sent, even if either side changes meanwhile.
 
-use super::content::{Stream, changed};
+use super::local_file::local_digests;
 use super::piece::reply;
+use super::stream::{Stream, changed};
 use super::task::Task;
 use super::{Client, Entry, Piece, entry_of, with_grace_retries};
 use crate::failure::joined;
 use crate::path::TreePath;
-use crate::transfer::put::Pieces;
 use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 use dfs_proto::blocks::{self, Digest, Hasher};
@@ -18,7 +18,6 @@ use dfs_proto::v1::transfers_client::TransfersClient;
 use dfs_proto::v1::{DigestsRep, DigestsReq, Place};
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
@@ -58,17 +57,6 @@ impl Client {
         match blocks.await {
             Err(error) if matches!(error.code, Code::TooOld | Code::NotSupported) => Ok(None),
             blocks => blocks.map(Some),
-        }
-    }
-}
-
-/// The block digests of the first `size` bytes of a local file.
-pub fn local_digests(file: &File, size: u64, block: u64) -> io::Result<Vec<Digest>> {
-    let (mut pieces, mut hasher) = (Pieces::new(file, size), Hasher::new(block));
-    loop {
-        match pieces.read()? {
-            Piece::End => return Ok(hasher.finish()),
-            piece => piece.hash(&mut hasher),
         }
     }
 }
@@ -178,7 +166,7 @@ impl Sources {
             Origin::Server => {}
         }
         let (mut stream, mut pieces) =
-            (Stream::new(&self.client, self.place.clone(), range), vec![]);
+            (Box::pin(Stream::part(&self.client, self.place.clone(), range)).await, vec![]);
         loop {
             match Box::pin(stream.piece()).await? {
                 Piece::End => return self.verified(range, pieces).ok_or_else(changed),

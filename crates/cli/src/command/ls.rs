@@ -93,6 +93,11 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
 pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
     let dir = client.resolve(here, &args.path).await?.without_dot();
     let (mut out, mut errors) = (Output::new(), ErrorReporter::new());
+    if args.glob.starts_with('/') {
+        eprintln!(
+            "hint: a pattern is relative to PATH; `dfs find '*' PATH` lists a whole directory"
+        );
+    }
     let mut documents = Vec::new();
     let mut pages = client.pages(&dir, Filter { recursive: true, glob: &args.glob });
     while let Some(page) = pages.next().await? {

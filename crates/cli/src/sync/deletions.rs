@@ -168,8 +168,10 @@ impl DeletionGuard {
             }
             *asked = left + more;
             let side = if here { "here" } else { "at the server" };
+            let undo =
+                if sides.direction.may_change(!here) { "copies them back" } else { "keeps them" };
             self.stopped = Some(format!(
-                "{more} of {} files would be removed {side}; `dfs sync DIR --confirm` allows it, `--reject` copies them back",
+                "{more} of {} files would be removed {side}; `dfs sync DIR --confirm` allows it, `--reject` {undo}",
                 left + more
             ));
         }

@@ -175,7 +175,7 @@ fn check_same_remote(
     named: Named,
 ) -> Result<()> {
     let refuse = |what: String| {
-        let text = format!("the running sync uses {what}; it was not answered");
+        let text = format!("the running sync uses {what}; nothing was confirmed or rejected");
         Err(Failure::new(crate::text::shown(&state_dir.dir), text))
     };
     let other = state_dir.others().into_iter().find(|(other, _)| other.path == daemon.path);

@@ -15,7 +15,7 @@ use super::sides::{Baseline, Remote, Sides};
 use super::state_dir::{LOCK, StateDir};
 use super::step::OWNER_ACCESS;
 use super::submounts::Submounts;
-use super::workdir::{self, GENERATION, MARK};
+use super::workdir::{self, DIRECTION, GENERATION, MARK};
 use crate::client::{Client, Entry, Piece};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
@@ -72,7 +72,7 @@ impl<'a> Start<'a> {
         let (host, log) = (state_dir.host.clone(), Log::new(folder, state_dir.host.clone()));
         Ok(Start {
             remote,
-            direction: args.direction.map_or_else(|| workdir::direction(&root), Ok)?,
+            direction: Direction::Both,
             source,
             args,
             state_dir: folder.to_owned(),
@@ -96,6 +96,9 @@ impl<'a> Start<'a> {
         {
             self.remote = recorded;
         }
+        let recorded = journal.value(DIRECTION)?.unwrap_or_default();
+        let known = self.args.direction.or(Direction::named(&String::from_utf8_lossy(&recorded)));
+        self.direction = known.map_or_else(|| workdir::direction(&root), Ok)?;
         let mounts = Submounts::read(&root.path);
         let mounts = mounts.map_err(|error| Failure::of_system("the mount table", &error))?;
         let mut reconciler =
@@ -178,7 +181,8 @@ impl<'a> Start<'a> {
         workdir::probe(&root)?;
         workdir::write_direction(&root, self.direction).map_err(failure)?;
         // The dropped records must be gone for good before the evidence of a rollback is.
-        journal.set_durably(&[(ROOT, &root.identity())])?;
+        let direction = self.direction.name().as_bytes();
+        journal.set_durably(&[(ROOT, &root.identity()), (DIRECTION, direction)])?;
         let mark = match journal.value(MARK)? {
             Some(noted) if workdir::mark(&root).as_ref() == Some(&noted) => noted,
             _ => {

@@ -18,8 +18,8 @@ pub const MARK: &str = "mark";
 pub const GENERATION: &str = "generation";
 /// The file with the remote directory of the last run.
 const REMOTE: &str = "remote";
-/// The file with the direction of the last run; missing for both directions.
-const DIRECTION: &str = "direction";
+/// The file with the direction of the last run, and its key in the journal.
+pub const DIRECTION: &str = "direction";
 /// The prefix of the data of interrupted downloads, which stays until the sync is idle.
 pub const RESUMABLE: &str = "resume-";
 /// The subdirectory with deleted and replaced files.

@@ -1,7 +1,7 @@
 //! `dfs put`: from this machine to the server.
 
 use super::attributes::Attributes;
-pub use super::reading::Pieces;
+pub use crate::client::Pieces;
 
 use super::reading::Version;
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};

@@ -1,22 +1,19 @@
 //! Reads the local side of `dfs put`: files that may change meanwhile, and streams.
 
 use super::{LINKS_MAX, mtime};
-use crate::client::Piece;
+use crate::client::{Piece, Pieces};
 use crate::local;
 use rustix::fs::{OFlags, PROC_SUPER_MAGIC, statfs};
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Seek};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 /// A file modified this recently is read twice. Writes through a mapping, and writes within one
 /// tick of the clock, do not move its times; writeback ends that state within about 35 s.
 const RECENT_SECONDS: i64 = 60;
-/// Bytes read and sent at a time. Small enough that concurrent uploads all make progress on a slow
-/// link, because the server aborts an idle upload.
-const PIECE: u64 = 64 * 1024;
 
 /// Opens a regular file. It does not wait if a pipe has taken its name.
 pub fn open(path: &Path) -> io::Result<File> {
@@ -82,45 +79,6 @@ impl Version {
     }
 }
 
-/// Reads the first `size` bytes of a file. Data that is appended meanwhile is left out.
-pub struct Pieces<'a> {
-    file: &'a File,
-    size: u64,
-    offset: u64,
-    /// The end of the data that was last located.
-    data_end: u64,
-}
-
-impl Pieces<'_> {
-    /// Starts at the beginning of the file.
-    pub fn new(file: &File, size: u64) -> Pieces<'_> {
-        Pieces { file, size, offset: 0, data_end: 0 }
-    }
-
-    /// The next piece; [`Piece::End`] after the last byte.
-    pub fn read(&mut self) -> io::Result<Piece> {
-        let Pieces { file, size, offset, .. } = *self;
-        if offset == size {
-            // The range after the end of a truncated file looks like a hole.
-            return if file.metadata()?.len() < size { Err(cut()) } else { Ok(Piece::End) };
-        }
-        if offset >= self.data_end {
-            let (start, end) = local::next_data(file, offset)?.unwrap_or((size, size));
-            (self.offset, self.data_end) = (start.min(size), end.min(size));
-            if self.offset > offset {
-                return Ok(Piece::Hole(self.offset - offset));
-            }
-        }
-        let mut data = vec![0; PIECE.min(self.data_end - offset) as usize];
-        file.read_exact_at(&mut data, offset).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => cut(),
-            _ => error,
-        })?;
-        self.offset += data.len() as u64;
-        Ok(Piece::Data(data.into()))
-    }
-}
-
 /// Passes the [`Pieces`] of a file to `take` until it returns false.
 fn read_all(file: &File, size: u64, mut take: impl FnMut(Piece) -> bool) -> io::Result<()> {
     let mut pieces = Pieces::new(file, size);
@@ -131,10 +89,6 @@ fn read_all(file: &File, size: u64, mut take: impl FnMut(Piece) -> bool) -> io::
             return Ok(());
         }
     }
-}
-
-fn cut() -> io::Error {
-    io::Error::other("it became shorter while it was read")
 }
 
 fn checksum(sum: u32, piece: &Piece) -> u32 {
@@ -199,6 +153,7 @@ pub fn buffer(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::FileExt;
     use std::time::SystemTime;
 
     const SIZE: usize = 200_000;

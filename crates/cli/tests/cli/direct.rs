@@ -243,5 +243,5 @@ fn changed_blocks_go_to_the_stores_of_a_secured_cluster() {
         assert!(cluster.has("b", &data));
     }
     assert_eq!(cluster.stripes(), [1, 1, 1], "the unchanged data was stored once");
-    assert!(cluster.relayed()[1] == 0);
+    cluster.assert_nothing_relayed();
 }

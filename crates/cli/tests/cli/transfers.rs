@@ -97,6 +97,20 @@ fn gc_removes_the_data_of_an_interrupted_upload() {
 }
 
 #[test]
+fn file_that_a_quota_refuses_is_sent_only_once() {
+    let world = World::new();
+    let link = Link::to(&world);
+    fs::write(world.folder.join("a"), random(5 * MB, 1)).unwrap();
+    world.ok("quota set / --size 1M");
+    for _ in 0..3 {
+        world.fails(&format!("put a /f {}", link.option));
+    }
+    world.ok("quota set / --size 1G");
+    round_trip(&world, &link);
+    link.assert_below(6 * MB);
+}
+
+#[test]
 fn put_repairs_a_corrupt_file_instead_of_keeping_its_blocks() {
     let world = World::new();
     let (link, file) = (Link::to(&world), File::create(world.folder.join("a")).unwrap());

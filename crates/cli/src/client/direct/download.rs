@@ -5,6 +5,7 @@ use super::{Direct, Share};
 use crate::client::piece::{Piece, check, reply};
 use crate::client::task::Task;
 use bytes::Bytes;
+use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::object_from;
 use dfs_proto::status;
@@ -28,7 +29,7 @@ pub struct Download {
     objects: usize,
     returned: u64,
     listed: u64,
-    size: u64,
+    end: u64,
     /// The name server sends the rest of the file.
     is_relayed: bool,
 }
@@ -39,16 +40,18 @@ enum Part {
 }
 
 impl Download {
-    /// Starts a download, and returns it with the file's node.
+    /// Starts a download of the part of `range` that the file has, and returns it with the file's
+    /// node.
     pub async fn start(
         direct: &Arc<Direct>,
         mut paths: PathsClient<Channel>,
         (user, place): (Option<User>, Option<Place>),
+        range: Range,
     ) -> Result<(Option<Node>, Download)> {
         let (share, (requests, stream)) = (Share::new(direct), mpsc::channel(1));
         // The queue is new and holds one message.
         let objects_max = share.window() as u32;
-        let _ = requests.try_send(DownloadReq { user, place, off: 0, objects_max });
+        let _ = requests.try_send(DownloadReq { user, place, off: range.start, objects_max });
         let replies = paths.download(ReceiverStream::new(stream)).await;
         let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
         let DownloadRep { node, parts, .. } = reply(&mut replies).await?;
@@ -59,9 +62,9 @@ impl Download {
             replies,
             parts: VecDeque::new(),
             objects: 0,
-            returned: 0,
-            listed: 0,
-            size,
+            returned: range.start,
+            listed: range.start,
+            end: size.clamp(range.start, range.end),
             is_relayed: false,
         };
         download.enqueue(parts)?;
@@ -77,7 +80,7 @@ impl Download {
                     return Ok(piece);
                 }
                 Some(Part::Object(task)) => self.finish_read(task).await?,
-                None if self.returned == self.size => return Ok(Piece::End),
+                None if self.returned == self.end => return Ok(Piece::End),
                 None => self.list_more().await?,
             }
         }
@@ -86,7 +89,7 @@ impl Download {
     /// Puts the bytes of the first object at the head of the queue, or switches to the relay.
     async fn finish_read(&mut self, mut task: Task<Vec<Bytes>>) -> Result<()> {
         // Half of the window at a time, so that few round trips keep it filled.
-        if self.objects <= self.share.window() / 2 && self.listed < self.size {
+        if self.objects <= self.share.window() / 2 && self.listed < self.end {
             self.list_more().await?;
         }
         // The relay reports lasting errors.
@@ -122,9 +125,12 @@ impl Download {
     fn enqueue(&mut self, parts: Vec<FilePart>) -> Result<()> {
         let invalid = || FsError::new(Code::Invalid, "the server sent parts of a wrong length");
         let before = self.listed;
-        for FilePart { len, data, crc, object, object_off, capability } in parts {
-            let end = self.listed.checked_add(len).filter(|end| *end <= self.size);
-            self.listed = end.ok_or_else(invalid)?;
+        for FilePart { len: whole, data, crc, object, object_off, capability } in parts {
+            if self.listed == self.end {
+                break;
+            }
+            let len = whole.min(self.end - self.listed);
+            self.listed += len;
             self.parts.push_back(match object {
                 Some(_) => {
                     let (direct, name) = (self.share.0.clone(), object_from(object)?);
@@ -134,10 +140,13 @@ impl Download {
                     }))
                 }
                 None if data.is_empty() => Part::Ready(Piece::Hole(len)),
-                None if data.len() as u64 != len => return Err(invalid()),
-                None => check(&data, crc).map(|()| Part::Ready(Piece::Data(data)))?,
+                None if data.len() as u64 != whole => return Err(invalid()),
+                None => {
+                    check(&data, crc)?;
+                    Part::Ready(Piece::Data(data.slice(..len as usize)))
+                }
             });
         }
-        (self.listed > before || self.listed == self.size).then_some(()).ok_or_else(invalid)
+        (self.listed > before || self.listed == self.end).then_some(()).ok_or_else(invalid)
     }
 }

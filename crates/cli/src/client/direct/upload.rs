@@ -4,7 +4,7 @@
 
 use super::{Direct, Share};
 use crate::client::task::Task;
-use crate::client::upload::{Call, Part, with_data};
+use crate::client::upload_call::{Call, Part, with_data};
 use bytes::Bytes;
 use dfs_core::Result;
 use dfs_core::extent::{Segment, Segmenter};

@@ -1,19 +1,9 @@
 //! Replaces the blocks of an upload that the server already has with references to them.
 
 use crate::client::Piece;
+use crate::client::upload_call::Part;
 use bytes::Bytes;
 use dfs_proto::blocks::{self, Digest, Hasher};
-
-/// Consecutive bytes of an upload.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// New bytes.
-    Data(Bytes),
-    /// A hole of this many bytes.
-    Hole(u64),
-    /// This many bytes are those of the base.
-    Keep(u64),
-}
 
 impl Part {
     fn of(piece: Piece) -> Option<Part> {

@@ -1,13 +1,10 @@
 //! Sends a file to the server. A small one takes one round trip with `Paths.Store`. A larger one
 //! uses `Paths.Upload`, which can skip unchanged blocks, resume, and reach the file stores.
 
-mod call;
 mod delta;
 
-pub use call::{Call, with_data};
-pub use delta::Part;
-
 use super::direct::Upload;
+use super::upload_call::{Call, Part};
 use super::{Client, DELTA_MIN, Entry, Piece, Retries, entry_of};
 use crate::path::TreePath;
 use delta::Delta;

@@ -73,10 +73,22 @@ fn download_refuses_a_missing_directory_and_a_lost_direction() {
     a.write("own", "private");
     let said = a.sync("--once --direction download --remote /typo");
     assert!(said.code == 1 && said.stderr.contains("no such directory"), "{said:?}");
-    a.write(".dfs-sync/direction", "");
-    let said = a.sync("--once");
+    // Only the work directory knows the direction of a directory that was moved.
+    let moved = Dir::new(&world, "moved");
+    moved.write(".dfs-sync/direction", "");
+    let said = moved.sync("--once");
     assert!(said.code == 1 && said.stderr.contains("--direction"), "{said:?}");
     assert_eq!((a.sync("--once --direction up").code, world.ok("ls")), (2, String::new()));
+}
+
+#[test]
+fn direction_outlasts_the_loss_of_the_work_directory() {
+    let world = World::new();
+    let a = Dir::new(&world, "a");
+    assert_eq!(a.sync("--once --direction download").code, 0);
+    a.write("own", "private");
+    fs::remove_dir_all(a.at(".dfs-sync")).unwrap();
+    assert_eq!((a.sync("--once").code, world.ok("ls")), (0, String::new()));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! One call of `Paths.Upload`.
 
-use super::Part;
-use crate::client::piece::reply;
+use super::piece::reply;
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks::{self, Digest};
@@ -17,6 +16,17 @@ use tonic::transport::Channel;
 
 /// Interval of the messages that keep the server from ending an upload as stalled.
 const KEEPALIVE: Duration = Duration::from_secs(5);
+
+/// Consecutive bytes of an upload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// New bytes.
+    Data(Bytes),
+    /// A hole of this many bytes.
+    Hole(u64),
+    /// This many bytes are those of the base.
+    Keep(u64),
+}
 
 /// An upload that the server has accepted. Dropping it leaves the file unchanged.
 pub struct Call {
