@@ -1,5 +1,6 @@
 """The metrics and logs of a mount."""
 
+import fcntl
 import json
 import signal
 import socket
@@ -44,6 +45,20 @@ def test_scrape_shows_unsaved_data_while_the_mount_hangs(single: Deployment) -> 
     assert samples["dfs_mount_unsaved_bytes"] >= 4096
     assert samples["dfs_mount_unsaved_age_seconds"] >= 1
     until("it saves", lambda: single.samples("mount")["dfs_mount_unsaved_files"] == 0)
+
+
+def test_mount_reconnects_while_its_only_call_waits_for_a_lock(single: Deployment) -> None:
+    path = single.mount() / "lock"
+    with path.open("wb") as holder:
+        fcntl.flock(holder, fcntl.LOCK_EX)
+        single.start("waiter", "flock", path, "true")
+        until("it waits", lambda: "waits" in single.try_dfs("locks").stdout)
+        single.kill("names")
+        until("it disconnects", lambda: single.samples("mount")["dfs_mount_connected"] == 0)
+        single.start("names")
+        until("it reconnects", lambda: single.samples("mount")["dfs_mount_connected"] == 1)
+        assert single.processes["waiter"].poll() is None
+    assert single.processes["waiter"].wait(TIMEOUT_S) == 0
 
 
 def test_idle_connection_is_closed_and_blocks_no_scrape(single: Deployment) -> None:

@@ -23,7 +23,7 @@ use crate::metrics::Metrics;
 use crate::session::Session;
 use crate::transport::Channels;
 use crate::transport::direct::Direct;
-use dfs_core::Result;
+use dfs_core::{BootTime, Result};
 use dfs_proto::link::Link;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,6 +52,8 @@ pub struct Rpc {
     lease_wait: Duration,
     /// False from a failed connection attempt until the next reply.
     answering: Arc<watch::Sender<bool>>,
+    /// The latest renewal of the session when a connection attempt last failed.
+    renewal_before_failure: Arc<watch::Sender<Option<BootTime>>>,
 }
 
 impl Rpc {
@@ -68,12 +70,22 @@ impl Rpc {
             retry_policy: config.patience,
             lease_wait: config.lease_wait,
             answering: Arc::new(watch::Sender::new(true)),
+            renewal_before_failure: Arc::default(),
         })
     }
 
     /// Records whether the server is responding.
     fn answers(&self, now: bool) {
         self.answering.send_if_modified(|answering| std::mem::replace(answering, now) != now);
+        if !now {
+            self.renewal_before_failure.send_replace(Some(self.session.renewed_at()));
+        }
+    }
+
+    /// Whether the session was renewed after the last failed attempt. A repeated call may get no
+    /// reply for a long time, because it waits for a lock.
+    pub(crate) fn is_renewed_since_failure(&self) -> bool {
+        *self.renewal_before_failure.borrow() != Some(self.session.renewed_at())
     }
 
     /// Whether the server is believed to be responding.

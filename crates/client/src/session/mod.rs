@@ -275,6 +275,11 @@ impl Session {
         live.then_some((state.identity, state.leader_epoch))
     }
 
+    /// When the last successful renewal was sent.
+    pub(crate) fn renewed_at(&self) -> BootTime {
+        self.state().heard
+    }
+
     /// For how long the server has not renewed the lease.
     pub fn silent_for(&self) -> Duration {
         self.clock.now().since(self.state().heard)

@@ -44,7 +44,9 @@ impl Vfs {
     /// If the server is unreachable, for how many milliseconds.
     pub fn silent_ms(&self) -> Option<u64> {
         let silent_for = || self.client.session.silent_for().as_millis() as u64;
-        self.is_away().then(silent_for)
+        let is_back =
+            self.client.session.live().is_some() && self.client.rpc.is_renewed_since_failure();
+        (self.is_away() && !is_back).then(silent_for)
     }
 
     /// The last known path of an inode, relative to the root of the mount.
