@@ -5,12 +5,13 @@ use super::model::{BYTES, LockRequest, Model};
 use super::random;
 use super::worker::{Order, Worker};
 use dfs_tests::server::Server;
-use dfs_tests::{admin, sys, wait};
+use dfs_tests::{programs, shell, sys, wait};
 use nix::libc;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 /// Number of processes, half of them on each mount.
@@ -218,8 +219,13 @@ impl<'s> ProcessLockComparison<'s> {
     fn until_queued(&self, worker: usize, number: usize) {
         let pid = self.sides[1].workers[worker].pid() as u32;
         wait::until_true(SETTLED, &format!("call {number} to reach the server"), || {
-            let waiting = admin::locks(self.server).into_iter().filter(|l| l.waiting_ms.is_some());
-            waiting.filter_map(|info| info.lock).any(|lock| lock.pid == pid)
+            // The command also works if the server requires authentication.
+            let mut command = Command::new(programs::ours("dfs"));
+            command.args(["locks", "--json", "--server"]).arg(self.server.address().to_string());
+            let output = shell::output_within(SETTLED, command);
+            assert!(output.status.success(), "{}", shell::describe(&output));
+            let locks: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
+            locks.iter().any(|lock| lock["pid"] == pid && !lock["waiting_ms"].is_null())
         });
     }
 
