@@ -34,6 +34,11 @@ impl User {
         let prepare = format!("mkdir t; chown 65534:65534 t '{}'", home.display());
         shell::script(STEP, a.path(), &prepare);
         let user = User { server, a, b, home };
+        if dfs_tests::secured::are_all() {
+            let invite = "invite user --as nobody";
+            let invitation = dfs_tests::secured::administer(user.server.data(), invite);
+            user.script(&format!("dfs login {invitation}"));
+        }
         user.script(TREE);
         user
     }
