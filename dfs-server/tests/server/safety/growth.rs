@@ -69,6 +69,9 @@ async fn new_store_gets_its_share_at_the_set_rate_and_across_a_restart() {
     let flags = ["--replicas", "2", "--rebalance-rate", "64K"];
     let (mut names, mut stores) = cluster(dir.path(), 2, &flags).await;
     write_large(&names, 40).await;
+    // The estimate of the remaining bytes comes from heartbeats.
+    let is_current = |all: &StoresRep| all.stores.iter().all(|its| its.stored_bytes >= 40 << 20);
+    until_stores(&names, "the stores report all their data", is_current).await;
     stores.push(store(dir.path(), "new", &names));
     let is_moving = |stores: &StoresRep| progress(stores).moved_bytes > 0;
     let moving = progress(&until_stores(&names, "rebalancing begins", is_moving).await);
