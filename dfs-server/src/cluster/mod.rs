@@ -5,6 +5,7 @@
 //! registrations and keeps it current from their reports. `dfs_core::stores` decides where replicas
 //! are placed and when old ones are dropped.
 
+mod clones;
 mod files;
 mod maintenance;
 mod naming;
@@ -89,6 +90,8 @@ pub struct Cluster {
     address: String,
     /// The absent and the listed stores as last written. Held while any list of stores is written.
     noted: tokio::sync::Mutex<[Option<BTreeSet<String>>; 2]>,
+    /// Held while a store's ID is compared with those of the others.
+    claims: tokio::sync::Mutex<clones::Claims>,
     peers: Peers,
     records: Records,
     naming: naming::NamingQueue,
@@ -133,6 +136,7 @@ impl Cluster {
             server,
             replicas,
             address,
+            claims: tokio::sync::Mutex::default(),
             noted: Default::default(),
             peers,
             records: Records::default(),

@@ -35,11 +35,12 @@ pub struct Registration {
 
 impl Cluster {
     /// Begins a registration. Fails with `Invalid` if the store belongs to another file system, or
-    /// if another running store has its address.
+    /// if another running store has its address. Fails with `Exists` if one has its `store_id`.
     pub async fn register(
         self: &Arc<Self>,
         info: v1::StoreInfo,
         recorded: Option<Identity>,
+        store_id: u64,
     ) -> Result<Registration> {
         let store = &info.address;
         let is_embedded = self.has_own_store && *store == self.address;
@@ -51,6 +52,7 @@ impl Cluster {
             let text = format!("another running file store announces {store}; check --advertise");
             return Err(FsError::new(Code::Invalid, text));
         }
+        Box::pin(self.claim(&info, store_id)).await?;
         self.registry().restart(&info);
         self.table.forget(store)?;
         let (cluster, is_member) = (self.clone(), recorded.is_some() || is_embedded);

@@ -173,6 +173,11 @@ impl StoreRegistry {
         }
     }
 
+    /// Whether a store is registered under this address.
+    pub fn is_registered(&self, address: &str) -> bool {
+        self.members.contains_key(address)
+    }
+
     /// The number of registered stores.
     pub fn count(&self) -> usize {
         self.members.len()

@@ -43,9 +43,21 @@ impl Cluster {
     /// Whether the process at an address is the one that registered under it. A store that
     /// restarts under a new address can still answer at the old one, and must not count twice.
     pub(super) async fn is_same_process(&self, store: &str) -> bool {
-        let probe = self.ask(store, QuarantineAction::Unspecified, Vec::new(), 0);
-        let probe = tokio::time::timeout(PROBE_TIMEOUT, probe);
-        self.target(store).is_none() || matches!(probe.await, Ok(Ok(_)))
+        let Some(target) = self.target(store) else { return true };
+        self.runs_at(store, target.instance).await == Some(true)
+    }
+
+    /// Whether the process with this instance number is at an address; `None` after a timeout.
+    pub(super) async fn runs_at(&self, store: &str, instance: u64) -> Option<bool> {
+        let file_system_id = self.server.history.identity().id.0;
+        let target = Some(v1::StoreTarget { file_system_id, instance });
+        // A request without an action only checks the target.
+        let request = QuarantineReq { target, ..QuarantineReq::default() };
+        let probe = async {
+            let mut client = FileStoreClient::new(self.peers.to(store)?);
+            Box::pin(answer(COPY, client.quarantine(request))).await
+        };
+        tokio::time::timeout(PROBE_TIMEOUT, probe).await.ok().map(|reply| reply.is_ok())
     }
 
     /// Has a store delete replicas without leaving tombstones.

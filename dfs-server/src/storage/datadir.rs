@@ -8,6 +8,7 @@
 //! DIR/objects/  file data (filestore)
 //! DIR/security/ the CA and members (security); absent if authentication is disabled
 //! DIR/copies.db the replica index of a file store (stores/copies.rs)
+//! DIR/store-id  identifies the directory of a file store (storeserver/store_id.rs)
 //! DIR/minver, DIR/maxver  the range of valid replica versions (oracle)
 //! DIR/free-space.reserve  released when the disk is full (server/ballast.rs)
 //! DIR/import    the source of an import, if any (import/note.rs)

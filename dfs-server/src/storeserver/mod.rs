@@ -23,6 +23,7 @@ mod replica_index;
 mod reporter;
 mod scrub;
 mod send;
+mod store_id;
 mod substitute;
 mod verify;
 mod watch;
@@ -46,7 +47,7 @@ use dfs_proto::objects::ObjectReader;
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use names::{Name, objects_of};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
@@ -61,6 +62,7 @@ pub struct FileStore {
     reporter: Reporter,
     cluster_view: ClusterView,
     binding: Mutex<binding::Binding>,
+    store_id: OnceLock<u64>,
     /// Signals that the index may have files without a directory entry.
     unannounced: Notify,
     threads: Threads,
@@ -85,6 +87,7 @@ impl FileStore {
             reporter,
             cluster_view,
             binding: Mutex::default(),
+            store_id: OnceLock::new(),
             unannounced: Notify::new(),
             threads,
         })

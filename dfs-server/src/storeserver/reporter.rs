@@ -2,6 +2,7 @@
 //! heartbeats.
 
 use super::binding::leader_identity;
+use super::store_id::REMEDY;
 use super::{FileStore, Guard, Peers};
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
@@ -244,7 +245,7 @@ impl Reporter {
         told.await.map(drop)
     }
 
-    /// Registers and reports until the process ends.
+    /// Registers and reports until the process ends, or until the store turns out to be a copy.
     pub(super) async fn run(self, file_store: Arc<FileStore>) {
         let mut refusal = None;
         loop {
@@ -257,6 +258,10 @@ impl Reporter {
                     // Another name server in the list may be the right one.
                     self.news().leader = None;
                     sleep(BEAT).await;
+                }
+                // No retry: a copy must not take the original's place while that one restarts.
+                Err(error) if error.code == Code::Exists => {
+                    return tracing::error!(%error, remedy = REMEDY, "this file store stays unused");
                 }
                 Ok(minver) => {
                     refusal = None;
@@ -291,7 +296,8 @@ impl Reporter {
         let own = file_store.spawn_blocking(|its| its.copies.minver()).await?;
         let store = Some(self.beat(file_store).await?);
         let highest = file_store.spawn_blocking(|its| its.copies.highest()).await?;
-        let first = v1::RegisterReq { store, highest, identity: recorded, copies: Vec::new() };
+        let (identity, store_id) = (recorded, file_store.store_id());
+        let first = v1::RegisterReq { store, highest, identity, store_id, copies: Vec::new() };
         let rep = self.ask(REGISTER, |mut names| {
             let all = all_of(file_store, first.clone());
             async move { names.register_files_and_tombstones(all).await }

@@ -27,7 +27,7 @@ impl Services {
         let mut next = async || stream.message().await.map_err(|status| to_error(&status));
         let first = next().await?.unwrap_or_default();
         let (store, recorded) = (store_of(first.store)?, identity_from(first.identity));
-        let mut registration = cluster.register(store, recorded).await?;
+        let mut registration = cluster.register(store, recorded, first.store_id).await?;
         registration.add(first.copies).await?;
         while let Some(more) = next().await? {
             registration.add(more.copies).await?;

@@ -67,6 +67,7 @@ fn keeper(
     keeper.allow_abandon(options.abandon);
     if options.cluster.role == Role::Store || options.cluster.plan.is_shared {
         keeper.load_index()?;
+        keeper.load_store_id(data.path())?;
     }
     Ok(keeper)
 }

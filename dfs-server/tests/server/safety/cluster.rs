@@ -137,7 +137,7 @@ async fn stores_reveal_a_rollback_of_the_whole_name_server() {
     let (mut names, stores) = cluster(dir.path()).await;
     names.kill();
     let older = dir.path().join("older");
-    assert!(Command::new("cp").arg("-a").args([&names.folder, &older]).status().unwrap().success());
+    copy_directory(&names, &older);
     names.begin();
     until_registered(&names, 2).await;
     write(&names, &["new"]).await;
@@ -166,4 +166,58 @@ async fn clone_of_a_store_does_not_take_over_its_address() {
     until_logged(&clone, "another running file store announces").await;
     client(&names).await.delete("a", false).await.unwrap();
     until_holds(&one, FILES.len() - 1).await;
+}
+
+/// Restarts a store, and waits until it has registered.
+async fn restart(store: &mut Server) {
+    store.kill();
+    let registrations = |store: &Server| store.log().matches("registered with the name").count();
+    let before = registrations(store);
+    store.begin();
+    until("the store registers", async || (registrations(store) > before).then_some(())).await;
+}
+
+fn copy_directory(from: &Server, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([&from.folder, to]).status().unwrap().success());
+}
+
+#[tokio::test]
+async fn regression_copy_of_a_running_store_does_not_join() {
+    let dir = tempfile::tempdir().unwrap();
+    let (names, [mut one, _two]) = cluster(dir.path()).await;
+    one.kill();
+    copy_directory(&one, &dir.path().join("copy"));
+    restart(&mut one).await;
+    let mut copy = store(dir.path(), "copy", &names);
+    until_logged(&copy, &format!("and {} use copies of one data directory", one.address)).await;
+    restart(&mut one).await;
+    assert!(!registered(&names).await.contains(&copy.address));
+    assert_eq!(objects(&one).len(), FILES.len());
+
+    // Without the original, the copy is a store that has moved.
+    one.kill();
+    restart(&mut copy).await;
+    let stores = registered(&names).await;
+    assert!(stores.contains(&copy.address) && !stores.contains(&one.address), "{stores:?}");
+    one.begin();
+    until_logged(&one, "remove the file 'store-id'").await;
+    fs::remove_file(one.folder.join("store-id")).unwrap();
+    restart(&mut one).await;
+    assert_eq!(registered(&names).await.len(), 3);
+    assert_readable(&names, &FILES).await;
+}
+
+#[tokio::test]
+async fn copy_of_an_empty_store_is_a_new_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut names = start(dir.path(), "names", &["--role=name", "--num-file-servers=2"]);
+    names.kill();
+    let mut one = store(dir.path(), "one", &names);
+    until("the store has an ID", async || one.folder.join("store-id").exists().then_some(())).await;
+    one.kill();
+    copy_directory(&one, &dir.path().join("two"));
+    let _two = store(dir.path(), "two", &names);
+    one.begin();
+    names.begin();
+    until_registered(&names, 2).await;
 }
