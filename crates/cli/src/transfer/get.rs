@@ -2,11 +2,11 @@
 
 use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
-use super::partial::set_attrs;
+use super::partial::{self, set_attrs};
 use super::replace::{PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, mtime, reading};
-use crate::client::{Bandwidth, Client, Entry, Filter};
+use crate::client::{Bandwidth, Client, DELTA_MIN, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
 use crate::path::{self, DestinationKind, TreePath};
@@ -220,6 +220,10 @@ impl Plan {
         let there = there.filter(|there| there.is_file());
         match there.filter(|there| there.len() == attr.size && mtime(there) == attr.mtime) {
             None => {
+                // A small file is not worth a listing of its directory.
+                if attr.size >= DELTA_MIN {
+                    partial::adopt_abandoned(&to);
+                }
                 self.bytes += attr.size;
                 self.files.push((from, to));
             }

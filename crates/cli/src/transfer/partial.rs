@@ -1,10 +1,11 @@
 //! Writes a downloaded file under a temporary name, and renames it once it is complete.
 
 use super::attributes::Attributes;
+use super::reading;
 use crate::client::{DELTA_MIN, Piece};
 use dfs_core::sync::SyncedAttrs;
 use dfs_core::time::Timestamp;
-use std::fs::{File, FileTimes, OpenOptions, Permissions};
+use std::fs::{DirEntry, File, FileTimes, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -28,21 +29,35 @@ fn system_time(t: Timestamp) -> io::Result<SystemTime> {
 }
 
 /// A download under a temporary name in its target directory. It is removed if dropped unfinished.
+/// From `DELTA_MIN` bytes on, a lock distinguishes it from the file of a process that was killed.
 #[derive(Debug)]
 pub struct PartialFile {
     file: File,
     temporary: PathBuf,
     size: u64,
+    is_locked: bool,
 }
 
 impl PartialFile {
     fn create_for(target: &Path) -> io::Result<PartialFile> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let name = format!(".dfs-get-{}-{number}", std::process::id());
+        let name = format!("{}{}-{number}", prefix(target), std::process::id());
         let temporary = target.with_file_name(name);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        Ok(PartialFile { file, temporary, size: 0 })
+        Ok(PartialFile { file, temporary, size: 0, is_locked: false })
+    }
+
+    fn append(&mut self, data: &[u8]) -> io::Result<()> {
+        let end = self.size.saturating_add(data.len() as u64);
+        // Small files go without, because a lock costs a round trip on a network file system.
+        if end >= DELTA_MIN && !std::mem::replace(&mut self.is_locked, true) {
+            // On a file system without locks, `adopt_abandoned` cannot get one either.
+            let _ = self.file.try_lock();
+        }
+        self.file.write_all_at(data, self.size)?;
+        self.size = end;
+        Ok(())
     }
 
     /// Leaves the data for the next download of `target`, if there is enough of it.
@@ -69,10 +84,37 @@ impl Drop for PartialFile {
     }
 }
 
+/// The start of the names of all temporary files of `target`.
+fn prefix(target: &Path) -> String {
+    let name = crc32c::crc32c(target.file_name().unwrap_or_default().as_encoded_bytes());
+    format!(".dfs-get-{name:08x}.")
+}
+
 /// The file with the data of an interrupted download of `target`.
 pub fn leftover(target: &Path) -> PathBuf {
-    let name = crc32c::crc32c(target.file_name().unwrap_or_default().as_encoded_bytes());
-    target.with_file_name(format!(".dfs-get-{name:08x}.part"))
+    target.with_file_name(prefix(target) + "part")
+}
+
+/// Makes the longest download of `target` that a killed process has left the [`leftover`], and
+/// removes the other large ones. Errors are ignored, because they only cost a longer download.
+pub fn adopt_abandoned(target: &Path) {
+    let (prefix, leftover) = (prefix(target), leftover(target));
+    let entries = target.with_file_name(".").read_dir().into_iter().flatten().flatten();
+    let is_temporary = |entry: &DirEntry| {
+        let name = entry.file_name();
+        let suffix = name.as_encoded_bytes().strip_prefix(prefix.as_bytes());
+        suffix.is_some_and(|suffix| suffix.iter().all(|byte| b"-0123456789".contains(byte)))
+    };
+    let length = |path: &Path| path.symlink_metadata().map_or(0, |status| status.len());
+    for path in entries.filter(is_temporary).map(|entry| entry.path()) {
+        let Ok(file) = reading::open(&path) else { continue };
+        if length(&path) >= DELTA_MIN && file.try_lock_shared().is_ok() {
+            let _ = match length(&path) > length(&leftover) {
+                true => std::fs::rename(&path, &leftover),
+                false => std::fs::remove_file(&path),
+            };
+        }
+    }
 }
 
 /// Writes a file from its pieces, replacing `target`. If they end before [`Piece::End`], nothing
@@ -86,10 +128,7 @@ pub fn write(
     let mut partial = PartialFile::create_for(target)?;
     while let Some(piece) = next() {
         match piece {
-            Piece::Data(data) => {
-                partial.file.write_all_at(&data, partial.size)?;
-                partial.size += data.len() as u64;
-            }
+            Piece::Data(data) => partial.append(&data)?,
             Piece::Hole(len) => partial.size = partial.size.saturating_add(len),
             Piece::End => return partial.end(target, kept, others).map(|()| None),
         }
@@ -142,6 +181,22 @@ mod tests {
         assert!(error.to_string().starts_with("copied without its extended attributes: "));
         assert_eq!(std::fs::read(&target).unwrap(), b"ab");
         assert_eq!(std::fs::metadata(&target).unwrap().mode() & 0o7777, 0o640);
+    }
+
+    #[test]
+    fn only_the_longest_abandoned_download_is_adopted() {
+        let folder = tempfile::tempdir().unwrap();
+        let target = folder.path().join("a");
+        let data = |extra: usize| vec![1; DELTA_MIN as usize + extra];
+        let mut running = PartialFile::create_for(&target).unwrap();
+        running.append(&data(9)).unwrap();
+        for (suffix, extra) in [("1-0", 1), ("2-0", 3), ("3-0", 2), ("mine", 4)] {
+            std::fs::write(target.with_file_name(prefix(&target) + suffix), data(extra)).unwrap();
+        }
+        adopt_abandoned(&target);
+        assert!(std::fs::read(leftover(&target)).unwrap() == data(3));
+        assert!(running.temporary.exists());
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
     }
 
     #[test]

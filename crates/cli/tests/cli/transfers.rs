@@ -2,7 +2,7 @@
 
 use crate::backup_safety::flip_bit;
 use crate::link::{Link, MB, random};
-use crate::world::{World, run};
+use crate::world::{World, run, until};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{Duration, Instant};
@@ -15,9 +15,11 @@ fn round_trip(world: &World, link: &Link) {
     assert!(a == b, "the copy differs");
 }
 
-fn leftovers(world: &World) -> usize {
-    let names = fs::read_dir(&world.folder).unwrap().map(|entry| entry.unwrap().file_name());
-    names.filter(|name| name.to_string_lossy().starts_with(".dfs-get")).count()
+/// The sizes of the temporary files of `dfs get`.
+fn leftovers(world: &World) -> Vec<u64> {
+    let entries = fs::read_dir(&world.folder).unwrap().map(Result::unwrap);
+    let found = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(".dfs-get"));
+    found.map(|entry| entry.metadata().map_or(0, |status| status.len())).collect()
 }
 
 #[test]
@@ -55,7 +57,7 @@ fn put_and_get_finish_on_a_link_that_keeps_dropping() {
         round_trip(&world, &link);
         link.assert_below(20 * MB);
     }
-    assert_eq!(leftovers(&world), 0);
+    assert_eq!(leftovers(&world), [0; 0]);
 }
 
 #[test]
@@ -79,7 +81,26 @@ fn repeated_put_and_get_resume_inside_the_file() {
         link.assert_below(4 * MB);
     }
     assert!(fs::read(world.folder.join("b")).unwrap() == data);
-    assert_eq!(leftovers(&world), 0);
+    assert_eq!(leftovers(&world), [0; 0]);
+}
+
+#[test]
+fn get_resumes_after_a_kill() {
+    let world = World::new();
+    let (link, data) = (Link::to(&world), random(10 * MB, 1));
+    fs::write(world.folder.join("a"), &data).unwrap();
+    world.ok("put a /f");
+    link.limit(u64::MAX, 8 * MB);
+    let mut get = world.dfs(&format!("get /f b {}", link.option)).spawn().unwrap();
+    until("most of the file has arrived", || leftovers(&world).iter().any(|len| *len > 7 * MB));
+    get.kill().unwrap();
+    get.wait().unwrap();
+    link.take();
+    link.limit(u64::MAX, u64::MAX);
+    world.ok(&format!("get /f b {}", link.option));
+    link.assert_below(4 * MB);
+    assert!(fs::read(world.folder.join("b")).unwrap() == data);
+    assert_eq!(leftovers(&world), [0; 0]);
 }
 
 #[test]
