@@ -3,7 +3,8 @@
 use super::machine::{LIMIT, Machine, server};
 use super::tree;
 use dfs_tests::disk::LoopDisk;
-use dfs_tests::{fusectl, shell, wait, world};
+use dfs_tests::{fusectl, programs, shell, wait, world};
+use std::process::Command;
 use std::time::Duration;
 
 const TEST_LIMIT: Duration = Duration::from_secs(400);
@@ -145,5 +146,30 @@ fn regression_power_loss_after_a_download_changes_nothing_on_the_server() {
             a.start("");
         }
         a.kill();
+    });
+}
+
+#[test]
+fn directory_on_a_mount_is_not_synced_into_itself() {
+    world::run(TEST_LIMIT, |w| {
+        let server = server(w);
+        let mount = w.mount(&server, "m");
+        std::fs::create_dir_all(mount.at("a/b")).unwrap();
+        std::fs::write(mount.at("a/b/f"), "text").unwrap();
+        let sync = |remote: &str| {
+            let mut command = Command::new(programs::ours("dfs"));
+            command.arg("sync").arg(mount.at("a/b")).args(["--once", "--remote", remote]);
+            command.env("DFS_SERVER", server.source()).env("XDG_STATE_HOME", w.dir().join("state"));
+            shell::output_within(LIMIT, command)
+        };
+        for remote in ["/", "/a", "/a/b", "/a/b/new"] {
+            let output = sync(remote);
+            let is_refused = String::from_utf8_lossy(&output.stderr).contains("into itself");
+            assert!(is_refused && !output.status.success(), "{}", shell::describe(&output));
+        }
+        assert_eq!(shell::script(LIMIT, &mount.at("a/b"), "ls"), "f\n");
+        let output = sync("/a/backup");
+        assert!(output.status.success(), "{}", shell::describe(&output));
+        assert_eq!(std::fs::read(mount.at("a/backup/f")).unwrap(), b"text");
     });
 }

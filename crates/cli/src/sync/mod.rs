@@ -24,6 +24,7 @@ mod ignore;
 mod journal;
 mod local_fs;
 mod log;
+mod overlap;
 mod preview;
 mod receive;
 mod reconcile;

@@ -22,20 +22,19 @@ enum Plan {
     Rename(Vec<u8>, Follow),
 }
 
+impl Plan {
+    fn is_deletion(&self) -> bool {
+        matches!(self, Plan::Step(Step::DeleteHere | Step::DeleteThere))
+    }
+}
+
 /// Prints what a run would do. `sides` has a copy of the journal.
 pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
     let mut errors = ErrorReporter::new();
     if let Some(failure) = &sides.ignore.error {
         return Err(failure.clone());
     }
-    let mut plans = Vec::new();
-    for path in paths(sides, &mut errors).await? {
-        match plan(sides, &path).await {
-            Ok(plan) => plans.push((path, plan)),
-            Err(StepError::Refused(why)) => errors.add(why.to_failure(&path))?,
-            Err(error) => return Err(error.into_failure(text::safe(&path))),
-        }
-    }
+    let plans = plans(sides, &mut errors).await?;
     let mut renamed = BTreeSet::new();
     for (path, plan) in &plans {
         if let Plan::Rename(from, _) = plan {
@@ -69,6 +68,24 @@ pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
     }
     output.flush()?;
     errors.end()
+}
+
+/// The plan for each path. A directory is deleted only if nothing stays in it.
+async fn plans(sides: &Arc<Sides>, errors: &mut ErrorReporter) -> Result<Vec<(Vec<u8>, Plan)>> {
+    let (mut plans, mut occupied) = (Vec::new(), BTreeSet::new());
+    for path in paths(sides, errors).await? {
+        let planned = plan(sides, &path).await;
+        if !planned.as_ref().is_ok_and(Plan::is_deletion) {
+            occupied.extend(above(&path).map(<[u8]>::to_vec));
+        }
+        match planned {
+            Ok(plan) => plans.push((path, plan)),
+            Err(StepError::Refused(why)) => errors.add(why.to_failure(&path))?,
+            Err(error) => return Err(error.into_failure(text::safe(&path))),
+        }
+    }
+    plans.retain(|(path, plan)| !plan.is_deletion() || !occupied.contains(path));
+    Ok(plans)
 }
 
 /// The paths of both sides that are not ignored.

@@ -7,6 +7,7 @@ use super::ignore::{self, Ignore};
 use super::journal::Journal;
 use super::local_fs::{Root, WORK_DIR};
 use super::log::Log;
+use super::overlap;
 use super::reconcile::{ROOT, Reconciler, recorded_remote};
 use super::report::Report;
 use super::retention::Retention;
@@ -218,6 +219,7 @@ impl<'a> Start<'a> {
         };
         let path = self.remote.clone();
         let mut found = client.lookup(&path).await?;
+        overlap::refuse(&client, &self.root, &path).await?;
         let state = reconciler.server(&client, &path, found.as_ref()).await?;
         if found.is_none() && self.direction == Direction::Download {
             return Err(Failure::new(&path, "no such directory on the server").into());

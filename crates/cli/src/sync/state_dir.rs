@@ -5,11 +5,14 @@
 
 use super::host::{Host, ThisHost};
 use super::journal::Journal;
+use super::local_fs::Root;
 use super::report::{self, Answer, Report};
+use super::workdir;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
 use crate::source::Source;
 use crate::text;
+use dfs_core::sync::Direction;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::fs::{File, TryLockError};
 use std::hash::Hasher;
@@ -117,6 +120,10 @@ impl StateDir {
         output.line(&if running { line } else { format!("not running; last status: {line}") })?;
         for detail in details {
             output.line(&detail)?;
+        }
+        let direction = Root::open(&self.dir).ok().and_then(|root| workdir::direction(&root).ok());
+        if let Some(direction) = direction.filter(|direction| *direction != Direction::Both) {
+            output.line(&format!("direction: {} only", direction.name()))?;
         }
         output.flush()?;
         if running && !has_failed { Ok(()) } else { Err(Failure::Reported) }

@@ -92,6 +92,44 @@ fn direction_outlasts_the_loss_of_the_work_directory() {
 }
 
 #[test]
+fn status_names_the_direction_and_what_reject_does() {
+    let world = World::new();
+    let a = Dir::new(&world, "a");
+    a.write("f", "text");
+    a.once();
+    assert!(!a.sync("--status").stdout.contains("direction"));
+    fs::remove_file(a.at("f")).unwrap();
+    assert_eq!(a.sync("--once --direction upload").code, 1);
+    let status = a.sync("--status").stdout;
+    assert!(status.contains("`--reject` keeps them"), "{status}");
+    assert!(status.ends_with("\ndirection: upload only\n"), "{status}");
+    assert_eq!((a.sync("--once --reject").code, world.ok("ls")), (0, "f\n".into()));
+    assert!(!a.at("f").exists());
+}
+
+#[test]
+fn dry_run_deletes_only_directories_in_which_nothing_stays() {
+    for direction in ["upload", "both"] {
+        let world = World::new();
+        let a = Dir::new(&world, "a");
+        for name in ["gone/f", "stays/f", "1", "2", "3"] {
+            a.write(name, "text");
+        }
+        a.once();
+        world.ok("put a/1 stays/new");
+        for dir in ["gone", "stays"] {
+            fs::remove_dir_all(a.at(dir)).unwrap();
+        }
+        let plan = a.sync(&format!("--dry-run --direction {direction}")).stdout;
+        let deleted = |line: &'_ str| Some(line.split_once(": would be deleted")?.0.to_owned());
+        let deleted: Vec<String> = plan.lines().filter_map(deleted).collect();
+        assert_eq!(deleted, ["gone", "gone/f", "stays/f"], "{plan}");
+        assert_eq!(a.sync(&format!("--once --direction {direction}")).code, 0);
+        assert_eq!(world.ok("ls") + &world.ok("ls stays"), "1\n2\n3\nstays\nnew\n");
+    }
+}
+
+#[test]
 fn rules_of_one_machine_stay_there_and_add_to_the_shared_ones() {
     let world = World::new();
     let (a, b) = (Dir::new(&world, "a"), Dir::new(&world, "b"));
