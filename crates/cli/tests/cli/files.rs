@@ -121,6 +121,7 @@ fn names_are_moved_and_removed() {
     world.ok("mv b d");
     assert_eq!(world.ok("find *"), "d\nd/b\n");
     assert_eq!(world.ok("find b d"), "d/b\n");
+    assert!(run(&mut world.dfs("find /d")).stderr.contains("a pattern is relative to PATH"));
     assert_eq!(world.ok("ls d/[ab]"), "d/b\n");
     let said = world.fails("rm d nothing");
     let lines: Vec<_> = said.lines().collect();
