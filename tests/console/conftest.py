@@ -8,7 +8,8 @@ import pytest
 from playwright.sync_api import Browser, ConsoleMessage, expect, sync_playwright
 
 from console import Console
-from servers import TIMEOUT_S, Site
+from servers import Site
+from support import TIMEOUT_S
 
 
 @pytest.fixture(scope="session")

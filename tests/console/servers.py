@@ -3,34 +3,19 @@
 import contextlib
 import json
 import os
-import random
 import re
 import shutil
 import socket
 import subprocess
-import time
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from support import TIMEOUT_S, free_address, until
+
 PROGRAMS = Path(os.environ["DFS_BIN_DIR"]).resolve()
 REPOSITORY = Path(__file__).parents[2]
-TIMEOUT_S = 60
-# Below the ephemeral range, so that no outgoing connection takes a port before its server does.
-PORTS = iter(random.sample(range(10_000, 20_000), 10_000))
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    """Wait for a condition. A failed connection or request counts as false."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        with contextlib.suppress(OSError):
-            if condition():
-                return
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.05)
 
 
 def await_listener(address: str) -> None:
@@ -42,14 +27,6 @@ def await_listener(address: str) -> None:
             return True
 
     until(f"{address} accepts connections", connect)
-
-
-def free_port() -> int:
-    """Return a port that nothing listens on."""
-    while True:
-        port = next(PORTS)
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            return port
 
 
 def write_tree(root: Path, files: dict[str, bytes]) -> Path:
@@ -67,8 +44,8 @@ class Site:
         self.directory, self.data = directory, directory / "data"
         self.cleanup = contextlib.ExitStack()
         self.env = {**os.environ, "DFS_IDENTITIES": str(directory / "identities")}
-        self.address = f"127.0.0.1:{free_port()}"
-        self.http_address = f"127.0.0.1:{free_port()}"
+        self.address = free_address()
+        self.http_address = free_address()
         self.url = f"http://{self.http_address}/"
         self.token = ""
 
@@ -113,7 +90,7 @@ class Site:
 
     def start_store(self) -> tuple[str, subprocess.Popen[bytes]]:
         """Start a file store, and return its address and process."""
-        address = f"127.0.0.1:{free_port()}"
+        address = free_address()
         flags = ["--role=store", f"--listen={address}", f"--name-server={self.address}"]
         return address, self.spawn(PROGRAMS / "dfs-server", f"--data={self.data}-{address}", *flags)
 

@@ -6,7 +6,8 @@ from datetime import datetime
 from playwright.sync_api import expect
 
 from console import Console
-from servers import Site, until, write_tree
+from servers import Site, write_tree
+from support import until
 
 
 def test_trash_restores_and_purges(site: Site, console: Console) -> None:

@@ -11,7 +11,8 @@ import pytest
 from playwright.sync_api import Route, expect
 
 from console import Console
-from servers import Site, until
+from servers import Site
+from support import until
 
 
 def test_single_server_and_its_outage(site: Site, console: Console) -> None:
@@ -51,6 +52,23 @@ def test_dead_store_is_down_before_its_registration_expires(site: Site, console:
     console.page.goto(f"{site.url}#server")
     expect(console.card("File stores")).to_contain_text("1 of 2 up")
     expect(console.row(address)).to_contain_text("down")
+
+
+def test_replication_shows_its_progress(site: Site, console: Console) -> None:
+    site.env["DFS_TEST_TIMERS"] = "repair=1s,session=2s"
+    site.start("--role=name", "--num-file-servers=2", "--replicas=2")
+    (_, process), _ = site.start_store(), site.start_store()
+    until("both stores have registered", lambda: len(site.json("stores")["stores"]) == 2)
+    site.write("file", random.randbytes(256 << 10))
+    process.kill()
+    console.page.goto(f"{site.url}#server")
+    stores = console.card("File stores")
+    expect(stores).to_contain_text("1 replica to create")
+    progress = stores.get_by_role("progressbar", name="Replication")
+    expect(progress).to_have_js_property("position", 0.5)
+    site.start_store()
+    expect(stores).to_contain_text("idle; the target is 2 replicas")
+    expect(progress).to_be_hidden()
 
 
 def test_rebalancing_shows_its_progress(site: Site, console: Console) -> None:

@@ -5,7 +5,8 @@ import random
 from playwright.sync_api import expect
 
 from console import Console
-from servers import REPOSITORY, Site, free_port, write_tree
+from servers import REPOSITORY, Site, write_tree
+from support import free_port
 
 
 def test_server_embeds_every_asset(site: Site, console: Console) -> None:

@@ -2,46 +2,23 @@
 
 import contextlib
 import os
-import random
 import shutil
-import socket
 import subprocess
 import tempfile
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
+
+from support import TIMEOUT_S, free_address, until
 
 PROGRAMS = Path(os.environ["DFS_BIN_DIR"]).resolve()
 POSTGRESQL = Path("/usr/lib/postgresql/15/bin")
-TIMEOUT_S = 60
 # The default timeout of a Prometheus scrape.
 SCRAPE_TIMEOUT_S = 10
 # A file store counts as absent after 6 s, and a mount as disconnected after at most 5 s.
 SHORT_TIMERS = "repair=1s,session=5s"
-# Below the ephemeral range, so that no outgoing connection takes the port of a stopped server.
-PORTS = iter(random.sample(range(10_000, 20_000), 10_000))
 # Ignores the proxy settings of the environment.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    """Wait for a condition. A failed connection counts as false."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        with contextlib.suppress(OSError):
-            if condition():
-                return
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.2)
-
-
-def free_address() -> str:
-    """Return an address that nothing listens on."""
-    while True:
-        port = next(PORTS)
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            return f"127.0.0.1:{port}"
 
 
 class Deployment:

@@ -6,7 +6,8 @@ import urllib.parse
 from pathlib import Path
 from typing import Any
 
-from deployment import HTTP, TIMEOUT_S, Deployment, free_address, until
+from deployment import HTTP, Deployment
+from support import TIMEOUT_S, free_address, until
 
 ROOT = Path(__file__).resolve().parents[2]
 ALERTS = ROOT / "scripts/packaging/monitoring/alerts.yml"

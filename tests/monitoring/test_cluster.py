@@ -11,8 +11,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from deployment import TIMEOUT_S, Deployment, new_deployment, until
+from deployment import Deployment, new_deployment
 from prometheus import ALERTS, DASHBOARD, ROOT, Prometheus
+from support import TIMEOUT_S, until
 
 STORES = ["store-1", "store-2"]
 # Too large to be stored inline or to arrive with the reply to an open.

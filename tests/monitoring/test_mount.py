@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from deployment import TIMEOUT_S, Deployment, until
+from deployment import Deployment
+from support import TIMEOUT_S, until
 
 
 @pytest.mark.parametrize("size", [100, 3_000_000])

@@ -3,7 +3,8 @@
 import json
 import signal
 
-from deployment import TIMEOUT_S, Deployment, free_address, until
+from deployment import Deployment
+from support import TIMEOUT_S, free_address, until
 
 AGES = ["dfs_backup_age_seconds", "dfs_scrub_age_seconds"]
 

@@ -2,21 +2,20 @@
 
 import contextlib
 import os
-import random
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import grpc
 
+import support
 from basic_store import BasicStore
+from support import free_address
 from wire import OPTIONS, TIMEOUT_S, RefusedError, create, names_at, ok, pb, serve
 
 PROGRAMS = Path(os.environ["DFS_BIN_DIR"]).resolve()
@@ -24,27 +23,11 @@ ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 POSTGRESQL = Path("/usr/lib/postgresql/15/bin")
 # Repairs every second, and a grace period of 2 s after a restart.
 SHORT_TIMERS = "repair=1s,session=2s"
-# Below the ephemeral range, so that no outgoing connection takes the port of a stopped server.
-PORTS = iter(random.sample(range(10_000, 20_000), 10_000))
 
 
 def until(what: str, condition: Callable[[], object]) -> None:
     """Wait for a condition. A failed call counts as false."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        with contextlib.suppress(grpc.RpcError, RefusedError):
-            if condition():
-                return
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.05)
-
-
-def free_address() -> str:
-    """Return an address that nothing listens on."""
-    while True:
-        port = next(PORTS)
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            return f"127.0.0.1:{port}"
+    support.until(what, condition, (grpc.RpcError, RefusedError))
 
 
 class Site:
