@@ -26,7 +26,7 @@ use tokio::task::spawn_blocking;
 pub const DELTA_MIN: u64 = 256 << 10;
 /// Adjacent blocks of one origin are read together, up to this many bytes.
 const RUN_BYTES: u64 = 1 << 20;
-/// Runs in flight.
+/// Maximum number of runs in flight.
 const RUNS_AHEAD: usize = 4;
 
 /// The block digests of one version of a file on the server.
@@ -82,7 +82,10 @@ struct Sources {
 pub struct Patch {
     sources: Arc<Sources>,
     runs: VecDeque<(Origin, Range)>,
-    in_flight: VecDeque<Task<Vec<Piece>>>,
+    in_flight: VecDeque<(Origin, Task<Vec<Piece>>)>,
+    /// The current limit of `in_flight`. It starts at 1, because concurrent runs share a slow link
+    /// and an early interruption would lose them all.
+    window: usize,
     ready: VecDeque<Piece>,
 }
 
@@ -104,19 +107,23 @@ impl Patch {
         let runs = joined(spawn_blocking(move || compared.runs()).await);
         let saves = runs.iter().any(|(origin, _)| matches!(origin, Origin::Base(_)));
         let (entry, (in_flight, ready)) = (sources.blocks.entry.clone(), Default::default());
-        Ok(saves.then_some((entry, Patch { sources, runs, in_flight, ready })))
+        Ok(saves.then_some((entry, Patch { sources, runs, in_flight, window: 1, ready })))
     }
 
     /// The next verified piece. Repeats [`Piece::End`] at the end.
     pub async fn piece(&mut self) -> Result<Piece> {
         while self.ready.is_empty() {
-            while self.in_flight.len() < RUNS_AHEAD
+            while self.in_flight.len() < self.window
                 && let Some((origin, range)) = self.runs.pop_front()
             {
-                self.in_flight.push_back(Task::spawn(self.sources.clone().read(origin, range)));
+                let run = Task::spawn(self.sources.clone().read(origin, range));
+                self.in_flight.push_back((origin, run));
             }
-            let Some(mut run) = self.in_flight.pop_front() else { break };
+            let Some((origin, mut run)) = self.in_flight.pop_front() else { break };
             self.ready = run.join().await?.into();
+            if origin == Origin::Server {
+                self.window = RUNS_AHEAD.min(self.window + 1);
+            }
         }
         Ok(self.ready.pop_front().unwrap_or(Piece::End))
     }
