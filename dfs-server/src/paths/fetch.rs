@@ -253,7 +253,12 @@ impl Paths {
         off: u64,
         len: u64,
     ) -> Result<Vec<Piece>> {
-        let chunks = self.server.objects.read_chunks(name, off, len).await?;
+        let chunks = self.server.objects.read_chunks(name, off, len).await;
+        // The object is held, so it was not collected. `NotFound` would say that the file is gone.
+        let chunks = chunks.map_err(|error| match error.code {
+            Code::NotFound => FsError::new(Code::Io, "part of its data is lost; run `dfs health`"),
+            _ => error,
+        })?;
         Ok(chunks.into_iter().map(|(bytes, crc)| Piece::Data(bytes, Some(crc))).collect())
     }
 }

@@ -90,12 +90,18 @@ fn get_resumes_after_a_kill() {
     let (link, data) = (Link::to(&world), random(10 * MB, 1));
     fs::write(world.folder.join("a"), &data).unwrap();
     world.ok("put a /f");
-    link.limit(u64::MAX, 8 * MB);
-    let mut get = world.dfs(&format!("get /f b {}", link.option)).spawn().unwrap();
-    until("most of the file has arrived", || leftovers(&world).iter().any(|len| *len > 7 * MB));
-    get.kill().unwrap();
-    get.wait().unwrap();
-    link.take();
+    let mut kept = 0;
+    // The second run must keep something although the link fails soon.
+    for (carried, gain) in [(7 * MB, 6 * MB), (3 * MB / 2, MB / 2)] {
+        link.limit(u64::MAX, carried);
+        let mut get = world.dfs(&format!("get /f b {}", link.option)).spawn().unwrap();
+        let longest = || leftovers(&world).into_iter().max().unwrap_or(0);
+        until("the download makes progress", || longest() > kept + gain);
+        get.kill().unwrap();
+        get.wait().unwrap();
+        kept = longest();
+        link.take();
+    }
     link.limit(u64::MAX, u64::MAX);
     world.ok(&format!("get /f b {}", link.option));
     link.assert_below(4 * MB);
@@ -144,6 +150,18 @@ fn put_repairs_a_corrupt_file_instead_of_keeping_its_blocks() {
     file.set_modified(std::time::UNIX_EPOCH).unwrap();
     fs::remove_file(world.folder.join("b")).unwrap();
     round_trip(&world, &link);
+}
+
+#[test]
+fn regression_file_with_lost_data_is_not_reported_as_absent() {
+    let world = World::new();
+    fs::write(world.folder.join("a"), vec![b'a'; MB as usize]).unwrap();
+    world.ok("put a /f");
+    fs::remove_file(world.object("data", b'a')).unwrap();
+    for command in ["cat /f", "get /f b"] {
+        let error = world.fails(command);
+        assert!(error.contains("/f: part of its data is lost"), "{error}");
+    }
 }
 
 #[test]
