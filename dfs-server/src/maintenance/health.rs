@@ -134,7 +134,8 @@ fn stores(context: &Context<'_>) -> Option<HealthCheck> {
     if !down.is_empty() {
         found += &format!(", down: {}", down.join(" "));
     }
-    let hint = "start the missing file stores, or give one up with `dfs stores drain`";
+    let hint = "start the missing file stores, or give one up with `dfs stores drain`; one that is \
+                running logs why it cannot join";
     Some(failed("stores", found, hint))
 }
 

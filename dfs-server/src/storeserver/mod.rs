@@ -62,7 +62,7 @@ pub struct FileStore {
     reporter: Reporter,
     cluster_view: ClusterView,
     binding: Mutex<binding::Binding>,
-    store_id: OnceLock<u64>,
+    store_id: OnceLock<store_id::StoreId>,
     /// Signals that the index may have files without a directory entry.
     unannounced: Notify,
     threads: Threads,

@@ -2,7 +2,6 @@
 //! heartbeats.
 
 use super::binding::leader_identity;
-use super::store_id::REMEDY;
 use super::{FileStore, Guard, Peers};
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
@@ -261,7 +260,7 @@ impl Reporter {
                 }
                 // No retry: a copy must not take the original's place while that one restarts.
                 Err(error) if error.code == Code::Exists => {
-                    return tracing::error!(%error, remedy = REMEDY, "this file store stays unused");
+                    return Box::pin(file_store.stay_unused(&error.message)).await;
                 }
                 Ok(minver) => {
                     refusal = None;
@@ -287,6 +286,8 @@ impl Reporter {
             let mut news = self.news();
             *news = PendingReport { leader: news.leader.take(), ..PendingReport::default() };
         }
+        let refused = || FsError::new(Code::Exists, "it was refused as a copy of another store");
+        let store_id = file_store.store_id().ok_or_else(refused)?;
         let minver = self.hear(file_store).await?.minver;
         let recorded = file_store.identity().map(identity_to);
         if recorded.is_some() {
@@ -296,8 +297,8 @@ impl Reporter {
         let own = file_store.spawn_blocking(|its| its.copies.minver()).await?;
         let store = Some(self.beat(file_store).await?);
         let highest = file_store.spawn_blocking(|its| its.copies.highest()).await?;
-        let (identity, store_id) = (recorded, file_store.store_id());
-        let first = v1::RegisterReq { store, highest, identity, store_id, copies: Vec::new() };
+        let first =
+            v1::RegisterReq { store, highest, identity: recorded, store_id, copies: Vec::new() };
         let rep = self.ask(REGISTER, |mut names| {
             let all = all_of(file_store, first.clone());
             async move { names.register_files_and_tombstones(all).await }

@@ -194,11 +194,17 @@ async fn regression_copy_of_a_running_store_does_not_join() {
     assert!(!registered(&names).await.contains(&copy.address));
     assert_eq!(objects(&one).len(), FILES.len());
 
-    // Without the original, the copy is a store that has moved.
     one.kill();
-    restart(&mut copy).await;
+    copy.kill();
+    copy.begin();
+    until_logged(&copy, "it was refused as a copy").await;
+
+    // Without the original, a new copy is a store that has moved.
+    copy_directory(&one, &dir.path().join("moved"));
+    let moved = store(dir.path(), "moved", &names);
+    until_logged(&moved, "registered with the name server").await;
     let stores = registered(&names).await;
-    assert!(stores.contains(&copy.address) && !stores.contains(&one.address), "{stores:?}");
+    assert!(stores.contains(&moved.address) && !stores.contains(&one.address), "{stores:?}");
     one.begin();
     until_logged(&one, "remove the file 'store-id'").await;
     fs::remove_file(one.folder.join("store-id")).unwrap();
