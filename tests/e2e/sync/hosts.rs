@@ -156,19 +156,20 @@ fn directory_on_a_mount_is_not_synced_into_itself() {
         let mount = w.mount(&server, "m");
         std::fs::create_dir_all(mount.at("a/b")).unwrap();
         std::fs::write(mount.at("a/b/f"), "text").unwrap();
-        let sync = |remote: &str| {
+        let sync = |mode: &str, remote: &str| {
             let mut command = Command::new(programs::ours("dfs"));
-            command.arg("sync").arg(mount.at("a/b")).args(["--once", "--remote", remote]);
+            command.arg("sync").arg(mount.at("a/b")).args([mode, "--remote", remote]);
             command.env("DFS_SERVER", server.source()).env("XDG_STATE_HOME", w.dir().join("state"));
             shell::output_within(LIMIT, command)
         };
-        for remote in ["/", "/a", "/a/b", "/a/b/new"] {
-            let output = sync(remote);
+        let modes = ["--dry-run", "--once"].into_iter().cycle();
+        for (mode, remote) in modes.zip(["/", "/a", "/a/b", "/a/b/new"]) {
+            let output = sync(mode, remote);
             let is_refused = String::from_utf8_lossy(&output.stderr).contains("into itself");
             assert!(is_refused && !output.status.success(), "{}", shell::describe(&output));
         }
-        assert_eq!(shell::script(LIMIT, &mount.at("a/b"), "ls"), "f\n");
-        let output = sync("/a/backup");
+        assert_eq!(shell::script(LIMIT, &mount.at("a/b"), "ls -A"), "f\n");
+        let output = sync("--once", "/a/backup");
         assert!(output.status.success(), "{}", shell::describe(&output));
         assert_eq!(std::fs::read(mount.at("a/backup/f")).unwrap(), b"text");
     });

@@ -1,43 +1,38 @@
 //! Keeps a directory on a dfs mount from being synced into itself, which would never end.
 
-use super::error::StepError;
-use super::local_fs::{Root, WORK_DIR};
-use super::workdir::GENERATION;
 use crate::client::Client;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::transfer::mtime;
 use crate::{mounts, text};
-use dfs_core::Code;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Fails if `root` is a mounted directory of the server that contains `remote` or is inside it.
-///
-/// One server has many addresses, and a restored copy has the same files. So the server is
-/// recognized by the generation file, which this run has just written through the mount.
-pub async fn refuse(client: &Client, root: &Root, remote: &TreePath) -> Result<(), StepError> {
-    let Some(source) = mounts::source_at(&mounts::table(), &root.path) else { return Ok(()) };
+/// Fails if `dir` is a mounted directory of `server` that contains `remote` or is inside it.
+pub async fn refuse(dir: &Path, server: &str, remote: &TreePath) -> Result<()> {
+    let Some(source) = mounts::source_at(&mounts::table(), dir) else { return Ok(()) };
     let mounted = TreePath::new(&source.here, b".");
     let [local, other] = [&mounted, remote].map(TreePath::absolute);
     let [local, other] = [&local, &other].map(|path| Path::new(OsStr::from_bytes(path)));
-    if !local.starts_with(other) && !other.starts_with(local) {
+    let overlaps = local.starts_with(other) || other.starts_with(local);
+    if !overlaps || is_same(dir, server, &mounted).await != Some(true) {
         return Ok(());
-    }
-    let Ok(here) = root.work_path(GENERATION).metadata() else { return Ok(()) };
-    let generation = mounted.below(format!("{WORK_DIR}/{GENERATION}").as_bytes());
-    match client.lookup(&generation).await {
-        Ok(Some(there)) if there.attr.mtime == mtime(&here) => {}
-        Err(error) if error.code == Code::Unavailable => return Err(error.into()),
-        // Another server can have anything at this path.
-        _ => return Ok(()),
     }
     let text = format!(
         "is {} on the server, so syncing it with {} would copy it into itself",
         text::shown(local),
         text::shown(other)
     );
-    let failure = Failure::new(text::shown(&root.path), text);
-    Err(failure.hint("a mount needs no sync; use a directory on a local disk").into())
+    let failure = Failure::new(text::shown(dir), text);
+    Err(failure.hint("a mount needs no sync; use a directory on a local disk"))
+}
+
+/// Compares the directories themselves, because one server has many addresses.
+async fn is_same(dir: &Path, server: &str, path: &TreePath) -> Option<bool> {
+    let there = Client::connect(server, "stat").await.ok()?.stat(path).await.ok()?.attr;
+    let here = dir.metadata().ok()?;
+    // The root of a mount has the inode number 1, whichever directory it shows.
+    Some([there.ino.0, 1].contains(&here.ino()) && there.mtime == mtime(&here))
 }

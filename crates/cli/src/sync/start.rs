@@ -97,6 +97,7 @@ impl<'a> Start<'a> {
         {
             self.remote = recorded;
         }
+        Box::pin(overlap::refuse(&root.path, &self.source.server, &self.remote)).await?;
         let recorded = journal.value(DIRECTION)?.unwrap_or_default();
         let known = self.args.direction.or(Direction::named(&String::from_utf8_lossy(&recorded)));
         self.direction = known.map_or_else(|| workdir::direction(&root), Ok)?;
@@ -219,7 +220,6 @@ impl<'a> Start<'a> {
         };
         let path = self.remote.clone();
         let mut found = client.lookup(&path).await?;
-        overlap::refuse(&client, &self.root, &path).await?;
         let state = reconciler.server(&client, &path, found.as_ref()).await?;
         if found.is_none() && self.direction == Direction::Download {
             return Err(Failure::new(&path, "no such directory on the server").into());
