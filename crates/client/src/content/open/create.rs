@@ -34,15 +34,9 @@ impl Opener {
         let at = self.client.session.server_time();
         let file =
             Arc::new(PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now));
-        // Registered before the file is visible, so that a recall of the directory finds it.
-        creates.add(Arc::clone(&file));
         let child = |dir: &Parent| dir.new_child(creds, reserved.ino, Kind::File, mode, at);
-        let Some(attr) = self.client.metadata.create_early(dir, name, child) else {
-            creates.remove(reserved.ino);
-            creates.put_back(reserved);
-            return None;
-        };
-        creates.record(&file);
+        let attr =
+            creates.register(file, || self.client.metadata.create_early(dir, name, child))?;
         self.sender.start_create_timer();
         let (grant, fence) = (GrantId(reserved.fence.0), reserved.fence);
         let held = HeldLease { grant, fence, hold: LEASE_HOLD_MIN };
