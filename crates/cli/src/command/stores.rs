@@ -53,7 +53,10 @@ fn downtime(typed: &str) -> std::result::Result<Duration, String> {
 pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     if let Some(Action::Drain { store, undo }) = &args.action {
         client.drain(store, *undo).await?;
-        if let Some(warning) = client.stores().await.ok().as_ref().and_then(shortage) {
+        let Ok(stores) = client.stores().await else { return Ok(()) };
+        for warning in
+            given_up(&stores, store).filter(|_| !undo).into_iter().chain(shortage(&stores))
+        {
             eprintln!("dfs: warning: {warning}");
         }
         return Ok(());
@@ -127,6 +130,16 @@ fn rebalancing(progress: &RebalanceProgress) -> Option<String> {
     Some(format!("rebalancing {state}: {moved} moved, about {left} left"))
 }
 
+/// A warning if the drained store is down, so that no data can be moved off it.
+fn given_up(stores: &StoresRep, drained: &str) -> Option<String> {
+    stores.stores.iter().all(|store| store.address != drained).then(|| {
+        format!(
+            "{drained} is down, so data with no other replica can count as lost; keep its disk \
+             until `dfs health` passes, and start it again to recover such data"
+        )
+    })
+}
+
 /// A warning if drains leave fewer stores than replicas.
 fn shortage(stores: &StoresRep) -> Option<String> {
     let remaining = stores.stores.iter().filter(|store| !store.draining).count();
@@ -151,6 +164,14 @@ fn drain_warns_only_if_too_few_stores_remain() {
     assert_eq!((warning(&[true, false, false]), warning(&[false])), (None, None));
     assert!(warning(&[true, false]).unwrap().contains("fewer replicas"));
     assert!(warning(&[true, true]).unwrap().contains("cannot be written"));
+}
+
+#[test]
+fn drain_of_a_store_that_is_down_warns() {
+    let store = dfs_proto::v1::StoreInfo { address: "up:1".into(), ..Default::default() };
+    let stores = StoresRep { stores: vec![store], ..StoresRep::default() };
+    assert_eq!(given_up(&stores, "up:1"), None);
+    assert!(given_up(&stores, "down:1").unwrap().starts_with("down:1 is down"));
 }
 
 #[test]
