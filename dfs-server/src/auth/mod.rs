@@ -33,7 +33,7 @@ pub use acceptor::{Acceptor, Authenticator, Connection, KEEPALIVE, Unauthenticat
 pub use audit::Audit;
 pub use channel::{Encrypted, open as open_channel};
 pub use members::{Member, Members};
-pub use peer::{AuthenticatedMember, Peer, StoreRole, UNAUTHENTICATED};
+pub use peer::{AuthenticatedMember, LOGIN_HINT, Peer, StoreRole, UNAUTHENTICATED};
 pub use queries::{SessionOwners, SubtreeResolver};
 pub use standby::{StandbyMembers, encrypted};
 pub use store_identity::StoreIdentity;

@@ -78,6 +78,9 @@ const FOR_UNAUTHENTICATED: [&str; 4] = [
 /// The name of an unauthenticated peer, as in the audit log.
 pub const UNAUTHENTICATED: &str = "a stranger";
 
+/// The end of the error for an unauthenticated peer. The advice applies only to clients.
+pub const LOGIN_HINT: &str = ": `dfs login INVITATION`";
+
 /// The identity and permissions of a connection's peer.
 #[derive(Debug)]
 pub struct Peer {
@@ -319,7 +322,7 @@ impl Peer {
     pub fn is_known(&self) -> Result<()> {
         let PeerKind::Unauthenticated { why } = &self.who else { return Ok(()) };
         let why = if why.is_empty() { "the server requires authentication" } else { why };
-        Err(FsError::new(Code::NotPermitted, format!("{why}: `dfs login INVITATION`")))
+        Err(FsError::new(Code::NotPermitted, format!("{why}{LOGIN_HINT}")))
     }
 
     /// Whether to audit a refused call. Only the first of an unauthenticated peer is, so that it

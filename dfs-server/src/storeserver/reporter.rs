@@ -3,6 +3,7 @@
 
 use super::binding::leader_identity;
 use super::{FileStore, Guard, Peers};
+use crate::auth::LOGIN_HINT;
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -271,7 +272,14 @@ impl Reporter {
                     tracing::info!(why = %error, "registering with the name server again");
                 }
                 Err(error) if error.code == Code::NotPermitted => {
-                    tracing::warn!(%error, "the name server refused this file store: it needs an invitation");
+                    if refusal.as_ref() != Some(&error) {
+                        tracing::warn!(
+                            why = error.message.trim_end_matches(LOGIN_HINT),
+                            "the name server refused this file store: stop it, and run \
+                             `dfs-server join` with a new invitation"
+                        );
+                    }
+                    refusal = Some(error);
                 }
                 Err(error) => tracing::debug!(%error, "no name server yet"),
             }
