@@ -283,7 +283,7 @@ fn lost_data_is_reported_for_snapshots_but_not_for_the_trash() {
             until dfs scrub | grep '^4 files'; do sleep 0.1; done
             rm data/objects/??/??/*
             refused '/d/f: in a snapshot: bytes 0 to 200000 are lost' dfs scrub
-            refused '1 objects of 1 files are lost' dfs health
+            refused '1 object of 1 file is lost' dfs health
             refused 'no intact copy' dfs backup first
             dfs snapshot delete /d s
             dfs scrub; dfs health; dfs backup second; dfs backup --verify second";

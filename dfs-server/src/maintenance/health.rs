@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::gc::Collector;
 use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
+use dfs_core::text::counted;
 use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,11 +91,16 @@ fn with_paths(check: HealthCheck, affected: &Affected) -> HealthCheck {
     HealthCheck { paths: paths.collect(), ..check }
 }
 
+fn describe(affected: &Affected, state: &str) -> String {
+    let (objects, files) = (counted(affected.objects, "object"), counted(affected.files, "file"));
+    format!("{objects} of {files} {} {state}", if affected.objects == 1 { "is" } else { "are" })
+}
+
 fn collection(context: &Context<'_>) -> Option<HealthCheck> {
     let quarantine = match context.collector?.quarantine_totals() {
         Ok(Totals { objects: 0, .. }) => "the quarantine is empty".to_owned(),
         Ok(Totals { objects, bytes }) => {
-            format!("{objects} objects in quarantine, {} MiB", bytes.div_ceil(1 << 20))
+            format!("{} in quarantine, {} MiB", counted(objects, "object"), bytes.div_ceil(1 << 20))
         }
         Err(error) => return Some(failed("gc", error.message, "check the object directory")),
     };
@@ -191,10 +197,10 @@ fn data(context: &Context<'_>) -> Option<HealthCheck> {
     } else if report.unavailable.objects > 0 {
         (&report.unavailable, "unavailable", "start the missing file stores")
     } else {
-        return Some(passed("data", format!("{} objects, all available{age}", report.objects)));
+        let objects = counted(report.objects, "object");
+        return Some(passed("data", format!("{objects}, all available{age}")));
     };
-    let found =
-        format!("{} objects of {} files are {state}{age}", affected.objects, affected.files);
+    let found = format!("{}{age}", describe(affected, state));
     Some(with_paths(failed("data", found, hint), affected))
 }
 
@@ -204,10 +210,11 @@ fn replicas(context: &Context<'_>) -> Option<HealthCheck> {
         return Some(passed("replicas", format!("every object has {wanted}")));
     }
     let affected = &report.under_replicated;
-    let found = format!(
-        "{} missing, {} objects of {} files are under-replicated",
-        report.missing_replicas, affected.objects, affected.files
-    );
+    let mut found = format!("{} missing", report.missing_replicas);
+    // The `data` check reports the objects that have no replica at all.
+    if affected.objects > 0 {
+        found = format!("{found}, {}", describe(affected, "under-replicated"));
+    }
     let hint = "replication needs enough file stores; `dfs scrub` repairs corrupt replicas";
     Some(with_paths(failed("replicas", found, hint), affected))
 }

@@ -94,7 +94,7 @@ fn scrub_checks_every_replica_and_repairs_from_an_intact_one() {
     let intact = fs::read(&replicas[0]).unwrap();
     flip_bit(&replicas[0]);
     fs::remove_file(&replicas[1]).unwrap();
-    assert!(cluster.finds("health").contains("1 missing, 1 objects of 1 files are under-rep"));
+    assert!(cluster.finds("health").contains("1 missing, 1 object of 1 file is under-rep"));
     assert!(cluster.finds("fsck").contains("is missing\n") && !replicas[1].exists());
     let said = cluster.finds("scrub");
     assert_eq!(said.matches("(rewritten from ").count(), 2, "{said}");
@@ -102,7 +102,8 @@ fn scrub_checks_every_replica_and_repairs_from_an_intact_one() {
     cluster.names.ok("scrub");
     replicas.iter().for_each(|replica| flip_bit(replica));
     assert!(cluster.finds("scrub").contains("/file: bytes 65536 to 131072 are lost"));
-    assert!(cluster.finds("health").contains("1 objects of 1 files are lost"));
+    let said = cluster.finds("health");
+    assert!(said.contains("1 object of 1 file is lost") && !said.contains("0 objects"), "{said}");
     assert!(cluster.names.fails("backup bk").contains("the backup has no intact copy"));
 }
 
@@ -118,7 +119,7 @@ fn dead_stores_fail_health_and_cost_neither_files_nor_the_backup() {
     assert!(said.contains("1 of 3 up") && said.contains("2 missing"), "{said}");
     assert!(said.contains("/file"), "{said}");
     cluster.kill_store(2);
-    assert!(cluster.finds("health").contains("1 objects of 1 files are unavailable"));
+    assert!(cluster.finds("health").contains("1 object of 1 file is unavailable"));
     until("the metrics count it", || {
         cluster.metrics().contains("\ndfs_objects{state=\"unavailable\"} 1\n")
     });
@@ -127,4 +128,20 @@ fn dead_stores_fail_health_and_cost_neither_files_nor_the_backup() {
     assert_eq!(cluster.names.ok("stat --json /file"), before);
     assert!(cluster.names.fails("backup bk").contains("the backup keeps its intact copy"));
     assert!(cluster.names.restored("bk").has_large("/file", b'a'));
+}
+
+#[test]
+fn revoked_store_logs_how_a_store_joins() {
+    let mut cluster = Cluster::start(World::without_server(), "name", true);
+    administer(&cluster.names.folder, "revoke store0");
+    let log = cluster.stores[0].folder.join("log");
+    let refusals = || {
+        let log = fs::read_to_string(&log).unwrap();
+        Vec::from_iter(log.lines().filter(|line| line.contains("refused this")).map(str::to_owned))
+    };
+    until("the store logs the refusal", || !refusals().is_empty());
+    cluster.kill_store(0);
+    for line in refusals() {
+        assert!(line.contains("`dfs-server join") && !line.contains("dfs login"), "{line}");
+    }
 }
