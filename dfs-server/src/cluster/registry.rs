@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The placement weight of the store with the most free space. A store with a quarter of that space
 /// gets a quarter as much new data.
-const WEIGHT: u64 = 8;
+const WEIGHT: f64 = 8.0;
 
 struct Member {
     info: StoreInfo,
@@ -193,7 +193,9 @@ impl StoreRegistry {
                 // No space for even one object.
                 ..STRIPE_UNIT => 0,
                 _ if draining => 0,
-                _ => (free.saturating_mul(WEIGHT) / most.max(free)).max(1) as u32,
+                // Rounded to the nearest: otherwise equal stores take turns with the highest
+                // weight, and the objects of one stripe go to different stores.
+                _ => (free as f64 / most.max(free) as f64 * WEIGHT).round().max(1.0) as u32,
             };
             StoreInfo { weight, draining, ..member.info.clone() }
         };
@@ -266,4 +268,14 @@ fn any_other_failure_overrides_maintenance_until_the_store_returns() {
     registry.enter(info("a", 9), at(60));
     registry.forget_failure();
     assert!(registry.gone(at(91)) == ["a"] && registry.defers_repair());
+}
+
+#[test]
+fn regression_stores_with_nearly_equal_free_space_have_equal_weights() {
+    let mut registry = StoreRegistry::default();
+    for (address, free_bytes) in [("a", 1 << 40), ("b", (1 << 40) - 4096), ("c", 3 << 38)] {
+        let info = StoreInfo { address: address.into(), free_bytes, ..StoreInfo::default() };
+        registry.enter(info, BootTime::default());
+    }
+    assert_eq!(Vec::from_iter(registry.stores().iter().map(|store| store.weight)), [8, 8, 6]);
 }
