@@ -6,7 +6,6 @@ use crate::cluster::Cluster;
 use crate::gc::Collector;
 use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
-use dfs_core::text::counted;
 use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +88,11 @@ fn failed(name: &str, found: String, hint: &str) -> HealthCheck {
 fn with_paths(check: HealthCheck, affected: &Affected) -> HealthCheck {
     let paths = affected.paths.iter().map(|path| [b"/", &path[..]].concat().into());
     HealthCheck { paths: paths.collect(), ..check }
+}
+
+/// A number with a noun that has a regular plural: `1 file`, `2 files`.
+fn counted(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn describe(affected: &Affected, state: &str) -> String {

@@ -271,16 +271,11 @@ impl Reporter {
                     let error = Box::pin(self.go_on(&file_store, minver)).await;
                     tracing::info!(why = %error, "registering with the name server again");
                 }
-                Err(error) if error.code == Code::NotPermitted => {
-                    if refusal.as_ref() != Some(&error) {
-                        tracing::warn!(
-                            why = error.message.trim_end_matches(LOGIN_HINT),
-                            "the name server refused this file store: stop it, and run \
-                             `dfs-server join` with a new invitation"
-                        );
-                    }
-                    refusal = Some(error);
-                }
+                Err(error) if error.code == Code::NotPermitted => tracing::warn!(
+                    why = error.message.trim_end_matches(LOGIN_HINT),
+                    "the name server refused this file store: stop it, and run `dfs-server join` \
+                     with a new invitation"
+                ),
                 Err(error) => tracing::debug!(%error, "no name server yet"),
             }
             // Ends early when ZooKeeper announces a change.

@@ -52,14 +52,7 @@ fn downtime(typed: &str) -> std::result::Result<Duration, String> {
 /// Lists the stores, drains one, or sets its maintenance.
 pub async fn run(client: &Client, args: &Stores) -> Result<()> {
     if let Some(Action::Drain { store, undo }) = &args.action {
-        client.drain(store, *undo).await?;
-        let Ok(stores) = client.stores().await else { return Ok(()) };
-        for warning in
-            given_up(&stores, store).filter(|_| !undo).into_iter().chain(shortage(&stores))
-        {
-            eprintln!("dfs: warning: {warning}");
-        }
-        return Ok(());
+        return drain(client, store, *undo).await;
     }
     if let Some(Action::Maintenance { store, time, undo }) = &args.action {
         client.set_maintenance(store, (!undo).then_some(*time)).await?;
@@ -114,6 +107,20 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
         out.line(&line)?;
     }
     out.flush()
+}
+
+async fn drain(client: &Client, store: &str, undo: bool) -> Result<()> {
+    client.drain(store, undo).await?;
+    let warnings = match client.stores().await {
+        Ok(stores) if undo => [None, shortage(&stores)],
+        Ok(stores) => [given_up(&stores, store), shortage(&stores)],
+        // The drain has taken effect, so the command must not fail.
+        Err(_) => [Some("cannot check the remaining stores; run `dfs health`".into()), None],
+    };
+    for warning in warnings.into_iter().flatten() {
+        eprintln!("dfs: warning: {warning}");
+    }
+    Ok(())
 }
 
 /// The progress of rebalancing, if there is any to report.

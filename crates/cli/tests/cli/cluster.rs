@@ -3,14 +3,16 @@
 use crate::backup_safety::flip_bit;
 use crate::login::administer;
 use crate::world::{Folder, World, run, serve_at, until};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 
 /// A name server, which the command reaches through its socket, and its file stores.
 struct Cluster {
     names: World,
     stores: Vec<World>,
+    address: String,
     metrics: String,
 }
 
@@ -41,7 +43,7 @@ impl Cluster {
         };
         let stores = (usize::from(role == "all")..3).map(store).collect();
         until("the cluster is healthy", || run(&mut names.dfs("health")).code == 0);
-        Cluster { names, stores, metrics }
+        Cluster { names, stores, address, metrics }
     }
 
     /// Runs a command that must find a problem, and returns its output.
@@ -131,7 +133,7 @@ fn dead_stores_fail_health_and_cost_neither_files_nor_the_backup() {
 }
 
 #[test]
-fn revoked_store_logs_how_a_store_joins() {
+fn revoked_store_is_given_up_with_a_warning_and_joins_again_as_its_log_says() {
     let mut cluster = Cluster::start(World::without_server(), "name", true);
     administer(&cluster.names.folder, "revoke store0");
     let log = cluster.stores[0].folder.join("log");
@@ -140,8 +142,27 @@ fn revoked_store_logs_how_a_store_joins() {
         Vec::from_iter(log.lines().filter(|line| line.contains("refused this")).map(str::to_owned))
     };
     until("the store logs the refusal", || !refusals().is_empty());
+    let listed = |names: &World| {
+        let table = names.ok("stores");
+        let addresses = table.split_whitespace().filter(|word| word.parse::<SocketAddr>().is_ok());
+        BTreeSet::from_iter(addresses.map(str::to_owned))
+    };
+    let all = listed(&cluster.names);
+    // The store keeps trying to register until it times out at the name server.
+    until("the store is no longer listed", || listed(&cluster.names).len() == 2);
+    let address = (&all - &listed(&cluster.names)).pop_first().unwrap();
     cluster.kill_store(0);
-    for line in refusals() {
-        assert!(line.contains("`dfs-server join") && !line.contains("dfs login"), "{line}");
-    }
+    let [line] = &refusals()[..] else { panic!("not logged once: {:?}", refusals()) };
+    assert!(line.contains("`dfs-server join") && !line.contains("dfs login"), "{line}");
+
+    let said = run(&mut cluster.names.dfs(&format!("stores drain {address}")));
+    assert!(said.code == 0 && said.stderr.contains(&format!("{address} is down")), "{said:?}");
+    cluster.names.ok(&format!("stores drain --undo {address}"));
+
+    let invitation = administer(&cluster.names.folder, "invite store0 --store");
+    let store = &mut cluster.stores[0];
+    administer(&store.folder, &format!("join {invitation}"));
+    let options = format!("--role store --name-server {}", cluster.address);
+    store.server = serve_at(&store.folder, &address, &options);
+    until("the cluster is healthy", || run(&mut cluster.names.dfs("health")).code == 0);
 }
