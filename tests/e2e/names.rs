@@ -1,6 +1,7 @@
 //! Metadata coherence (PROTOCOL G1): once a change returns on one mount, the other shows it.
 
 mod model;
+mod removed_directories;
 
 use dfs_tests::budget;
 use dfs_tests::mount::Mount;

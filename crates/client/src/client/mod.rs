@@ -8,6 +8,7 @@ pub(crate) mod change;
 mod delegate;
 pub(crate) mod early;
 mod hooks;
+mod open_dirs;
 mod replies;
 
 pub use hooks::{BoxFuture, ContentHooks, ReclaimState};
@@ -29,6 +30,7 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
+use open_dirs::OpenDirs;
 use std::future::Future;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -63,6 +65,7 @@ pub struct Client {
     /// The runtime for RPCs.
     pub runtime: Handle,
     pub(crate) hooks: OnceLock<Weak<dyn ContentHooks>>,
+    pub(crate) open_dirs: OpenDirs,
 }
 
 impl Client {
@@ -105,6 +108,7 @@ impl Client {
             following: Arc::default(),
             runtime,
             hooks: OnceLock::new(),
+            open_dirs: OpenDirs::default(),
         }))
     }
 
@@ -147,7 +151,7 @@ impl Client {
         self.session.lease_left().is_none() || !self.rpc.is_answering()
     }
 
-    /// Whether a local handle of the inode is open.
+    /// Whether a local handle of the file is open.
     pub fn is_open(&self, ino: Ino) -> bool {
         self.hooks().is_some_and(|hooks| hooks.is_open(ino))
     }

@@ -38,6 +38,9 @@ impl Events for Client {
                     given_back.push(Ino(dir));
                 }
             }
+            if let What::Attr(ino) | What::Nlink0(ino) = what {
+                self.hold_if_open_dir(Ino(ino));
+            }
             self.notify_content(what, &mut ack, &mut deleted);
         }
         if let [ino] = deleted[..]
@@ -61,7 +64,8 @@ impl Events for Client {
             None => self.metadata.drop_all(self.clock.now()),
         };
         self.kernel.bump_epoch();
-        // No promise covers the open inodes any more: the ack names them all (PROTOCOL 3.6).
+        self.hold_open_dirs();
+        // No promise covers the open files any more: the ack names them all (PROTOCOL 3.6).
         let open = self.hooks().map(|hooks| hooks.restate().open).unwrap_or_default();
         let ack = v1::Ack { number, open, ..v1::Ack::default() };
         self.forget_in_kernel(
@@ -116,6 +120,7 @@ impl Events for Client {
     }
 
     fn resumed(&self) {
+        self.hold_open_dirs();
         if let Some(hooks) = self.hooks() {
             hooks.resumed();
         }
@@ -126,6 +131,7 @@ impl Events for Client {
         let stale = self.metadata.drop_all(self.clock.now());
         self.kernel.bump_epoch();
         self.forget_in_kernel(stale, None);
+        self.hold_open_dirs();
         let restated = self.hooks().map(|hooks| hooks.restate()).unwrap_or_default();
         let tokens = self.hooks().map(|hooks| hooks.reclaim_tokens()).unwrap_or_default();
         v1::ReclaimReq {
@@ -249,6 +255,7 @@ impl Client {
         let nothing = stale.is_empty();
         stale.attrs.iter().for_each(|ino| self.kernel.forget_attr(*ino));
         attrs.iter().filter(|ino| self.is_open(**ino)).for_each(|ino| self.open_hold(*ino));
+        attrs.iter().for_each(|ino| self.hold_if_open_dir(*ino));
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
         let done = move || {
             session.outbox.forget(&attrs, &dirs);

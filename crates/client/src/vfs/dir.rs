@@ -119,6 +119,7 @@ impl Vfs {
             cookies: small.then(Mutex::default),
             walk: walk.into(),
         };
+        self.client.dir_opened(ino);
         self.dirs.open().insert(fh, Arc::new(handle));
         Ok((fh, open))
     }
@@ -220,8 +221,9 @@ impl Vfs {
 
     /// Closes a directory.
     pub fn releasedir(&self, fh: u64) {
-        let closed = self.dirs.open().remove(&fh);
-        if let Some(handle) = closed.filter(|handle| handle.kept) {
+        let Some(handle) = self.dirs.open().remove(&fh) else { return };
+        self.client.dir_closed(handle.dir);
+        if handle.kept {
             self.dirs.mode(handle.dir, DirMode::close);
         }
     }

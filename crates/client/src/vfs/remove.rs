@@ -85,6 +85,7 @@ impl Vfs {
         let apply = move |client: &Client, reply: &v1::RemoveRep| {
             let gone = client.removed(stamp, &name, reply)?;
             client.metadata.forget(&[Key::Dir(gone.ino)]);
+            client.hold_if_open_dir(gone.ino);
             Ok(())
         };
         self.client.change(creds, touched, request, apply).await.map(drop)

@@ -187,6 +187,7 @@ impl Rig {
             runtime: tokio::runtime::Handle::current(),
             pending: Default::default(),
             following: Default::default(),
+            open_dirs: Default::default(),
             hooks: OnceLock::new(),
             config,
             clock,

@@ -1,0 +1,65 @@
+//! Keeps open directories alive on the server after their removal (PROTOCOL 3.6).
+//!
+//! Like a file, an open directory needs a promise on its attributes or an open hold. Directories
+//! are opened far more often than they change, so a hold is sent only when the promise ends. Holds
+//! are not listed in acks: an ack can be sent after the last close, and its hold would never end.
+
+use super::Client;
+use dfs_core::Ino;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Mutex, MutexGuard};
+
+/// The directories with open handles. Messages are queued under the lock, to keep their order.
+#[derive(Debug, Default)]
+pub(crate) struct OpenDirs(Mutex<BTreeMap<Ino, OpenDir>>);
+
+#[derive(Debug, Default)]
+struct OpenDir {
+    handles: usize,
+    /// Whether the server was asked for a hold, which the last close must end.
+    is_held: bool,
+}
+
+impl OpenDirs {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Ino, OpenDir>> {
+        self.0.lock().expect("a panic under this lock is a bug already reported")
+    }
+}
+
+impl Client {
+    /// Counts a new handle of a directory.
+    pub(crate) fn dir_opened(&self, ino: Ino) {
+        self.open_dirs.lock().entry(ino).or_default().handles += 1;
+        // In this order, a concurrent invalidation either finds the handle or is seen here.
+        if self.metadata.attr(ino).is_none() {
+            self.hold_if_open_dir(ino);
+        }
+    }
+
+    /// Counts a closed handle. The last one ends the hold.
+    pub(crate) fn dir_closed(&self, ino: Ino) {
+        let mut open = self.open_dirs.lock();
+        let Entry::Occupied(mut dir) = open.entry(ino) else { return };
+        dir.get_mut().handles -= 1;
+        if dir.get().handles == 0 && dir.remove().is_held {
+            self.orphan_done(ino);
+        }
+    }
+
+    /// Holds an inode that has lost its promise or its name, if it is an open directory.
+    pub(crate) fn hold_if_open_dir(&self, ino: Ino) {
+        if let Some(dir) = self.open_dirs.lock().get_mut(&ino) {
+            dir.is_held = true;
+            self.open_hold(ino);
+        }
+    }
+
+    /// Holds every open directory, because all promises have ended.
+    pub(crate) fn hold_open_dirs(&self) {
+        for (ino, dir) in self.open_dirs.lock().iter_mut() {
+            dir.is_held = true;
+            self.open_hold(*ino);
+        }
+    }
+}
