@@ -24,6 +24,8 @@ pub(crate) mod coherence;
 pub mod committer;
 mod compat;
 pub(crate) mod data;
+#[cfg(test)]
+mod fixture;
 pub mod locks;
 pub mod mutation;
 pub(crate) mod namespace;

@@ -120,7 +120,7 @@ pub enum Event {
         /// Bytes flushed so far under this recall.
         bytes: u64,
     },
-    /// The server starts or finishes a commit under the grant (K7).
+    /// The server starts or finishes a commit under the grant, or the reply that delivers it (K7).
     Commits {
         /// The holder.
         session: SessionId,

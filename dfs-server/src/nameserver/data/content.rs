@@ -9,6 +9,7 @@ use crate::nameserver::namespace::access::Access;
 use crate::nameserver::replies::{REREADS, busy};
 use crate::nameserver::resolve::{self, Content, Context};
 use crate::nameserver::state::State;
+use crate::nameserver::state::recall_pause::RecallPause;
 use crate::storage::metadata::Read;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{ObjectName, Source};
@@ -196,6 +197,7 @@ impl FileReader {
         if request.token {
             return Ok((grant, self.content_under_token(caller, request.ino, wanted.range)?));
         }
+        let _paused = RecallPause::begin(&self.state, caller.sid, [grant.id]);
         let found =
             self.content(caller, request.ino, ContentRequest { opened: true, ..wanted }).await?;
         Ok((grant, found))

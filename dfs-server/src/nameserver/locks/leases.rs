@@ -9,6 +9,7 @@ use crate::nameserver::namespace::lock_check::LockCheck;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
 use crate::nameserver::state::machines::Machines;
+use crate::nameserver::state::recall_pause::RecallPause;
 use crate::nameserver::{Caller, resolve};
 use dfs_core::access::{READ, WRITE};
 use dfs_core::callback::Key;
@@ -109,6 +110,7 @@ impl Leases {
         if grant.append
             && self.state.lock().hub.is_known_to_others(caller.sid, Key::Attr(request.ino))
         {
+            let _paused = RecallPause::begin(&self.state, caller.sid, [grant.id]);
             self.coherence.notify_appender(request.ino).await;
         }
         Ok(grant)

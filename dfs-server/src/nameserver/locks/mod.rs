@@ -15,6 +15,8 @@ pub(crate) mod persistent;
 pub(crate) mod record;
 pub(crate) mod request;
 pub(crate) mod slots;
+#[cfg(test)]
+mod tests;
 
 #[deprecated]
 #[doc(hidden)]

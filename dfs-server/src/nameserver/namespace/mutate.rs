@@ -13,10 +13,11 @@ use crate::nameserver::coherence::changes::ChangedItems;
 use crate::nameserver::coherence::delegations::directories_of;
 use crate::nameserver::coherence::invalidation::Running;
 use crate::nameserver::committer::{AnswerKey, Done, Turn, Work};
-use crate::nameserver::mutation::{Applied, GrantedPromises, Guard, Mutation, Signal};
+use crate::nameserver::mutation::{Applied, GrantedPromises, Mutation, Signal};
 use crate::nameserver::op::{Op, Outcome, Verdict};
 use crate::nameserver::replies::{read_only, stopping};
 use crate::nameserver::resolve::objects_of;
+use crate::nameserver::state::recall_pause::RecallPause;
 use crate::nameserver::state::replay::Arrival;
 use crate::nameserver::state::{NOBODY, State};
 use crate::storage::metadata::BeforeCommit;
@@ -24,7 +25,7 @@ use dfs_core::callback::{self, Hold, IntentKey, Key};
 use dfs_core::history::view::is_old;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::quota::Enforcement;
-use dfs_core::{Code, FsError, GrantId, Ino, OpId, Result, SessionId, grant};
+use dfs_core::{Code, FsError, Ino, OpId, Result, SessionId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
@@ -178,7 +179,8 @@ impl Mutator {
         mutation: &Mutation,
     ) -> Result<Option<Applied>> {
         let is_large = mutation.op.is_large();
-        let _committing = Committing::begin(&self.state, caller.sid, &mutation.guards);
+        let grants = mutation.guards.iter().map(|guard| guard.grant);
+        let _paused = RecallPause::begin(&self.state, caller.sid, grants);
         let intents = self.reached_intents(caller, mutation).await?;
         let origin = if mutation.told { NOBODY } else { caller.sid };
         let (running, granted) = Running::begin(self.state.clone(), origin, intents.clone());
@@ -397,34 +399,4 @@ fn promises_for(outcome: &Outcome) -> Vec<Key> {
     }
     keys.extend(outcome.made_directory().map(|attr| Key::Dir(attr.ino)));
     keys
-}
-
-/// Marks write grants as committing. The change may wait for unresponsive clients, and the holder
-/// must not lose its grants because of that delay.
-struct Committing<'a> {
-    state: &'a State,
-    sid: SessionId,
-    ids: Vec<GrantId>,
-}
-
-impl<'a> Committing<'a> {
-    fn begin(state: &'a State, sid: SessionId, guards: &[Guard]) -> Self {
-        let ids = guards.iter().map(|guard| guard.grant).collect();
-        let committing = Committing { state, sid, ids };
-        committing.report(true);
-        committing
-    }
-
-    fn report(&self, begins: bool) {
-        for &id in &self.ids {
-            let event = grant::Event::Commits { session: self.sid, id, begins };
-            self.state.lock().grant(self.state.clock.now(), event);
-        }
-    }
-}
-
-impl Drop for Committing<'_> {
-    fn drop(&mut self) {
-        self.report(false);
-    }
 }

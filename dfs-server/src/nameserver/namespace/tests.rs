@@ -1,89 +1,16 @@
 //! Denials while the delegate of an inode has a pending `chmod`.
 
-use crate::clock::{Clock, SystemClock};
 use crate::nameserver::data::content::ContentRequest;
+use crate::nameserver::fixture::{Client, start};
 use crate::nameserver::locks::record::RecordLockRequest;
 use crate::nameserver::locks::request::LeaseRequest;
-use crate::nameserver::mutation::Mutation;
-use crate::nameserver::op::{self, Op};
-use crate::nameserver::{Caller, Message, NameServer, Settings, StoresFor, resolve};
-use crate::storage::metadata::{Durability, MemoryStore};
-use crate::storage::objects::{ObjectStore, Options};
+use crate::nameserver::{op, resolve};
 use dfs_core::access::{Credentials, Openers, READ};
-use dfs_core::attr::SetAttr;
 use dfs_core::lock::{Kind, Owner, RecordLock};
 use dfs_core::name::Name;
-use dfs_core::negotiate::DELEGATION;
 use dfs_core::range::Range;
-use dfs_core::time::Timestamp;
-use dfs_core::{BootTime, Code, Ino, OpId, Result};
-use dfs_proto::v1::{self, from_client, from_server, inval_item::What};
-use std::cell::Cell;
-use std::sync::Arc;
+use dfs_core::{Code, Ino, Result};
 use std::time::Duration;
-use tokio::sync::mpsc::Receiver;
-
-/// No session lapses, however slowly a test runs.
-struct StoppedClock(BootTime);
-
-impl Clock for StoppedClock {
-    fn now(&self) -> BootTime {
-        self.0
-    }
-
-    fn wall(&self) -> Timestamp {
-        SystemClock.wall()
-    }
-}
-
-/// A session of one user.
-struct Client {
-    server: Arc<NameServer>,
-    caller: Caller,
-    last_op: Cell<u64>,
-}
-
-impl Client {
-    async fn attach(server: &Arc<NameServer>, who: Credentials) -> (Client, Receiver<Message>) {
-        let (id, features) = (vec![who.uid as u8 + 1; 16], vec![DELEGATION.into()]);
-        let hello = v1::EstablishReq {
-            uuid: id.clone().into(),
-            verifier: id.into(),
-            min_protocol: 1,
-            max_protocol: 1,
-            ..Default::default()
-        };
-        let v1::EstablishRep { sid, epoch, .. } = server.sessions.establish(hello).await.unwrap();
-        let attach = v1::Attach { sid, epoch, features };
-        let (_, pushes) = server.sessions.attach(&attach, false, StoresFor::All).unwrap();
-        let caller =
-            Caller { who, ..server.caller(&v1::Caller { sid, epoch, ..Default::default() }) };
-        (Client { server: server.clone(), caller, last_op: Cell::new(0) }, pushes)
-    }
-
-    /// Executes a change and returns its inode.
-    async fn mutate(&self, op: impl Op + 'static) -> Result<Ino> {
-        self.last_op.set(self.last_op.get() + 1);
-        let caller = Caller { op: OpId(self.last_op.get()), ..self.caller.clone() };
-        let applied = self.server.mutator.mutate(caller, Mutation::new(op)).await?;
-        Ok(applied.outcome.object.unwrap().ino)
-    }
-
-    /// Acknowledges all pushes. A pending change of mode is sent when its inode is recalled.
-    async fn acknowledge(&self, mut pushes: Receiver<Message>, pending: Option<(Ino, u32)>) {
-        while let Some(Message { kind, push: number }) = pushes.recv().await {
-            let Some(from_server::Kind::Inval(inval)) = kind else { continue };
-            if let Some((ino, mode)) = pending
-                && inval.items.iter().any(|item| item.what == Some(What::Undelegate(ino.0)))
-            {
-                let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
-                self.mutate(op::SetAttributes { ino, set, opened: false, at: None }).await.unwrap();
-            }
-            let ack = from_client::Kind::Ack(v1::Ack { number, ..Default::default() });
-            self.server.sessions.handle_message(self.caller.sid, self.caller.epoch, ack).unwrap();
-        }
-    }
-}
 
 /// The calls of the other client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,26 +76,10 @@ async fn call(client: &Client, call: Call, dir: Ino, ino: Ino) -> Result<()> {
     }
 }
 
-fn start(dir: &std::path::Path) -> Arc<NameServer> {
-    let durability = Durability::Relaxed;
-    let (objects, _) = ObjectStore::open(dir, Options { durability, reserve: 0 }).unwrap();
-    let settings = Settings {
-        durability,
-        lock_pool: 16,
-        root_squash: false,
-        reserve_bytes: 0,
-        threads: Default::default(),
-        root: Default::default(),
-        followed: false,
-    };
-    let clock = Arc::new(StoppedClock(SystemClock.now()));
-    NameServer::start(Arc::new(MemoryStore::new()), Arc::new(objects), clock, settings).unwrap()
-}
-
 /// The result of a call by another user, while root has a pending change from mode 0700 to `mode`.
 async fn result_of(wanted: Call, mode: u32) -> Result<()> {
     let objects = tempfile::tempdir().unwrap();
-    let server = start(objects.path());
+    let (server, _) = start(objects.path());
     let (holder, recalls) = Client::attach(&server, Credentials::root()).await;
     let (dir_mode, file_mode) = if wanted == Call::Lock { (0o777, 0o700) } else { (0o700, 0o777) };
     let mkdir = op::Mkdir { dir: Ino::ROOT, name: name(), mode: dir_mode.into(), made: None };

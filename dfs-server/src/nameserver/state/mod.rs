@@ -15,6 +15,7 @@ pub(crate) mod machines;
 pub(crate) mod outbox;
 pub(crate) mod preallocated;
 pub(crate) mod queue;
+pub(crate) mod recall_pause;
 pub(crate) mod replay;
 pub(crate) mod timers;
 pub(crate) mod uploads;
