@@ -37,7 +37,7 @@ fn outlast_the_grace_period(mount: &Mount) {
     fs::remove_dir(mount.at("unused")).unwrap();
     let path = format!("/proc/self/fd/{}", path_only.as_raw_fd());
     wait::until_true(FREED_WITHIN, "the unused directory to be freed", || {
-        // Unlike `stat`, a change always reaches the server.
+        // `stat` could be answered from the cache.
         let changed = rustix::fs::chmod(&path, Mode::RWXU);
         changed == Err(Errno::STALE)
     });

@@ -28,7 +28,7 @@ pub struct ReclaimState {
 /// Synchronous methods never block and never call the kernel or the server: they run on the control
 /// thread, or inside a request that is served from memory.
 pub trait ContentHooks: Send + Sync {
-    /// Whether a local handle of the inode is open.
+    /// Whether a local handle of the file is open. Directories are not counted.
     fn is_open(&self, ino: Ino) -> bool;
     /// The data of `ino` is about to change from `old_ver`, except below `unchanged_below`. Returns
     /// the old version if it is still read here and must be pinned.

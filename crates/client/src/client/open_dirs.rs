@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Mutex, MutexGuard};
 
-/// The directories with open handles. Messages are queued under the lock, to keep their order.
+/// The directories with open handles. Holds are queued under the lock, so none follows the last
+/// close.
 #[derive(Debug, Default)]
 pub(crate) struct OpenDirs(Mutex<BTreeMap<Ino, OpenDir>>);
 

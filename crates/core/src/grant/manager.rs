@@ -23,7 +23,7 @@ pub(super) struct Step<'a> {
 pub(super) struct HeldGrant {
     pub(super) grant: Grant,
     pub(super) state: State,
-    /// Number of commits in flight under the grant.
+    /// Number of commits in flight under the grant, including replies that deliver it (K7).
     pub(super) commits: u32,
     /// The holder released it while a commit was in flight; it ends with the last such commit.
     pub(super) released: bool,

@@ -59,8 +59,8 @@ impl Manager {
         }
     }
 
-    /// K7: the server starts or finishes a commit. A commit may wait for other clients, which must
-    /// not count against the holder.
+    /// K7: the server starts or finishes a commit, or the reply that delivers the grant. Either may
+    /// wait for other clients, which must not count against the holder.
     pub(super) fn commits(
         &mut self,
         session: SessionId,
