@@ -244,3 +244,18 @@ fn regression_lost_work_directory_is_created_again() {
         a.until("! $DFS stat /tree/gone");
     });
 }
+
+#[test]
+fn regression_starting_daemon_does_not_show_the_status_of_the_previous_run() {
+    world::run(TEST_LIMIT, |w| {
+        let servers = Servers::new(w);
+        let mut a = servers.machine("a");
+        a.once();
+        // The daemon blocks at the first file that it reads after taking its lock.
+        a.sh("echo new >dir/new; cd .local/state/dfs/sync/*; rm pair; mkfifo pair");
+        a.start("");
+        a.until_status("");
+        assert!(!a.status().contains("in step"), "{}", a.status());
+        a.kill();
+    });
+}

@@ -67,7 +67,12 @@ impl<'a> Start<'a> {
             Failure::of_system(subject, &error)
                 .hint("set HOME or XDG_STATE_HOME to a writable directory")
         })?;
-        let locks = [Some(locked(&root, lock)?), None];
+        // `--status` attributes the report to the holder of the exclusive lock, so the report of the
+        // previous process is replaced under a shared one. `sides` reports a failure to write it.
+        acquire(&root, || lock.try_lock_shared())?;
+        let _ = Report { waiting: 1, ..Report::default() }.write(folder);
+        acquire(&root, || lock.try_lock())?;
+        let locks = [Some(lock), None];
         let written = args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
         let remote = TreePath::new(&source.here, written);
         let (host, log) = (state_dir.host.clone(), Log::new(folder, state_dir.host.clone()));
@@ -170,7 +175,8 @@ impl<'a> Start<'a> {
         self.locks[1] = None;
         let lock = open_lock(&self.root.work_path(""));
         let lock = lock.map_err(|error| workdir::failure(&self.root, &error))?;
-        self.locks[1] = Some(locked(&self.root, lock)?);
+        acquire(&self.root, || lock.try_lock())?;
+        self.locks[1] = Some(lock);
         Ok(())
     }
 
@@ -277,13 +283,13 @@ fn open_lock(folder: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(false).open(folder.join(LOCK))
 }
 
-fn locked(root: &Root, lock: File) -> Result<File> {
+fn acquire(root: &Root, try_lock: impl Fn() -> Result<(), TryLockError>) -> Result<()> {
     let began = Instant::now();
-    while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) && began.elapsed() < LOCK_WAIT {
+    while matches!(try_lock(), Err(TryLockError::WouldBlock)) && began.elapsed() < LOCK_WAIT {
         std::thread::sleep(LOCK_WAIT / 20);
     }
-    match lock.try_lock() {
-        Ok(()) => Ok(lock),
+    match try_lock() {
+        Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
             let failure = Failure::new(text::shown(&root.path), "another `dfs sync` runs for it");
             Err(failure.hint("`dfs sync DIR --status` shows its status"))

@@ -21,7 +21,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The file that a running process keeps locked.
+/// The file that a running process keeps locked exclusively.
 pub const LOCK: &str = "lock";
 /// The file with the directory, a zero byte and the server.
 const PAIR: &str = "pair";
@@ -99,7 +99,7 @@ impl StateDir {
     /// Whether a process syncs it.
     fn is_running(&self) -> bool {
         let lock = File::open(self.path.join(LOCK));
-        lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+        lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     /// Prints the status. Fails if no process runs, or if something cannot be synced.
