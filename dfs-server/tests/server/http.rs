@@ -294,11 +294,9 @@ fn page_is_complete_and_runs_only_its_own_script() {
         let text = String::from_utf8(page.body.clone()).unwrap();
         assert!(page.header("content-security-policy").unwrap().contains("script-src 'self';"));
         assert!(!text.contains("<style") && !text.contains("style=") && !text.contains(" on"));
-        for (path, kind) in
-            [("console/styles/base.css", "text/css"), ("console/main.js", "text/javascript")]
-        {
+        for (path, kind) in [("/page.css", "text/css"), ("/page.js", "text/javascript")] {
             assert!(text.contains(path));
-            let part = site.ask(&format!("GET /{path}")).await;
+            let part = site.ask(&format!("GET {path}")).await;
             assert!(part.header("content-type").unwrap().starts_with(kind));
             assert!(!String::from_utf8(part.body).unwrap().contains("innerHTML"));
         }

@@ -38,7 +38,7 @@ pub async fn admit(http: &Http, routes: &Router<Http>, request: Request, next: N
         return caller::explain_denial(http, next.run(request).await).await;
     };
     // The console's scripts and styles contain no data, and the sign-in form needs them.
-    if request.method() == Method::GET && request.uri().path().starts_with("/console/") {
+    if request.method() == Method::GET && page::is_asset(request.uri().path()) {
         return next.run(request).await;
     }
     if let Some(ticket) = ticket(request.headers()) {

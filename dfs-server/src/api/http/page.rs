@@ -55,9 +55,29 @@ const ASSETS: &[(&str, &str)] = embed![
     "styles/overview.css",
 ];
 
+/// The script and the style sheet that the page loads. Their paths are stable between releases.
+const SCRIPT: &str = r#"import "./console/main.js";"#;
+const STYLE: &str = r#"@import "console/styles/base.css";
+@import "console/styles/components.css";
+@import "console/styles/files.css";
+@import "console/styles/overview.css";
+"#;
+
+const CSS: &str = "text/css; charset=utf-8";
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+
 /// The routes of the web console and its assets.
 pub fn routes() -> Router<Http> {
-    Router::new().route("/", get(async || index())).route("/console/{*name}", get(asset))
+    Router::new()
+        .route("/", get(async || index()))
+        .route("/page.js", get(async || text(JAVASCRIPT, SCRIPT)))
+        .route("/page.css", get(async || text(CSS, STYLE)))
+        .route("/console/{*name}", get(asset))
+}
+
+/// Whether `path` names a script, style sheet or image of the console.
+pub fn is_asset(path: &str) -> bool {
+    matches!(path, "/page.js" | "/page.css") || path.starts_with("/console/")
 }
 
 /// The console's only HTML page. It contains no data, so it can be sent before authentication.
@@ -75,9 +95,9 @@ async fn asset(Path(name): Path<String>) -> Response {
         return StatusCode::NOT_FOUND.into_response();
     };
     let kind = match name.rsplit_once('.') {
-        Some((_, "css")) => "text/css; charset=utf-8",
+        Some((_, "css")) => CSS,
         Some((_, "svg")) => "image/svg+xml",
-        _ => "text/javascript; charset=utf-8",
+        _ => JAVASCRIPT,
     };
     text(kind, contents).into_response()
 }
