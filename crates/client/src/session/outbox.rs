@@ -3,7 +3,7 @@
 use dfs_core::Ino;
 use dfs_proto::v1::from_client::Kind;
 use dfs_proto::v1::{Ack, Forget, FromClient, OpenHold, OrphanDone, Progress, Unpin, Version};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -29,7 +29,8 @@ struct State {
     forget_attrs: Vec<u64>,
     forget_dirs: Vec<u64>,
     unpins: Vec<Version>,
-    orphans: Vec<u64>,
+    /// Ends of holds. They are sent after `holds`, so a later hold removes its inode from here.
+    orphans: BTreeSet<u64>,
     /// By grant; only the newest number counts.
     progress: BTreeMap<u64, u64>,
     acks: BTreeMap<u64, Ack>,
@@ -37,6 +38,13 @@ struct State {
     unproven: VecDeque<(u64, Kind)>,
     renewals: u64,
     answered: u64,
+}
+
+impl State {
+    fn hold(&mut self, ino: u64) {
+        self.orphans.remove(&ino);
+        self.holds.push(ino);
+    }
 }
 
 impl Outbox {
@@ -66,7 +74,7 @@ impl Outbox {
 
     /// See [`Client::open_hold`](crate::client::Client::open_hold).
     pub fn open_hold(&self, ino: Ino) {
-        self.add(|s| s.holds.push(ino.0));
+        self.add(|s| s.hold(ino.0));
     }
 
     /// See [`Client::unpin`](crate::client::Client::unpin).
@@ -76,7 +84,7 @@ impl Outbox {
 
     /// See [`Client::orphan_done`](crate::client::Client::orphan_done).
     pub fn orphan_done(&self, ino: Ino) {
-        self.add(|s| s.orphans.push(ino.0));
+        self.add(|s| s.orphans.extend([ino.0]));
     }
 
     /// See [`Client::progress`](crate::client::Client::progress).
@@ -102,7 +110,7 @@ impl Outbox {
         for versions in batches(&mut s.unpins) {
             out.push(Kind::Unpin(Unpin { versions }));
         }
-        for inos in batches(&mut s.orphans) {
+        for inos in batches(&mut Vec::from_iter(std::mem::take(&mut s.orphans))) {
             out.push(Kind::OrphanDone(OrphanDone { inos }));
         }
         let progress = std::mem::take(&mut s.progress);
@@ -141,9 +149,15 @@ impl Outbox {
     pub(super) fn rewind(&self) {
         let mut s = self.state();
         (s.renewals, s.answered) = (0, 0);
-        for (_, kind) in std::mem::take(&mut s.unproven) {
+        // Holds and their ends are replayed in order, and the queued ones are the newest.
+        let queued = [
+            Kind::OpenHold(OpenHold { inos: std::mem::take(&mut s.holds) }),
+            Kind::OrphanDone(OrphanDone { inos: Vec::from_iter(std::mem::take(&mut s.orphans)) }),
+        ];
+        let unconfirmed = std::mem::take(&mut s.unproven).into_iter().map(|(_, kind)| kind);
+        for kind in unconfirmed.chain(queued) {
             match kind {
-                Kind::OpenHold(m) => s.holds.extend(m.inos),
+                Kind::OpenHold(m) => m.inos.into_iter().for_each(|ino| s.hold(ino)),
                 Kind::Forget(m) => {
                     s.forget_attrs.extend(m.attrs);
                     s.forget_dirs.extend(m.dirs);
@@ -218,6 +232,26 @@ mod tests {
         out.renewal_sent();
         assert_eq!(out.renewal_answered(), (vec![Ino(5)], vec![Ino(6)]));
         assert_eq!(out.renewal_answered(), (vec![], vec![]));
+    }
+
+    #[test]
+    fn regression_last_of_hold_and_close_wins_in_a_batch_and_after_a_reconnect() {
+        // Each bit of `holds` selects one of three calls. The first `sent` reach the old stream.
+        for (holds, sent) in (0..8).flat_map(|holds| (0..=3).map(move |sent| (holds, sent))) {
+            let out = Outbox::default();
+            for call in 0..3 {
+                match holds >> call & 1 {
+                    1 => out.open_hold(Ino(5)),
+                    _ => out.orphan_done(Ino(5)),
+                }
+                if call < sent {
+                    out.take();
+                }
+            }
+            out.rewind();
+            let is_held = matches!(out.take().pop().unwrap().kind, Some(Kind::OpenHold(_)));
+            assert_eq!(is_held, holds >> 2 == 1, "calls {holds:03b}, {sent} sent");
+        }
     }
 
     #[test]
