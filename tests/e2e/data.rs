@@ -3,6 +3,7 @@
 mod follow;
 mod given;
 mod mapped;
+mod mapped_stores;
 mod over;
 mod pages;
 mod passthrough;

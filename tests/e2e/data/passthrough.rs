@@ -9,10 +9,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(240);
+pub(super) const LIMIT: Duration = Duration::from_secs(240);
 /// Maximum delay until a reader sees what another mount saved.
-const SOON: Duration = Duration::from_secs(20);
-const LENGTH: usize = 3 << 20;
+pub(super) const SOON: Duration = Duration::from_secs(20);
+pub(super) const LENGTH: usize = 3 << 20;
 
 /// Opens a fully cached file in passthrough mode. An open waits only briefly for the previous
 /// handle's release, so a busy machine may need a retry.
@@ -45,13 +45,13 @@ fn is_served_by_the_kernel(mount: &Mount, file: &File) -> bool {
     served.is_some()
 }
 
-fn at(file: &File, place: u64, length: usize) -> Vec<u8> {
+pub(super) fn at(file: &File, place: u64, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, place).unwrap();
     bytes
 }
 
-fn write_at(path: &Path, place: u64, bytes: &[u8]) {
+pub(super) fn write_at(path: &Path, place: u64, bytes: &[u8]) {
     sys::open(path, libc::O_WRONLY).unwrap().write_all_at(bytes, place).unwrap();
 }
 

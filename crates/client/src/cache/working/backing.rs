@@ -7,6 +7,7 @@
 //! version keep their old bytes until the new ones overwrite them. This lasts until the file leaves
 //! the cache, or a writer arrives while no process has it open or mapped.
 
+use super::merge::OutdatedPieces;
 use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK, io_error};
 use crate::cache::exclusive::is_exclusively_open;
@@ -34,6 +35,10 @@ pub(in crate::cache::working) struct Backing {
     pub(in crate::cache::working) compared: Option<SystemTime>,
     /// Changes by the daemon since then, after each of which it has reset that time.
     pub(in crate::cache::working) own_writes: u64,
+    /// The only stores are those that a killed daemon left behind.
+    pub(in crate::cache::working) resumed: bool,
+    /// Pieces of a mapped file that still have the bytes of an older version.
+    pub(in crate::cache::working) outdated: OutdatedPieces,
 }
 
 impl Backing {
@@ -109,8 +114,10 @@ impl WorkingFile {
         changed: &[Range],
     ) -> Result<()> {
         let tail = Range::new(size.min(state.map.size), u64::MAX);
-        changed.iter().chain([&tail]).try_for_each(|range| state.forget_exactly(*range))?;
-        state.shorten(size)?;
+        state.forget_exactly(tail)?;
+        state.passthrough.outdated.truncate(size);
+        changed.iter().for_each(|range| state.outdate(*range));
+        self.shorten(state, size)?;
         state.moved_to(ver, size);
         self.account(state)
     }
@@ -124,11 +131,21 @@ impl WorkingFile {
         size: u64,
     ) -> Result<()> {
         if ver > 0 {
-            state.shorten(size)?;
+            self.shorten(state, size)?;
         }
         state.reset_state(ver, size);
         self.drop_idle_journal(state)?;
         self.account(state)
+    }
+
+    /// Truncates a passthrough file to `size` if it is longer.
+    fn shorten(&self, state: &mut State, size: u64) -> Result<()> {
+        let Some(file) = state.disk_file()? else { return Ok(()) };
+        let cut = file.metadata().and_then(|meta| match meta.len() > size {
+            true => self.own_write(state, |_| file.set_len(size)),
+            false => Ok(()),
+        });
+        cut.map_err(|e| state.err("set the size of", &e))
     }
 }
 
@@ -172,14 +189,6 @@ impl State {
             self.file.set_len(whole.end).map_err(|e| self.err("set the size of", &e))?;
         }
         Ok(can_punch)
-    }
-
-    /// Truncates a passthrough file to `size` if it is longer.
-    fn shorten(&mut self, size: u64) -> Result<()> {
-        let Some(file) = self.disk_file()? else { return Ok(()) };
-        let cut =
-            file.metadata().and_then(|m| if m.len() > size { file.set_len(size) } else { Ok(()) });
-        cut.map_err(|e| self.err("set the size of", &e))
     }
 
     /// Extends a passthrough file to `end` as it is filled.

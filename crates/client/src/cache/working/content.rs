@@ -70,9 +70,11 @@ impl WorkingFile {
             return Ok(false);
         }
         let range = range.intersect(state.map.extent());
-        for gap in state.map.present.gaps(range) {
-            state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
-            state.reach_to(gap.end)?;
+        for gap in state.fillable(range) {
+            self.own_write(&mut state, |state| {
+                state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
+                state.reach_to(gap.end)
+            })?;
             state.map.filled_hole(gap);
             state.passthrough.mark_verified(gap);
             state.row_changed = true;
@@ -337,6 +339,7 @@ impl WorkingFile {
             return Err(e);
         }
         state.map.resized(size);
+        state.passthrough.outdated.truncate(size);
         state.map.fresh.add_known(&remaining);
         state.map.left_over(left);
         state.invalidate_uploads(Range::new(size, u64::MAX));
@@ -352,7 +355,7 @@ impl WorkingFile {
 
 impl State {
     fn fill_gaps(&mut self, range: Range, start: u64, pieces: &[&[u8]]) -> Result<()> {
-        for gap in self.map.present.gaps(range) {
+        for gap in self.fillable(range) {
             let parts = within(gap, start, pieces);
             let written = self.file.write_pieces(&parts, gap.start, FILL_STEP);
             written.map_err(|e| self.err("fill", &e))?;
@@ -382,6 +385,7 @@ impl State {
     fn write_failed(&mut self, range: Range, known: bool) -> Result<()> {
         self.map.forget(range);
         self.map.fresh.remove(range);
+        self.passthrough.outdated.remove(range);
         self.changed(range);
         // The size matters to passthrough handles only; reads are cut at the size of the map.
         let _ = self.file.set_len(self.map.size);
@@ -391,6 +395,7 @@ impl State {
     /// Records that the bytes of `range` have changed.
     pub(super) fn changed(&mut self, range: Range) {
         self.rewritten.insert(range);
+        self.passthrough.outdated.written(range);
         self.invalidate_uploads(range);
     }
 

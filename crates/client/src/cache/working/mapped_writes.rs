@@ -33,6 +33,7 @@ impl WorkingFile {
     /// know.
     pub fn expect_stores(&self) -> Result<()> {
         let mut state = self.lock();
+        state.passthrough.resumed = false;
         if state.passthrough.mapped {
             return Ok(());
         }
@@ -47,6 +48,7 @@ impl WorkingFile {
         let mut state = self.lock();
         let nanos = marker.try_into().ok().map(u64::from_le_bytes);
         state.passthrough.compared = nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
+        state.passthrough.resumed = true;
         (state.passthrough.active, state.passthrough.mapped) = (true, true);
         self.write_marker(&state)
     }
@@ -105,6 +107,7 @@ impl WorkingFile {
         }
         disk::remove(&self.shared.directory.mapped(self.ino))?;
         state.passthrough.mapped = false;
+        state.passthrough.outdated.remove(Range::ALL);
         Ok(true)
     }
 
@@ -142,17 +145,20 @@ impl WorkingFile {
                 return Ok(found.iter().collect());
             }
             state.stored_in(step)?.into_iter().for_each(|(range, _)| found.insert(range));
+            state.outdated_with_stores(step)?.into_iter().for_each(|range| found.insert(range));
             at = step.end;
         }
     }
 
     /// Journals the stores in `ranges` as unsaved work. Like a write, it requires the lease.
+    /// Outdated pieces are skipped until they are merged.
     ///
     /// Errors: those of the cache's file system.
     pub fn take_stores(&self, ranges: &[Range]) -> Result<()> {
         let mut state = self.lock();
         for range in ranges {
-            self.take_stored(&mut state, *range)?;
+            // A merge may have joined the pieces that were found with their neighbours.
+            self.take_stored(&mut state, range.align_out(CHECKSUM_BLOCK))?;
         }
         self.account(&state)
     }
@@ -199,7 +205,7 @@ impl State {
     }
 
     /// Whether anything but the daemon has modified the file since it was last compared.
-    fn was_modified(&self) -> bool {
+    pub(super) fn was_modified(&self) -> bool {
         self.passthrough.compared.is_none() || self.modified() != self.passthrough.compared
     }
 
@@ -273,7 +279,7 @@ impl State {
         Ok(())
     }
 
-    /// Drops exactly `range`, which a newer version changed. The rest of each piece stays, so that
+    /// Drops exactly `range`, which a newer version removed. The rest of each piece stays, so that
     /// a fetch does not overwrite stores there; a deliberately wrong checksum keeps them
     /// detectable.
     pub(in crate::cache::working) fn forget_exactly(&mut self, range: Range) -> Result<()> {

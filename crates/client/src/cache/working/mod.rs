@@ -16,6 +16,7 @@ mod content;
 mod crash_tests;
 mod lost;
 mod mapped_writes;
+mod merge;
 mod open;
 mod partial_blocks;
 mod shared;

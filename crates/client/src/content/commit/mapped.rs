@@ -5,8 +5,10 @@ use super::Committer;
 use crate::content::file::File;
 use crate::content::lease::LeaseRequest;
 use crate::content::task::off_thread;
+use crate::interrupt;
 use dfs_core::Result;
 use dfs_core::inode_state::Effect;
+use dfs_core::range::Range;
 use std::sync::Arc;
 
 impl Committer {
@@ -26,34 +28,60 @@ impl Committer {
         }
     }
 
-    /// Turns the stores into a mapped file into unsaved work, under the lease like a write. Also
-    /// works while the lease is being released.
+    /// Turns the stores into a mapped file into unsaved work, under the lease like a write.
     ///
-    /// Errors: those of waiting for the lease, and of the cache's file system.
+    /// Errors: those of waiting for the lease, of fetching, and of the cache's file system.
     pub(crate) async fn collect_stores(&self, file: &Arc<File>) -> Result<()> {
         let Some(creds) = file.lock().mapped_by.clone() else { return Ok(()) };
+        let found = self.find_stores(file).await?;
+        let lease_request =
+            LeaseRequest { creds, nonblock: false, append: false, opened: true, with_data: false };
+        while !self.take_stores(file, &found).await? {
+            self.leases.lease(file, &lease_request).await?;
+            for range in &found {
+                interrupt::wait(self.versions.merge_outdated(file, *range)).await??;
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`collect_stores`](Self::collect_stores) while the lease is being released. A merge can
+    /// wait for that release, so stores in outdated pieces are left to the next commit.
+    pub(super) async fn collect_stores_for_release(&self, file: &Arc<File>) -> Result<()> {
+        if file.lock().mapped_by.is_none() {
+            return Ok(());
+        }
+        let found = self.find_stores(file).await?;
+        let outdated = file.view().working.outdated(Range::ALL);
+        let current: Vec<Range> = found.iter().flat_map(|range| outdated.gaps(*range)).collect();
+        self.take_stores(file, &current).await.map(drop)
+    }
+
+    async fn find_stores(&self, file: &Arc<File>) -> Result<Vec<Range>> {
         let view = file.view();
         let found = off_thread(&self.client, move || view.working.find_stores()).await?;
         if file.lock().lags() {
             // Corrupt bytes were dropped, and passthrough readers see them until they are replaced.
             self.dispatcher.dispatch(file, Effect::Advance);
         }
-        let Some(first) = found.first() else { return Ok(()) };
-        let lease_request =
-            LeaseRequest { creds, nonblock: false, append: false, opened: true, with_data: false };
-        loop {
-            {
-                let _gate = file.gate.write().await;
-                if self.begin_mapped_change(file) {
-                    file.view().working.take_stores(&found)?;
-                    break;
-                }
+        Ok(found)
+    }
+
+    /// Journals the stores in `found`. Returns false if that first needs the lease or a merge.
+    async fn take_stores(&self, file: &Arc<File>, found: &[Range]) -> Result<bool> {
+        let Some(first) = found.first() else { return Ok(true) };
+        {
+            let _gate = file.gate.write().await;
+            let working = &file.view().working;
+            let is_current = found.iter().all(|range| working.outdated(*range).is_empty());
+            if !is_current || !self.begin_mapped_change(file) {
+                return Ok(false);
             }
-            self.leases.lease(file, &lease_request).await?;
+            working.take_stores(found)?;
         }
         // The page cache does not have these stores.
         self.page_cache.invalidate(file, first.start);
-        Ok(())
+        Ok(true)
     }
 
     /// Marks the file as dirty for stores through a mapping, even while the lease is being

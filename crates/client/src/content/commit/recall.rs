@@ -20,7 +20,7 @@ impl Committer {
         drop(file.gate.write().await);
         loop {
             let Some(held) = file.lock().machine.committable() else { return };
-            if let Err(error) = self.collect_stores(file).await {
+            if let Err(error) = self.collect_stores_for_release(file).await {
                 tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot collect mapped stores; will commit them later");
             }
             let dirty = file.lock().has_work();

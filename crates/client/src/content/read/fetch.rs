@@ -9,7 +9,7 @@ use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::space::CacheSpace;
 use crate::content::task::joined;
-use crate::content::version::VersionTracker;
+use crate::content::version::{REFETCHES, VersionTracker};
 use crate::interrupt;
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source};
@@ -27,8 +27,6 @@ const CONCURRENCY_MAX: usize = 4;
 /// Maximum attempts per fetch. A retry means that the version changed or that the bytes were
 /// evicted before they were read.
 pub(crate) const ROUNDS: usize = 16;
-/// Maximum reloads of the extents after a missing object, which compaction may have replaced.
-const REFETCHES: usize = 3;
 
 /// Fills the cache with missing ranges.
 pub(crate) struct Fetcher {
@@ -124,6 +122,7 @@ impl Fetcher {
         let mut pieces = Vec::new();
         for range in claim.ranges() {
             let ver = view.working.version();
+            self.versions.merge_outdated(file, *range).await?;
             self.versions.load_extents(file, view, *range).await?;
             let manifest = view.manifest();
             // The version changed, or the data arrived with the extents.

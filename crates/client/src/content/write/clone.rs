@@ -72,8 +72,11 @@ impl Writer {
             let held = to.file.lock().machine.writable();
             let (Some(held), false) = (held, to.file.lock().has_work()) else { continue };
             self.clone_under(&from.file, &to, held, copy).await?;
-            return Ok(len);
+            break;
         }
+        // Passthrough readers and mappings cannot fetch the copied bytes themselves.
+        self.revalidator.refill(&to.file).await?;
+        Ok(len)
     }
 
     /// Requires a clean, leased target with its gate held exclusively. Runs with the writer's

@@ -1,5 +1,7 @@
 //! Tests of passthrough reads and of stores through mappings.
 
+mod merge;
+
 use crate::cache::{Cache, ReadOutcome, WorkingFile};
 use dfs_core::Ino;
 use dfs_core::limits::CHECKSUM_BLOCK;
@@ -178,25 +180,6 @@ fn stores_are_expected_until_the_file_is_unused_and_all_are_found() {
     assert!(!file.try_end_stores().unwrap(), "the store is not found yet");
     file.take_stores(&file.find_stores().unwrap()).unwrap();
     assert!(!file.try_end_stores().unwrap(), "the store is not committed yet");
-}
-
-#[test]
-fn stores_next_to_a_range_changed_by_a_newer_version_are_kept() {
-    let dir = tempfile::tempdir().unwrap();
-    let cache = open(dir.path());
-    let file = full(&cache);
-    assert!(file.enter_passthrough().unwrap());
-    file.expect_stores().unwrap();
-    store(&file, 70_000, b"stored");
-    file.advance(2, SIZE, &[Range::new(80_000, 80_010), Range::new(200_000, 200_010)]).unwrap();
-    let missing = file.missing(Range::ALL);
-    assert_eq!(missing, [Range::new(80_000, 80_010), Range::new(200_000, 200_010)]);
-    missing.iter().for_each(|gap| assert!(file.fill(2, gap.start, b"0123456789").unwrap()));
-    let found = file.find_stores().unwrap();
-    assert!(!found.is_empty() && found.iter().any(|part| part.covers(Range::of_len(70_000, 6))));
-    assert!(!found.iter().any(|part| part.overlaps(Range::of_len(200_000, 10))), "{found:?}");
-    let now = read(&file);
-    assert_eq!((&now[70_000..70_006], &now[80_000..80_010]), (&b"stored"[..], &b"0123456789"[..]));
 }
 
 #[test]

@@ -1,0 +1,77 @@
+//! Stores through a passthrough mapping while the file gets newer versions.
+
+use super::passthrough::{LENGTH, LIMIT, SOON, at, reader, write_at};
+use dfs_tests::mapping::{Mapping, Sharing};
+use dfs_tests::mount::Mount;
+use dfs_tests::{sys, wait, world};
+use nix::libc;
+use std::fs::File;
+
+/// Creates the file `f` and maps it in passthrough mode.
+fn mapped(mount: &Mount) -> (File, Mapping) {
+    std::fs::write(mount.at("f"), vec![b'o'; LENGTH]).unwrap();
+    let _reader = reader(mount, "f");
+    let file = sys::open(&mount.at("f"), libc::O_RDWR).unwrap();
+    let mapping = Mapping::new(&file, LENGTH, Sharing::Shared, false).unwrap();
+    (file, mapping)
+}
+
+fn read_at(mount: &Mount, offset: u64, length: usize) -> Vec<u8> {
+    at(&File::open(mount.at("f")).unwrap(), offset, length)
+}
+
+/// The inline data of both mounts makes the server compact the block that has the stores.
+#[test]
+fn regression_mapped_stores_survive_remote_writes_to_other_blocks() {
+    world::run_alone(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        let (file, mut mapping) = mapped(&a);
+        for round in 0..20 {
+            let text = format!("round {round:02}").into_bytes();
+            mapping.put(300_000, &text);
+            if round % 2 == 1 {
+                // New extents with the same bytes, as after a compaction, but at a known time.
+                write_at(&b.at("f"), 0, &read_at(&b, 0, 200_000));
+                mapping.put(100_000, &text);
+            }
+            write_at(&b.at("f"), 2_000_000, &text);
+            file.sync_all().unwrap();
+            for mount in [&a, &b] {
+                assert_eq!(read_at(mount, 300_000, text.len()), text);
+                assert_eq!(read_at(mount, 2_000_000, text.len()), text);
+                assert!(round % 2 == 0 || read_at(mount, 100_000, text.len()) == text);
+            }
+        }
+    });
+}
+
+#[test]
+fn regression_mapped_store_after_the_last_close_replaces_an_earlier_remote_write() {
+    world::run_alone(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        let (file, mut mapping) = mapped(&a);
+        drop(file);
+        write_at(&b.at("f"), 300_000, b"remote");
+        write_at(&b.at("f"), 2_000_000, b"remote");
+        // The first commit moves the file to the new version, but does not fetch the second block.
+        for offset in [300_000, 2_000_000] {
+            mapping.put(offset, b"stored");
+            wait::until_true(SOON, "the store", || read_at(&b, offset as u64, 6) == b"stored");
+        }
+    });
+}
+
+#[test]
+fn regression_passthrough_mapping_shows_a_copied_range() {
+    world::run_alone(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        let (file, mut mapping) = mapped(&a);
+        std::fs::write(a.at("source"), vec![b'c'; 1 << 20]).unwrap();
+        let source = File::open(a.at("source")).unwrap();
+        assert_eq!(rustix::fs::copy_file_range(&source, None, &file, None, 1 << 20), Ok(1 << 20));
+        assert_eq!(mapping.get(300_000, 4), b"cccc");
+        mapping.put(300_001, b"stored");
+        file.sync_all().unwrap();
+        assert_eq!(read_at(&b, 300_000, 8), b"cstoredc");
+    });
+}
