@@ -75,3 +75,26 @@ fn regression_passthrough_mapping_shows_a_copied_range() {
         assert_eq!(read_at(&b, 300_000, 8), b"cstoredc");
     });
 }
+
+#[test]
+fn regression_mapped_stores_that_keep_the_block_checksum_are_saved() {
+    // Each record ends with its CRC-32C, so all of them give a block the same CRC-32C.
+    const RECORDS: [&[u8]; 3] =
+        [b"one\xe9\xb2\x94\x2a", b"two\xa3\xb3\xd8\x52", b"six\x45\x17\xa2\x29"];
+    world::run_alone(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        let (file, mut mapping) = mapped(&a);
+        for record in RECORDS {
+            mapping.put(300_000, record);
+            file.sync_all().unwrap();
+            assert_eq!(read_at(&b, 300_000, record.len()), record);
+        }
+        write_at(&b.at("f"), 300_000, RECORDS[0]);
+        assert_eq!(read_at(&a, 300_000, RECORDS[0].len()), RECORDS[0], "a remote write");
+        mapping.put(300_000, RECORDS[1]);
+        write_at(&b.at("f"), 310_000, &[b'o'; 100_000]);
+        write_at(&a.at("f"), 300_100, b"same page");
+        file.sync_all().unwrap();
+        assert_eq!(read_at(&b, 300_000, RECORDS[1].len()), RECORDS[1]);
+    });
+}

@@ -8,6 +8,7 @@
 //! the cache, or a writer arrives while no process has it open or mapped.
 
 use super::merge::OutdatedPieces;
+use super::page_sums::PageSums;
 use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK, io_error};
 use crate::cache::exclusive::is_exclusively_open;
@@ -39,6 +40,8 @@ pub(in crate::cache::working) struct Backing {
     pub(in crate::cache::working) resumed: bool,
     /// Pieces of a mapped file that still have the bytes of an older version.
     pub(in crate::cache::working) outdated: OutdatedPieces,
+    /// Reveals the stores that the checksums of the map miss.
+    pub(in crate::cache::working) pages: PageSums,
 }
 
 impl Backing {
@@ -82,6 +85,7 @@ impl WorkingFile {
         let may = state.passthrough.active && !state.passthrough.mapped;
         if may && matches!(state.file.file(), Ok(Some(file)) if is_exclusively_open(&file)) {
             state.passthrough.active = false;
+            state.passthrough.pages = PageSums::default();
         }
     }
 
@@ -141,6 +145,7 @@ impl WorkingFile {
     /// Truncates a passthrough file to `size` if it is longer.
     fn shorten(&self, state: &mut State, size: u64) -> Result<()> {
         let Some(file) = state.disk_file()? else { return Ok(()) };
+        state.expect_zeros(Range::new(size, u64::MAX));
         let cut = file.metadata().and_then(|meta| match meta.len() > size {
             true => self.own_write(state, |_| file.set_len(size)),
             false => Ok(()),

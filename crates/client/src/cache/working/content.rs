@@ -71,6 +71,7 @@ impl WorkingFile {
         }
         let range = range.intersect(state.map.extent());
         for gap in state.fillable(range) {
+            state.expect_zeros(gap);
             self.own_write(&mut state, |state| {
                 state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
                 state.reach_to(gap.end)
@@ -175,6 +176,7 @@ impl WorkingFile {
         let after = state.sums_after_write(range, data, sums.clone())?;
         let known = self.record_write(state, range, data, &sums, &left)?;
         let has_room = state.has_room(range);
+        state.expect_bytes(off, data);
         if let Err(e) = self.own_write(state, |state| state.file.write_all_at(data, off)) {
             let e = state.err("write", &e);
             state.write_failed(range, known)?;
@@ -245,6 +247,7 @@ impl WorkingFile {
             let mut records = kept_records(&left);
             records.push(Record::Zero(range));
             self.record(&mut state, &records, &[])?;
+            state.expect_zeros(range);
             if let Err(e) = self.own_write(&mut state, |state| state.file.punch(range)) {
                 let e = state.err("punch a hole in", &e);
                 state.write_failed(range, false)?;
@@ -333,6 +336,7 @@ impl WorkingFile {
         let mut records = kept_records(&left);
         records.push(Record::Resize(size));
         self.record(state, &records, &[])?;
+        state.expect_zeros(cut);
         if let Err(e) = self.own_write(state, |state| state.file.set_len(size)) {
             let e = state.err("set the size of", &e);
             state.undo()?;
@@ -357,6 +361,9 @@ impl State {
     fn fill_gaps(&mut self, range: Range, start: u64, pieces: &[&[u8]]) -> Result<()> {
         for gap in self.fillable(range) {
             let parts = within(gap, start, pieces);
+            if !self.tracked(gap).is_empty() {
+                self.expect_bytes(gap.start, &parts.concat());
+            }
             let written = self.file.write_pieces(&parts, gap.start, FILL_STEP);
             written.map_err(|e| self.err("fill", &e))?;
             let mut at = gap.start;

@@ -9,6 +9,7 @@
 //! could hide a concurrent store. Until the next comparison, only a difference of a single bit
 //! therefore counts as corruption.
 
+use super::page_sums::PageSums;
 use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK};
 use crate::cache::exclusive::is_exclusively_open;
@@ -107,6 +108,7 @@ impl WorkingFile {
         }
         disk::remove(&self.shared.directory.mapped(self.ino))?;
         state.passthrough.mapped = false;
+        state.passthrough.pages = PageSums::default();
         state.passthrough.outdated.remove(Range::ALL);
         Ok(true)
     }
@@ -146,6 +148,13 @@ impl WorkingFile {
             }
             state.stored_in(step)?.into_iter().for_each(|(range, _)| found.insert(range));
             state.outdated_with_stores(step)?.into_iter().for_each(|range| found.insert(range));
+            for block in state.tracked(step).align_out(CHECKSUM_BLOCK).cut(CHECKSUM_BLOCK) {
+                let bytes = state.bytes_of(block)?;
+                state
+                    .data_with_unexpected_pages(block, &bytes)
+                    .into_iter()
+                    .for_each(|part| found.insert(part));
+            }
             at = step.end;
         }
     }
@@ -158,9 +167,33 @@ impl WorkingFile {
         let mut state = self.lock();
         for range in ranges {
             // A merge may have joined the pieces that were found with their neighbours.
-            self.take_stored(&mut state, range.align_out(CHECKSUM_BLOCK))?;
+            for block in range.align_out(CHECKSUM_BLOCK).cut(CHECKSUM_BLOCK) {
+                self.take_stored(&mut state, block)?;
+                self.take_unexpected_pages(&mut state, block)?;
+            }
         }
         self.account(&state)
+    }
+
+    fn take_unexpected_pages(&self, state: &mut State, block: Range) -> Result<()> {
+        let bytes = state.bytes_of(block)?;
+        let parts = state.data_with_unexpected_pages(block, &bytes);
+        for part in &parts {
+            let stored = &bytes[(part.start - block.start) as usize..][..part.len() as usize];
+            self.mark_stored(state, *part, stored)?;
+        }
+        if !parts.is_empty() {
+            state.passthrough.pages.accept(block.start, &bytes);
+        }
+        Ok(())
+    }
+
+    fn mark_stored(&self, state: &mut State, part: Range, bytes: &[u8]) -> Result<()> {
+        self.record(state, &[Record::Unsaved(part)], &[])?;
+        // Later stores differ from these checksums and are found after the commit.
+        state.map.wrote_known(part, &Known::of(part.start, bytes, CHECKSUM_BLOCK), Vec::new());
+        state.changed(part);
+        Ok(())
     }
 
     fn take_stored(&self, state: &mut State, range: Range) -> Result<()> {
@@ -169,14 +202,7 @@ impl WorkingFile {
         }
         for at in (range.start..range.end).step_by(STEP as usize) {
             for (part, bytes) in state.stored_in(Range::of_len(at, STEP).intersect(range))? {
-                self.record(state, &[Record::Unsaved(part)], &[])?;
-                // Later stores differ from these checksums and are found after the commit.
-                state.map.wrote_known(
-                    part,
-                    &Known::of(part.start, &bytes, CHECKSUM_BLOCK),
-                    Vec::new(),
-                );
-                state.changed(part);
+                self.mark_stored(state, part, &bytes)?;
             }
         }
         Ok(())
@@ -258,6 +284,19 @@ impl State {
             }
         }
         Ok(found.into_iter().map(|part| (part, bytes[place(part)].to_vec())).collect())
+    }
+
+    /// The cached data of a block in which a page has changed, unless corruption explains that.
+    fn data_with_unexpected_pages(&self, block: Range, bytes: &[u8]) -> Vec<Range> {
+        if self.passthrough.pages.differing(block.start, bytes).is_empty() {
+            return Vec::new();
+        }
+        let mut mismatches = self.map.clean_mismatches(block.start, bytes);
+        mismatches.extend(self.map.fresh.mismatches(block.start, bytes));
+        if !mismatches.into_iter().all(|mismatch| self.is_store(mismatch)) {
+            return Vec::new();
+        }
+        self.map.present.within(block).flat_map(|part| self.map.holes.gaps(part)).collect()
     }
 
     /// Checksums unsaved bytes before a commit reads them, so that later stores are detected.

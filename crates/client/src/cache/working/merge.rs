@@ -102,7 +102,7 @@ impl WorkingFile {
 
     fn merge_piece(&self, state: &mut State, piece: &Piece, new: &[u8]) -> Result<()> {
         let local = state.bytes_of(piece.range)?;
-        let parts = state.parts_to_replace(piece, &local, new);
+        let parts = state.parts_to_replace(piece, &local, new)?;
         // What a failed write leaves behind must not count as a store.
         state.passthrough.outdated.overlapping_mut(piece.range).for_each(|one| one.old_crc = None);
         for part in parts {
@@ -111,6 +111,7 @@ impl WorkingFile {
             let Some(first) = differing.next() else { continue };
             let bytes = &new[first..=differing.next_back().unwrap_or(first)];
             let off = piece.range.start + first as u64;
+            state.expect_bytes(off, bytes);
             let written = self.own_write(state, |state| state.file.write_all_at(bytes, off));
             written.map_err(|e| state.err("fill", &e))?;
         }
@@ -158,7 +159,8 @@ impl State {
     pub(super) fn outdated_with_stores(&self, range: Range) -> Result<Vec<Range>> {
         let mut found = Vec::new();
         for piece in self.passthrough.outdated.overlapping(range) {
-            if piece.old_crc != Some(crc32c::crc32c(&self.bytes_of(piece.range)?)) {
+            let has_old_crc = piece.old_crc == Some(crc32c::crc32c(&self.bytes_of(piece.range)?));
+            if !has_old_crc || !self.unexpected_pages(piece.range)?.is_empty() {
                 found.push(piece.range);
             }
         }
@@ -166,14 +168,20 @@ impl State {
     }
 
     /// The parts of a piece in which the `new` bytes replace the `local` ones.
-    fn parts_to_replace(&self, piece: &Piece, local: &[u8], new: &[u8]) -> Vec<Range> {
+    fn parts_to_replace(&self, piece: &Piece, local: &[u8], new: &[u8]) -> Result<Vec<Range>> {
         let gaps = self.map.present.gaps(piece.range);
         let changed: Vec<Range> = gaps.iter().flat_map(|gap| piece.changed.within(*gap)).collect();
-        let Some(old) = piece.old_sum() else { return changed };
+        let Some(old) = piece.old_sum() else { return Ok(changed) };
         let mismatch = |bytes: &[u8]| old.mismatch(piece.range.start, bytes);
+        // A store that is only possible, and not evident, never replaces a remote change.
+        let stores_win = piece.stores_win && self.was_modified();
         match mismatch(local) {
-            None => return changed,
-            Some(corruption) if !self.is_store(corruption) => return gaps,
+            None if stores_win => {
+                let stored = self.unexpected_pages(piece.range)?;
+                return Ok(changed.iter().flat_map(|part| stored.gaps(*part)).collect());
+            }
+            None => return Ok(changed),
+            Some(corruption) if !self.is_store(corruption) => return Ok(gaps),
             Some(_) => {}
         }
         // The versions are equal outside the changed parts. So this is the old version, unless a
@@ -182,10 +190,8 @@ impl State {
         for part in &changed {
             rebuilt[piece.indices(*part)].copy_from_slice(&local[piece.indices(*part)]);
         }
-        let has_store = mismatch(&rebuilt).is_some();
-        // A store that is only possible, and not evident, never replaces a remote change.
-        let may_stay = mismatch(new).is_none() || piece.stores_win && self.was_modified();
-        if has_store && may_stay { Vec::new() } else { changed }
+        let keeps_local = mismatch(&rebuilt).is_some() && (stores_win || mismatch(new).is_none());
+        Ok(if keeps_local { Vec::new() } else { changed })
     }
 }
 

@@ -18,6 +18,7 @@ mod lost;
 mod mapped_writes;
 mod merge;
 mod open;
+mod page_sums;
 mod partial_blocks;
 mod shared;
 pub(super) mod store;

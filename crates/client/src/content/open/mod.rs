@@ -126,6 +126,8 @@ impl Opener {
             let working = Arc::clone(&file.view().working);
             off_thread(&self.client, move || working.check(Range::ALL)).await?;
             self.revalidator.refill(&file).await?;
+            let working = Arc::clone(&file.view().working);
+            off_thread(&self.client, move || working.track_pages()).await?;
             // The exact changes of a newer version must be distinguishable from mapped stores.
             self.versions.load_extents(&file, &file.view(), Range::ALL).await?;
             // The next daemon needs the checksums too, if this one is killed.

@@ -10,6 +10,7 @@ fn with_mapped_file(test: impl FnOnce(&WorkingFile)) {
     let cache = open(dir.path());
     let file = full(&cache);
     assert!(file.enter_passthrough().unwrap());
+    file.track_pages().unwrap();
     file.expect_stores().unwrap();
     test(&file);
     file.lock().map.check();
@@ -116,5 +117,23 @@ fn stores_from_before_a_crash_do_not_replace_remote_changes() {
         file.reset(2, SIZE).unwrap();
         file.merge(2, 0, &edited(&[(210_000, "remote")])).unwrap();
         assert!(read(file) == edited(&[(70_000, "stored"), (210_000, "remote")]));
+    });
+}
+
+#[test]
+fn changes_by_the_daemon_are_not_stores() {
+    with_mapped_file(|file| {
+        file.write(70_000, &[1; 10_000]).unwrap();
+        file.punch(Range::new(100_000, 140_000), true).unwrap();
+        file.truncate(300_000).unwrap();
+        file.write(400_000, b"end").unwrap();
+        assert_eq!(file.find_stores().unwrap(), []);
+        file.committed(&file.dirty_snapshot().unwrap(), 2).unwrap();
+        file.reset(3, 200_000).unwrap();
+        file.advance(4, SIZE, &[]).unwrap();
+        file.merge(4, 0, &base()).unwrap();
+        file.fill_pieces(4, 0, &[&base()[..250_000], &base()[250_000..]]).unwrap();
+        assert!(read(file) == base());
+        assert_eq!(file.find_stores().unwrap(), []);
     });
 }
