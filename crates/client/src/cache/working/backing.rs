@@ -36,8 +36,6 @@ pub(in crate::cache::working) struct Backing {
     pub(in crate::cache::working) compared: Option<SystemTime>,
     /// Changes by the daemon since then, after each of which it has reset that time.
     pub(in crate::cache::working) own_writes: u64,
-    /// The only stores are those that a killed daemon left behind.
-    pub(in crate::cache::working) resumed: bool,
     /// Pieces of a mapped file that still have the bytes of an older version.
     pub(in crate::cache::working) outdated: OutdatedPieces,
     /// Reveals the stores that the checksums of the map miss.

@@ -402,7 +402,6 @@ impl State {
     /// Records that the bytes of `range` have changed.
     pub(super) fn changed(&mut self, range: Range) {
         self.rewritten.insert(range);
-        self.passthrough.outdated.written(range);
         self.invalidate_uploads(range);
     }
 

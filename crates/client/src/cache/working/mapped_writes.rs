@@ -34,7 +34,6 @@ impl WorkingFile {
     /// know.
     pub fn expect_stores(&self) -> Result<()> {
         let mut state = self.lock();
-        state.passthrough.resumed = false;
         if state.passthrough.mapped {
             return Ok(());
         }
@@ -49,7 +48,6 @@ impl WorkingFile {
         let mut state = self.lock();
         let nanos = marker.try_into().ok().map(u64::from_le_bytes);
         state.passthrough.compared = nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
-        state.passthrough.resumed = true;
         (state.passthrough.active, state.passthrough.mapped) = (true, true);
         self.write_marker(&state)
     }

@@ -19,12 +19,10 @@ pub(super) struct OutdatedPieces(BTreeMap<u64, Piece>);
 #[derive(Clone, Debug)]
 struct Piece {
     range: Range,
-    /// The checksum in the old version; `None` once the piece was truncated or partly merged.
+    /// The checksum in the old version; `None` once the piece was truncated.
     old_crc: Option<u32>,
     /// The parts that may differ in the current version.
     changed: RangeSet,
-    /// Whether stores in those parts are kept even if the current version does differ.
-    stores_win: bool,
 }
 
 impl Piece {
@@ -51,12 +49,6 @@ impl OutdatedPieces {
 
     fn ranges(&self, range: Range) -> RangeSet {
         self.overlapping(range).map(|piece| piece.range).collect()
-    }
-
-    /// Records a write of the daemon. It replaces old bytes, without which a remote change of the
-    /// same piece cannot be distinguished from a store.
-    pub(super) fn written(&mut self, range: Range) {
-        self.overlapping_mut(range).for_each(|piece| piece.stores_win = false);
     }
 
     /// Drops everything past `size`.
@@ -103,8 +95,8 @@ impl WorkingFile {
     fn merge_piece(&self, state: &mut State, piece: &Piece, new: &[u8]) -> Result<()> {
         let local = state.bytes_of(piece.range)?;
         let parts = state.parts_to_replace(piece, &local, new)?;
-        // What a failed write leaves behind must not count as a store.
-        state.passthrough.outdated.overlapping_mut(piece.range).for_each(|one| one.old_crc = None);
+        // After a failed write, an ordinary fill replaces the piece.
+        state.passthrough.outdated.0.remove(&piece.range.start);
         for part in parts {
             // Writing equal bytes could undo a store that was made since they were read.
             let mut differing = piece.indices(part).filter(|at| local[*at] != new[*at]);
@@ -119,7 +111,6 @@ impl WorkingFile {
         for gap in state.map.present.gaps(piece.range) {
             state.map.filled(gap.start, &new[piece.indices(gap)]);
         }
-        state.passthrough.outdated.0.remove(&piece.range.start);
         state.row_changed = true;
         Ok(())
     }
@@ -134,12 +125,10 @@ impl State {
             let data = sums.overlapping(range).into_iter().map(|piece| sums.known(piece));
             let holes = self.map.holes.within(range).flat_map(|hole| hole.cut(CHECKSUM_BLOCK));
             let holes = holes.map(|range| Known { range, crc: checksum::of_zeros(range.len()) });
-            // Stores from before a crash may be much older than the remote change.
-            let stores_win = !self.passthrough.resumed;
             for Known { range, crc } in data.chain(holes) {
                 if outdated.overlapping(range).next().is_none() {
                     let (old_crc, changed) = (Some(crc), RangeSet::new());
-                    outdated.0.insert(range.start, Piece { range, old_crc, changed, stores_win });
+                    outdated.0.insert(range.start, Piece { range, old_crc, changed });
                 }
             }
             for piece in outdated.overlapping_mut(range) {
@@ -171,27 +160,29 @@ impl State {
     fn parts_to_replace(&self, piece: &Piece, local: &[u8], new: &[u8]) -> Result<Vec<Range>> {
         let gaps = self.map.present.gaps(piece.range);
         let changed: Vec<Range> = gaps.iter().flat_map(|gap| piece.changed.within(*gap)).collect();
-        let Some(old) = piece.old_sum() else { return Ok(changed) };
-        let mismatch = |bytes: &[u8]| old.mismatch(piece.range.start, bytes);
-        // A store that is only possible, and not evident, never replaces a remote change.
-        let stores_win = piece.stores_win && self.was_modified();
-        match mismatch(local) {
-            None if stores_win => {
-                let stored = self.unexpected_pages(piece.range)?;
-                return Ok(changed.iter().flat_map(|part| stored.gaps(*part)).collect());
+        let mismatch = |bytes: &[u8]| piece.old_sum()?.mismatch(piece.range.start, bytes);
+        let difference = mismatch(local);
+        if let Some(difference) = difference {
+            if !self.is_store(difference) {
+                return Ok(gaps);
             }
-            None => return Ok(changed),
-            Some(corruption) if !self.is_store(corruption) => return Ok(gaps),
-            Some(_) => {}
+            // The versions are equal outside the changed parts. So this is the old version if all
+            // stores are outside those parts.
+            let mut rebuilt = new.to_vec();
+            for part in &changed {
+                rebuilt[piece.indices(*part)].copy_from_slice(&local[piece.indices(*part)]);
+            }
+            if mismatch(&rebuilt).is_none() {
+                return Ok(changed);
+            }
         }
-        // The versions are equal outside the changed parts. So this is the old version, unless a
-        // store is inside those parts.
-        let mut rebuilt = new.to_vec();
-        for part in &changed {
-            rebuilt[piece.indices(*part)].copy_from_slice(&local[piece.indices(*part)]);
+        let stored = self.unexpected_pages(piece.range)?;
+        if !stored.is_empty() && self.was_modified() {
+            return Ok(changed.iter().flat_map(|part| stored.gaps(*part)).collect());
         }
-        let keeps_local = mismatch(&rebuilt).is_some() && (stores_win || mismatch(new).is_none());
-        Ok(if keeps_local { Vec::new() } else { changed })
+        // A store from before a crash, or one that may be corruption, yields to a remote change.
+        let is_only_local = difference.is_some() && mismatch(new).is_none();
+        Ok(if is_only_local { Vec::new() } else { changed })
     }
 }
 

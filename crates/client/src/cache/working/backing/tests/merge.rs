@@ -53,6 +53,20 @@ fn stores_survive_fills_and_further_versions_until_the_merge() {
 }
 
 #[test]
+fn store_in_a_rewritten_file_keeps_only_its_page() {
+    with_mapped_file(|file| {
+        store(file, 70_000, b"stored");
+        file.reset(2, SIZE).unwrap();
+        let mut want = vec![b'n'; SIZE as usize];
+        file.merge(2, 0, &want).unwrap();
+        let page = 17 * 4096..18 * 4096;
+        want[page.clone()].copy_from_slice(&edited(&[(70_000, "stored")])[page]);
+        assert!(read(file) == want);
+        assert_eq!(file.find_stores().unwrap(), [BLOCK]);
+    });
+}
+
+#[test]
 fn store_in_a_hole_survives_a_merge() {
     with_mapped_file(|file| {
         file.punch(BLOCK, true).unwrap();
@@ -113,6 +127,7 @@ fn stores_from_before_a_crash_do_not_replace_remote_changes() {
     with_mapped_file(|file| {
         store(file, 70_000, b"stored");
         store(file, 200_000, b"stored");
+        file.lock().passthrough.pages = Default::default();
         file.resume_stores(&[]).unwrap();
         file.reset(2, SIZE).unwrap();
         file.merge(2, 0, &edited(&[(210_000, "remote")])).unwrap();
