@@ -79,6 +79,11 @@ impl HeldLocks {
         held.is_some_and(|held| held.iter().any(is_one))
     }
 
+    /// Whether the owner holds a lock on the inode that is shared only within this mount.
+    pub(crate) fn has_one_client_lock(&self, ino: Ino, owner: u64) -> bool {
+        self.all().held.get(&(ino, owner)).is_some_and(|held| held.iter().any(|h| h.one_client))
+    }
+
     /// Whether the owner holds a lock of that very kind in another mode.
     pub fn changes(&self, ino: Ino, lock: &RecordLock) -> bool {
         let all = self.all();

@@ -1,4 +1,4 @@
-//! Stores through a passthrough mapping while the file gets newer versions.
+//! Stores through a shared mapping while the file gets newer versions.
 
 use super::passthrough::{LENGTH, LIMIT, SOON, at, reader, write_at};
 use dfs_tests::mapping::{Mapping, Sharing};
@@ -96,5 +96,34 @@ fn regression_mapped_stores_that_keep_the_block_checksum_are_saved() {
         write_at(&a.at("f"), 300_100, b"same page");
         file.sync_all().unwrap();
         assert_eq!(read_at(&b, 300_000, RECORDS[1].len()), RECORDS[1]);
+    });
+}
+
+#[test]
+fn regression_unlocking_commits_mapped_stores() {
+    type Call = fn(&File) -> std::io::Result<()>;
+    let locks: [(&str, Call, Call); 3] = [
+        ("flock", File::lock, File::unlock),
+        ("fcntl", sys::wait_record_lock, sys::record_unlock),
+        ("downgrade", sys::wait_record_lock, |file| {
+            sys::try_record_lock(file, false).and_then(|()| sys::record_unlock(file))
+        }),
+    ];
+    world::run(LIMIT, move |w| {
+        let (_server, a, b) = w.two_mounts();
+        for (name, lock, unlock) in locks {
+            std::fs::write(a.at(name), [0; 4096]).unwrap();
+            let mut counters = [&a, &b].map(|mount| {
+                let file = sys::open(&mount.at(name), libc::O_RDWR).unwrap();
+                (Mapping::new(&file, 4096, Sharing::Shared, false).unwrap(), file)
+            });
+            for turn in 0..10_u8 {
+                let (counter, file) = &mut counters[usize::from(turn % 2)];
+                lock(file).unwrap();
+                assert_eq!(counter.get(0, 1), [turn], "{name}");
+                counter.put(0, &[turn + 1]);
+                unlock(file).unwrap();
+            }
+        }
     });
 }

@@ -7,6 +7,7 @@ use crate::content::remote::system;
 use crate::interrupt;
 use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::inode_state::Event;
+use dfs_core::range::Range;
 use dfs_core::{Code, Ino, Result};
 
 impl Content {
@@ -40,6 +41,17 @@ impl Content {
             interrupt::wait(file.wait_for_invalidations()).await?;
         }
         self.committer.collect_stores(&file).await
+    }
+
+    /// Makes the kernel write back the stores through mappings in `range`, before its lock is
+    /// released. That needs the pages to be dropped, so the rest of the file is left alone.
+    pub(crate) async fn write_back_pages(&self, ino: Ino, range: Range) {
+        let Some(file) = self.files.find(ino) else { return };
+        let range = range.intersect(Range::new(0, file.view().working.size()));
+        if !range.is_empty() && file.lock().read_writers > 0 {
+            self.page_cache.invalidate_range(&file, range);
+            file.wait_for_invalidations().await;
+        }
     }
 
     /// Signals that a record lock was released, so the writes under it are finished.

@@ -6,6 +6,7 @@
 //! one mount, so programs elsewhere find the database busy instead of losing rows.
 
 use super::{RecordLock, Vfs};
+use crate::locks::range_of;
 use dfs_core::access::Credentials;
 use dfs_core::lock::Kind;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -66,10 +67,15 @@ impl Vfs {
         unlock: bool,
         wait: bool,
     ) -> Result<()> {
+        let ends_exclusive = (unlock || !lock.exclusive) && self.client.locks.exclusive(ino, lock);
+        // No other mount reads a WAL index while it is in use here.
+        if ends_exclusive && !self.client.locks.has_one_client_lock(ino, lock.owner) {
+            self.content.write_back_pages(ino, range_of(lock)).await;
+        }
         if unlock {
             return self.unlock(creds, ino, lock).await;
         }
-        if !lock.exclusive && self.client.locks.exclusive(ino, lock) {
+        if ends_exclusive {
             self.release_fence(ino).await?;
         }
         if lock.kind == Kind::Flock && self.client.locks.changes(ino, lock) {

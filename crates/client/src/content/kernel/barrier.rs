@@ -17,6 +17,11 @@ use std::sync::Arc;
 impl PageCache {
     /// Invalidates the kernel's attributes and its pages from `off` on, in the background.
     pub(crate) fn invalidate(&self, file: &Arc<File>, off: u64) {
+        self.invalidate_range(file, Range::new(off, u64::MAX));
+    }
+
+    /// Like [`invalidate`](Self::invalidate), for the pages that overlap `range`.
+    pub(crate) fn invalidate_range(&self, file: &Arc<File>, range: Range) {
         file.lock().invalidations += 2;
         let done = || {
             let file = Arc::clone(file);
@@ -25,7 +30,7 @@ impl PageCache {
                 file.changed.notify_waiters();
             })
         };
-        self.client.kernel.forget_pages(file.ino, Range::new(off, u64::MAX), done());
+        self.client.kernel.forget_pages(file.ino, range, done());
         self.client.kernel.forget_attr(file.ino);
         self.client.kernel.forget_entries(Vec::new(), Vec::new(), done());
     }
