@@ -108,7 +108,8 @@ fn serve(
     let for_signals = shutdown.clone();
     signals::watch(own.clone(), move || for_signals.finish())
         .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
-    tracing::info!(source, mountpoint = %mountpoint.display(), place = ?location, "mounted");
+    tracing::info!(source, mountpoint = %mountpoint.display(), cache = %location.cache.display(),
+        cache_bytes = location.cache_bytes, "mounted");
     let control = ControlServer { vfs: shutdown.vfs.clone(), insight, mountpoint };
     let _listening = listen(control, endpoint);
     report_ready(reporter);
