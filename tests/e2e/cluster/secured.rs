@@ -10,6 +10,7 @@ use std::fs;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(240);
+const STORES: [&str; 3] = ["store0", "store1", "store2"];
 
 /// Invites a host or user and mounts with that identity.
 fn member(w: &World, names: &Server, name: &str, rights: &str) -> Mount {
@@ -75,7 +76,7 @@ fn with_standby(w: &World, engines: &Engines) -> (Server, Server, [Server; 3]) {
     shell::script(LIMIT, w.dir(), "cp -a first/security second/");
     let first = engines.name_server(w, "first").start();
     let second = engines.name_server(w, "second").stand_by();
-    let stores = ["store0", "store1", "store2"].map(|name| {
+    let stores = STORES.map(|name| {
         let line = administer(first.data(), &format!("invite {name} --store"));
         administer(&w.dir().join(name), &format!("join {line}"));
         engines.store(w, name)
@@ -83,14 +84,16 @@ fn with_standby(w: &World, engines: &Engines) -> (Server, Server, [Server; 3]) {
     (first, second, stores)
 }
 
-/// Waits until the standby has the leader's current record of a member. The record exists from the
-/// invitation on, but has a certificate only after the member has joined.
-fn until_copied(leader: &Server, standby: &Server, name: &str) {
-    let record = |server: &Server| fs::read(server.data().join("security/members").join(name));
-    let current = record(leader).unwrap();
-    wait::until_true(LIMIT, "the member's record to reach the standby", || {
-        record(standby).is_ok_and(|copy| copy == current)
-    });
+/// Waits until the standby has the leader's current record of every member. Records are copied one
+/// at a time. Each exists from the invitation on, but has a certificate only after the member has
+/// joined.
+fn until_copied(leader: &Server, standby: &Server) {
+    for name in STORES.into_iter().chain(["laptop"]) {
+        let record = |server: &Server| fs::read(server.data().join("security/members").join(name));
+        wait::until_true(LIMIT, "a member's record to reach the standby", || {
+            record(standby).is_ok_and(|copy| copy == record(leader).unwrap())
+        });
+    }
 }
 
 #[test]
@@ -100,10 +103,10 @@ fn standby_name_server_knows_the_members_that_the_leader_admitted() {
         let (first, second, _stores) = with_standby(w, &engines);
         let both = format!("{},{}", first.source(), second.source());
         let line = administer(first.data(), "invite laptop --root");
-        until_copied(&first, &second, "laptop");
+        until_copied(&first, &second);
         let a = w.mount_builder(&first, "a").source(both).option(format!("invite={line}")).start();
         write(&a, "first", 1);
-        until_copied(&first, &second, "laptop");
+        until_copied(&first, &second);
         first.kill();
         write(&a, "second", 2);
         check(&a, "first", 1);
@@ -118,7 +121,7 @@ fn member_that_the_standby_missed_is_refused_until_it_is_invited_again() {
         let (first, second, _stores) = with_standby(w, &engines);
         let both = format!("{},{}", first.source(), second.source());
         let line = administer(first.data(), "invite laptop --root");
-        until_copied(&first, &second, "laptop");
+        until_copied(&first, &second);
         second.kill();
         let builder = w.mount_builder(&first, "a").source(both);
         let mut a = builder.option(format!("invite={line}")).start();
