@@ -73,8 +73,9 @@ fn regression_mount_follows_a_database_that_is_rolled_back() {
 
         postgresql::load(&url, &dump);
         wait::until_true(LIMIT / 4, "the mount drops its cache", || !a.at("dir").exists());
-        assert!(fs::read(a.at("doc")).unwrap() == old);
+        // Unlike a lookup, a change waits until the mount has learned which leases it has lost.
         fs::create_dir(a.at("dir")).unwrap();
+        assert!(fs::read(a.at("doc")).unwrap() == old);
         write_durably(&a.at("dir/later"), &new);
         assert!(fs::metadata(a.at("dir")).unwrap().ino() > lost, "no inode number is used twice");
         a.unmount();

@@ -297,13 +297,14 @@ impl<'a> Stream<'a> {
                 timeout(REPLY_TIMEOUT, self.client.reclaim(part)).await.map_err(no_answer)?;
             lost.extend(reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()?.lost);
         }
+        // `ReclaimDone` can end the grace period, after which other clients may take these.
+        report(self.session, lost);
         self.session.state().reclaimed_epoch = leader_epoch;
         self.session.metrics.sent(Verb::ReclaimDone);
         let done = v1::ReclaimDoneReq { caller: Some(caller(self.session)), leader_epoch };
         let answer =
             timeout(REPLY_TIMEOUT, self.client.reclaim_done(done)).await.map_err(no_answer)?;
         answer.map_err(|s| status::to_error(&s))?.into_inner().into_result()?;
-        report(self.session, lost);
         Ok(())
     }
 

@@ -256,6 +256,24 @@ fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
 }
 
 #[test]
+fn regression_refused_claim_is_lost_before_the_reclaim_ends() {
+    run(async {
+        let fake = Fake::new();
+        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let lock = lock(9, 10, 19);
+        vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
+        fake.fate("reclaim_done", Fate::LoseAnswer);
+        fake.with(|s| {
+            s.refused_claims = vec![v1::Lost { ino: 5, what: Some(v1::lost::What::Locks(true)) }];
+            (s.leader_epoch, s.reclaim) = (2, true);
+            s.stream = None;
+        });
+        fake.until("the reclaim ends", |s| s.reclaims_done == 1).await;
+        assert!(!vfs.client().locks.any(Ino(5), &lock));
+    });
+}
+
+#[test]
 fn regression_missed_grace_period_loses_held_locks() {
     run(async {
         let fake = Fake::new();

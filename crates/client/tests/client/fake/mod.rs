@@ -87,6 +87,8 @@ pub struct State {
     pub forgets: Vec<v1::Forget>,
     pub holds: Vec<u64>,
     pub reclaims: Vec<v1::ReclaimReq>,
+    /// The claims that a reclaim refuses.
+    pub refused_claims: Vec<v1::Lost>,
     pub reclaims_done: usize,
     pub closed: usize,
     pub unacked: BTreeMap<u64, v1::FromServer>,
@@ -135,6 +137,7 @@ impl Fake {
             forgets: Vec::new(),
             holds: Vec::new(),
             reclaims: Vec::new(),
+            refused_claims: Vec::new(),
             reclaims_done: 0,
             closed: 0,
             unacked: BTreeMap::new(),

@@ -74,7 +74,8 @@ impl Session for Fake {
 
     async fn reclaim(&self, request: Request<ReclaimReq>) -> Result<Response<ReclaimRep>, Status> {
         self.with(|s| s.reclaims.push(request.into_inner()));
-        Ok(Response::new(ReclaimRep::default()))
+        let lost = self.with(|s| s.refused_claims.clone());
+        Ok(Response::new(ReclaimRep { lost, ..ReclaimRep::default() }))
     }
 
     async fn reclaim_done(
