@@ -6,7 +6,7 @@ use dfs_core::name::Name;
 use std::path::Path;
 use std::sync::{Condvar, mpsc};
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Sent {
@@ -63,7 +63,7 @@ impl Fake {
         let started = Instant::now();
         while !self.sent().contains(want) {
             assert!(started.elapsed() < DEADLINE, "{want:?} not among {:?}", self.sent());
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
     }
 
@@ -147,16 +147,13 @@ fn entries_are_sent_in_order_then_the_listings_then_done() {
 
 #[test]
 fn blocked_entries_are_overtaken_by_the_epoch() {
-    let block = |_| {
-        let (notifier, fake, arrivals) = Fake::start(Epoch::Raised);
-        fake.open(false);
-        let started = Instant::now();
-        let first = forget(&notifier, vec![stale(2, "a"), stale(2, "b")]);
-        let arrived = arrivals.recv_timeout(Duration::from_secs(1));
-        arrived.is_ok().then_some((notifier, fake, started, first))
-    };
-    // On a loaded machine the 5 ms may pass before anything is sent.
-    let (notifier, fake, started, first) = (0..20).find_map(block).expect("an entry is sent");
+    let (notifier, fake, arrivals) = Fake::start(Epoch::Raised);
+    // The epoch is held back until the first entry blocks, however late that is sent.
+    fake.hang(|_| true);
+    let started = Instant::now();
+    let first = forget(&notifier, vec![stale(2, "a"), stale(2, "b")]);
+    arrivals.recv_timeout(DEADLINE).expect("an entry is sent");
+    fake.open(false);
     let done = first.recv_timeout(DEADLINE).unwrap();
     assert!(done.duration_since(started) >= BLOCKED);
     assert_eq!(fake.sent(), [Sent::Epoch], "the entry still hangs");

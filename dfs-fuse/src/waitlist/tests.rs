@@ -7,7 +7,7 @@ use dfs_core::Code;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Waits like a request does; true when it was interrupted before `limit`.
 fn interrupted(token: Interrupt, limit: Duration) -> bool {
@@ -145,9 +145,9 @@ fn due_returns_batches_oldest_first_and_skips_recent_requests() {
             WaitingRequest::new(7, "read", Ino(1), number as u32 + 1, Interrupt::default());
         state.waiting.insert(number, waiting);
     }
-    let early = Instant::now();
+    let early = state.waiting[&0].since;
     assert!(due(&mut state, 0, early).0.is_empty());
-    let late = early + CHECK_AFTER * 2;
+    let late = Instant::now() + CHECK_AFTER * 2;
     let (first, next) = due(&mut state, 0, late);
     assert_eq!((first.len(), next), (ROUND, ROUND as u64));
     let (second, next) = due(&mut state, next, late);

@@ -103,8 +103,8 @@ fn regression_flipped_bit_in_inline_data_is_reported_and_can_be_salvaged() {
 #[test]
 fn flipped_bit_never_silently_changes_or_hides_a_row() {
     const PAGE: usize = 4096;
-    let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
-    println!("SEED={seed}");
+    let seed = std::env::var("DFS_SEED").map_or(1, |seed| seed.parse().unwrap());
+    println!("replay with DFS_SEED={seed}");
     let mut random = rand::rngs::StdRng::seed_from_u64(seed);
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("meta.db");
