@@ -1,11 +1,13 @@
 //! Timed locks: a client locks a file with one call and stores it with another.
 
+use crate::harness::clock::StoppedClock;
 use crate::harness::program::{Program, at, header, pieces, rest, root};
 use crate::harness::{Client, Running, run};
 use dfs_core::Code;
 use dfs_proto::call::Reply;
 use dfs_proto::v1::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// A fetch request that also locks the file for writing.
 fn to_write(path: &str) -> FetchReq {
@@ -72,17 +74,19 @@ fn locked_file_excludes_other_writers_until_it_is_unlocked() {
 fn lock_of_a_disconnected_client_expires_after_its_term() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let server = Running::start(dir.path()).await;
+        let clock = StoppedClock::new();
+        let server = Running::start_at(dir.path(), clock.clone(), |settings| settings).await;
         let (mut a, mut b) = (Program::new(&server).await, Program::new(&server).await);
         a.put("f", b"old").await;
-        let began = Instant::now();
         let request = FetchReq { term_ms: 400, ..to_write("f") };
         let (_, lock) = fetch(&mut a, request).await.unwrap();
         assert_eq!(lock.term_ms, 400);
         drop(a);
-        b.put("f", b"new").await;
-        let waited = began.elapsed();
-        assert!((400..5000).contains(&waited.as_millis()), "{waited:?}");
+        clock.advance(Duration::from_millis(399));
+        let mut put = Box::pin(b.put("f", b"new"));
+        assert!(timeout(Duration::from_secs(1), &mut put).await.is_err(), "the lock is valid");
+        clock.advance(Duration::from_millis(2));
+        put.await;
         let late = store(&mut b, "f", &lock.token, b"late").await.unwrap_err();
         assert_eq!(late.code, Code::Fenced, "{late}");
         assert_eq!(b.get("f", None).await.unwrap(), b"new");
@@ -93,7 +97,7 @@ fn lock_of_a_disconnected_client_expires_after_its_term() {
 fn waiter_that_cancels_gets_no_lock() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let server = Running::start(dir.path()).await;
+        let server = Running::start_without_expiry(dir.path()).await;
         let (mut a, mut b) = (Program::new(&server).await, Program::new(&server).await);
         a.put("f", b"old").await;
         let (_, lock) = fetch(&mut a, to_write("f")).await.unwrap();
@@ -105,9 +109,7 @@ fn waiter_that_cancels_gets_no_lock() {
         waiting.abort();
         while waiters(&mut a).await != 0 {}
         unlock(&mut a, root(), &lock.token).await.unwrap();
-        let began = Instant::now();
         a.put("f", b"new").await;
-        assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     });
 }
 
@@ -115,7 +117,7 @@ fn waiter_that_cancels_gets_no_lock() {
 fn lock_is_bound_to_one_user_one_file_and_one_server_start() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let server = Running::start(dir.path()).await;
+        let server = Running::start_without_expiry(dir.path()).await;
         let mut a = Program::new(&server).await;
         a.put("f", b"old").await;
         a.put("g", b"old").await;
@@ -136,13 +138,11 @@ fn lock_is_bound_to_one_user_one_file_and_one_server_start() {
             1
         );
         server.kill().await;
-        let mut a = Program::new(&Running::start(dir.path()).await).await;
+        let mut a = Program::new(&Running::start_without_expiry(dir.path()).await).await;
         let gone = store(&mut a, "f", &lock.token, b"x").await.unwrap_err();
         assert_eq!(gone.code, Code::Fenced);
         assert!(gone.to_string().contains("server restart"), "{gone}");
-        let began = Instant::now();
         a.put("f", b"new").await;
-        assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
         assert_eq!(a.get("g", None).await.unwrap(), b"old");
     });
 }

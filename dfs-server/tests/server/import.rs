@@ -2,9 +2,10 @@
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::program::{Program, root};
-use crate::harness::{Client, DEADLINE, Running, run};
+use crate::harness::{Client, Running, WORK_LIMIT, run};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::*;
+use rustix::fs::{XattrFlags, setxattr};
 use std::collections::BTreeMap;
 use std::fs::{self, File, FileTimes, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
@@ -27,6 +28,13 @@ fn refusal(data: &Path, args: &[&str]) -> String {
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
+}
+
+/// Gives a file to another user. Without root, the file keeps its owner, who is not root either.
+fn change_owner(path: &Path) {
+    if nix::unistd::geteuid().is_root() {
+        chown(path, Some(1000), Some(1001)).unwrap();
+    }
 }
 
 /// All entries, by path.
@@ -60,17 +68,18 @@ fn directory_is_imported_unchanged() {
             [("d/small", &b"x"[..], 0o4750), ("d/large", &large, 0o600), ("none", b"", 0o444)]
         {
             fs::write(source.join(name), bytes).unwrap();
-            chown(source.join(name), Some(1000), Some(1001)).unwrap();
+            if name == "none" {
+                setxattr(source.join(name), "user.colour", b"red", XattrFlags::empty()).unwrap();
+            }
+            change_owner(&source.join(name));
             fs::set_permissions(source.join(name), Permissions::from_mode(mode)).unwrap();
             File::open(source.join(name)).unwrap().set_times(times).unwrap();
         }
         fs::hard_link(source.join("d/small"), source.join("again")).unwrap();
         symlink("d/small", source.join("link")).unwrap();
         nix::unistd::mkfifo(&source.join("pipe"), nix::sys::stat::Mode::S_IRUSR).unwrap();
-        let set = ["-n", "user.colour", "-v", "red"];
-        let set = Command::new("setfattr").args(set).arg(source.join("none")).status();
         for (name, mode) in [("d/empty", 0o1777), ("d", 0o750), ("", 0o711)] {
-            chown(source.join(name), Some(1000), Some(1001)).unwrap();
+            change_owner(&source.join(name));
             fs::set_permissions(source.join(name), Permissions::from_mode(mode)).unwrap();
             File::open(source.join(name)).unwrap().set_times(times).unwrap();
         }
@@ -95,13 +104,11 @@ fn directory_is_imported_unchanged() {
         assert_eq!(found["link"].link_target[..], b"d/small"[..]);
         assert_eq!(a.get("d/small", None).await.unwrap(), b"x");
         assert!(a.get("d/large", None).await.unwrap() == large);
-        if set.is_ok_and(|set| set.success()) {
-            let mut mount = Client::connect(&running, 1).await;
-            let ask = GetXattrsReq { ino: found["none"].ino, ..GetXattrsReq::default() };
-            let ask = mount.ask(ask);
-            let xattrs = mount.meta.get_xattrs(ask).await.unwrap().into_inner();
-            assert_eq!(xattrs.into_result().unwrap().xattrs[0].value[..], b"red"[..]);
-        }
+        let mut mount = Client::connect(&running, 1).await;
+        let ask = GetXattrsReq { ino: found["none"].ino, ..GetXattrsReq::default() };
+        let ask = mount.ask(ask);
+        let xattrs = mount.meta.get_xattrs(ask).await.unwrap().into_inner();
+        assert_eq!(xattrs.into_result().unwrap().xattrs[0].value[..], b"red"[..]);
     });
 }
 
@@ -130,7 +137,7 @@ fn killed_import_resumes_and_runs_only_once() {
                 {
                     break;
                 }
-                assert!(began.elapsed() < DEADLINE, "the import makes no progress");
+                assert!(began.elapsed() < WORK_LIMIT, "the import makes no progress");
                 // Poll, because an importing server does not listen yet.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

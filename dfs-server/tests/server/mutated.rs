@@ -1,16 +1,16 @@
 //! Fuzzing: valid messages with mutated bytes and appended fields, for every call and the control
 //! stream. Nothing panics, and a well-behaved client is still served.
 //!
-//! Replay a failure with `SEED=N cargo test --workspace --test server -- mutated::`. `ROUNDS=N`
-//! sets the length of the run.
+//! Replay a failure with `DFS_SEED=N cargo test --workspace --test server -- mutated::`.
+//! `ROUNDS=N` sets the length of the run.
 
 use crate::harness::calls::{Call, mutated};
-use crate::harness::{Client, Running, run};
+use crate::harness::{Client, Running, run, seed};
 use dfs_core::Code;
 use dfs_proto::v1::from_client::Kind as Word;
 use dfs_proto::v1::*;
-use rand::rngs::{StdRng, SysRng};
-use rand::{RngExt, SeedableRng, TryRng};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use std::panic;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -172,9 +172,7 @@ fn mutated_messages_never_stop_the_server() {
         eprintln!("{info}");
         PANICS.lock().unwrap().push(info.to_string());
     }));
-    let seed = number("SEED").unwrap_or_else(|| SysRng.try_next_u64().unwrap());
-    println!("SEED={seed} cargo test --workspace --test server -- mutated::");
-    let mut rng = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed());
     run(async {
         let dir = tempfile::tempdir().unwrap();
         let mut duel = Duel::new(dir.path()).await;

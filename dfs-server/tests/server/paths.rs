@@ -6,7 +6,6 @@ use dfs_core::Code;
 use dfs_proto::call::Reply;
 use dfs_proto::v1::*;
 use dfs_server::nameserver::{RootDir, Settings};
-use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -142,7 +141,7 @@ fn store_and_delete_wait_for_the_lease_holder() {
 fn store_holds_the_lease_until_its_stream_ends_or_breaks() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let server = Running::start(dir.path()).await;
+        let server = Running::start_without_expiry(dir.path()).await;
         let (mut a, mut b) = (Program::new(&server).await, Program::new(&server).await);
         a.put("f", b"old").await;
         let (tx, rx) = mpsc::channel(1);
@@ -159,11 +158,9 @@ fn store_holds_the_lease_until_its_stream_ends_or_breaks() {
             b.admin.sessions(SessionsReq::default()).await.unwrap().into_inner().sessions;
         let holder = sessions.iter().find(|session| session.sid == holders[0].sid).unwrap();
         assert_eq!(holder.description, "test", "the holder is listed");
-        let began = Instant::now();
         storing.abort();
         drop(tx);
         b.put("f", b"new").await;
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
         assert_eq!(b.get("f", None).await.unwrap(), b"new");
         let left = b.admin.sessions(SessionsReq::default()).await.unwrap().into_inner().sessions;
         assert!(left.is_empty(), "{left:?}");
@@ -175,7 +172,7 @@ fn store_holds_the_lease_until_its_stream_ends_or_breaks() {
 fn restarted_server_does_not_wait_for_programs() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let server = Running::start(dir.path()).await;
+        let server = Running::start_without_expiry(dir.path()).await;
         let mut a = Program::new(&server).await;
         a.put("f", b"old").await;
         let (tx, rx) = mpsc::channel(1);
@@ -185,10 +182,8 @@ fn restarted_server_does_not_wait_for_programs() {
         let storing = tokio::spawn(async move { a.paths.store(ReceiverStream::new(rx)).await });
         while b.admin.grants(GrantsReq::default()).await.unwrap().into_inner().grants.is_empty() {}
         server.kill().await;
-        let began = Instant::now();
-        let mut a = Program::new(&Running::start(dir.path()).await).await;
+        let mut a = Program::new(&Running::start_without_expiry(dir.path()).await).await;
         a.put("f", b"new").await;
-        assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
         storing.abort();
     });
 }

@@ -1,12 +1,12 @@
 //! `WatchTable`: the state that a watcher receives matches the tree.
 
 use crate::harness::program::{Program, at, header, pieces, root};
-use crate::harness::{DEADLINE, Running, run};
+use crate::harness::{DEADLINE, Running, run, seed};
 use dfs_core::Code;
 use dfs_proto::call::Reply;
 use dfs_proto::v1::*;
-use rand::rngs::{StdRng, SysRng};
-use rand::{RngExt, SeedableRng, TryRng};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -149,10 +149,7 @@ fn flat_watch_covers_only_one_directory() {
 #[test]
 fn table_agrees_with_a_listing_after_random_changes() {
     run(async {
-        let given = std::env::var("SEED").ok().map(|seed| seed.parse().expect("a number"));
-        let seed = given.unwrap_or_else(|| SysRng.try_next_u64().unwrap());
-        println!("SEED={seed} cargo test --workspace --test server -- watch::");
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = StdRng::seed_from_u64(seed());
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
         let (mut a, mut b) = (Program::new(&server).await, Program::new(&server).await);

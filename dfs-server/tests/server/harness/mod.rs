@@ -1,6 +1,7 @@
 //! The test harness: an in-process server on a real socket, and a minimal protocol client.
 
 pub mod calls;
+pub mod clock;
 pub mod process;
 pub mod program;
 pub mod site;
@@ -31,6 +32,8 @@ use tonic::transport::Channel;
 
 /// Timeout for every wait.
 pub const DEADLINE: Duration = Duration::from_secs(20);
+/// Timeout for a whole test or a server start, which a busy machine slows down many times over.
+pub const WORK_LIMIT: Duration = Duration::from_secs(240);
 
 /// A running server.
 pub struct Running {
@@ -54,6 +57,11 @@ impl Running {
     /// Like [`Running::start`], with modified settings.
     pub async fn start_with(dir: &Path, change: impl FnOnce(Settings) -> Settings) -> Running {
         Running::start_at(dir, Arc::new(SystemClock), change).await
+    }
+
+    /// Like [`Running::start`], with a clock on which nothing expires.
+    pub async fn start_without_expiry(dir: &Path) -> Running {
+        Running::start_at(dir, clock::StoppedClock::new(), |settings| settings).await
     }
 
     /// Like [`Running::start_with`], with its own clock.
@@ -334,9 +342,16 @@ impl Control {
     }
 }
 
+/// The seed of a random test: `DFS_SEED`, or else a fixed one.
+pub fn seed() -> u64 {
+    let seed = std::env::var("DFS_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    println!("replay with DFS_SEED={seed}");
+    seed
+}
+
 /// Runs a test on its own runtime, with a deadline.
 pub fn run<F: Future>(test: F) -> F::Output {
-    run_within(DEADLINE * 3, test)
+    run_within(WORK_LIMIT, test)
 }
 
 /// Like [`run`], with another deadline.

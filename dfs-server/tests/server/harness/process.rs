@@ -1,6 +1,6 @@
 //! The server as a separate process.
 
-use super::{DEADLINE, Running};
+use super::{Running, WORK_LIMIT};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -87,7 +87,7 @@ impl Process {
 
 /// A connection to a server that has just been started.
 pub async fn until_it_listens(server: &Running) -> Channel {
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + WORK_LIMIT;
     loop {
         match Channel::from_shared(server.url.clone()).unwrap().connect().await {
             Ok(channel) => return channel,

@@ -9,9 +9,9 @@ use dfs_core::{Code, Ino};
 use dfs_proto::v1::CollectReq;
 use dfs_server::paths::RestoreSource;
 use dfs_server::storage::metadata::records::{self, Scan, Totals};
-use rand::rngs::{StdRng, SysRng};
+use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{RngExt, SeedableRng, TryRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 const STEPS: usize = 600;
@@ -220,10 +220,7 @@ impl Model {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_trees_equal_full_copies_and_usage_equals_a_recount() {
-    let given = std::env::var("SEED").ok().map(|seed| seed.parse().expect("a number"));
-    let seed = given.unwrap_or_else(|| SysRng.try_next_u64().unwrap());
-    println!("SEED={seed} cargo test --workspace --test server -- history::model");
-    let (site, random) = (Site::new().await, StdRng::seed_from_u64(seed));
+    let (site, random) = (Site::new().await, StdRng::seed_from_u64(crate::harness::seed()));
     let (snapshots, states) = Default::default();
     let mut model = Model { site, random, snapshots, states, is_automatic: true };
     for step in 0..STEPS {

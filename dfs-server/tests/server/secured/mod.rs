@@ -219,9 +219,9 @@ fn page_opens_with_the_token_only() {
 
 /// The response head and body from curl(1); `None` if it does not trust the server.
 fn curl(site: &Site, url: &str, args: &[&str]) -> Option<String> {
-    let mut curl = std::process::Command::new("curl");
+    let mut curl = std::process::Command::new(dfs_fixtures::require_program("curl"));
     curl.args(["--silent", "--include", "--max-time", "60"]).args(args).arg(url);
-    let said = curl.output().expect("curl is installed");
+    let said = curl.output().expect("curl starts");
     match said.status.code() {
         Some(0) => Some(String::from_utf8_lossy(&said.stdout).into_owned()),
         // CURLE_PEER_FAILED_VERIFICATION

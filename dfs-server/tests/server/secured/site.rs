@@ -243,7 +243,8 @@ async fn until_it_listens(address: &str) {
     let started = Instant::now();
     while TcpStream::connect(address).await.is_err() {
         assert!(started.elapsed() < DEADLINE, "the server listens");
-        tokio::task::yield_now().await;
+        // Poll, because there is no notification when a port opens.
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
 }
 

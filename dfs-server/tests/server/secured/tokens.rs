@@ -97,10 +97,10 @@ fn certificate_for_https_passes_strict_verification() {
         let site = Site::start_with_page("[::ffff:127.0.0.1]:0").await;
         let link = site.link();
         let (_, port) = link.split_once("/?token=").unwrap().0.rsplit_once(':').unwrap();
-        let mut openssl = std::process::Command::new("openssl");
+        let mut openssl = std::process::Command::new(dfs_fixtures::require_program("openssl"));
         openssl.args(["s_client", "-x509_strict", "-verify_return_error", "-connect"]);
         openssl.arg(format!("127.0.0.1:{port}")).arg("-CAfile").arg(site.authority());
-        let output = openssl.output().expect("openssl is installed");
+        let output = openssl.output().expect("openssl starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     });
 }
