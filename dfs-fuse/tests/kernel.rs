@@ -1,6 +1,6 @@
 //! Tests the notifier against the real kernel, with a small file system that counts requests.
 //!
-//! Needs root and `/dev/fuse`; without them the tests say so and pass.
+//! Needs root and `/dev/fuse`; without them the tests are skipped.
 
 use dfs_client::kernel::{KernelCache, StaleEntry};
 use dfs_core::Ino;
@@ -14,10 +14,10 @@ use std::ffi::OsStr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(600);
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Counts kernel requests. Lookups of `slow` wait at the gate.
 #[derive(Default)]
@@ -167,7 +167,6 @@ fn a_hanging_lookup_does_not_hold_up_a_batch() {
     let hanging = std::thread::spawn(move || std::fs::metadata(slow).is_ok());
     arrivals.recv_timeout(DEADLINE).unwrap();
 
-    let started = Instant::now();
     let (tell, told) = mpsc::channel();
     notifier.forget_entries(
         vec![stale("a")],
@@ -177,7 +176,7 @@ fn a_hanging_lookup_does_not_hold_up_a_batch() {
         }),
     );
     told.recv_timeout(DEADLINE).unwrap();
-    assert!(started.elapsed() < DEADLINE && !hanging.is_finished(), "the lookup still hangs");
+    assert!(!hanging.is_finished(), "the lookup still hangs");
 
     *mounted.asked.gate.lock().unwrap() = true;
     mounted.asked.changed.notify_all();

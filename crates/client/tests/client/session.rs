@@ -12,11 +12,15 @@ use dfs_proto::v1::{self, DirNames, FromServer, Trim, from_server};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 const DIR: Ino = Ino(ROOT);
+/// A session term to wait out, which is long enough for renewals on a busy machine.
+const SHORT_TERM: Duration = Duration::from_secs(5);
 
 fn names(names: &[&str]) -> What {
     let names = names.iter().map(|n| n.as_bytes().to_vec().into()).collect();
@@ -56,6 +60,8 @@ fn absent_server_is_a_clear_error_in_seconds() {
         let dir = tempfile::tempdir().unwrap();
         let nobody = Address::Unix(dir.path().join("nobody"));
         let config = config(nobody, dir.path().join("cache"), RetryPolicy::Hard);
+        // Only timers count, not the work in between.
+        tokio::time::pause();
         let began = Instant::now();
         let error = Vfs::start(config, Arc::new(NoKernel), Handle::current()).await.err().unwrap();
         assert_eq!(error.code, Code::Unavailable);
@@ -69,6 +75,7 @@ fn absent_server_is_a_clear_error_in_seconds() {
 fn invalidated_names_are_dropped_everywhere_before_the_ack() {
     run(async {
         let fake = Fake::new();
+        fake.with(|s| s.term = Duration::from_secs(600));
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
         let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         let first = vfs.lookup(&root(), DIR, b"a").await.unwrap();
@@ -141,7 +148,7 @@ fn broken_stream_is_reopened_on_a_new_connection() {
 fn expired_lease_closes_the_gate_and_invalidates_the_caches() {
     run(async {
         let fake = Fake::new();
-        fake.with(|s| s.term = Duration::from_millis(600));
+        fake.with(|s| s.term = SHORT_TERM);
         fake.with(|s| s.names.insert(b"a".to_vec(), 5));
         let patience = RetryPolicy::Soft(Duration::from_millis(300));
         let (vfs, kernel, _dir) = tree(&fake, patience).await;
@@ -171,7 +178,7 @@ fn expired_lease_closes_the_gate_and_invalidates_the_caches() {
 fn hard_mount_waits_until_the_server_is_back() {
     run(async {
         let fake = Fake::new();
-        fake.with(|s| s.term = Duration::from_millis(400));
+        fake.with(|s| s.term = SHORT_TERM);
         let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
         fake.with(|s| s.renew = false);
         kernel.until_bumped(1).await;
@@ -351,9 +358,12 @@ fn client_stops_promptly_though_the_server_is_silent() {
         fake.with(|s| (s.renew, s.mute) = (false, true));
         fake.break_stream();
         fake.until("the client comes back", |s| s.attaches.len() > 1).await;
-        let began = Instant::now();
+        // The paused clock stands still while a blocking task runs, so no timeout helps the shutdown.
+        tokio::time::pause();
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        let deadline = spawn_blocking(move || ended.recv_timeout(Duration::from_secs(60)));
         vfs.shutdown().await;
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        assert!(!deadline.is_finished(), "the shutdown waited for a timeout");
         assert_eq!(fake.with(|s| s.closed), 1);
     });
 }

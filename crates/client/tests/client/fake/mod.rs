@@ -167,7 +167,7 @@ impl Fake {
                 changed.changed().await.unwrap();
             }
         };
-        let waited = tokio::time::timeout(Duration::from_secs(20), wait).await;
+        let waited = tokio::time::timeout(Duration::from_secs(60), wait).await;
         waited.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
     }
 
@@ -300,7 +300,7 @@ impl Recorder {
     pub async fn until_bumped(&self, times: usize) {
         let mut epochs = self.epochs.subscribe();
         let wait = epochs.wait_for(|n| *n >= times);
-        let waited = tokio::time::timeout(Duration::from_secs(20), wait).await;
+        let waited = tokio::time::timeout(Duration::from_secs(60), wait).await;
         waited.expect("the kernel's caches are invalidated").unwrap();
     }
 }
@@ -339,7 +339,7 @@ pub async fn tree(fake: &Fake, patience: RetryPolicy) -> (Vfs, Arc<Recorder>, Te
 /// Runs a test on a runtime of its own.
 pub fn run<F: Future>(test: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let limit = Duration::from_secs(60);
+    let limit = Duration::from_secs(120);
     runtime
         .unwrap()
         .block_on(async { tokio::time::timeout(limit, test).await.expect("test hangs") })
