@@ -253,6 +253,7 @@ fn health_of_a_single_server_names_files_with_lost_data() {
 
 #[test]
 fn salvage_that_finds_no_inode_fails_and_changes_nothing() {
+    dfs_fixtures::require_program("sqlite3");
     let mut world = World::new();
     world.put_large("/file", b'a');
     assert_eq!(run(&mut world.shell(&format!("kill {}", world.server.id()))).code, 0);

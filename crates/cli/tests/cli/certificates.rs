@@ -76,6 +76,7 @@ fn certificate_of_an_external_ca_authenticates_its_subject() {
 
 /// Runs a shell script in a directory. `certify NAME SUBJECT KEY OPTIONS...` writes `NAME.crt`.
 fn openssl(folder: &Path, script: &str) {
+    dfs_fixtures::require_program("openssl");
     let certify = r#"certify() {
         name=$1 subject=$2 key=$3; shift 3
         openssl req -x509 -config /dev/null -subj "$subject" -key "$key" -out "$name.crt" "$@"

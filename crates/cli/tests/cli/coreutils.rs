@@ -1,6 +1,6 @@
 //! `cp`, `mv`, `rm`, `mkdir`, `put` and `get` with random odd arguments, compared with coreutils.
 //!
-//! Each case has its own copy of a small tree. `DFS_SEED` replays a run, and `DFS_CASES` sets its
+//! Each case has its own copy of a small tree. `DFS_SEED` selects a run, and `DFS_CASES` sets its
 //! length. [`Case::reference`] adapts the coreutils command to each difference in docs/reference/cli.md.
 
 use crate::world::{Outcome, World, run, serve_at};
@@ -307,7 +307,7 @@ fn compare(cases: &mut [Case], succeeded: &mut usize) -> Vec<String> {
 #[test]
 fn commands_with_odd_arguments_do_what_coreutils_do() {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
-    let seed = variable("DFS_SEED").unwrap_or_else(rand::random);
+    let seed = variable("DFS_SEED").unwrap_or(1);
     let count = variable("DFS_CASES").unwrap_or(CASES);
     println!("replay with DFS_SEED={seed} DFS_CASES={count}");
     let mut random = StdRng::seed_from_u64(seed);

@@ -1,5 +1,6 @@
 //! Files: copied, listed, renamed and removed.
 
+use crate::link::{Link, MB, random};
 use crate::world::{World, end_of, run, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -161,48 +162,42 @@ fn cp_copies_files_and_trees_on_the_server() {
     assert_eq!(std::fs::read(world.folder.join("copy/f")).unwrap(), [7; 5_000_000]);
 }
 
-/// Whenever the copy is interrupted, no reader sees a mix of old and new data.
+/// If the copy is interrupted, no reader sees a mix of old and new data.
 #[test]
 fn file_whose_copy_is_interrupted_is_the_old_or_the_new_one() {
     let world = World::new();
     file(&world.folder.join("old/f"), b"old", 0o644);
-    file(&world.folder.join("new/f"), &vec![7; 96 << 20], 0o644);
-    let start = || {
-        world.ok("put old/f /");
-        world.dfs("put new/f /").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
-    };
-    let mut put = start();
-    until("the lease of the copy", || {
-        // The copy may begin and end between two listings.
-        if let Some(status) = put.try_wait().unwrap() {
-            assert!(status.success(), "{status}");
-            put = start();
-        }
-        world.ok("leases").contains("dfs put")
-    });
+    file(&world.folder.join("new/f"), &random(24 * MB, 1), 0o644);
+    world.ok("put old/f /");
+    let link = Link::to(&world);
+    link.stall_after(9 * MB);
+    let put = world.dfs(&format!("put new/f / {}", link.option)).spawn().unwrap();
+    link.until_stalled();
+    until("the lease of the copy", || world.ok("leases").contains("dfs put"));
     kill(Pid::from_raw(put.id() as i32), Signal::SIGINT).unwrap();
-    end_of(put);
-    let size = world.ok("cat f").len();
-    assert!(size == 3 || size == 96 << 20, "{size} bytes");
+    assert_ne!(end_of(put).code, 0);
+    link.stall_after(u64::MAX);
+    until("the lease is released", || !world.ok("leases").contains("dfs put"));
+    assert_eq!(world.ok("cat f"), "old");
 }
 
 #[test]
 fn get_that_is_interrupted_leaves_nothing_behind() {
     let world = World::new();
-    file(&world.folder.join("f"), &vec![7; 96 << 20], 0o644);
+    file(&world.folder.join("f"), &random(8 * MB, 1), 0o644);
     world.ok("put f /");
     let copy = world.folder.join("copy");
     std::fs::create_dir(&copy).unwrap();
-    let mut get = world.dfs("get f copy");
+    let link = Link::to(&world);
+    link.stall_after(MB / 2);
+    let mut get = world.dfs(&format!("get f copy {}", link.option));
     let get = get.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let names = || copy.read_dir().unwrap().map(|e| e.unwrap().file_name()).collect::<Vec<_>>();
     until("the copy begins", || !names().is_empty());
     kill(Pid::from_raw(get.id() as i32), Signal::SIGINT).unwrap();
     let said = end_of(get);
-    match said.code {
-        130 => assert_eq!(names(), [""; 0]),
-        _ => assert_eq!(names(), ["f"], "{said:?}"),
-    }
+    assert_eq!(said.code, 130, "{said:?}");
+    assert_eq!(names(), [""; 0]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The monitoring commands.
 
+use crate::link::{Link, MB, before_each_request, random};
 use crate::world::{World, end_of, run, serve, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -39,20 +40,19 @@ fn health_of_a_new_server_is_good() {
 fn leases_show_the_path_and_the_writer() {
     let world = World::new();
     world.ok("mkdir d");
-    std::fs::write(world.folder.join("f"), vec![7; 20 << 20]).unwrap();
+    std::fs::write(world.folder.join("f"), "old").unwrap();
     world.ok("put f /d/f");
-    std::thread::scope(|scope| {
-        let mut writing = None;
-        until("the lease is shown", || {
-            // The upload may finish before the lease is listed.
-            if writing.as_ref().is_none_or(std::thread::ScopedJoinHandle::is_finished) {
-                let again = "touch f; \"$0\" put f /d/f";
-                writing = Some(scope.spawn(|| run(&mut world.shell(again))));
-            }
-            let leases = world.ok("leases");
-            leases.lines().any(|line| line.contains("dfs put") && line.ends_with("/d/f"))
-        });
+    std::fs::write(world.folder.join("f"), random(3 * MB, 1)).unwrap();
+    let link = Link::to(&world);
+    link.stall_after(MB);
+    let put = world.dfs(&format!("put f /d/f {}", link.option)).spawn().unwrap();
+    link.until_stalled();
+    until("the lease is shown", || {
+        let leases = world.ok("leases");
+        leases.lines().any(|line| line.contains("dfs put") && line.ends_with("/d/f"))
     });
+    link.stall_after(u64::MAX);
+    assert_eq!(end_of(put).code, 0);
 }
 
 /// The output so far of a running command.
@@ -131,20 +131,15 @@ fn watch_of_a_file_prints_json_and_ends_on_a_closed_pipe() {
 #[test]
 fn top_shows_write_throughput_per_client() {
     let world = World::new();
-    std::fs::write(world.folder.join("f"), vec![7; 3_000_000]).unwrap();
-    // A sample covers one second, which an upload can spend waiting for the disk.
-    until("a sample covers a write", || {
-        let top = std::thread::scope(|scope| {
-            let top = scope.spawn(|| world.ok("top --json"));
-            while !top.is_finished() {
-                run(&mut world.shell("touch f; \"$0\" put f f"));
-            }
-            top.join().unwrap()
-        });
-        let top: serde_json::Value = serde_json::from_str(&top).unwrap();
-        let put = |c: &&serde_json::Value| c["client"].as_str().unwrap().starts_with("dfs put");
-        let written = top.as_array().unwrap().iter().filter(put);
-        written.map(|client| client["written_bytes_per_second"].as_u64().unwrap()).sum::<u64>() > 0
-    });
+    std::fs::write(world.folder.join("f"), vec![7; 300_000]).unwrap();
+    // A sample is the difference between two requests, so it covers one of these uploads.
+    let mut upload = world.shell("\"$0\" put f /$$");
+    let option = before_each_request(&world, move || assert_eq!(run(&mut upload).code, 0));
+    let top: serde_json::Value =
+        serde_json::from_str(&world.ok(&format!("top --json {option}"))).unwrap();
+    let put = |c: &&serde_json::Value| c["client"].as_str().unwrap().starts_with("dfs put");
+    let written = top.as_array().unwrap().iter().filter(put);
+    let written = written.map(|client| client["written_bytes_per_second"].as_u64().unwrap());
+    assert!(written.sum::<u64>() > 0, "{top}");
     assert!(world.ok("top --once").ends_with("total\n"));
 }

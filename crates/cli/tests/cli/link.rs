@@ -1,10 +1,10 @@
 //! A poor network link in front of a server, which counts the bytes that it carries.
 
-use crate::world::World;
+use crate::world::{World, until};
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -32,6 +32,8 @@ struct State {
     per_connection: AtomicU64,
     /// The counted bytes after which the link is down.
     total: AtomicU64,
+    /// The counted bytes after which the link stalls, without dropping its connections.
+    stall_after: AtomicU64,
 }
 
 impl Link {
@@ -41,6 +43,7 @@ impl Link {
         let option = format!("--server {}", listener.local_addr().unwrap());
         let link = Link { option, state: Arc::default() };
         link.limit(u64::MAX, u64::MAX);
+        link.stall_after(u64::MAX);
         let state = link.state.clone();
         std::thread::spawn(move || {
             for near in listener.incoming().flatten() {
@@ -70,6 +73,16 @@ impl Link {
         self.state.total.store(total, SeqCst);
     }
 
+    /// Stops forwarding after `total` counted bytes, until this is called with a higher limit.
+    pub fn stall_after(&self, total: u64) {
+        self.state.stall_after.store(total, SeqCst);
+    }
+
+    /// Waits until the limit of [`Link::stall_after`] is reached.
+    pub fn until_stalled(&self) {
+        until("the link stalls", || self.state.is_stalled());
+    }
+
     /// The bytes to the server and from it since the last call.
     pub fn take(&self) -> [u64; 2] {
         self.state.carried.each_ref().map(|bytes| bytes.swap(0, SeqCst))
@@ -83,17 +96,59 @@ impl Link {
     }
 }
 
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.stall_after(u64::MAX);
+    }
+}
+
 impl State {
+    fn counted(&self) -> u64 {
+        self.carried.iter().map(|bytes| bytes.load(SeqCst)).sum()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.counted() >= self.stall_after.load(SeqCst)
+    }
+
     fn copy(&self, mut from: impl Read, mut to: impl Write, side: usize, carried: &AtomicU64) {
         let mut bytes = vec![0; 16 << 10];
         while let Ok(len @ 1..) = from.read(&mut bytes) {
-            let total: u64 = self.carried.iter().map(|bytes| bytes.load(SeqCst)).sum();
+            until("the link resumes", || !self.is_stalled());
             let is_up = carried.fetch_add(len as u64, SeqCst) < self.per_connection.load(SeqCst)
-                && total < self.total.load(SeqCst);
+                && self.counted() < self.total.load(SeqCst);
             self.carried[side].fetch_add(len as u64, SeqCst);
             if !is_up || to.write_all(&bytes[..len]).is_err() {
                 return;
             }
         }
     }
+}
+
+/// Starts a proxy for one connection, which calls `hook` before it forwards each request. Returns
+/// the option that makes a command use it.
+pub fn before_each_request(world: &World, mut hook: impl FnMut() + Send + 'static) -> String {
+    /// The length of the HTTP/2 connection preface, and the type of the frame that starts a request.
+    const PREFACE: u64 = 24;
+    const HEADERS: u8 = 1;
+    let path = world.folder.join("hooked");
+    let listener = UnixListener::bind(&path).unwrap();
+    let mut far = UnixStream::connect(world.folder.join("s")).unwrap();
+    std::thread::spawn(move || -> io::Result<()> {
+        let (mut near, _) = listener.accept()?;
+        let (mut replies, mut client) = (far.try_clone()?, near.try_clone()?);
+        std::thread::spawn(move || io::copy(&mut replies, &mut client));
+        io::copy(&mut (&near).take(PREFACE), &mut far)?;
+        loop {
+            let mut header = [0; 9];
+            near.read_exact(&mut header)?;
+            if header[3] == HEADERS {
+                hook();
+            }
+            far.write_all(&header)?;
+            let len = u32::from_be_bytes([0, header[0], header[1], header[2]]);
+            io::copy(&mut (&near).take(len.into()), &mut far)?;
+        }
+    });
+    format!("--server unix:{}", path.display())
 }

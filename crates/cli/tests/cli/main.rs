@@ -24,7 +24,6 @@ mod transfers;
 mod world;
 
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
 use world::{Outcome, dfs, run};
 
 #[test]
@@ -49,7 +48,7 @@ fn usage_error_is_one_line_and_exits_with_2() {
 
 #[test]
 fn unreachable_server_is_reported_with_a_hint() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = dfs_fixtures::free_address();
     let said = run(dfs().args(["ls", "--server", &free.to_string()]));
     assert_eq!(said.code, 1);
     assert!(
@@ -65,10 +64,11 @@ fn unreachable_server_is_reported_with_a_hint() {
 fn silent_server_times_out() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    let started = Instant::now();
     let said = run(dfs().args(["df", "--server", &address]));
     assert_eq!(said.code, 1, "{said:?}");
-    assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
+    assert!(said.stderr.contains("server does not answer"), "{said:?}");
+    silent.set_nonblocking(true).unwrap();
+    assert_eq!(silent.incoming().map_while(Result::ok).count(), 1, "it waits only once");
 }
 
 /// mount.fuse(8) runs `dfs SOURCE DIR -o OPTIONS`.

@@ -13,7 +13,7 @@ fn pages_are_valid_and_bash_completes_commands_and_options() {
     let of_commands = commands(&help).into_iter().map(|command| format!("man1/dfs-{command}.1"));
     let others = ["man1/dfs.1", "man8/dfs-server.8", "man8/dfs-fuse.8", "man8/mount.dfs.8"];
     let pages: Vec<_> = of_commands.chain(others.map(str::to_owned)).collect();
-    let mut man = Command::new("man");
+    let mut man = Command::new(dfs_fixtures::require_program("man"));
     man.args(["--warnings", "-E", "UTF-8", "-l"])
         .args(&pages)
         .env("MANWIDTH", "80")

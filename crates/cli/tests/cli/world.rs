@@ -2,6 +2,7 @@
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -10,7 +11,10 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// Timeout for commands and server starts, generous enough for a loaded machine.
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_secs(120);
+/// Bounds of the polling interval. It grows with the wait, because most conditions run a command.
+const POLL_MIN: Duration = Duration::from_millis(5);
+const POLL_MAX: Duration = Duration::from_millis(500);
 
 /// The exit code and output of a command.
 #[derive(Debug)]
@@ -20,10 +24,21 @@ pub struct Outcome {
     pub stderr: String,
 }
 
-/// The command, ignoring any `DFS_SERVER` of the caller's environment.
+/// A program that inherits none of the caller's `DFS_*` variables.
+fn isolated(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"DFS_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// The `dfs` command.
 pub fn dfs() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dfs"));
-    command.env_remove("DFS_SERVER").current_dir("/");
+    let mut command = isolated(env!("CARGO_BIN_EXE_dfs"));
+    command.current_dir("/");
     command
 }
 
@@ -55,7 +70,7 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
         assert!(started.elapsed() < LIMIT, "{what}: not within {LIMIT:?}");
-        std::thread::park_timeout(Duration::from_millis(5));
+        std::thread::park_timeout((started.elapsed() / 4).clamp(POLL_MIN, POLL_MAX));
     }
 }
 
@@ -102,7 +117,7 @@ impl World {
 
     /// A shell script in which `$0` is the command.
     pub fn shell(&self, script: &str) -> Command {
-        let mut command = Command::new("sh");
+        let mut command = isolated("sh");
         command.args(["-c", script, env!("CARGO_BIN_EXE_dfs")]);
         self.here(command)
     }
@@ -132,7 +147,7 @@ impl World {
 pub fn server() -> Command {
     let program = Path::new(env!("CARGO_BIN_EXE_dfs")).with_file_name("dfs-server");
     assert!(program.is_file(), "build it first: cargo build --workspace");
-    Command::new(program)
+    isolated(program)
 }
 
 /// Starts a server on a socket in a directory and waits until it is ready.
