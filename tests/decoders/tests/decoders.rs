@@ -1,29 +1,27 @@
 //! Runs every decoder briefly on malformed inputs.
 //!
-//! `SEED=N cargo test --workspace --test decoders -- NAME` reproduces a failure, and
-//! `FUZZ_SECONDS=N` sets the duration. For coverage-guided fuzzing, see `tests/fuzz/`.
+//! `DFS_SEED=N` selects other inputs, and `FUZZ_SECONDS=N` continues with more of them for that
+//! long. For coverage-guided fuzzing, see `tests/fuzz/`.
 
 use dfs_decoders::{ALL, Decoder, Mutator};
-use rand::TryRng;
-use rand::rngs::SysRng;
 use std::time::{Duration, Instant};
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-fn holds_for_broken_inputs(name: &str) {
+fn holds_for_broken_inputs(name: &str, count: u64) {
     let decoder = Decoder::named(name);
     for sample in (decoder.samples)() {
         assert!((decoder.read)(&sample).is_ok(), "a valid input was rejected: {sample:x?}");
         decoder.check(&sample);
     }
-    let seed = number("SEED").unwrap_or_else(|| SysRng.try_next_u64().expect("a number"));
-    println!("SEED={seed} cargo test --workspace --test decoders -- {name}");
+    let seed = number("DFS_SEED").unwrap_or(1);
+    println!("DFS_SEED={seed} cargo test --workspace --test decoders -- {name}");
     let mut mutator = Mutator::new(&decoder, seed);
-    let until = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(1));
+    let until = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(0));
     let mut inputs = 0;
-    while Instant::now() < until {
+    while inputs < count || Instant::now() < until {
         decoder.check(&mutator.next_input());
         inputs += 1;
     }
@@ -31,10 +29,10 @@ fn holds_for_broken_inputs(name: &str) {
 }
 
 macro_rules! decoders {
-    ($($name:ident)*) => {
+    ($($name:ident: $count:literal,)*) => {
         $(#[test]
         fn $name() {
-            holds_for_broken_inputs(stringify!($name));
+            holds_for_broken_inputs(stringify!($name), $count);
         })*
 
         #[test]
@@ -52,6 +50,26 @@ macro_rules! decoders {
     };
 }
 
+// The number of inputs for each decoder, which takes under a second in a debug build.
 decoders! {
-    message value body acl glob holder invitation mounts options pins source answer log object journal slots deferred manifest metadata index
+    message: 25_000,
+    value: 30_000,
+    body: 12_000,
+    acl: 40_000,
+    glob: 1_500,
+    holder: 30_000,
+    invitation: 40_000,
+    mounts: 20_000,
+    options: 9_000,
+    pins: 35_000,
+    source: 25_000,
+    answer: 20_000,
+    log: 200,
+    object: 1_800,
+    journal: 150,
+    slots: 100,
+    deferred: 3_000,
+    manifest: 6_000,
+    metadata: 100,
+    index: 200,
 }
