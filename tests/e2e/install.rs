@@ -10,12 +10,23 @@ use dfs_tests::world::World;
 use dfs_tests::{fusectl, programs, shell, sys, wait, world};
 use nix::libc;
 use nix::sys::signal::Signal;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
 const STEP: Duration = Duration::from_secs(60);
+
+/// Removes what scripts/install or the package may have installed, and the machine's settings.
+const HIDE_INSTALLATION: &str = "rm -f /sbin/mount.dfs /sbin/*mount.fuse.dfs /etc/fuse.conf
+    : >/etc/fstab
+    mount -t tmpfs -o mode=755 tmpfs /run
+    rm -rf /etc/dfs /var/cache/dfs
+    cd /usr/local
+    rm -rf bin/dfs bin/dfs-* lib/libdfs_pfs.* lib/pkgconfig/dfs-pfs.pc include/pfs.h share/dfs
+    rm -f lib/systemd/*/dfs-* share/man/man?/dfs* share/man/man8/mount.dfs.8
+    rm -f share/bash-completion/completions/dfs share/zsh/*/_dfs share/fish/*/dfs.fish";
 
 /// Overlays on the directories that an installation writes to.
 struct System {
@@ -28,6 +39,7 @@ struct System {
 
 impl System {
     fn covered(w: &World) -> System {
+        dfs_fixtures::require_program("fusermount3");
         let system = System {
             covers: ["/usr/local", "/sbin"].map(|folder| SystemOverlay::over(w, folder)),
             script: programs::workspace().join("scripts/install"),
@@ -35,11 +47,9 @@ impl System {
             _others: ["/etc", "/mnt", "/var/cache"].map(|folder| SystemOverlay::over(w, folder)),
         };
         // Hide any existing installation, so that it cannot stand in for the one under test.
-        let remove = "rm -f /usr/local/bin/dfs-* /sbin/mount.dfs /sbin/*mount.fuse.dfs";
-        shell::script(STEP, w.dir(), remove);
+        shell::script(STEP, w.dir(), HIDE_INSTALLATION);
         // fusermount3 needs /etc/mtab, which minimal Debian systems lack.
         shell::script(STEP, w.dir(), "test -e /etc/mtab || ln -s /proc/self/mounts /etc/mtab");
-        assert!(system.covers.iter().all(|cover| cover.changes().lines().count() <= 2));
         system
     }
 
@@ -58,8 +68,14 @@ impl System {
         shell::try_script(STEP, Path::new("/"), &line)
     }
 
-    fn changes(&self) -> String {
-        self.covers.iter().map(SystemOverlay::changes).collect()
+    fn files(&self) -> BTreeSet<String> {
+        self.covers.iter().flat_map(SystemOverlay::files).collect()
+    }
+
+    fn assert_files_are(&self, expected: &BTreeSet<String>, why: &str) {
+        let files = self.files();
+        let differences = Vec::from_iter(files.symmetric_difference(expected));
+        assert!(differences.is_empty(), "{why}: {differences:?}");
     }
 }
 
@@ -109,7 +125,7 @@ fn fstab(server: &Server, point: &Point) {
 
 #[test]
 fn install_every_form_of_mount_works_and_umount_saves() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let _system = System::installed(w);
         let server = w.server();
         let b = w.mount(&server, "b");
@@ -143,7 +159,7 @@ fn install_every_form_of_mount_works_and_umount_saves() {
 
 #[test]
 fn install_umount_waits_until_saved_or_reports_unsaved_files() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let _system = System::installed(w);
         let server = w.server();
         let p = point(w, "p");
@@ -160,9 +176,9 @@ fn install_umount_waits_until_saved_or_reports_unsaved_files() {
         }
         succeed(w, &mount, &p);
         server.kill();
-        let began = Instant::now();
+        // Nothing is left to save. After waiting 5 s for the server, umount would fail.
         succeed(w, &umount, &p);
-        assert!(began.elapsed() < Duration::from_secs(5), "nothing to save: {:?}", began.elapsed());
+        assert_eq!(Process::find_all("dfs-fuse", &p.path).len(), 0, "the daemon still waits");
 
         server.start();
         succeed(w, &mount, &p);
@@ -193,7 +209,7 @@ fn install_umount_waits_until_saved_or_reports_unsaved_files() {
 
 #[test]
 fn install_remount_changes_a_mount_both_ways() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let _system = System::installed(w);
         let server = w.server();
         let p = point(w, "p");
@@ -238,7 +254,7 @@ fn install_remount_changes_a_mount_both_ways() {
 
 #[test]
 fn install_failures_have_the_codes_of_mount_and_one_line() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let _system = System::installed(w);
         let server = w.server();
         let p = point(w, "p");
@@ -271,7 +287,7 @@ fn install_failures_have_the_codes_of_mount_and_one_line() {
 
 #[test]
 fn install_unprivileged_users_can_mount_where_permitted() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let system = System::installed(w);
         let server = w.server();
         let path = system.open.join("point");
@@ -309,9 +325,9 @@ fn install_unprivileged_users_can_mount_where_permitted() {
 
 #[test]
 fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let system = System::covered(w);
-        let before = system.changes();
+        let before = system.files();
         let refused = |output: Output, part: &str| {
             let text = shell::describe(&output);
             assert_eq!(output.status.code(), Some(1), "{text}");
@@ -326,7 +342,7 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
         std::fs::write("/sbin/mount.fuse.dfs", "foreign file").unwrap();
         refused(system.run(""), "exists and is not ours");
         std::fs::remove_file("/sbin/mount.fuse.dfs").unwrap();
-        assert_eq!(system.changes(), before, "a refused installation leaves nothing");
+        system.assert_files_are(&before, "a refused installation leaves nothing");
 
         let said = String::from_utf8(system.run("").stdout).unwrap();
         let files = [
@@ -365,7 +381,7 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
         for file in files {
             assert!(said.contains(&format!("removed {file}\n")), "{file}: {said}");
         }
-        assert_eq!(system.changes(), before, "left behind");
+        system.assert_files_are(&before, "left behind");
         let again = system.run("--uninstall");
         assert!(again.status.success() && shell::describe(&again).contains("nothing to remove"));
         w.say("9 files and the manual installed and removed, 5 refusals");

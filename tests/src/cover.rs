@@ -1,14 +1,16 @@
 //! Overlays that let a test write to system directories. Writes go to memory and are visible only
-//! to that test, which must use [`world::run_apart`](crate::world::run_apart).
+//! to that test.
 
 use crate::shell;
 use crate::world::World;
 use nix::mount::{MsFlags, mount};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A system directory, covered by an overlay for one test.
 pub struct SystemOverlay {
+    directory: PathBuf,
     upper: PathBuf,
 }
 
@@ -31,12 +33,17 @@ impl SystemOverlay {
         mount(kind, &folder, kind, MsFlags::empty(), Some(options.as_str()))
             .unwrap_or_else(|e| panic!("overlay on {}: {e}", folder.display()));
         world.left().mount(&folder);
-        SystemOverlay { upper }
+        SystemOverlay { directory: folder, upper }
     }
 
-    /// Lists the files that are currently added, changed or removed. Directories are omitted.
-    pub fn changes(&self) -> String {
-        shell::script(Duration::from_secs(20), &self.upper, "find . ! -type d")
+    /// Lists the visible files, and again as `written PATH` those that were added or changed.
+    /// Directories are omitted.
+    pub fn files(&self) -> BTreeSet<String> {
+        let list = |directory, command| shell::script(Duration::from_secs(60), directory, command);
+        // An overlay records a removal as a character device.
+        let written = list(&self.upper, "find . ! -type d ! -type c -printf 'written %p\\n'");
+        let visible = list(&self.directory, "find \"$PWD\" ! -type d");
+        written.lines().chain(visible.lines()).map(String::from).collect()
     }
 }
 

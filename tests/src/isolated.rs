@@ -1,8 +1,9 @@
-//! Runs each test in its own process.
+//! Runs each test in its own process and mount namespace.
 //!
 //! Closing a descriptor on a mount commits the file. A child process closes its copies of all the
 //! parent's descriptors on exec, so a test must not spawn programs while another test in the same
-//! process has files open.
+//! process has files open. The namespace keeps tests that access every mount, as `df` does, away
+//! from the mounts of other tests and of the machine.
 
 use crate::shell::Running;
 use std::process::{Command, Stdio};
@@ -26,26 +27,11 @@ pub(crate) fn name_of_caller() -> String {
     }
 }
 
-/// Whether a test shares the machine's mount namespace.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mounts {
-    /// The test uses the machine's mount table.
-    Shared,
-    /// The test has a private mount namespace, as with unshare(1) `--mount`.
-    Private,
-}
-
 /// Runs one test of this executable in a new process. Panics unless it passes within `limit`.
-pub(crate) fn run(name: &str, mounts: Mounts, limit: Duration) {
+pub(crate) fn run(name: &str, limit: Duration) {
     let program = std::env::current_exe().expect("no path of this program");
-    let mut command = match mounts {
-        Mounts::Shared => Command::new(program),
-        Mounts::Private => {
-            let mut command = Command::new("unshare");
-            command.args(["--mount", "--propagation", "private", "--"]).arg(program);
-            command
-        }
-    };
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "--propagation", "private", "--"]).arg(program);
     command
         .args([name, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"])
         .env(VARIABLE, name);

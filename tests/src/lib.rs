@@ -25,7 +25,6 @@ pub mod seed;
 pub mod server;
 pub mod shell;
 pub mod sizes;
-pub mod slot;
 pub mod sys;
 pub mod terminal;
 pub mod tree;

@@ -1,12 +1,10 @@
 //! The environment of one test: its directory, its seed, the processes and mounts that it started,
 //! and the watchdog that aborts them if the test hangs.
 
-use crate::isolated::Mounts;
 use crate::logs::{say, show_tail};
 use crate::mount::{Mount, MountBuilder};
 use crate::process::Process;
 use crate::server::{Server, ServerBuilder};
-use crate::slot::Slot;
 use crate::{fusectl, isolated, sizes};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::Signal;
@@ -74,53 +72,18 @@ impl Left {
     }
 }
 
-/// Runs a test body in its own [`World`] for at most `limit`, concurrently with a few others.
+/// Runs a test body for at most `limit`, in its own process, mount namespace and [`World`].
 pub fn run(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
-    run_in(Slot::take, Mounts::Shared, limit, body);
-}
-
-/// Like [`run`], but with no concurrent tests on this machine, for tests that measure time.
-pub fn run_alone(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
-    run_in(Slot::take_all, Mounts::Shared, limit, body);
-}
-
-/// Like [`run`], but in a private mount namespace, for tests that write to system directories
-/// through a [`Cover`](crate::cover::Cover).
-pub fn run_apart(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
-    run_in_private_table(Slot::take, limit, body);
-}
-
-/// Like [`run_alone`], but in a private mount namespace, for tests that access every mount.
-pub fn run_alone_apart(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
-    run_in_private_table(Slot::take_all, limit, body);
-}
-
-fn run_in_private_table(
-    slot: fn() -> Slot,
-    limit: Duration,
-    body: impl FnOnce(&World) + Send + 'static,
-) {
-    run_in(slot, Mounts::Private, limit, |world| {
-        fusectl::leave_others();
-        body(world);
-    });
-}
-
-fn run_in(
-    slot: fn() -> Slot,
-    mounts: Mounts,
-    limit: Duration,
-    body: impl FnOnce(&World) + Send + 'static,
-) {
     dfs_fixtures::require_mounts();
     let limit = sizes::limit(limit);
-    if let Some(name) = isolated::name() {
-        return run_here(&name, limit, body);
-    }
-    let name = isolated::name_of_caller();
-    let _slot = slot();
-    isolated::run(&name, mounts, limit + LAST_CHANCE * 2);
+    let Some(name) = isolated::name() else {
+        return isolated::run(&isolated::name_of_caller(), limit + LAST_CHANCE * 2);
+    };
+    fusectl::leave_others();
+    run_here(&name, limit, body);
 }
+
+pub use {run as run_alone, run as run_alone_apart, run as run_apart};
 
 fn run_here(name: &str, limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
     let world = World::new(name);
@@ -145,7 +108,7 @@ fn run_here(name: &str, limit: Duration, body: impl FnOnce(&World) + Send + 'sta
         Err(late.ok().and_then(|r| r.err()).unwrap_or_else(|| Box::new("hung test")))
     });
     if let Err(panic) = result {
-        say(&format!("replay: DFS_SEED={seed} cargo test -p dfs-tests --test e2e -- {name}"));
+        say(&format!("replay: DFS_SEED={seed} scripts/test e2e -k {name}"));
         std::panic::resume_unwind(panic);
     }
 }
