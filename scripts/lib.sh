@@ -20,18 +20,40 @@ have() { command -v "$1" >/dev/null 2>&1; }
 # ensure_packages COMMAND:PACKAGE... : installs the packages whose command is missing. Returns 1,
 # after saying which, if some stay missing.
 ensure_packages() {
-    local pair missing=() packages=()
+    local pair packages=()
     for pair in "$@"; do
-        have "${pair%%:*}" || { missing+=("${pair%%:*}") && packages+=("${pair#*:}"); }
+        have "${pair%%:*}" || packages+=("${pair#*:}")
     done
-    [ ${#missing[@]} -eq 0 ] && return 0
+    [ ${#packages[@]} -eq 0 ] && return 0
+    install_packages "${packages[@]}"
+}
+
+# install_packages PACKAGE... : returns 1, after naming the command, if that is not possible.
+install_packages() {
     if [ "$(id -u)" -eq 0 ] && have apt-get; then
-        say "installing: ${packages[*]}"
+        say "installing: $*"
         { apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install -y \
-            --no-install-recommends "${packages[@]}"; } >/dev/null 2>&1 && return 0
+            --no-install-recommends "$@"; } >/dev/null 2>&1 && return 0
     fi
-    warn "cannot install missing programs: ${missing[*]} (Debian: apt install ${packages[*]})"
+    warn "cannot install missing programs (Debian: apt install $*)"
     return 1
+}
+
+# missing_test_packages NAME... : prints the packages of the missing programs in
+# scripts/test-packages. Each NAME is a tier or a program.
+missing_test_packages() {
+    local tier program packages
+    while read -r tier program packages; do
+        [[ " $* " == *" $tier "* || " $* " == *" $program "* ]] || continue
+        [[ $program == /* && -e $program ]] || PATH=$PATH:/usr/sbin:/sbin have "$program" || say "$packages"
+    done < <(grep -v '^#' "$ROOT/scripts/test-packages")
+}
+
+# install_test_packages TIER...
+install_test_packages() {
+    local packages
+    read -ra packages <<<"$(missing_test_packages "$@" | xargs)"
+    [ ${#packages[@]} -eq 0 ] || install_packages "${packages[@]}"
 }
 
 # Whether there is a cargo and a rustc >= RUST_MIN; sets RUST_FOUND.
@@ -62,10 +84,11 @@ require_mounts() {
 }
 
 # build PROFILE: builds the programs and sets BIN to their folder, unless DFS_BIN_DIR names one
-# that has them. For debug it is the selection of scripts/test: another would have features of its
-# own, and be built anew.
+# that has them. A debug build is a part of the build of scripts/test, and takes further cargo
+# targets as arguments. Cargo shares dependencies only if their features are equal: that needs the
+# whole workspace, and one target with development dependencies, such as an example.
 build() {
-    local what=(--workspace --all-targets) commit=()
+    local what=(--workspace --bin dfs --bin dfs-server --bin dfs-fuse --example notes "${@:2}") commit=()
     [ "$1" = debug ] || what=(--profile "$1" -p dfs-server -p dfs-fuse -p dfs-cli)
     BIN=${DFS_BIN_DIR:-}
     [ -z "$BIN" ] || return 0
