@@ -20,7 +20,7 @@ Services = tuple[str, Any, str]
 @pytest.fixture(scope="module")
 def ensemble() -> Iterator[Services]:
     if not (ZOOKEEPER.exists() and POSTGRESQL.exists()):
-        pytest.skip("requires ZooKeeper and PostgreSQL (Debian: libzookeeper-java, postgresql-15)")
+        pytest.skip("requires ZooKeeper and PostgreSQL (apt install libzookeeper-java postgresql)")
     with new_site() as site:
         address, postgresql = site.zookeeper(), site.postgresql()
         client = KazooClient(address, timeout=10, connection_retry={"max_tries": -1, "backoff": 1})

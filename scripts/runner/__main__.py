@@ -1,0 +1,107 @@
+"""The test runner. scripts/test starts it, provides `TMPDIR` and cleans up after it."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import cargo
+import schedule
+from jobs import Job
+from report import Report, duration
+from suites import SUITES, Suite, Tier
+
+HEADINGS = {
+    Tier.DEFAULT: "default suites:",
+    Tier.ALL: "--all adds the tests with ZooKeeper or PostgreSQL, more simulations, and:",
+    Tier.LONG: "--long adds these, which run one at a time:",
+}
+
+
+def parse_arguments() -> argparse.Namespace:
+    """Parse the command line."""
+    listing = ""
+    for tier, heading in HEADINGS.items():
+        rows = (f"  {s.name:<12} {s.description}\n" for s in SUITES if s.tier == tier)
+        listing += f"{heading}\n{''.join(rows)}\n"
+    parser = argparse.ArgumentParser(
+        prog="scripts/test",
+        description="Build and run the tests",
+        epilog=listing,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("suites", nargs="*", metavar="SUITE", help="run all tests of these suites, and no others")
+    add("--all", action="store_true", help="run every regular suite, as CI does")
+    add("--long", action="store_true", help="run everything, with a new seed; takes hours")
+    add("-k", dest="text", default="", help="run only the tests whose names contain TEXT")
+    add("-j", dest="jobs", type=int, help="run JOBS tests at a time [default: follows the load]")
+    add("--record", action="store_true", help="with --all, update the durations that set the order")
+    arguments = parser.parse_intermixed_args()
+    for name in set(arguments.suites) - {suite.name for suite in SUITES}:
+        parser.error(f"unknown suite '{name}'; --help lists the suites")
+    if arguments.jobs is not None and arguments.jobs < 1:
+        parser.error("-j needs a positive number")
+    if arguments.record and (arguments.suites or arguments.text or not arguments.all):
+        parser.error("--record needs a whole run with --all")
+    return arguments
+
+
+def build(suites: list[Suite]) -> list[cargo.Binary]:
+    """Build what the suites need, and return their test binaries."""
+    targets = sorted({target for suite in suites for target in suite.test_targets()})
+    if any(suite.needs_programs for suite in suites):
+        # One command keeps all processors busy. With `build`, `--lib` and `--bins` exclude tests.
+        tests = ["--tests"] if "--lib" in targets else targets
+        cargo.build(["--lib", "--bins", "--examples", *tests])
+    return cargo.build_tests(targets) if targets else []
+
+
+def run(arguments: argparse.Namespace) -> bool:
+    """Run the selected tests, and return whether they have passed."""
+    started = time.monotonic()
+    tier = Tier.LONG if arguments.long else Tier.ALL if arguments.all else Tier.DEFAULT
+    named = [suite for suite in SUITES if suite.name in arguments.suites]
+    suites = named or [suite for suite in SUITES if suite.tier <= tier]
+    if arguments.long:
+        print("seed:", os.environ.setdefault("DFS_SEED", str(random.randrange(10**9))))
+        os.environ["DFS_LONG"] = "1"
+
+    print("building (the first build takes several minutes)")
+    binaries = build(suites)
+    concurrent: list[Job] = []
+    serial: list[Job] = []
+    for suite in suites:
+        jobs = suite.jobs(binaries, complete=bool(named) or tier > Tier.DEFAULT)
+        selected = (job for job in jobs if arguments.text in job.name)
+        (serial if suite.tier == Tier.LONG else concurrent).extend(selected)
+    if not concurrent and not serial:
+        sys.exit(f"test: no test matches '{arguments.text}'")
+
+    total = len(concurrent) + len(serial)
+    print(f"[{duration(time.monotonic() - started)}] built, {total} jobs to run")
+    report = Report(started, total, cargo.PROGRAMS.parent / "test-logs")
+    logs = Path(tempfile.mkdtemp(prefix="logs-"))
+    for batch, slots in (schedule.longest_first(concurrent), arguments.jobs), (serial, 1):
+        for result in schedule.run(batch, schedule.Slots(slots), logs):
+            report.add(result)
+    if arguments.record:
+        schedule.record_durations(report.results)
+    return report.summarize(allow_skips=os.environ.get("CI") != "true")
+
+
+if __name__ == "__main__":
+    # An exception ends the running jobs.
+    for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    try:
+        sys.exit(0 if run(parse_arguments()) else 1)
+    except cargo.BuildError as error:
+        print(f"test: {error}\n\n0 passed, 1 failed, 0 skipped")
+        sys.exit(1)

@@ -1,0 +1,147 @@
+"""The test suites, and the jobs of each."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from enum import IntEnum
+
+from cargo import PROGRAMS, Binary
+from jobs import ROOT, Job
+
+# These only end a hung job. The tests have their own, shorter deadlines.
+TEST_TIMEOUT_S = 15 * 60
+SUITE_TIMEOUT_S = 45 * 60
+# Seeds that are 64 apart have the same scenario, so the sample has each scenario once.
+SAMPLE_SEEDS = 64
+FIXED_SEEDS = 300
+
+
+class Tier(IntEnum):
+    """The smallest run that includes a suite."""
+
+    DEFAULT = 0
+    ALL = 1
+    LONG = 2
+
+
+@dataclass(frozen=True)
+class Suite:
+    """A suite that is a function of scripts/suite, and runs as one job."""
+
+    name: str
+    tier: Tier
+    description: str
+    # Whether it starts the programs of the debug build.
+    needs_programs: bool = True
+
+    def test_targets(self) -> list[str]:
+        """Return the cargo options that select its test binaries."""
+        return []
+
+    def jobs(self, binaries: list[Binary], *, complete: bool) -> Iterator[Job]:
+        """Yield its jobs. Unless `complete`, leave out what belongs to `--all`."""
+        timeout = math.inf if self.tier == Tier.LONG else SUITE_TIMEOUT_S
+        command = [str(ROOT / "scripts/suite"), self.name]
+        yield Job(self.name, self.name, command, timeout, is_single=False)
+
+
+@dataclass(frozen=True)
+class RustSuite(Suite):
+    """A suite of Rust tests, each of which is a job."""
+
+    # Names of integration tests. `None` stands for the unit tests.
+    targets: tuple[str | None, ...] = ()
+    # Only the tests whose names contain this text.
+    only: str = ""
+    environment: dict[str, str] = field(default_factory=dict)
+
+    def test_targets(self) -> list[str]:
+        """Return the cargo options that select its test binaries."""
+        names = [f"--test={name}" for name in self.targets if name]
+        return [*names, "--lib", "--bins"] if None in self.targets else names
+
+    def jobs(self, binaries: list[Binary], *, complete: bool) -> Iterator[Job]:
+        """Yield one job per test."""
+        environment = self.environment | ({} if complete else {"DFS_WITHOUT_SERVICES": "1"})
+        variant = f" ({self.name})" if self.environment else ""
+        for binary in (binary for binary in binaries if binary.target in self.targets):
+            for test in (test for test in binary.tests() if self.only in test):
+                name = f"{binary.label()} {test}{variant}"
+                command = [binary.path, test, "--exact", "--nocapture"]
+                yield Job(self.name, name, command, TEST_TIMEOUT_S, binary.directory, environment)
+
+
+@dataclass(frozen=True)
+class Simulations(Suite):
+    """The fixed seeds and the recorded regressions, each of which is a job."""
+
+    def jobs(self, binaries: list[Binary], *, complete: bool) -> Iterator[Job]:
+        """Yield one job per seed."""
+        lines = (ROOT / "tests/sim/regressions.txt").read_text().splitlines()
+        recorded = {int(line.split()[0]) for line in lines if not line.startswith("#")}
+        fixed = range(1, (FIXED_SEEDS if complete else SAMPLE_SEEDS) + 1)
+        for seed in sorted(recorded.union(fixed)):
+            command = [str(PROGRAMS / "dfs-sim"), "--seed", str(seed)]
+            yield Job(self.name, f"dfs-sim seed {seed}", command, TEST_TIMEOUT_S)
+
+
+def _integration_tests() -> tuple[str, ...]:
+    packages = [ROOT / "proto", *ROOT.glob("dfs-*"), *ROOT.glob("crates/*")]
+    files = {file.stem for package in packages for file in package.glob("tests/*.rs")}
+    mains = {file.parent.name for package in packages for file in package.glob("tests/*/main.rs")}
+    return tuple(sorted(files | mains))
+
+
+DEFAULT, ALL, LONG = Tier
+SUITES = [
+    RustSuite("unit", DEFAULT, "unit tests", needs_programs=False, targets=(None,)),
+    RustSuite("process", DEFAULT, "integration tests of each crate", targets=_integration_tests()),
+    RustSuite(
+        "decoders",
+        DEFAULT,
+        "malformed input for every network and disk decoder",
+        needs_programs=False,
+        targets=("decoders",),
+    ),
+    RustSuite("e2e", DEFAULT, "real mounts, fsx, kills and power loss", targets=("e2e",)),
+    Simulations("sim", DEFAULT, "deterministic simulations with fixed seeds"),
+    Suite("fmt", ALL, "code formatting", needs_programs=False),
+    Suite("build", ALL, "all targets build"),
+    Suite("clippy", ALL, "no warnings in any target", needs_programs=False),
+    Suite("scripts", ALL, "lints and types of the test scripts", needs_programs=False),
+    RustSuite(
+        "tidy",
+        ALL,
+        "style rules for source files and documents",
+        needs_programs=False,
+        targets=("tidy",),
+    ),
+    Suite("disk", ALL, "the cache on a full disk", needs_programs=False),
+    Suite("examples", ALL, "examples in the Rust library documentation"),
+    Suite("python", ALL, "the Python package: tests, types and formatting"),
+    Suite("protocol", ALL, "the file store protocol, with an independent client and store"),
+    Suite("manual", ALL, "the commands of the README and of several guides"),
+    Suite("monitoring", ALL, "metrics, alert rules and the dashboard, with a real Prometheus"),
+    Suite("console", ALL, "the web console: lints, types, Chromium and nginx"),
+    Suite("kerberos", ALL, "authentication against a real Kerberos server"),
+    RustSuite(
+        "threads",
+        ALL,
+        "lease tests against a server with more threads than processors",
+        targets=("e2e",),
+        only="leases",
+        environment={"DFS_E2E_THREADS": "4"},
+    ),
+    Suite("seeds", LONG, "simulations with new seeds"),
+    Suite("deny", LONG, "licences and dependency sources", needs_programs=False),
+    Suite("api", LONG, "the last release's Rust API is intact", needs_programs=False),
+    Suite("secured", LONG, "real mounts with authentication enabled"),
+    Suite("mistakes", LONG, "the whole matrix of operator mistakes and outages"),
+    Suite("upgrade", LONG, "upgrades from the earlier releases"),
+    Suite("limits", LONG, "a release server with the most sessions, leases and persistent locks"),
+    Suite("planted", LONG, "the simulator finds every planted fault"),
+    Suite("guest", LONG, "the package, its systemd units and a reboot in an emulated Debian 12"),
+    Suite("conformance", LONG, "third-party suites and our largest tests, against a local disk"),
+]
