@@ -18,12 +18,14 @@ fn dfs_core_a_to_k() {
     { use dfs_core::cache::pins::{Pins, TooLarge}; }
     { use dfs_core::checksum::{joined, of_zeros}; }
     { use dfs_core::code::Code; }
+    { use dfs_core::collect::{Candidates, Decision, Listed, Marks, View, sweep}; }
     { use dfs_core::data_folder::{BACKUP, LOCK, LOST_FOUND}; }
     { use dfs_core::dir_mode::{DirMode, DirOpen}; }
     { use dfs_core::errno::{code_of, of, text}; }
     { use dfs_core::error::{FsError, Result}; }
-    { use dfs_core::extent::{Extent, ObjectName, Patch, Source, blocks, cut, merge, overlay, plan,
-        seek_data, seek_hole, share, split_at_stripes}; }
+    { use dfs_core::extent::{Extent, ObjectName, Patch, Source, blocks, cut, merge,
+        needs_compaction, overlay, part_to_compact, plan, replace, seek_data, seek_hole, share,
+        split_at_stripes}; }
     { use dfs_core::file_lock::{FileLocks, Token}; }
     { use dfs_core::fsck::{Checked, Damage, Tree, Use}; }
     { use dfs_core::grant::{Effect, Event, Grant, GrantInfo, GrantTable, Mode, Reclaim, Request,
@@ -70,8 +72,8 @@ fn dfs_core_l_to_z() {
     { use dfs_core::source::{Source, ZOOKEEPER, parse}; }
     { use dfs_core::standing::{Holder, Holders, Owner}; }
     { use dfs_core::stores::{Capability, Clock, Digest, Draw, GONE, Held, Holders, Key, Members,
-        Order, Renewal, Repair, Right, Store, Stripes, TICK, Told, WIDTH, WIDTH_MAX, key_of, later,
-        merged, missing, newest, part_of, ranked, repair, surplus, to_create, to_read}; }
+        Order, Renewal, Repair, Right, Store, Stripes, TICK, Told, Unused, WIDTH, WIDTH_MAX, key_of,
+        later, merged, missing, newest, part_of, ranked, repair, surplus, to_create, to_read}; }
     { use dfs_core::sync::{Bulk, FEW, Follow, Inodes, Kept, Queue, State, Step, Stored, Thing,
         above, below, decide, follow, is_below}; }
     { use dfs_core::time::{BootTime, Timestamp}; }
@@ -288,21 +290,21 @@ fn dfs_server() {
     { use dfs_server::{care, cli, clock, cluster, collect, datadir, disk, filestore, http, import,
         lasting, metastore, metrics, nameserver, oracle, paths, rpc, security, server, stores}; }
     { use dfs_server::care::{backup, check, moving, repair, restore}; }
-    { use dfs_server::care::backup::Backup; }
+    { use dfs_server::care::backup::{Backup, Listed}; }
     { use dfs_server::care::check::{Check, Contents, Found, Wish, named, read_rows}; }
     { use dfs_server::care::moving::{from_database, to_database}; }
     { use dfs_server::care::repair::repair; }
     { use dfs_server::care::restore::{Restored, restore, run}; }
     { use dfs_server::cli::{Cluster, Command, DEFAULT_LISTEN, HELP, Listen, Options, Role, parse}; }
     { use dfs_server::clock::{Clock, SystemClock}; }
-    { use dfs_server::cluster::{Cluster, Plan, rebuild}; }
+    { use dfs_server::cluster::{Cluster, Plan, Stores, rebuild}; }
     { use dfs_server::cluster::rebuild::run; }
-    { use dfs_server::collect::{Collector, Report}; }
+    { use dfs_server::collect::{Collector, Report, mark}; }
     { use dfs_server::datadir::{DataDir, FORMAT, FORMAT_FILE, FREE_MIN, META, OBJECTS, SECURITY,
         each_file, format, hold, is_secured}; }
     { use dfs_server::disk::Space; }
-    { use dfs_server::filestore::{Checked, Depth, Entry, Health, Listing, OBJECT_MAX, ObjectStore,
-        Options, RESERVE, Repair, Temp, UNSYNCED_MAX, Writer}; }
+    { use dfs_server::filestore::{Checked, Depth, Elsewhere, Entry, Health, Listing, OBJECT_MAX,
+        ObjectStore, Options, RESERVE, Repair, Temp, UNSYNCED_MAX, Writer}; }
     { use dfs_server::http::{Encrypted, Http, routes, serve}; }
     { use dfs_server::import::run; }
     { use dfs_server::lasting::Lasting; }
@@ -314,6 +316,7 @@ fn dfs_server() {
         changes, collect, committer, content, guests, holders, leases, locks, moment, mutate,
         mutation, numbers, op, reads, recovery, resolve, sessions, traffic}; }
     { use dfs_server::nameserver::changes::{Changes, Listener, Told}; }
+    { use dfs_server::nameserver::collect::Needed; }
     { use dfs_server::nameserver::committer::{AnswerKey, Committer, Done, Setup, Turn, Work}; }
     { use dfs_server::nameserver::content::{Found, HeldObjects, Wanted}; }
     { use dfs_server::nameserver::guests::Guest; }

@@ -4,6 +4,8 @@
 //! committed transaction, or its upload ended without a commit. An object that the metadata merely
 //! does not mention is quarantined instead.
 
+mod compat;
+
 use crate::extent::ObjectName;
 use crate::refcount::RefCount;
 use crate::time::BootTime;
@@ -109,6 +111,11 @@ impl Suspects {
 #[deprecated]
 #[doc(hidden)]
 pub use self::classify as judge;
+
+// Items of earlier releases.
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use compat::{Candidates, Decision, Listed, Marks, View, sweep};
 
 #[cfg(test)]
 mod tests {

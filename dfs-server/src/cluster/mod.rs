@@ -6,6 +6,7 @@
 //! are placed and when old ones are dropped.
 
 mod clones;
+mod compat;
 mod files;
 mod maintenance;
 mod naming;
@@ -277,3 +278,8 @@ impl Cluster {
         Ok(())
     }
 }
+
+// Items of earlier releases.
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use compat::Stores;

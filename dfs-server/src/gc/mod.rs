@@ -198,3 +198,8 @@ impl Collector {
         }
     }
 }
+
+// Items of earlier releases.
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use crate::nameserver::needed::mark;

@@ -218,3 +218,8 @@ fn describe(name: ObjectName, fault: &str) -> String {
 fn unread(error: &io::Error) -> FsError {
     crate::storage::disk::failed("read the copy of the metadata", error)
 }
+
+// Names of earlier releases.
+#[deprecated]
+#[doc(hidden)]
+pub use dfs_proto::v1::BackupFile as Listed;

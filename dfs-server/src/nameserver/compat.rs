@@ -1,5 +1,7 @@
 //! The name server's modules of earlier releases.
 
+pub(crate) mod needed;
+
 #[deprecated]
 #[doc(hidden)]
 pub mod changes {
@@ -8,7 +10,10 @@ pub mod changes {
 
 #[deprecated]
 #[doc(hidden)]
-pub mod collect {}
+pub mod collect {
+    #[allow(deprecated)]
+    pub use super::needed::Needed;
+}
 
 #[deprecated]
 #[doc(hidden)]

@@ -5,6 +5,7 @@
 
 pub mod compaction;
 mod compare;
+mod compat;
 mod map;
 mod patch;
 mod read;
@@ -85,3 +86,8 @@ impl Extent {
         }
     }
 }
+
+// Items of earlier releases.
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use compat::{needs_compaction, part_to_compact, replace};

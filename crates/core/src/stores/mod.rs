@@ -7,6 +7,7 @@
 mod balance;
 mod capability;
 mod clock;
+mod compat;
 mod digest;
 mod maintenance;
 mod members;
@@ -36,3 +37,8 @@ pub use stripes::{Stripes, WIDTH, WIDTH_MAX};
 pub use self::{
     Allocation as Draw, MEMBER_TIMEOUT as GONE, MemberReport as Told, ReplicaRecord as Held,
 };
+
+// Items of earlier releases.
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use compat::Unused;

@@ -112,6 +112,11 @@ impl Uploads {
         }
     }
 
+    /// The lowest version number of an active upload, or without one, that of the next upload.
+    pub(crate) fn lowest_live(&self) -> u64 {
+        self.live.keys().next().map_or(self.next, |(ver, _)| *ver)
+    }
+
     fn is_own(&self, name: ObjectName) -> bool {
         self.next != u64::MAX && (self.first_own..self.next).contains(&name.born)
     }

@@ -25,6 +25,7 @@
 //! before `unsynced`.
 
 mod access;
+mod compat;
 mod direct;
 mod list;
 mod once;
@@ -255,3 +256,8 @@ fn remove_temps(temp: &Path) -> Result<Repair> {
     }
     Ok(repair)
 }
+
+// Items of earlier releases.
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use compat::Elsewhere;
