@@ -62,6 +62,17 @@ pub fn is_idle(path: &Path) -> bool {
     std::fs::read_to_string(waiting).expect("fusectl is mounted").trim() == "0"
 }
 
+/// Makes the kernel drop the unused dentries and inodes of the mount at `path`, as any remount does.
+/// `/proc/sys/vm/drop_caches` would also affect all other tests.
+pub fn drop_caches(path: &Path) {
+    let options = mounted(path).expect("a mount").options;
+    let kept = [("nosuid", MsFlags::MS_NOSUID), ("nodev", MsFlags::MS_NODEV)];
+    let kept = kept.into_iter().filter(|(name, _)| options.split(',').any(|own| own == *name));
+    let flags = kept.fold(MsFlags::MS_REMOUNT, |flags, (_, flag)| flags | flag);
+    let none = None::<&str>;
+    mount(none, path, none, flags, none).expect("cannot remount");
+}
+
 /// Lazily unmounts everything at `path`, whatever state it is in.
 pub fn detach(path: &Path) {
     while mounted(path).is_some() {

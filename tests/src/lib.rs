@@ -19,6 +19,7 @@ pub mod network;
 pub mod person;
 pub mod process;
 pub mod programs;
+pub mod realtime;
 pub mod register;
 pub mod secured;
 pub mod seed;

@@ -6,6 +6,9 @@ use nix::unistd::Pid;
 use std::path::Path;
 use std::time::Duration;
 
+/// A signal takes effect only after a pending disk flush, which is slow on a busy machine.
+const SIGNAL_WITHIN: Duration = Duration::from_secs(60);
+
 /// A process that a test started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
@@ -78,6 +81,19 @@ impl Process {
         tasks.flatten().filter_map(of).sum()
     }
 
+    /// Returns the IDs of its threads; none if it has exited.
+    pub fn threads(self) -> Vec<i32> {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten();
+        let ids = tasks.flatten().filter_map(|task| task.file_name().to_str()?.parse().ok());
+        if self.is_alive() { ids.collect() } else { Vec::new() }
+    }
+
+    /// Returns the CPU time that it has used. Unlike elapsed time, it excludes waiting for others.
+    pub fn cpu_time(self) -> Duration {
+        let clock = nix::time::ClockId::pid_cpu_clock_id(Pid::from_raw(self.pid));
+        clock.and_then(nix::time::ClockId::now).expect("it runs").into()
+    }
+
     /// Sends a signal if it still runs.
     pub fn signal(self, signal: Signal) {
         if self.is_alive() {
@@ -89,13 +105,13 @@ impl Process {
     /// Kills it and waits until it is gone.
     pub fn kill(self) {
         self.signal(Signal::SIGKILL);
-        wait::until_true(Duration::from_secs(20), "exit of a killed process", || !self.is_alive());
+        wait::until_true(SIGNAL_WITHIN, "exit of a killed process", || !self.is_alive());
     }
 
     /// Sends SIGSTOP and waits until the process is stopped.
     pub fn stop(self) {
         self.signal(Signal::SIGSTOP);
-        wait::until_true(Duration::from_secs(20), "stop of a process", || {
+        wait::until_true(SIGNAL_WITHIN, "stop of a process", || {
             stat(self.pid).is_some_and(|s| s.state == 'T')
         });
     }

@@ -15,11 +15,13 @@ use std::time::Duration;
 pub use dfs_fixtures::free_address;
 
 /// Starting is normally much faster. This allows for a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Number of starts available in addition to `sizes::server_kills()`.
 const FURTHER_STARTS: usize = 4;
 /// A drain is bounded by the server itself.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
+/// Work that needs no reply takes milliseconds.
+const STOPPED_MAX: Duration = Duration::from_secs(20);
 
 /// The session term of servers that are built with [`ServerBuilder::short_session`].
 pub const SHORT_SESSION: Duration = Duration::from_secs(5);
@@ -69,6 +71,12 @@ impl<'w> ServerBuilder<'w> {
     /// Shortens the session term, and with it the grace period, to [`SHORT_SESSION`].
     pub fn short_session(self) -> Self {
         self.env(("DFS_TEST_TIMERS", &format!("session={}s", SHORT_SESSION.as_secs())))
+    }
+
+    /// Extends the session term, the grace period and the kernel's cache timeouts to an hour. A test
+    /// that completes has not waited for any of them.
+    pub fn long_session(self) -> Self {
+        self.env(("DFS_TEST_TIMERS", "session=3600s"))
     }
 
     /// Sets an environment variable.
@@ -249,6 +257,18 @@ impl Server {
         let mut child = self.child.lock().unwrap().take().expect("the server does not run");
         child.kill().expect("cannot kill the server");
         child.wait().expect("wait for dfs-server");
+    }
+
+    /// Runs `work` while the server is stopped. Panics if `work` waits for a reply.
+    pub fn while_stopped<T: Send + 'static>(
+        &self,
+        what: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        self.process().stop();
+        let value = wait::start(what, work).ends_within(STOPPED_MAX);
+        self.process().resume();
+        value.unwrap_or_else(|| panic!("{what}: waited for the stopped server"))
     }
 
     /// Kills it and starts it again.

@@ -15,17 +15,17 @@ pub fn output_within(limit: Duration, mut command: Command) -> Output {
     command.stdout(std::fs::File::create(&out).expect("make a file"));
     command.stderr(std::fs::File::create(&err).expect("make a file"));
     let mut child = command.spawn().unwrap_or_else(|e| panic!("cannot start {what}: {e}"));
-    let end = std::time::Instant::now() + limit;
+    let started = std::time::Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait().expect("wait for a child") {
             break status;
         }
-        if std::time::Instant::now() > end {
+        if started.elapsed() > limit {
             // Not reaped if a hung mount holds it.
             let _ = child.kill();
             panic!("{what}: did not exit within {limit:?}");
         }
-        std::thread::park_timeout(Duration::from_millis(2));
+        wait::before_next_poll(started);
     };
     let read = |path: &Path| std::fs::read(path).unwrap_or_default();
     Output { status, stdout: read(&out), stderr: read(&err) }
@@ -43,8 +43,10 @@ pub fn script(limit: Duration, folder: &Path, text: &str) -> String {
 pub fn try_script(limit: Duration, folder: &Path, text: &str) -> Output {
     let mut command = Command::new("sh");
     command.args(["-ec", &format!("cd \"$0\"\n{text}")]).arg(folder);
-    // The user's git configuration must not affect the test.
+    // The user's git configuration and default server must not affect the test.
     command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_SYSTEM", "/dev/null");
+    command.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", "core.excludesFile");
+    command.env("GIT_CONFIG_VALUE_0", "/dev/null").env_remove("DFS_SERVER");
     output_within(limit, command)
 }
 

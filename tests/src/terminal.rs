@@ -48,7 +48,7 @@ impl Terminal {
             }
             let tail = String::from_utf8_lossy(&new[new.len().saturating_sub(TAIL)..]);
             assert!(started.elapsed() < LIMIT, "no {text:?} on the screen: {tail:?}");
-            std::thread::park_timeout(Duration::from_millis(5));
+            crate::wait::before_next_poll(started);
         }
     }
 

@@ -5,13 +5,20 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
+use std::io::BufRead;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Returns the data of one file version. Every line names the version, so a mixture is detectable.
 pub fn version_bytes(version: u64, length: usize) -> Vec<u8> {
-    let line = format!("version {version:08}\n");
-    line.as_bytes().iter().copied().cycle().take(length).collect()
+    repeated(format!("version {version:08}\n").as_bytes(), length)
+}
+
+/// Repeats `pattern` up to `length` bytes. A loop over bytes is slow in unoptimized code.
+pub fn repeated(pattern: &[u8], length: usize) -> Vec<u8> {
+    let mut bytes = pattern.repeat(length.div_ceil(pattern.len()));
+    bytes.truncate(length);
+    bytes
 }
 
 /// Returns the version that all lines of `bytes` name, or a description of the mismatch.
@@ -98,6 +105,18 @@ pub fn same(left: &Path, right: &Path) {
     assert!(differences.is_empty(), "trees differ:\n{differences:#?}");
 }
 
+/// Searches with `memchr` from the optimized standard library, by way of `skip_until`.
+fn contains(mut content: &[u8], bytes: &[u8]) -> bool {
+    let Some((first, rest)) = bytes.split_first() else { return true };
+    while content.contains(first) {
+        content.skip_until(*first).expect("a slice has no read errors");
+        if content.starts_with(rest) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Every file below `folder` that contains `bytes`.
 pub fn containing(folder: &Path, bytes: &[u8]) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -105,7 +124,7 @@ pub fn containing(folder: &Path, bytes: &[u8]) -> Vec<PathBuf> {
         let path = entry.path();
         if path.is_dir() {
             found.extend(containing(&path, bytes));
-        } else if std::fs::read(&path).is_ok_and(|c| c.windows(bytes.len()).any(|w| w == bytes)) {
+        } else if std::fs::read(&path).is_ok_and(|c| contains(&c, bytes)) {
             found.push(path);
         }
     }

@@ -51,3 +51,14 @@ pub fn splice(from: &impl AsRawFd, to: &impl AsRawFd, length: usize) -> io::Resu
     };
     usize::try_from(moved).map_err(|_| io::Error::last_os_error())
 }
+
+/// Gives a thread the lowest real-time priority, or the normal policy (sched(7)).
+pub(crate) fn set_realtime(thread: i32, is_realtime: bool) -> io::Result<()> {
+    let policy = if is_realtime { libc::SCHED_RR } else { libc::SCHED_OTHER };
+    let parameters = libc::sched_param { sched_priority: is_realtime.into() };
+    // SAFETY: the call only reads `parameters`, which outlives it.
+    match unsafe { libc::sched_setscheduler(thread, policy, &raw const parameters) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}

@@ -3,8 +3,22 @@
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// Bounds of the polling interval.
+const POLL_MIN: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(100);
+
+/// Pauses between two polls. The interval is a tenth of the wait so far, so long waits are cheap.
+pub(crate) fn before_next_poll(started: Instant) {
+    std::thread::park_timeout((started.elapsed() / 10).clamp(POLL_MIN, POLL_MAX));
+}
+
+/// Lets `time` pass, for a test that has no condition to wait for.
+pub fn pause(time: Duration) {
+    let end = Instant::now() + time;
+    while let Some(left) = end.checked_duration_since(Instant::now()) {
+        std::thread::park_timeout(left);
+    }
+}
 
 /// Polls `condition` until it returns a value. Panics with `what` after `limit`.
 pub fn until<T>(limit: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
@@ -14,7 +28,7 @@ pub fn until<T>(limit: Duration, what: &str, mut condition: impl FnMut() -> Opti
             return value;
         }
         assert!(started.elapsed() < limit, "{what}: timed out after {limit:?}");
-        std::thread::park_timeout(LOOK_EVERY);
+        before_next_poll(started);
     }
 }
 
@@ -76,10 +90,7 @@ impl<T> Task<T> {
 
     /// Waits until `time` after the start, even if the work finishes earlier.
     pub fn let_run(&self, time: Duration) {
-        let end = self.started + time;
-        while Instant::now() < end {
-            std::thread::park_timeout(LOOK_EVERY);
-        }
+        pause(time.saturating_sub(self.started.elapsed()));
     }
 
     /// Asserts that the work is still blocked `time` after its start.
@@ -87,16 +98,10 @@ impl<T> Task<T> {
     where
         T: std::fmt::Debug,
     {
-        let end = self.started + time;
-        while Instant::now() < end {
-            match self.result.try_recv() {
-                Err(mpsc::TryRecvError::Empty) => std::thread::park_timeout(LOOK_EVERY),
-                Ok(Err(panic)) => std::panic::resume_unwind(panic),
-                early => {
-                    let after = self.started.elapsed();
-                    panic!("{}: did not wait, {early:?} after {after:.1?}", self.what);
-                }
-            }
+        let left = time.checked_sub(self.started.elapsed());
+        if let Some(early) = left.and_then(|left| self.ends_within(left)) {
+            let after = self.started.elapsed();
+            panic!("{}: did not wait, {early:?} after {after:.1?}", self.what);
         }
     }
 }
