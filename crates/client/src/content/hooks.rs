@@ -146,6 +146,9 @@ impl ContentHooks for Content {
     }
 
     fn removed(&self, ino: Ino) {
+        if let Some(file) = self.files.find(ino) {
+            file.lock().unlinked = true;
+        }
         self.files.add_unlinked(ino);
     }
 

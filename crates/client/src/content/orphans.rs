@@ -2,6 +2,10 @@
 //!
 //! The file leaves the table and the cache first. Then its lease is released, and the server is
 //! notified that it may free the inode.
+//!
+//! Unsaved bytes are dropped only on evidence that the last name was removed. An inode that the
+//! server does not know is not such evidence: its create may have been postponed or refused, or the
+//! server may have been restored from a backup.
 
 use crate::cache::Cache;
 use crate::client::Client;
@@ -9,7 +13,7 @@ use crate::content::file::File;
 use crate::content::file::table::FileTable;
 use crate::content::remote::Remote;
 use crate::content::services::Services;
-use dfs_core::{Code, Ino};
+use dfs_core::{Code, FsError, Ino};
 use std::sync::Arc;
 
 /// Drops the local state of unlinked files.
@@ -35,17 +39,30 @@ impl OrphanReaper {
         !self.client.ttl().is_zero() && self.client.metadata.has_links(ino)
     }
 
-    async fn is_orphan(&self, ino: Ino) -> bool {
-        match self.client.attr(ino).await {
-            Ok(attr) => attr.nlink == 0,
-            Err(error) => matches!(error.code, Code::NotFound | Code::Stale),
+    async fn is_orphan(&self, file: &File) -> bool {
+        match self.client.attr(file.ino).await {
+            Ok(attr) if attr.nlink == 0 => true,
+            Ok(_) => {
+                // The removal has failed, or the file was restored from the trash.
+                file.lock().unlinked = false;
+                false
+            }
+            Err(error) if is_unknown_inode(&error) => {
+                let (unlinked, has_work) = {
+                    let state = file.lock();
+                    (state.unlinked, state.has_work())
+                };
+                // Bytes that wait for the recovery area are recorded only in the working file.
+                unlinked || !has_work && file.view().working.unsaved().is_none()
+            }
+            Err(_) => false,
         }
     }
 
     /// Drops a file that is unlinked and not open. Returns whether it did.
     pub(crate) async fn drop_if_orphan(&self, file: &Arc<File>) -> bool {
         let is_open = || file.lock().open > 0;
-        if is_open() || !self.is_orphan(file.ino).await || is_open() {
+        if is_open() || !self.is_orphan(file).await || is_open() {
             return false;
         }
         self.drop_orphans(std::slice::from_ref(file)).await;
@@ -96,4 +113,9 @@ impl OrphanReaper {
         }
         files.iter().for_each(|file| self.client.orphan_done(file.ino));
     }
+}
+
+/// Whether the server does not have the inode, or no longer lets this client access it.
+pub(crate) fn is_unknown_inode(error: &FsError) -> bool {
+    matches!(error.code, Code::NotFound | Code::Stale)
 }

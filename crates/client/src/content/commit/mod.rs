@@ -34,7 +34,7 @@ use crate::content::file::{File, State};
 use crate::content::kernel::PageCache;
 use crate::content::kernel::passthrough::Passthrough;
 use crate::content::lease::LeaseManager;
-use crate::content::orphans::OrphanReaper;
+use crate::content::orphans::{OrphanReaper, is_unknown_inode};
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
 use crate::content::version::VersionTracker;
@@ -166,10 +166,20 @@ impl Committer {
     /// Commits without a waiting caller. The next fsync or close reports a failure, unless the file
     /// was removed.
     pub(crate) async fn commit_in_background(self: &Arc<Self>, file: &Arc<File>) {
-        if let Err(error) = self.commit(file).await
-            && !self.orphans.drop_if_orphan(file).await
-            && !(lacks_room(&error) && std::mem::replace(&mut file.lock().logged_no_space, true))
+        let Err(error) = self.commit(file).await else { return };
+        if self.orphans.drop_if_orphan(file).await {
+            return;
+        }
+        let held = file.lock().machine.committable();
+        if let Some(held) = held
+            && is_unknown_inode(&error)
+            && !self.client.pending.creates.has(file.ino)
+            && self.client.attr(file.ino).await.is_err_and(|error| is_unknown_inode(&error))
         {
+            // No retry can succeed. The rescue moves the data to the recovery area.
+            return self.dispatcher.step(file, Event::Revoked(held.fence));
+        }
+        if !(lacks_room(&error) && std::mem::replace(&mut file.lock().logged_no_space, true)) {
             let path = self.client.metadata.named(file.ino);
             tracing::warn!(path, %error, "commit failed, will retry");
         }

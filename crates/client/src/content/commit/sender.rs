@@ -216,7 +216,8 @@ impl CommitSender {
         let Some(create_guard) = self.client.pending.creates.begin(ino).await else {
             return Ok(true);
         };
-        self.abandon_create(&create_guard.file, self.files.find(ino).as_ref());
+        let file = self.files.find(ino).inspect(|file| file.lock().unlinked = true);
+        self.abandon_create(&create_guard.file, file.as_ref());
         self.client.pending.creates.end(create_guard);
         Ok(true)
     }

@@ -95,6 +95,8 @@ pub(crate) struct State {
     pub(crate) must_reach: u64,
     /// It was created without a name and may still get its first one.
     pub(crate) linkable: bool,
+    /// Its last name was removed, by this client or as reported by the server.
+    pub(crate) unlinked: bool,
     /// A background refresh is running.
     pub(crate) refreshing: bool,
     /// An earlier commit may or may not have happened.
@@ -171,6 +173,7 @@ impl File {
                 shown_size: size,
                 must_reach: 0,
                 linkable: false,
+                unlinked: false,
                 refreshing: false,
                 unsure: false,
                 logged_no_space: false,

@@ -404,6 +404,11 @@ impl Calls for Fake {
                         Some(one_call::Request::Flush(_)) => {
                             one_answer::Reply::Flush(FlushRep::default())
                         }
+                        Some(one_call::Request::GetAttr(r))
+                            if !fake.lock().files.contains_key(&r.ino) =>
+                        {
+                            one_answer::Reply::GetAttr(AttrRep::refuse(&Code::Stale.into()))
+                        }
                         _ => one_answer::Reply::Unread(status::to_unread(&status::unknown_call())),
                     };
                     // The client may be gone.

@@ -5,6 +5,7 @@ mod close;
 mod creates;
 mod early_upload;
 mod fake;
+mod orphans;
 mod passthrough;
 mod prefetch;
 mod preload;
