@@ -21,7 +21,7 @@ use standby::Standby;
 use crate::api::grpc::{ClusterState, Services};
 use crate::api::http::{self, Encrypted, Http};
 use crate::app::cli::{Cluster, Listen, Options, Role};
-use crate::auth::{Acceptor, Authenticator, Security, TlsFiles, check_directory};
+use crate::auth::{Acceptor, Authenticator, Security, TlsFiles, check_directory, requirement};
 use crate::clock::SystemClock;
 use crate::gc::Collector;
 use crate::maintenance::import;
@@ -29,7 +29,8 @@ use crate::maintenance::moving;
 use crate::metrics::Metrics;
 use crate::nameserver::{NameServer, Settings};
 use crate::storage::datadir::DataDir;
-use crate::storage::metadata::{self, Durability, MetaStore, Recent};
+use crate::storage::metadata::number_names::AUTHENTICATION_REQUIRED;
+use crate::storage::metadata::{self, Batch, Durability, MetaStore, Recent};
 use crate::storage::objects::{self, ObjectStore, Objects};
 use anyhow::Result;
 use dfs_threads::Threads;
@@ -131,6 +132,7 @@ async fn start(
     let server = extend_start(opened).await??;
     tokio::spawn(server.clone().run_timers());
     admission.apply(&server).await?;
+    record_authentication(&server, data).await?;
     if options.history {
         server.timeline.enable_if_new().await?;
     }
@@ -157,6 +159,7 @@ fn open(
         Some(url) => Arc::new(Recent::new(database::open(url, cluster.oracle.is_some())?)),
     };
     moving::check_not_moved(&*store)?;
+    requirement::check(&*store, data.path())?;
     admission.verify(&*store, &objects)?;
     let server = NameServer::start_with(store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
@@ -192,6 +195,15 @@ async fn extend_start<T>(step: impl Future<Output = T>) -> T {
             }
         }
     }
+}
+
+/// Records durably in the metadata that authentication is required, if it is.
+async fn record_authentication(server: &NameServer, data: &DataDir) -> Result<()> {
+    if data.is_secured()? && !requirement::is_recorded(&*server.store)? {
+        let numbers = [(AUTHENTICATION_REQUIRED.into(), 1)].into();
+        Box::pin(server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
+    }
+    Ok(())
 }
 
 /// Opens the CA and the member list; `None` if authentication is disabled.

@@ -32,6 +32,11 @@ pub fn open(endpoint: Endpoint, address: &str, connector: &Connector) -> Channel
     }))
 }
 
+/// A channel to `host:port` without TLS that connects on first use; `None` for an invalid address.
+pub(super) fn unencrypted(address: &str) -> Option<Channel> {
+    Some(Endpoint::from_shared(format!("http://{address}")).ok()?.connect_lazy())
+}
+
 async fn connect(
     address: &str,
     connector: &Connector,

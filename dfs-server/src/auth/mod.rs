@@ -22,6 +22,7 @@ mod members;
 mod owner;
 mod peer;
 mod queries;
+pub(crate) mod requirement;
 mod resolver;
 mod standby;
 mod store_identity;

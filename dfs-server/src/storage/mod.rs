@@ -9,6 +9,7 @@ pub mod disk;
 pub mod identity;
 pub mod metadata;
 pub mod objects;
+pub(crate) mod offline;
 pub mod row_counts;
 
 /// When a commit may be acknowledged.

@@ -2,6 +2,7 @@
 
 use super::{DRAIN, extend_start, roles};
 use crate::app::cli::Options;
+use crate::auth::requirement;
 use crate::coordination::Oracle;
 use crate::identity::{IdentityRecords, RecordedIdentities};
 use crate::maintenance::moving;
@@ -34,9 +35,11 @@ pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> R
     let Some(url) = options.cluster.metadata.clone() else { return Ok(()) };
     // Before the database: a leader records an identity only after it has created the tables.
     let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
+    let data = options.data.clone();
     let open = move || {
         let store = PostgresStore::open_when_available(&url)?;
         moving::check_not_moved(&store)?;
+        requirement::check(&store, &data)?;
         recorded.verify(&store, abandon).map(drop)
     };
     Ok(extend_start(tokio::task::spawn_blocking(open)).await??)

@@ -6,7 +6,7 @@ use crate::api::grpc::{ClusterState, StoreService};
 use crate::api::http;
 use crate::app::cli::{Options, Role};
 use crate::auth::{
-    Acceptor, Audit, Authenticator, Security, StandbyMembers, StoreIdentity, machine,
+    Acceptor, Audit, Authenticator, Security, StandbyMembers, StoreIdentity, machine, requirement,
 };
 use crate::clock::{Clock, SystemClock};
 use crate::cluster::{Cluster, Replicas};
@@ -174,6 +174,10 @@ pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Resul
         let led = tokio::select! {
             led = zookeeper.lead(&service, &host, stands_by) => led,
             never = follow(&zookeeper, &service, following.as_ref()) => match never {},
+            leader = authenticating_leader(&zookeeper, &service), if following.is_none() => {
+                let subject = format!("the leader {leader}");
+                return Err(requirement::refusal(&subject, data.path()).into());
+            }
         };
         standby.follows(None);
         let asked = clock.now();
@@ -207,6 +211,24 @@ async fn follow(
             && let Err(error) = following.follow(&leader).await
         {
             tracing::warn!(%error, leader, "cannot fetch the member list from the leader");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Returns the address of the leader as soon as it is one that requires authentication.
+async fn authenticating_leader(zookeeper: &ZooKeeper, own: &str) -> String {
+    let mut open_leader = None;
+    loop {
+        if let Ok(Some(leader)) = zookeeper.leader().await
+            && leader != own
+            && open_leader.as_ref() != Some(&leader)
+        {
+            match Box::pin(requirement::is_enforced_by(&leader)).await {
+                Some(true) => return leader,
+                Some(false) => open_leader = Some(leader),
+                None => {}
+            }
         }
         sleep(PAUSE).await;
     }

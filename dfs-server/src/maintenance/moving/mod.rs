@@ -3,30 +3,30 @@
 //! The destination gets all of it or nothing, so a failed move can be repeated. The source keeps
 //! its rows and is marked as moved: a server on that stale copy would fork the file system.
 
+use crate::auth::requirement;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::number_names::MOVED;
-use crate::storage::metadata::{
-    self, Batch, Durability, MetaStore, PostgresStore, Read, SqliteStore,
-};
+use crate::storage::metadata::{self, MetaStore, PostgresStore, Read, SqliteStore};
+use crate::storage::offline::{mark, mark_directory, open_unused};
 use dfs_core::data_dir::{LOCK, LOST_FOUND};
 use dfs_core::identity::FileSystemId;
-use dfs_core::{Code, FsError, Result, Seq};
+use dfs_core::{Code, FsError, Result};
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 /// The name of the copy until it is complete. SQLite adds suffixes to it.
 const PARTIAL: &str = "meta.db.partial";
-/// PostgreSQL takes a moment to notice that a name server has exited.
-const DISCONNECT_CHECKS: u32 = 20;
-const DISCONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Moves the metadata of a data directory into a database, and returns the message for the user.
 /// Fails with `NotEmpty` if the database holds a file system, or `NotFound` if the directory has
 /// none.
 pub fn to_database(data: &Path, url: &str) -> Result<String> {
     let data = open_existing(data)?;
+    if data.is_secured()? {
+        // The name servers of the database have other data directories.
+        requirement::record_in_directory(&data, true)?;
+    }
     metadata::open(&data.meta_db())?.finish()?;
     let source = SqliteStore::open(&data.meta_db())?;
     let (found, seq, was_moved) = (source.recover()?, source.last_commit()?, is_moved(&source)?);
@@ -51,7 +51,7 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
         return Err(FsError::new(Code::NotEmpty, text));
     }
     drop(source);
-    mark_directory(&data, true)?;
+    mark_directory(&data, MOVED, true)?;
     let warning = match was_moved {
         true => "warning: this metadata had been moved before and lacks all changes since then\n",
         false => "",
@@ -74,7 +74,7 @@ pub fn from_database(url: &str, data: &Path) -> Result<String> {
     let epoch = source.raise_epoch()?;
     let partial = data.path().join(PARTIAL);
     source.copy_to(&partial, &mut |_| {})?;
-    mark(&source, epoch, source.last_commit()?, true)?;
+    mark(&source, epoch, source.last_commit()?, MOVED, true)?;
     fs::rename(&partial, data.meta_db()).map_err(|e| disk::failed("rename the copy", &e))?;
     data.complete()?;
     Ok(format!("{inodes} files and directories are in {}\n", data.path().display()))
@@ -83,13 +83,13 @@ pub fn from_database(url: &str, data: &Path) -> Result<String> {
 /// Lets servers use the source of a move again: a data directory, or a connection string.
 pub fn reactivate(source: &str) -> Result<String> {
     if Path::new(source).is_dir() || !source.contains(['=', ':']) {
-        mark_directory(&open_existing(Path::new(source))?, false)?;
+        mark_directory(&open_existing(Path::new(source))?, MOVED, false)?;
     } else {
         let store = open_unused(source)?;
         if !is_moved(&store)? {
             return Ok("the metadata was not moved; nothing was changed\n".into());
         }
-        mark(&store, store.raise_epoch()?, store.last_commit()?, false)?;
+        mark(&store, store.raise_epoch()?, store.last_commit()?, MOVED, false)?;
     }
     Ok("the metadata can be served again; it lacks all changes since the move\n".into())
 }
@@ -108,19 +108,6 @@ fn is_moved(store: &dyn Read) -> Result<bool> {
     Ok(store.number(MOVED)?.is_some_and(|flag| flag != 0))
 }
 
-fn mark(store: &dyn MetaStore, epoch: u16, last: Seq, is_moved: bool) -> Result<()> {
-    let mut batch = Batch::default();
-    batch.numbers.insert(MOVED.into(), is_moved.into());
-    store.commit(epoch, Seq(last.0 + 1), &batch, Durability::Strict)?;
-    store.finish()
-}
-
-fn mark_directory(data: &DataDir, is_moved: bool) -> Result<()> {
-    let last = SqliteStore::open(&data.meta_db())?.last_commit()?;
-    let store = metadata::open(&data.meta_db())?;
-    mark(&store, store.epoch()?, last, is_moved)
-}
-
 fn no_file_system(data: &Path) -> FsError {
     FsError::new(Code::NotFound, format!("{} holds no metadata", data.display()))
 }
@@ -130,23 +117,6 @@ fn open_existing(data: &Path) -> Result<DataDir> {
         true => DataDir::open(data),
         false => Err(no_file_system(data)),
     }
-}
-
-/// Opens a database that holds a file system and that no name server is connected to.
-fn open_unused(url: &str) -> Result<PostgresStore> {
-    let store = PostgresStore::open(url)?;
-    for _ in 0..DISCONNECT_CHECKS {
-        if !store.has_other_clients()? {
-            return match store.inodes()? {
-                0 => Err(FsError::new(Code::NotFound, "the database holds no file system")),
-                _ => Ok(store),
-            };
-        }
-        std::thread::sleep(DISCONNECT_PAUSE);
-    }
-    let text = "a name server is connected to the database; nothing was changed\n\
-                hint: stop all name servers first, or use `dfs backup` for a copy";
-    Err(FsError::new(Code::Busy, text))
 }
 
 /// Empties a directory that holds nothing but what an interrupted [`from_database`] leaves.

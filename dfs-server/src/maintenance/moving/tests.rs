@@ -1,8 +1,8 @@
 //! Moves between a data directory and a real PostgreSQL.
 
 use super::*;
-use crate::storage::metadata::suite;
-use dfs_core::Ino;
+use crate::storage::metadata::{Durability, suite};
+use dfs_core::{Ino, Seq};
 use dfs_fixtures::postgresql::{Server, sql};
 
 /// Creates a data directory at leader epoch 3 and commit 40.

@@ -12,6 +12,8 @@ pub const COUNTED_EPOCH: &str = "counted_epoch";
 pub const SUSPENDED: &str = "deletion_suspended";
 /// 1 in metadata that `dfs-server metadata` has moved elsewhere.
 pub const MOVED: &str = "moved";
+/// 1 if the file system may be served only with authentication.
+pub(crate) const AUTHENTICATION_REQUIRED: &str = "authentication_required";
 /// 1 once a server that records the lookups of sessions has started.
 pub const RECORDS_LOOKUPS: &str = "records_lookups";
 /// The last leader epoch that kept path records.

@@ -1,5 +1,6 @@
 //! Operator mistakes on real processes: nothing is deleted without evidence (`docs/admin/safety.md`).
 
+mod authentication;
 mod cluster;
 mod growth;
 mod single;
