@@ -2,6 +2,7 @@
 
 use dfs_tests::budget::{self, Calls};
 use dfs_tests::mount::Mount;
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
 use dfs_tests::{sizes, sys, wait, world};
@@ -27,7 +28,7 @@ fn prepared(w: &World) -> (Server, Mount, PathBuf) {
 
 /// Creates files until the client has preallocated inode numbers
 /// (`docs/internals/design/delegated-directories.md`).
-fn draw_numbers(server: &Server, mount: &Mount) {
+pub(crate) fn draw_numbers(server: &Server, mount: &Mount) {
     let folder = mount.at("drawing");
     std::fs::create_dir(&folder).unwrap();
     wait::until_true(LIMIT, "creates to be deferred", || {
@@ -45,23 +46,27 @@ fn sync(folder: &Path) {
     std::fs::File::open(folder).unwrap().sync_all().unwrap();
 }
 
-/// Asserts that `files` small files cost one commit each and no other call. `create` creates and
-/// closes the file with a given number, and is called for two files in a row.
+/// Asserts that a small file costs one commit and no other call. `create` creates and closes the
+/// file with a given number, and is called for two files in a row. Requires [`Realtime`].
 ///
 /// A file that stays open for [`DEFERRED_FOR`] may cost a second commit, and calls for its
-/// attributes. If it does, its pair does not count towards `files`.
-fn one_commit_each((server, folder): (&Server, &Path), files: u64, create: impl Fn(u64)) {
+/// attributes. A hypervisor can pause even a real-time process for that long, so twice as many
+/// `files` are created. Each is checked, and at least `files` must cost exactly one commit.
+pub(crate) fn one_commit_each(
+    (server, folder): (&Server, &Path),
+    files: u64,
+    create: impl Fn(u64),
+) {
     let is_slow = |n: &u64| {
         let begun = Instant::now();
         create(*n);
         begun.elapsed() >= DEFERRED_FOR
     };
-    let (mut next, mut exact) = (0, 0);
+    let mut exact = 0;
     sync(folder);
-    wait::until_true(LIMIT / 2, "files that cost one commit each", || {
+    for first in (0..2 * files).step_by(2) {
         let before = budget::calls(server);
-        let slow = (next..next + 2).filter(is_slow).count() as u64;
-        next += 2;
+        let slow = (first..first + 2).filter(is_slow).count() as u64;
         assert_eq!(count(&budget::since(server, &before), "flush"), 0);
         sync(folder);
         let mut calls = budget::since(server, &before);
@@ -71,11 +76,11 @@ fn one_commit_each((server, folder): (&Server, &Path), files: u64, create: impl 
         let is_allowed = |op: &str| slow > 0 && ["getattr", "getxattrs", "setattr"].contains(&op);
         assert!(calls.keys().all(|op| is_allowed(op)), "{calls:?}, {slow} slow files");
         exact += if commits == 2 && calls.is_empty() { 2 } else { 0 };
-        exact >= files
-    });
+    }
+    assert!(exact >= files, "only {exact} of {} files cost one commit", 2 * files);
 }
 
-fn costs(server: &Server, what: &str, want: &[(&str, u64)], work: impl FnOnce()) {
+pub(crate) fn costs(server: &Server, what: &str, want: &[(&str, u64)], work: impl FnOnce()) {
     let (want, before) = (budget::exactly(want), budget::calls(server));
     work();
     let calls = || budget::since(server, &before);
@@ -277,14 +282,16 @@ fn make_with_attributes(dir: &Path, n: u64) {
 #[test]
 fn budget_create_write_close_costs_one_call() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let (server, mount, d) = prepared(w);
+        let realtime = Realtime::start(&[server.process(), mount.daemon()]);
         draw_numbers(&server, &mount);
         let files = 40;
         one_commit_each((&server, &d), files, |n| {
             let mut file = std::fs::File::create_new(d.join(n.to_string())).unwrap();
             file.write_all(&[7; 3_000]).unwrap();
         });
-        one_commit_each((&server, &d), 2, |n| {
+        one_commit_each((&server, &d), files / 4, |n| {
             if n.is_multiple_of(2) {
                 return std::fs::write(d.join(format!("beside{n}")), b"x").unwrap();
             }
@@ -305,6 +312,7 @@ fn budget_create_write_close_costs_one_call() {
             file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1)).unwrap();
             file.set_permissions(std::fs::Permissions::from_mode(0o600)).unwrap();
         });
+        drop(realtime);
         let other = w.mount(&server, "b");
         let seen = sys::look(&other.at("d/attributes0")).unwrap();
         assert_eq!(seen.numbers[1..], [0o100640, 1, 5, 6, 1]);
@@ -321,7 +329,9 @@ fn budget_create_write_close_costs_one_call() {
 #[test]
 fn budget_new_directory_needs_no_lookups() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let (server, mount, d) = prepared(w);
+        let realtime = Realtime::start(&[server.process(), mount.daemon()]);
         draw_numbers(&server, &mount);
         let (new, files) = (d.join("new"), 40);
         costs(&server, "new folders", &[("mkdir", 2)], || {
@@ -331,6 +341,7 @@ fn budget_new_directory_needs_no_lookups() {
         one_commit_each((&server, &d), files, |n| {
             std::fs::write(new.join(n.to_string()), b"x").unwrap();
         });
+        drop(realtime);
         let other = w.mount(&server, "b");
         std::fs::write(other.at("d/new/sub/of-b"), b"by b").unwrap();
         assert_eq!(std::fs::read(mount.at("d/new/sub/of-b")).unwrap(), b"by b");

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 #[test]
 fn contention_in_one_directory_behaves_like_a_local_disk() {
-    world::run_alone(Duration::from_secs(400), |w| {
+    world::run(Duration::from_secs(400), |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::create_dir(a.at("arena")).unwrap();
         let time = sizes::contention();

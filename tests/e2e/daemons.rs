@@ -54,7 +54,8 @@ fn exiting_daemon_does_not_unmount_other_mounts() {
         assert!(place.join("below").exists(), "the underlying mount was removed");
         a.again();
         let (held, daemon) = (File::open(a.at("f")).unwrap(), a.daemon());
-        shell::script(LIMIT, w.dir(), "umount -l mnt-a");
+        // Without `-i`, umount(8) would run the helper of an installed dfs.
+        shell::script(LIMIT, w.dir(), "umount -i -l mnt-a");
         tmpfs("above");
         drop(held);
         wait::until_true(LIMIT, "the old daemon to exit", || !daemon.is_alive());
@@ -77,7 +78,7 @@ fn exiting_daemon_does_not_unmount_other_mounts() {
 
 #[test]
 fn idle_daemons_rarely_wake_up() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
         std::fs::create_dir(a.at("d")).unwrap();

@@ -2,11 +2,13 @@
 //! 2.3, 5.4).
 
 use dfs_tests::mount::Mount;
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::SHORT_SESSION;
 use dfs_tests::{shell, sys, wait, world};
 use nix::libc;
 use nix::sys::signal::Signal;
 use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -53,8 +55,7 @@ fn gone_hard_mount_resumes_after_the_session_term() {
         file.write_all_at(b"unsaved", 0).unwrap();
         let path = a.at("f");
         server.kill();
-        let gone = Instant::now();
-        wait::until_true(LIMIT, "a term to pass", || gone.elapsed() > SHORT_SESSION * 3 / 2);
+        wait::pause(SHORT_SESSION * 3 / 2);
         let look = wait::start("stat after the term", move || sys::look(&path).unwrap());
         let save = wait::start("fsync", move || file.sync_all().unwrap());
         save.must_wait(Duration::from_secs(1));
@@ -68,7 +69,8 @@ fn gone_hard_mount_resumes_after_the_session_term() {
 
 #[test]
 fn gone_soft_mount_fails_in_the_stated_time() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount_builder(&server, "a").option("soft=5").start();
         std::fs::create_dir(a.at("d")).unwrap();
@@ -102,6 +104,7 @@ fn gone_soft_mount_fails_in_the_stated_time() {
 #[test]
 fn soft_mount_waits_for_a_lock_longer_than_for_a_server() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let (a, b) =
             (w.mount(&server, "a"), w.mount_builder(&server, "b").option("soft=3").start());
@@ -121,17 +124,15 @@ fn soft_mount_waits_for_a_lock_longer_than_for_a_server() {
     });
 }
 
-/// Returns how long a process blocked in a call on `mount` survives `signal`.
+/// Returns how long a process blocked in a call on `mount` survives `signal`. Requires
+/// [`Realtime`].
 fn interrupted(mount: &Mount, signal: Signal, name: &str) -> Duration {
     // A script's background jobs ignore SIGINT, and their children inherit that.
     let mut command = Command::new("env");
     command.args(["--default-signal=INT", "mkdir"]).arg(mount.at(name));
     command.stdin(Stdio::null()).stderr(Stdio::null());
     let mut child = shell::Running::start(command);
-    let blocked = Instant::now();
-    wait::until_true(Duration::from_secs(10), "mkdir to block", || {
-        blocked.elapsed() > Duration::from_millis(500)
-    });
+    wait::pause(Duration::from_millis(500));
     assert!(child.is_running(), "mkdir {name} did not wait");
     let sent = Instant::now();
     child.signal(signal);
@@ -142,17 +143,20 @@ fn interrupted(mount: &Mount, signal: Signal, name: &str) -> Duration {
 
 #[test]
 fn gone_signals_end_blocked_calls() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount(&server, "a");
         sys::names(a.path()).unwrap();
         server.kill();
+        let realtime = Realtime::start(&[a.daemon()]);
         let mut times = Vec::new();
         for round in 0..3 {
             for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGKILL] {
                 times.push(interrupted(&a, signal, &format!("{signal}{round}")));
             }
         }
+        drop(realtime);
         times.sort();
         let middle = times[times.len() / 2];
         assert!(
@@ -169,10 +173,12 @@ fn gone_signals_end_blocked_calls() {
 /// A hung server does not refuse connections, so the client learns of it only by timeout.
 #[test]
 fn gone_signals_end_calls_accepted_by_a_hung_server() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount(&server, "a");
         std::fs::create_dir(a.at("before")).unwrap();
+        let _realtime = Realtime::start(&[a.daemon()]);
         server.process().stop();
         let took = interrupted(&a, Signal::SIGINT, "hung");
         assert!(took < NOTICED_WITHIN, "{took:?}");
@@ -186,7 +192,8 @@ fn gone_signals_end_calls_accepted_by_a_hung_server() {
 /// A killed process closes its files after the signal is delivered. That close must not block.
 #[test]
 fn gone_killed_writer_exits_immediately() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount(&server, "a");
         let mut writer = Command::new("sh");
@@ -205,49 +212,47 @@ fn gone_killed_writer_exits_immediately() {
     });
 }
 
+/// Lets a shell run into its wait, and asserts that `signal` ends it within `limit`.
+fn ends_waiting(mut shell: shell::Running, signal: Signal, limit: Duration) {
+    shell.input("go\n");
+    wait::pause(Duration::from_secs(1));
+    assert!(shell.is_running(), "the shell did not wait for {signal}");
+    shell.signal(signal);
+    assert_eq!(shell.end_within(limit).signal(), Some(signal as i32));
+}
+
 #[test]
 fn lease_waits_end_with_a_signal_too() {
-    world::run_alone(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
+    /// Less than the 15 s after which the server revokes the lease of a stopped holder.
+    const LEASE_HELD_FOR: Duration = Duration::from_secs(10);
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let server = w.server_builder().long_session().start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         std::fs::write(a.at("g"), b"x").unwrap();
-        let blocked = [
-            (format!("echo y >> '{}'", b.at("f").display()), Signal::SIGKILL),
-            (format!("exec 3<>'{}'; exec flock 3", b.at("g").display()), Signal::SIGTERM),
-        ];
         // Spawn before opening files here: exec closes the inherited descriptors, which commits.
-        let waiting: Vec<_> = blocked
-            .iter()
-            .map(|(script, signal)| {
-                let mut command = Command::new("sh");
-                command.args(["-c", &format!("read go; {script}")]);
-                (shell::Running::start_with_input(command), script, *signal)
-            })
-            .collect();
-        let held = std::fs::File::create(a.at("f")).unwrap();
-        held.write_all_at(b"x", 0).unwrap();
+        let [locker, appender] = ["exec 3<>g; exec flock 3", "echo y >> f"].map(|script| {
+            let mut command = Command::new("sh");
+            command.args(["-c", &format!("read go; {script}")]).current_dir(b.path());
+            shell::Running::start_with_input(command)
+        });
         let locked = sys::open(&a.at("g"), libc::O_RDWR).unwrap();
         rustix::fs::flock(&locked, rustix::fs::FlockOperation::LockExclusive).unwrap();
-        let mut times = Vec::new();
-        for (mut child, script, signal) in waiting {
-            child.input("go\n");
-            let started = Instant::now();
-            wait::until_true(Duration::from_secs(10), "the child to block", || {
-                started.elapsed() > Duration::from_secs(1)
-            });
-            assert!(child.is_running(), "{script}: did not wait");
-            let sent = Instant::now();
-            child.signal(signal);
-            child.end_within(Duration::from_secs(5));
-            times.push(sent.elapsed());
-        }
-        w.say(format!("waits for a lease and for a lock ended by signals after {times:.0?}"));
+        ends_waiting(locker, Signal::SIGTERM, BACK_WITHIN);
+        let held = std::fs::File::create(a.at("f")).unwrap();
+        held.write_all_at(b"x", 0).unwrap();
+        sys::look(&b.at("f")).unwrap();
+        a.daemon().stop();
+        ends_waiting(appender, Signal::SIGKILL, LEASE_HELD_FOR);
+        a.daemon().resume();
+        w.say("signals ended the waits for a lock and a lease that were still held");
     });
 }
 
 #[test]
 fn gone_cached_paths_are_still_served() {
-    world::run_alone(LIMIT, |w| {
-        let server = w.server();
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().long_session().start();
         let a = w.mount(&server, "a");
         for name in 0..10 {
             std::fs::write(a.at(format!("f{name}")), vec![7; 50_000]).unwrap();
@@ -264,8 +269,7 @@ fn gone_cached_paths_are_still_served() {
         look(a.path().to_path_buf());
         server.kill();
         let root = a.path().to_path_buf();
-        let ((), took) =
-            wait::start("ls, df, cat", move || look(root)).timed_within(Duration::from_secs(5));
+        let ((), took) = wait::start("ls, df, cat", move || look(root)).timed_within(BACK_WITHIN);
         server.start();
         w.say(format!("ls, stat, read of 10 files and df without a server: {took:.0?}"));
     });
@@ -274,20 +278,19 @@ fn gone_cached_paths_are_still_served() {
 /// Tools such as `df` and `ls` stat the mount's root. That must not block after lease expiry.
 #[test]
 fn gone_server_does_not_block_stat_of_the_mount_point() {
-    world::run_alone_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let server = w.server_builder().short_session().start();
         let a = w.mount(&server, "a");
         server.kill();
-        let gone = Instant::now();
-        wait::until_true(LIMIT, "a term to pass", || gone.elapsed() > SHORT_SESSION * 3 / 2);
+        wait::pause(SHORT_SESSION * 3 / 2);
         let (above, path) = (w.dir().to_path_buf(), a.path().display().to_string());
         let look = wait::start("df and ls", move || {
             // This mount table has no other dfs mount, and `-t` skips mounts of other types.
             let shown = shell::script(LIMIT, &above, "df -t fuse.dfs; ls -la --color=always .");
             assert!(shown.contains(&path) && shown.contains("mnt-a"), "{shown}");
         });
-        let ((), took) = look.timed_within(Duration::from_secs(20));
-        assert!(took < Duration::from_secs(10), "{took:?}");
+        // A call that waits for the server would never return on this hard mount.
+        let ((), took) = look.timed_within(BACK_WITHIN);
         server.start();
         w.say(format!("df and ls of the parent directory took {took:.1?}"));
     });
@@ -297,6 +300,7 @@ fn gone_server_does_not_block_stat_of_the_mount_point() {
 #[test]
 fn regression_gone_server_leaves_working_directories_on_soft_mounts() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount_builder(&server, "a").option("soft=2").start();
         let folder = a.at("d/in");

@@ -2,6 +2,7 @@
 
 use dfs_tests::mount::Mount;
 use dfs_tests::network::{Host, Network};
+use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::server::Server;
 use dfs_tests::shell::{self, Running};
 use dfs_tests::world::{self, World};
@@ -92,6 +93,8 @@ fn command_uploads_several_files_over_a_slow_uplink() {
 #[test]
 fn killed_writer_exits_although_the_link_has_just_gone_silent() {
     world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("python3");
+        keep_in_memory(w);
         let (network, hosts, server, mount) = two_hosts(w);
         let (written, mut writer) = (w.dir().join("written"), Command::new("python3"));
         let script = "import signal, sys\n\

@@ -19,7 +19,7 @@ use nix::libc;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Timeout for one reply under load, while the server keeps restarting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
@@ -86,7 +86,7 @@ fn kills_do_not_undo_removals() {
 
 #[test]
 fn kills_of_the_server_lose_nothing_acknowledged() {
-    world::run_alone(Duration::from_secs(1200), |w| {
+    world::run(Duration::from_secs(1200), |w| {
         let (server, a, b) = w.two_mounts();
         let stop = Arc::new(AtomicBool::new(false));
         let workers: Vec<_> = [(&a, 1), (&b, 2), (&a, 3), (&b, 4)]
@@ -105,10 +105,7 @@ fn kills_of_the_server_lose_nothing_acknowledged() {
             .collect();
         let kills = sizes::server_kills();
         for _ in 0..kills {
-            let began = Instant::now();
-            wait::until_true(ANSWER_WITHIN, "some seconds of work", || {
-                began.elapsed() > Duration::from_secs(4)
-            });
+            wait::pause(Duration::from_secs(4));
             server.kill_and_restart();
         }
         stop.store(true, Ordering::Relaxed);

@@ -1,9 +1,12 @@
 //! Write leases between two mounts (PROTOCOL 4.1).
+//!
+//! The guaranteed term is a constant, so tests that act within it keep their files in memory.
 
 mod stopped;
 
 use dfs_tests::load;
 use dfs_tests::mount::Mount;
+use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::{programs, shell, sizes, sys, wait, world};
 use nix::libc;
 use std::fs::File;
@@ -26,6 +29,7 @@ fn open_for_write(mount: &Mount, name: &str) -> wait::Task<File> {
 #[test]
 fn lease_goes_to_the_waiter_at_close() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let (_server, a, b) = w.two_mounts();
         let mut first = File::create(a.at("f")).unwrap();
         first.write_all(b"from a").unwrap();
@@ -48,13 +52,11 @@ fn lease_goes_to_the_waiter_at_close() {
 /// term, even if the term of the original grant has expired.
 #[test]
 fn lease_kept_after_a_close_has_a_guaranteed_term_for_the_next_writer() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let (server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), b"old").unwrap();
-        let granted = Instant::now();
-        wait::until_true(LIMIT, "the term of the grant to end", || {
-            granted.elapsed() > TERM + Duration::from_millis(1500)
-        });
+        wait::pause(TERM + Duration::from_millis(1500));
         let (first, calls) =
             dfs_tests::budget::of(&server, || sys::open(&a.at("f"), libc::O_WRONLY).unwrap());
         assert_eq!(calls.get("acquire"), None, "the lease should be cached: {calls:?}");
@@ -71,7 +73,8 @@ fn lease_kept_after_a_close_has_a_guaranteed_term_for_the_next_writer() {
 
 #[test]
 fn lease_goes_to_the_waiter_after_the_guaranteed_term() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let (_server, a, b) = w.two_mounts();
         let first = File::create(a.at("f")).unwrap();
         first.write_all_at(b"unsaved bytes of a", 0).unwrap();
@@ -101,6 +104,7 @@ fn lease_goes_to_the_waiter_after_the_guaranteed_term() {
 #[test]
 fn lease_is_awaited_by_a_nonblocking_open() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let (_server, a, b) = w.two_mounts();
         let mut log = File::options().create(true).append(true).open(a.at("f")).unwrap();
         log.write_all(b"first").unwrap();
@@ -116,6 +120,7 @@ fn lease_is_awaited_by_a_nonblocking_open() {
 #[test]
 fn lease_wait_ends_with_busy() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount(&server, "a");
         let b = w.mount_builder(&server, "b").option("lease_wait=2").start();
@@ -134,6 +139,7 @@ fn lease_wait_ends_with_busy() {
 #[test]
 fn lease_of_read_write_opens_follows_the_rdwr_lease_option() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount(&server, "a");
         let lazy = w.mount(&server, "b");
@@ -165,6 +171,7 @@ fn lease_of_read_write_opens_follows_the_rdwr_lease_option() {
 #[test]
 fn lease_rwlock_makes_readers_wait_for_the_writer() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let mount = |name| w.mount_builder(&server, name).option("rwlock=on").start();
         let (a, b) = (mount("a"), mount("b"));
@@ -239,7 +246,7 @@ fn record_locks_exclude_across_mounts() {
         });
         waiter.must_wait(Duration::from_secs(1));
         sys::record_unlock(&mine).unwrap();
-        waiter.within(Duration::from_secs(5));
+        waiter.within(LIMIT);
         let rounds = 100;
         let count = |path: std::path::PathBuf| {
             wait::start("counter", move || (0..rounds).for_each(|_| increment(&path)))

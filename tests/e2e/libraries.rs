@@ -51,15 +51,16 @@ fn with_mount(w: &World) -> (Server, Mount) {
 
 #[test]
 fn c_program_behaves_as_the_header_documents() {
-    world::run_alone(LIMIT, |w| {
-        let (server, mount) = with_mount(w);
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().long_session().start();
+        let mount = w.mount(&server, "a");
         let program = compile(w, &programs::workspace().join("tests/e2e/libraries/pfs.c"));
         let folder = mount.path().to_str().expect("a plain path");
         run(command(w, &program, &server), &["all", folder]);
-        // The program left no lease behind that a reader would have to wait for.
-        let began = std::time::Instant::now();
+        // The program closed its session, so it left no lease that a reader would have to wait for.
+        let metrics = server.metrics();
+        assert!(metrics.lines().any(|line| line == "dfs_sessions 1"), "{metrics}");
         assert_eq!(fs::read(mount.at("left")).unwrap(), b"by C");
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     });
 }
 

@@ -8,6 +8,7 @@ mod standing;
 mod worker;
 
 use dfs_proto::v1::LockKind;
+use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::shell::Running;
 use dfs_tests::sys::{self, errno};
 use dfs_tests::{admin, shell, sizes, wait, world};
@@ -98,7 +99,10 @@ fn locks_of_a_reader_are_released_on_close() {
 #[test]
 fn regression_lock_of_a_closed_file_is_free() {
     const ROUNDS: u32 = 100;
-    world::run_alone(LIMIT, |w| {
+    /// The server waits at most 250 ms for the release of a closed file.
+    const REFUSED_WITHIN: Duration = Duration::from_secs(5);
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let (_server, a, b) = w.two_mounts();
         // A busy mount processes the RELEASE later.
         let script = "while :; do head -c 5000 /dev/zero >busy; done";
@@ -113,9 +117,9 @@ fn regression_lock_of_a_closed_file_is_free() {
             drop(held);
             let next = open(&if round % 2 == 0 { a.at("f") } else { b.at("f") });
             next.try_lock().unwrap();
-            let started = Instant::now();
-            assert!(open(&b.at("f")).try_lock().is_err(), "held");
-            assert!(started.elapsed() < Duration::from_secs(5), "refused soon");
+            let other = open(&b.at("f"));
+            let refused = wait::within(REFUSED_WITHIN, "a refusal", move || other.try_lock());
+            assert!(refused.is_err(), "held");
         }
     });
 }

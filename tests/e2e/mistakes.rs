@@ -27,36 +27,58 @@ use std::time::{Duration, Instant};
 const WORKERS: usize = 2;
 const CELL_LIMIT: Duration = Duration::from_secs(300);
 
-/// The cells of every run: each mistake, outage and dependency appears at least once.
-const SAMPLE: [&str; 16] = [
-    "Failover/Database/Older",
-    "Failover/ZooKeeperTree/Missing",
-    "Failover/PostgreSql/DownAtStart",
-    "Failover/ZooKeeper/DownForLong",
-    "Stores/FileStore/Restarted",
-    "Stores/NameServer/Slow",
-    "Stores/DataDirectory/Foreign",
-    "Stores/ReplicaIndex/Missing",
-    "Stores/StoreDirectory/Cloned",
-    "Replicated/StoreObjects/ReadOnly",
-    "Single/DataDirectory/DiskFull",
-    "Single/MetadataAndLog/Empty",
-    "Single/MetadataFile/Missing",
-    "Single/Log/Foreign",
-    "Single/Objects/BitFlip",
-    "Single/Backup/Unflushed",
-];
-
-#[test]
-fn sample_of_the_matrix_loses_nothing() {
-    let cells: Vec<Cell> = cells::all().filter(|c| SAMPLE.contains(&&*c.to_string())).collect();
-    assert_eq!(cells.len(), SAMPLE.len(), "the sample names a cell that does not exist");
-    run(cells);
+/// Defines one test for each list of cells, so that they can run concurrently.
+macro_rules! tests_of_cells {
+    ($($test:ident: $($cell:literal)+,)+) => {
+        $(
+            #[test]
+            fn $test() {
+                super::run_named(&[$($cell),+]);
+            }
+        )+
+    };
 }
 
-#[test]
-fn sync_cells_lose_nothing() {
-    run(cells::all().filter(|cell| cell.to_string().contains("/Sync")).collect());
+/// The cells of every run: each mistake, outage and dependency appears at least once.
+mod sample_of_the_matrix_loses_nothing {
+    tests_of_cells! {
+        failover_database_older: "Failover/Database/Older",
+        failover_zookeeper_tree_missing: "Failover/ZooKeeperTree/Missing",
+        failover_postgresql_down_at_start: "Failover/PostgreSql/DownAtStart",
+        failover_zookeeper_down_for_long: "Failover/ZooKeeper/DownForLong",
+        stores_file_store_restarted: "Stores/FileStore/Restarted",
+        stores_name_server_slow: "Stores/NameServer/Slow",
+        stores_data_directory_foreign: "Stores/DataDirectory/Foreign",
+        stores_replica_index_missing: "Stores/ReplicaIndex/Missing",
+        stores_store_directory_cloned: "Stores/StoreDirectory/Cloned",
+        replicated_store_objects_read_only: "Replicated/StoreObjects/ReadOnly",
+        single_data_directory_disk_full: "Single/DataDirectory/DiskFull",
+        single_metadata_and_log_empty: "Single/MetadataAndLog/Empty",
+        single_metadata_file_missing: "Single/MetadataFile/Missing",
+        single_log_foreign: "Single/Log/Foreign",
+        single_objects_bit_flip: "Single/Objects/BitFlip",
+        single_backup_unflushed: "Single/Backup/Unflushed",
+    }
+}
+
+mod sync_cells_lose_nothing {
+    tests_of_cells! {
+        missing: "Single/SyncJournal/Missing" "Single/SyncedDirectory/Missing",
+        empty: "Single/SyncJournal/Empty" "Single/SyncedDirectory/Empty",
+        older: "Single/SyncJournal/Older" "Single/SyncedDirectory/Older",
+        foreign: "Single/SyncJournal/Foreign" "Single/SyncedDirectory/Foreign",
+        cloned: "Single/SyncJournal/Cloned" "Single/SyncedDirectory/Cloned",
+        unflushed: "Single/SyncJournal/Unflushed" "Single/SyncedDirectory/Unflushed",
+        bit_flip: "Single/SyncJournal/BitFlip" "Single/SyncedDirectory/BitFlip",
+        disk_full: "Single/SyncJournal/DiskFull" "Single/SyncedDirectory/DiskFull",
+        read_only: "Single/SyncJournal/ReadOnly" "Single/SyncedDirectory/ReadOnly",
+    }
+}
+
+fn run_named(names: &[&str]) {
+    let cells: Vec<Cell> = cells::all().filter(|c| names.contains(&&*c.to_string())).collect();
+    assert_eq!(cells.len(), names.len(), "one of {names:?} is not a cell");
+    run(cells);
 }
 
 #[test]
@@ -78,8 +100,10 @@ fn run(cells: Vec<Cell>) {
             dfs_fixtures::require_program(program);
         }
         dfs_fixtures::require(std::path::Path::new("/dev/loop-control").exists(), "loop devices");
-        dfs_tests::zookeeper::require();
-        dfs_tests::postgresql::require();
+        if cells.iter().any(|cell| cell.to_string().starts_with("Failover/")) {
+            dfs_tests::zookeeper::require();
+            dfs_tests::postgresql::require();
+        }
         let (queue, failed) = (Mutex::new(cells.iter()), Mutex::new(Vec::new()));
         let next = || queue.lock().unwrap().next();
         std::thread::scope(|scope| {

@@ -5,7 +5,7 @@ mod removed_directories;
 
 use dfs_tests::budget;
 use dfs_tests::mount::Mount;
-use dfs_tests::server::Server;
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::sizes;
 use dfs_tests::sys;
 use dfs_tests::{shell, wait, world};
@@ -115,54 +115,39 @@ fn plant(tree: &Path) {
     }
 }
 
-/// Creates two trees in the new directory `own`, changes one and removes the other, and checks the
-/// result. Returns whether all changes returned while the server was stopped.
-fn change_trees(server: &Server, a: &Mount, b: &Mount, own: &Path) -> bool {
-    const CHANGED: [&str; 3] = ["x/1", "x", "y"];
-    let [first, stays, goes] = ["first", "stays", "goes"].map(|tree| a.at(own).join(tree));
-    // The first asynchronous call opens the stream that later ones use.
-    plant(&first);
-    std::fs::remove_dir_all(first).unwrap();
-    plant(&stays);
-    plant(&goes);
-    File::open(a.path()).unwrap().sync_all().unwrap();
-    server.process().stop();
-    let changing = wait::start("changes of a tree", move || {
-        for dir in CHANGED.map(|dir| stays.join(dir)) {
-            std::fs::set_permissions(&dir, Permissions::from_mode(0o711)).unwrap();
-            File::open(&dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        }
-        std::fs::remove_dir_all(goes).unwrap();
-    });
-    let is_early = changing.ends_within(Duration::from_secs(1)).is_some();
-    server.process().resume();
-    if !is_early {
-        changing.within(Duration::from_secs(60));
-    }
-    assert_eq!(sys::names(&b.at(own)).unwrap(), ["stays"]);
-    for dir in CHANGED {
-        for mount in [a, b] {
-            let seen = std::fs::metadata(mount.at(own).join("stays").join(dir)).unwrap();
-            assert_eq!((seen.mode() & 0o777, seen.mtime()), (0o711, 0), "{dir}");
-        }
-    }
-    is_early
-}
-
 /// Models the final directory updates of `tar -x`, and `rm -r`
 /// (`docs/internals/design/delegated-directories.md`).
 #[test]
 fn names_in_a_delegated_tree_change_without_waiting_for_the_server() {
-    // A change waits for its reply unless it gets the connection within 1 ms and is sent within
-    // 20 ms. So the test runs alone, and continues until that holds for all changes of one round.
-    world::run_alone(Duration::from_secs(240), |w| {
+    const CHANGED: [&str; 3] = ["x/1", "x", "y"];
+    world::run(Duration::from_secs(240), |w| {
+        keep_in_memory(w);
         let (server, a, b) = w.two_mounts();
-        let mut rounds = 0;
-        wait::until_true(Duration::from_secs(180), "changes without the server", || {
-            rounds += 1;
-            change_trees(&server, &a, &b, Path::new(&format!("own{rounds}")))
+        // A change waits for its reply unless it gets the connection within 1 ms.
+        let realtime = Realtime::start(&[server.process(), a.daemon()]);
+        let [first, stays, goes] = ["first", "stays", "goes"].map(|tree| a.at("own").join(tree));
+        // The first asynchronous call opens the stream that later ones use.
+        plant(&first);
+        std::fs::remove_dir_all(first).unwrap();
+        plant(&stays);
+        plant(&goes);
+        File::open(a.path()).unwrap().sync_all().unwrap();
+        server.while_stopped("changes of a tree", move || {
+            for dir in CHANGED.map(|dir| stays.join(dir)) {
+                std::fs::set_permissions(&dir, Permissions::from_mode(0o711)).unwrap();
+                File::open(&dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            }
+            std::fs::remove_dir_all(goes).unwrap();
         });
-        w.say(format!("a tree changed and one removed without the server in round {rounds}"));
+        drop(realtime);
+        assert_eq!(sys::names(&b.at("own")).unwrap(), ["stays"]);
+        for dir in CHANGED {
+            for mount in [&a, &b] {
+                let seen = std::fs::metadata(mount.at("own/stays").join(dir)).unwrap();
+                assert_eq!((seen.mode() & 0o777, seen.mtime()), (0o711, 0), "{dir}");
+            }
+        }
+        w.say("a tree changed and one removed without the server");
     });
 }
 
@@ -251,7 +236,8 @@ fn names_repeated_lookups_cost_no_call() {
 #[test]
 fn names_listing_is_cached_by_the_kernel_until_a_change() {
     world::run(Duration::from_secs(120), |w| {
-        let (_server, a, b) = w.two_mounts();
+        let server = w.server_builder().long_session().start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         std::fs::create_dir(a.at("d")).unwrap();
         let mut want: Vec<String> = (0..500).map(|n| format!("f{n:03}")).collect();
         want.iter().for_each(|name| std::fs::write(a.at("d").join(name), b"x").unwrap());
@@ -271,7 +257,7 @@ fn names_listing_is_cached_by_the_kernel_until_a_change() {
         assert_eq!(list(), want);
         a.daemon().stop();
         let shown = wait::start("a listing without the daemon", move || (list(), list));
-        let shown = shown.ends_within(Duration::from_secs(10));
+        let shown = shown.ends_within(Duration::from_secs(60));
         a.daemon().resume();
         let (names, mut list) = shown.expect("the kernel serves the listing");
         assert_eq!(names, want);
@@ -340,12 +326,15 @@ fn names_odd_ones_and_long_ones_work() {
 fn regression_working_directory_follows_a_rename_elsewhere() {
     /// The longest time that a rename waits for the other mount (docs/reference/semantics.md).
     const WAITS: Duration = Duration::from_millis(50);
-    world::run(Duration::from_secs(60), |w| {
-        let (_server, a, b) = w.two_mounts();
+    world::run(Duration::from_secs(180), |w| {
+        keep_in_memory(w);
+        let (server, a, b) = w.two_mounts();
         std::fs::create_dir_all(a.at("up/mid/in")).unwrap();
         let mut command = Command::new("sleep");
         command.arg("1000").current_dir(a.at("up/mid/in"));
         let program = shell::Running::start(command);
+        // Otherwise each rename would exceed the limit on a busy machine, whether it waits or not.
+        let _realtime = Realtime::start(&[server.process(), a.daemon(), b.daemon()]);
         for (from, to, now) in [
             ("up", "new", "new/mid/in"),
             ("new", "up", "up/mid/in"),

@@ -1,6 +1,7 @@
 //! The mount command: valid and invalid options, and remounting.
 
 use dfs_tests::process::Process;
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::{fusectl, programs, shell, sys, wait, world};
 use nix::libc;
 use nix::mount::{MntFlags, umount2};
@@ -38,9 +39,11 @@ fn options_mistakes_are_one_line_and_mount_nothing() {
 
 #[test]
 fn options_unreachable_server_is_reported_within_five_seconds() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         server.kill();
+        let _realtime = Realtime::start(&[]);
         let began = Instant::now();
         let (mount, output) = w.mount_builder(&server, "a").attempt();
         let took = began.elapsed();
@@ -76,7 +79,8 @@ fn options_mount_in_the_background_waits_for_the_server() {
 
 #[test]
 fn options_cache_of_a_live_mount_is_rejected_immediately() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount(&server, "a");
         let refused = |why: &str| {
@@ -91,6 +95,7 @@ fn options_cache_of_a_live_mount_is_rejected_immediately() {
             assert!(took < Duration::from_secs(2), "{why}: reported after {took:?}");
             assert!(fusectl::mounted(b.path()).is_none());
         };
+        let _realtime = Realtime::start(&[server.process(), a.daemon()]);
         refused("serving");
         a.daemon().stop();
         refused("stopped");

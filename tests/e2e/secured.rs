@@ -101,6 +101,7 @@ fn descriptors_outlive_their_paths_and_a_restart() {
 #[test]
 fn user_owns_the_same_files_regardless_of_the_local_uid() {
     world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("fusermount3");
         administer(&w.dir().join("data"), "secure");
         let server = w.server();
         let line = administer(server.data(), "invite host --host --root");

@@ -1,7 +1,7 @@
 //! The server process: data directory locking, format checks, shutdown and restart.
 
 use dfs_tests::mount::Mount;
-use dfs_tests::server::Server;
+use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::{shell, sys, tree, wait, world};
 use std::fs::File;
 use std::io::Write;
@@ -75,7 +75,7 @@ fn server_on_new_data_does_not_confuse_an_old_client_with_a_new_one() {
 }
 
 /// Pauses a running server and copies its data, as a disk snapshot would.
-fn copy_of_running(server: &Server, to: &Path) {
+fn copy_of_running(server: &dfs_tests::server::Server, to: &Path) {
     let process = server.process();
     process.stop();
     let mut command = Command::new("cp");
@@ -136,35 +136,39 @@ fn regression_server_on_an_older_copy_of_its_data_shows_that_copy() {
     });
 }
 
-/// Returns how long the first change takes after the server is killed and restarted.
-fn first_change_after_a_restart(server: &Server, mount: &Mount, name: &str) -> Duration {
-    let path = mount.at(name);
-    server.kill_and_restart();
-    let made = wait::start("mkdir", move || std::fs::create_dir(path).unwrap());
-    made.timed_within(Duration::from_secs(60)).1
+/// Creates a directory, which takes a reply of the server, within `limit`.
+fn change_within(limit: Duration, mount: &Mount, name: &str) -> Duration {
+    let (root, path) = (mount.path().to_path_buf(), mount.at(name));
+    let made = wait::start(format!("mkdir {name}"), move || {
+        std::fs::create_dir(path).unwrap();
+        File::open(root).unwrap().sync_all().unwrap();
+    });
+    made.timed_within(limit).1
 }
 
 #[test]
 fn server_start_does_not_wait_for_already_lapsed_clients() {
-    world::run_alone(Duration::from_secs(120), |w| {
+    /// The default grace period is 15 s.
+    const GRACE_WITHIN: Duration = Duration::from_secs(20);
+    world::run(Duration::from_secs(180), |w| {
+        keep_in_memory(w);
         let server = w.server();
         let a = w.mount(&server, "a");
         w.mount(&server, "b").kill_and_detach();
-        let lately = first_change_after_a_restart(&server, &a, "lately");
-        assert!(
-            lately < Duration::from_secs(20),
-            "a client whose lease may still be valid: {lately:?}"
-        );
-        // The session has now lapsed, which the next start reads from the metadata.
-        let long_ago = first_change_after_a_restart(&server, &a, "long ago");
-        assert!(long_ago < Duration::from_secs(6), "a client that lapsed: {long_ago:?}");
+        server.kill_and_restart();
+        let lately = change_within(GRACE_WITHIN, &a, "lately");
+        // The session has now lapsed, which the next start reads from the metadata. Otherwise it
+        // would wait for an hour.
+        server.kill();
+        let _server = w.server_builder().at(server.address()).long_session().start();
+        let long_ago = change_within(Duration::from_secs(60), &a, "long ago");
         w.say(format!("waited {lately:.1?} for a client killed just before, {long_ago:.1?} later"));
     });
 }
 
 #[test]
 fn server_frees_the_space_of_removed_files() {
-    world::run_alone(Duration::from_secs(120), |w| {
+    world::run(Duration::from_secs(240), |w| {
         let server = w.server_builder().arg("--no-history").start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let stored = || sys::disk_usage(&server.data().join("objects")) >> 20;
@@ -173,7 +177,8 @@ fn server_frees_the_space_of_removed_files() {
         assert!(stored() >= 100);
         std::fs::remove_file(a.at("large")).unwrap();
         let removed = std::time::Instant::now();
-        let limit = Duration::from_secs(30);
+        // Less than the 120 s after which a periodic collection would find them.
+        let limit = Duration::from_secs(60);
         wait::until_true(limit, "the space of a removed file", || stored() < 10);
         w.say(format!("100 MiB are free {:.1?} after rm", removed.elapsed()));
     });

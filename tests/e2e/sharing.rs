@@ -1,6 +1,7 @@
 //! Changes in a tree that another mount has read (`docs/internals/design/delegated-directories.md`).
 
 use dfs_tests::mount::Mount;
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
 use dfs_tests::{budget, shell, sys, wait, world};
@@ -15,6 +16,8 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(180);
 const DIRS: usize = 3;
 const FILES: usize = 8;
+/// Twice the number of changes after which a client requests delegations.
+const BURST: usize = 8;
 
 fn files(mount: &Mount) -> Vec<PathBuf> {
     (0..DIRS * FILES).map(|n| mount.at(format!("t/d{}/f{n}", n % DIRS))).collect()
@@ -22,6 +25,7 @@ fn files(mount: &Mount) -> Vec<PathBuf> {
 
 /// A writer and a reader, which has cached the whole tree.
 fn shared_tree(w: &World) -> (Server, Mount, Mount) {
+    keep_in_memory(w);
     let (server, writer, reader) = w.two_mounts();
     for file in files(&writer) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -45,24 +49,19 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().mode() & 0o7777
 }
 
-/// Waits until `change` has completed for each path while the server was stopped, so without a
-/// round trip. On a busy machine a single call may wait for its reply in spite of a delegation.
-fn until_without_round_trip(server: &Server, paths: &[PathBuf], change: fn(&Path)) {
+/// Requests delegations with a burst of changes. Then asserts that `change` completes for each path
+/// while the server is stopped, so without a round trip.
+fn without_round_trip((server, writer): (&Server, &Mount), paths: &[PathBuf], change: fn(&Path)) {
+    let _realtime = Realtime::start(&[server.process(), writer.daemon()]);
+    let sync = |path: &Path| fs::File::open(path.parent().unwrap()).unwrap().sync_all().unwrap();
+    for path in paths.iter().cycle().take(BURST.max(2 * paths.len())) {
+        change(path);
+    }
     for path in paths {
-        wait::until_true(LIMIT, &format!("a change of {path:?} without a round trip"), || {
-            server.process().stop();
-            let its = path.clone();
-            let task = wait::start("a change", move || change(&its));
-            let has_ended = task.ends_within(Duration::from_millis(300)).is_some();
-            server.process().resume();
-            if !has_ended {
-                task.within(LIMIT);
-                // This burst requests the delegations.
-                paths.iter().for_each(|path| change(path));
-            }
-            fs::File::open(path.parent().unwrap()).unwrap().sync_all().unwrap();
-            has_ended
-        });
+        sync(path);
+        let its = path.clone();
+        server.while_stopped(&format!("a change of {path:?}"), move || change(&its));
+        sync(path);
     }
 }
 
@@ -70,7 +69,7 @@ fn until_without_round_trip(server: &Server, paths: &[PathBuf], change: fn(&Path
 fn take_over(server: &Server, writer: &Mount) {
     let dirs = (0..DIRS).map(|n| writer.at(format!("t/d{n}")));
     let all: Vec<PathBuf> = files(writer).into_iter().chain(dirs).chain([writer.at("t")]).collect();
-    until_without_round_trip(server, &all, |path| chmod(path, 0o700));
+    without_round_trip((server, writer), &all, |path| chmod(path, 0o700));
 }
 
 #[test]
@@ -93,7 +92,7 @@ fn sharing_attribute_changes_need_no_round_trip_despite_an_idle_reader() {
 fn sharing_extended_attributes_change_without_a_round_trip() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
-        until_without_round_trip(&server, &files(&writer), |file| {
+        without_round_trip((&server, &writer), &files(&writer), |file| {
             sys::set_xattr(file, "user.a", file.as_os_str().as_encoded_bytes()).unwrap();
             assert_eq!(sys::list_xattrs(file).unwrap(), ["user.a"]);
         });
@@ -110,7 +109,7 @@ fn sharing_extended_attributes_change_without_a_round_trip() {
 fn sharing_names_change_without_a_round_trip_despite_an_idle_reader() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
-        until_without_round_trip(&server, &files(&writer), |file| {
+        without_round_trip((&server, &writer), &files(&writer), |file| {
             let other = file.with_extension("other");
             if file.exists() { fs::rename(file, other) } else { fs::rename(other, file) }.unwrap();
         });
@@ -126,7 +125,7 @@ fn sharing_symbolic_links_need_no_round_trip_and_are_visible_at_once() {
     static CREATED: AtomicUsize = AtomicUsize::new(0);
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
-        until_without_round_trip(&server, &files(&writer)[..2], |file| {
+        without_round_trip((&server, &writer), &files(&writer)[..2], |file| {
             let link = file.with_file_name(CREATED.fetch_add(1, Ordering::Relaxed).to_string());
             symlink(file, &link).unwrap();
             lchown(&link, Some(fs::metadata(file).unwrap().uid()), None).unwrap();
@@ -151,7 +150,7 @@ fn sharing_chmod_of_a_file_with_extended_attributes_needs_no_round_trip() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
         files(&writer).iter().for_each(|file| sys::set_xattr(file, "user.a", b"1").unwrap());
-        until_without_round_trip(&server, &files(&writer), |file| chmod(file, 0o640));
+        without_round_trip((&server, &writer), &files(&writer), |file| chmod(file, 0o640));
         for file in files(&reader) {
             assert_eq!(
                 (mode(&file), sys::get_xattr(&file, "user.a").unwrap()),
@@ -172,7 +171,7 @@ fn sharing_shell_redirection_needs_no_round_trip_and_is_visible_at_once() {
     static CREATED: AtomicUsize = AtomicUsize::new(0);
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
-        until_without_round_trip(&server, &files(&writer)[..2], |file| {
+        without_round_trip((&server, &writer), &files(&writer)[..2], |file| {
             let n = CREATED.fetch_add(1, Ordering::Relaxed).to_string();
             redirect(&file.with_file_name(&n), &n);
         });
@@ -193,7 +192,7 @@ fn sharing_file_that_is_open_elsewhere_shows_every_change() {
     world::run(LIMIT, |w| {
         let (server, writer, reader) = shared_tree(w);
         let (own, open) = (files(&writer), fs::File::open(&files(&reader)[0]).unwrap());
-        until_without_round_trip(&server, &own[1..], |file| chmod(file, 0o600));
+        without_round_trip((&server, &writer), &own[1..], |file| chmod(file, 0o600));
         for bits in 0o601..0o610 {
             chmod(&own[0], bits);
             assert_eq!(open.metadata().unwrap().mode() & 0o777, bits);
@@ -238,12 +237,12 @@ fn sharing_saving_by_rename_and_copying_send_no_separate_attribute_changes() {
         take_over(&server, &writer);
         let total = (DIRS * FILES) as u64;
         // A file that stays open for 10 ms is created separately, and its mode set afterwards.
-        wait::until_true(LIMIT, "most files to be created with their mode", || {
-            let script = "sed -i s/old/new/ t/*/* && rm -rf u && cp -a t u && sync .";
-            let (_, calls) = budget::of(&server, || shell::script(LIMIT, writer.path(), script));
-            assert_eq!(calls.get("rename"), Some(&total), "{calls:?}");
-            calls.get("setxattr").is_none_or(|count| *count < total / 2)
-        });
+        let realtime = Realtime::start(&[server.process(), writer.daemon()]);
+        let script = "sed -i s/old/new/ t/*/* && cp -a t u && sync .";
+        let (_, calls) = budget::of(&server, || shell::script(LIMIT, writer.path(), script));
+        drop(realtime);
+        assert_eq!(calls.get("rename"), Some(&total), "{calls:?}");
+        assert!(calls.get("setxattr").is_none_or(|count| *count < total / 2), "{calls:?}");
         for file in files(&reader) {
             let copy = reader.at("u").join(file.strip_prefix(reader.at("t")).unwrap());
             for file in [file, copy] {

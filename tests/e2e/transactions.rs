@@ -275,7 +275,7 @@ fn regression_renames_and_mode_changes_are_conflicts_without_root_or_fuse() {
 }
 
 fn changes_of_others_are_conflicts(user: &'static str, fuse_mode: &'static str) {
-    world::run_apart(LIMIT, move |w| {
+    world::run(LIMIT, move |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
         set_fuse_mode(w, fuse_mode);
@@ -310,7 +310,7 @@ fn changes_of_others_are_conflicts(user: &'static str, fuse_mode: &'static str) 
 
 #[test]
 fn unrelated_changes_of_others_are_kept_and_do_not_conflict() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
         let command =
@@ -356,7 +356,7 @@ fn conflicts_are_found_across_a_restart_of_the_server() {
 
 #[test]
 fn regression_directories_are_renamed_in_a_transaction() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
         set_fuse_mode(w, "666");
@@ -400,7 +400,8 @@ fn regression_directories_are_renamed_in_a_transaction() {
 /// it.
 #[test]
 fn regression_directory_moved_without_root_keeps_its_contents_and_attributes() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("setfattr");
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
         set_fuse_mode(w, "600");

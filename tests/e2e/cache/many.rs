@@ -5,14 +5,14 @@ use dfs_core::Ino;
 use dfs_tests::{budget, sys, tree, wait, world};
 use std::io::Write;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(600);
 const FILES: u64 = 100_000;
 /// Inode numbers that the server of the test never reaches.
 const FIRST: u64 = 1 << 40;
-/// Mounting takes under a second; the margin is for a busy machine.
-const MOUNT_WITHIN: Duration = Duration::from_secs(30);
+/// The CPU time of the daemon until it serves. Mounting takes about a second.
+const MOUNT_CPU_MAX: Duration = Duration::from_secs(10);
 
 /// Opens a cache after an unmount. Retries, because the daemon may briefly outlive its mount.
 fn open(folder: &Path) -> Cache {
@@ -40,12 +40,11 @@ fn cache_of_a_hundred_thousand_files_mounts_quickly() {
         }
         a.unmount();
         fill(a.cache());
-        let began = Instant::now();
         a.again();
         let names = sys::names(a.path()).unwrap();
-        let took = began.elapsed();
+        let took = a.daemon().cpu_time();
         assert_eq!(names.len(), 20);
-        assert!(took < MOUNT_WITHIN, "{took:.1?}");
+        assert!(took < MOUNT_CPU_MAX, "{took:.1?}");
         let read = || {
             (0..20).for_each(|n| {
                 assert_eq!(std::fs::read(a.at(format!("f{n}"))).unwrap(), [n; 20_000])
@@ -55,7 +54,7 @@ fn cache_of_a_hundred_thousand_files_mounts_quickly() {
         assert_eq!(calls.get("object_read"), None, "expected a cache hit: {calls:?}");
         a.unmount();
         assert_eq!(open(a.cache()).stats().files as u64, FILES + 20, "cache entries were lost");
-        w.say(format!("{FILES} cached files: mounted and listed in {took:.2?}"));
+        w.say(format!("{FILES} cached files: mounted and listed in {took:.2?} of CPU time"));
     });
 }
 

@@ -3,50 +3,44 @@
 
 use super::services::STEP;
 use super::{Engines, LIMIT, store};
-use dfs_tests::mount::Mount;
+use crate::budgets::{costs, draw_numbers, one_commit_each};
 use dfs_tests::postgresql::{self, sql};
-use dfs_tests::server::Server;
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::{budget, sys, wait, world};
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const DIRECTORIES: u64 = 3;
-const FILES: u64 = 4;
+const FILES: u64 = 10;
 
 fn sync(path: &Path) {
     File::open(path).unwrap().sync_all().unwrap();
-}
-
-fn write_tree(top: &Path) {
-    for dir in (0..DIRECTORIES).map(|n| top.join(n.to_string())) {
-        fs::create_dir(&dir).unwrap();
-        (0..FILES).for_each(|n| fs::write(dir.join(n.to_string()), b"content").unwrap());
-    }
-    (0..DIRECTORIES).for_each(|n| sync(&top.join(n.to_string())));
 }
 
 #[test]
 fn budget_new_file_costs_one_call_with_postgresql() {
     postgresql::require();
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let database = postgresql::Server::start();
         let url = database.database();
         let names = w.server_builder().arg("--role=name").arg(format!("--metadata={url}")).start();
         let _store = store(w, &names, "store");
-        let (a, mut round) = (w.mount(&names, "a"), 0);
-        // The first files, and those after a pause, are created synchronously.
-        wait::until_true(STEP, "a tree that costs one call per inode", || {
-            round += 1;
-            let top = a.at(round.to_string());
-            fs::create_dir(&top).unwrap();
-            sync(a.path());
-            let ((), mut calls) = budget::of(&names, || write_tree(&top));
-            calls.remove("flush");
-            calls == budget::exactly(&[("mkdir", DIRECTORIES), ("commit", DIRECTORIES * FILES)])
-        });
+        let a = w.mount(&names, "a");
+        let realtime = Realtime::start(&[names.process(), a.daemon()]);
+        draw_numbers(&names, &a);
+        fs::create_dir(a.at("top")).unwrap();
+        sync(a.path());
+        for dir in (0..DIRECTORIES).map(|n| a.at(format!("top/{n}"))) {
+            costs(&names, "mkdir", &[("mkdir", 1)], || fs::create_dir(&dir).unwrap());
+            one_commit_each((&names, &dir), FILES, |n| {
+                fs::write(dir.join(n.to_string()), b"content").unwrap();
+            });
+        }
+        drop(realtime);
 
         // `xmin` is the transaction that wrote a row.
         fs::create_dir(a.at("last")).unwrap();
@@ -61,30 +55,22 @@ fn budget_new_file_costs_one_call_with_postgresql() {
     });
 }
 
-/// Stops the leader, and changes a new directory without it. Returns the name of the directory, or
-/// `None` with the leader running if the mount waited for a reply.
-fn change_without(leader: &Server, mount: &Mount, name: String) -> Option<String> {
-    let dir = mount.at(&name);
+/// Creates a directory with one file, and returns changes of it that need no reply.
+fn prepare_changes(dir: PathBuf) -> impl FnOnce() + Send + 'static {
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("removed"), b"old").unwrap();
     sync(&dir);
-    leader.process().stop();
-    let changing = wait::start("changes of a directory", move || {
+    move || {
         fs::remove_file(dir.join("removed")).unwrap();
         fs::create_dir(dir.join("made")).unwrap();
         fs::write(dir.join("made/file"), b"new").unwrap();
-    });
-    if changing.ends_within(Duration::from_millis(500)).is_some() {
-        return Some(name);
     }
-    leader.process().resume();
-    changing.within(STEP);
-    None
 }
 
 #[test]
 fn new_leader_shows_changes_that_were_acknowledged_but_not_executed() {
     world::run(LIMIT, |w| {
+        keep_in_memory(w);
         let engines = Engines::start();
         let name_server = |name| engines.name_server(w, name).arg("--num-file-servers=1");
         let (first, second) = (name_server("first").start(), name_server("second").stand_by());
@@ -93,11 +79,15 @@ fn new_leader_shows_changes_that_were_acknowledged_but_not_executed() {
         let [a, b] = ["a", "b"].map(|name| w.mount_builder(&first, name).source(&listed).start());
         ["own", "shared"].iter().for_each(|dir| fs::create_dir(a.at(dir)).unwrap());
         assert!(sys::names(&b.at("shared")).unwrap().is_empty());
-        let mut round = 0;
-        let name = wait::until(STEP, "changes that return early", || {
-            round += 1;
-            change_without(&first, &a, format!("own/{round}"))
-        });
+        let realtime = Realtime::start(&[first.process(), a.daemon()]);
+        draw_numbers(&first, &a);
+        // The first asynchronous call opens the stream that later ones use.
+        prepare_changes(a.at("own/first"))();
+        let name = "own/second";
+        let changes = prepare_changes(a.at(name));
+        first.process().stop();
+        wait::within(STEP, "changes without the leader", changes);
+        drop(realtime);
         // The other mount reaches the new leader before the holder can.
         a.daemon().stop();
         first.kill();

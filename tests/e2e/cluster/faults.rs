@@ -29,8 +29,7 @@ type Acknowledged = Mutex<BTreeMap<String, u64>>;
 fn content(name: &str, version: u64) -> Vec<u8> {
     // Covers inline data, single objects and multiple objects.
     let size = [300, 90_000, 1_000_000, 5_000_000][(version % 4) as usize];
-    let mark = format!("{name} {version}\n").into_bytes();
-    mark.iter().copied().cycle().take(size).collect()
+    dfs_tests::tree::repeated(format!("{name} {version}\n").as_bytes(), size)
 }
 
 fn version_of(name: &str, bytes: &[u8]) -> u64 {

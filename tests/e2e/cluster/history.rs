@@ -7,7 +7,7 @@ use dfs_tests::server::Server;
 use dfs_tests::{sys, wait, world};
 use std::net::TcpStream;
 
-const TIMERS: (&str, &str) = ("DFS_TEST_TIMERS", "collection=300ms,repair=1s,session=3s");
+const TIMERS: (&str, &str) = ("DFS_TEST_TIMERS", "collection=300ms,repair=1s,session=5s");
 
 #[test]
 fn history_survives_collection_a_lost_store_and_failover_and_then_frees_its_space() {

@@ -20,7 +20,7 @@ pub const STEP: Duration = Duration::from_secs(60);
 pub const TIMERS: (&str, &str) = ("DFS_TEST_TIMERS", "repair=1s");
 
 pub fn content(seed: u8) -> Vec<u8> {
-    (0..1_500_000).map(|i| (i % 251) as u8 ^ seed).collect()
+    dfs_tests::tree::repeated(&Vec::from_iter((0..251).map(|byte| byte ^ seed)), 1_500_000)
 }
 
 pub fn write_synced(path: &Path, seed: u8) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! Open readers follow new versions, or stay on theirs with `reads=snapshot` (PROTOCOL 4.3).
 
 use dfs_tests::mapping::{Mapping, Sharing};
+use dfs_tests::realtime::keep_in_memory;
 use dfs_tests::{shell, sys, wait, world};
 use nix::libc;
 use std::fs::File;
@@ -9,14 +10,18 @@ use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Maximum delay until a reader shows a published line.
-const SHOWN_WITHIN: Duration = Duration::from_secs(2);
+/// With a long session, no cache timeout can show a new version within this time.
+const SHOWN_WITHIN: Duration = Duration::from_secs(60);
+/// An appender commits after 1 s, other writers after 5 s.
+const APPENDED_WITHIN: Duration = Duration::from_secs(3);
 const LINES: usize = 5;
 
 #[test]
 fn follow_tail_prints_a_line_soon_after_it_is_published() {
-    world::run_alone(Duration::from_secs(180), |w| {
-        let (_server, a, b) = w.two_mounts();
+    world::run(Duration::from_secs(180), |w| {
+        keep_in_memory(w);
+        let server = w.server_builder().long_session().start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         std::fs::write(a.at("log"), b"first\n").unwrap();
         let printed = w.dir().join("printed");
         let mut command = Command::new("tail");
@@ -25,7 +30,7 @@ fn follow_tail_prints_a_line_soon_after_it_is_published() {
         command.stdin(Stdio::null()).stdout(std::fs::File::create(&printed).unwrap());
         let mut tail = shell::Running::start(command);
         let shows = |line: &str| std::fs::read_to_string(&printed).unwrap().contains(line);
-        wait::until_true(Duration::from_secs(10), "tail to start", || shows("first"));
+        wait::until_true(SHOWN_WITHIN, "tail to start", || shows("first"));
         let mut slowest = Duration::ZERO;
         let mut publish = |line: String, how: &str, written: Instant, limit: Duration| {
             wait::until_true(limit, &format!("{line} published by {how}"), || shows(&line));
@@ -45,8 +50,12 @@ fn follow_tail_prints_a_line_soon_after_it_is_published() {
         }
         for number in 0..LINES {
             writeln!(file, "open {number}").unwrap();
-            let limit = SHOWN_WITHIN + Duration::from_secs(1);
-            publish(format!("open {number}\n"), "the append timer", Instant::now(), limit);
+            publish(
+                format!("open {number}\n"),
+                "the append timer",
+                Instant::now(),
+                APPENDED_WITHIN,
+            );
         }
         assert!(tail.is_running());
         drop(tail);
@@ -57,7 +66,7 @@ fn follow_tail_prints_a_line_soon_after_it_is_published() {
 #[test]
 fn follow_reader_moves_and_snapshot_reader_stays() {
     world::run(Duration::from_secs(120), |w| {
-        let server = w.server();
+        let server = w.server_builder().long_session().start();
         let writer = w.mount(&server, "a");
         let follow = w.mount(&server, "b");
         let snapshot = w.mount_builder(&server, "c").option("reads=snapshot").start();
@@ -97,7 +106,7 @@ fn snapshot_reader_keeps_a_version_it_has_not_read_yet() {
         }
         let mut bytes = vec![0; length];
         staying.read_exact_at(&mut bytes, 0).unwrap();
-        assert!(bytes.iter().all(|byte| *byte == b'o'), "bytes of another version");
+        assert!(bytes == vec![b'o'; length], "bytes of another version");
         w.say("24 MiB of a version that was replaced three times before it was read");
     });
 }
@@ -122,11 +131,7 @@ fn regression_reader_of_a_growing_file_never_sees_zeros_past_its_old_end() {
         while bytes.len() <= VERSIONS * 100 {
             bytes = vec![0; reader.metadata().unwrap().len() as usize];
             let length = reader.read_at(&mut bytes, 0).unwrap();
-            assert!(
-                bytes[..length].iter().all(|byte| *byte == b'x'),
-                "{length} of {}",
-                bytes.len()
-            );
+            assert!(bytes[..length] == vec![b'x'; length], "{length} of {}", bytes.len());
             looks += 1;
         }
         writer.within(Duration::from_secs(60));

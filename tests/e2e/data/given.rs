@@ -74,7 +74,7 @@ fn look(random: &mut StdRng, path: &Path, model: &[u8]) {
 
 #[test]
 fn pages_pushed_at_open_are_read_while_the_daemon_is_stopped() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let server = w.server();
         let mount = w.mount(&server, "a");
         for (length, given) in [(1, true), (65_536, true), (65_537, false)] {

@@ -28,7 +28,7 @@ fn corrupt(mount: &Mount, version: u64, at: u64) {
 
 #[test]
 fn regression_corruption_beside_a_passthrough_reader_is_not_committed() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let cases = [(true, "nothing"), (true, "store"), (false, "nothing"), (false, "write")];
         for (version, (before_open, action)) in (1..).zip(cases) {
@@ -56,7 +56,7 @@ fn regression_corruption_beside_a_passthrough_reader_is_not_committed() {
 
 #[test]
 fn regression_server_bytes_that_a_mapping_overwrites_stay_recoverable() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let content = tree::version_bytes(1, LENGTH);
         fs::write(a.at("f"), &content).unwrap();
@@ -80,7 +80,7 @@ fn regression_server_bytes_that_a_mapping_overwrites_stay_recoverable() {
 
 #[test]
 fn regression_file_is_watched_for_stores_only_while_it_is_open_or_mapped() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let watched = || sys::names(&a.cache().join("mapped")).unwrap().len();
         let [mut kept, mut closed] = [1, 2].map(|version| {
@@ -140,7 +140,7 @@ fn regression_corrupt_unsaved_bytes_go_to_the_recovery_area() {
 
 #[test]
 fn regression_time_set_after_stores_through_a_mapping_stays() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let time = UNIX_EPOCH + Duration::from_secs(1_000_000_000);
         for (name, is_closed) in [("cached", false), ("closed", true), ("passthrough", false)] {

@@ -23,7 +23,7 @@ fn read_at(mount: &Mount, offset: u64, length: usize) -> Vec<u8> {
 /// The inline data of both mounts makes the server compact the block that has the stores.
 #[test]
 fn regression_mapped_stores_survive_remote_writes_to_other_blocks() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let (file, mut mapping) = mapped(&a);
         for round in 0..20 {
@@ -47,7 +47,7 @@ fn regression_mapped_stores_survive_remote_writes_to_other_blocks() {
 
 #[test]
 fn regression_mapped_store_after_the_last_close_replaces_an_earlier_remote_write() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let (file, mut mapping) = mapped(&a);
         drop(file);
@@ -63,7 +63,7 @@ fn regression_mapped_store_after_the_last_close_replaces_an_earlier_remote_write
 
 #[test]
 fn regression_passthrough_mapping_shows_a_copied_range() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let (file, mut mapping) = mapped(&a);
         std::fs::write(a.at("source"), vec![b'c'; 1 << 20]).unwrap();
@@ -81,7 +81,7 @@ fn regression_mapped_stores_that_keep_the_block_checksum_are_saved() {
     // Each record ends with its CRC-32C, so all of them give a block the same CRC-32C.
     const RECORDS: [&[u8]; 3] =
         [b"one\xe9\xb2\x94\x2a", b"two\xa3\xb3\xd8\x52", b"six\x45\x17\xa2\x29"];
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let (file, mut mapping) = mapped(&a);
         for record in RECORDS {

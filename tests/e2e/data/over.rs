@@ -40,6 +40,7 @@ fn regression_stores_after_close_are_visible_after_munmap() {
 fn regression_writes_of_a_killed_process_are_visible_after_its_exit() {
     const MIB: u64 = 40;
     world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("python3");
         let (_server, a, b) = w.two_mounts();
         let script = "import sys, time\n\
             file = open(sys.argv[1], 'wb', buffering=0)\n\

@@ -2,7 +2,7 @@
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
-use dfs_tests::{sys, tree, wait, world};
+use dfs_tests::{fusectl, sys, tree, wait, world};
 use nix::libc;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,19 +14,19 @@ pub(super) const LIMIT: Duration = Duration::from_secs(240);
 pub(super) const SOON: Duration = Duration::from_secs(20);
 pub(super) const LENGTH: usize = 3 << 20;
 
-/// Opens a fully cached file in passthrough mode. An open waits only briefly for the previous
-/// handle's release, so a busy machine may need a retry.
+/// Opens a fully cached file in passthrough mode.
 pub(super) fn reader(mount: &Mount, name: &str) -> File {
     std::fs::read(mount.at(name)).unwrap();
-    wait::until(SOON, "a reader in passthrough mode", || {
-        let file = File::open(mount.at(name)).unwrap();
-        is_served_by_the_kernel(mount, &file).then_some(file)
-    })
+    // The kernel releases a handle after close(2) returns, and an open waits only briefly for that.
+    wait::until_true(SOON, "the release of closed handles", || fusectl::is_idle(mount.path()));
+    let file = File::open(mount.at(name)).unwrap();
+    assert!(is_served_by_the_kernel(mount, &file, SOON), "{name} is not in passthrough mode");
+    file
 }
 
-/// Returns whether a read completes while the daemon is stopped. The FUSE inode's pages are dropped
-/// first, so the data can only come from the working file.
-fn is_served_by_the_kernel(mount: &Mount, file: &File) -> bool {
+/// Returns whether a read completes within `limit` while the daemon is stopped. The FUSE inode's
+/// pages are dropped first, so the data can only come from the working file.
+fn is_served_by_the_kernel(mount: &Mount, file: &File, limit: Duration) -> bool {
     rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
     let daemon = mount.daemon();
     daemon.stop();
@@ -37,7 +37,7 @@ fn is_served_by_the_kernel(mount: &Mount, file: &File) -> bool {
         // Close later, because closing calls the daemon.
         copy
     });
-    let served = read.ends_within(Duration::from_secs(1));
+    let served = read.ends_within(limit);
     daemon.resume();
     if served.is_none() {
         read.within(SOON);
@@ -57,22 +57,23 @@ pub(super) fn write_at(path: &Path, place: u64, bytes: &[u8]) {
 
 #[test]
 fn passthrough_reads_continue_while_the_daemon_is_stopped() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
         std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
         drop(reader(&a, "f"));
         let off = w.mount_builder(&server, "off").option("passthrough=off").start();
         std::fs::read(off.at("f")).unwrap();
+        wait::until_true(SOON, "the release of the handle", || fusectl::is_idle(off.path()));
         let file = File::open(off.at("f")).unwrap();
-        assert!(!is_served_by_the_kernel(&off, &file), "passthrough=off");
+        assert!(!is_served_by_the_kernel(&off, &file, Duration::from_secs(1)), "passthrough=off");
         w.say("read while stopped with passthrough=on only");
     });
 }
 
 #[test]
 fn passthrough_reader_and_its_mapping_see_what_another_mount_saves_in_place() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
         let file = reader(&b, "f");
@@ -104,7 +105,7 @@ fn passthrough_reader_and_its_mapping_see_what_another_mount_saves_in_place() {
 
 #[test]
 fn passthrough_reader_sees_every_write_on_its_mount() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
         let file = reader(&a, "f");
@@ -131,7 +132,7 @@ fn passthrough_reader_sees_every_write_on_its_mount() {
 
 #[test]
 fn passthrough_mmap_stores_are_visible_on_the_other_mount_after_close() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
         let file = reader(&a, "f");
@@ -166,7 +167,7 @@ fn passthrough_mmap_stores_are_visible_on_the_other_mount_after_close() {
 
 #[test]
 fn passthrough_reader_keeps_a_file_that_is_unlinked_replaced_or_truncated() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let old = tree::version_bytes(1, LENGTH);
         for name in ["unlinked", "replaced", "here"] {
@@ -191,7 +192,7 @@ fn passthrough_reader_keeps_a_file_that_is_unlinked_replaced_or_truncated() {
 
 #[test]
 fn passthrough_readers_and_mappings_keep_their_bytes_when_the_cache_is_full() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
         let b = w.mount_builder(&server, "b").option("cache_size=64m").start();
@@ -215,7 +216,7 @@ fn passthrough_readers_and_mappings_keep_their_bytes_when_the_cache_is_full() {
 
 #[test]
 fn passthrough_resumes_after_the_daemon_was_killed() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, mut a, b) = w.two_mounts();
         std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
         drop(reader(&a, "f"));

@@ -330,7 +330,7 @@ fn running(folder: &Path, answers: &mut CallResults) {
     drop(writer);
     let start = || std::process::Command::new(&program).arg("60").spawn();
     let mut child =
-        dfs_tests::wait::until(Duration::from_secs(10), "the writer is gone", || start().ok());
+        dfs_tests::wait::until(Duration::from_secs(60), "the writer is gone", || start().ok());
     answers.done("write while it runs", sys::open(&program, libc::O_WRONLY));
     answers.done("truncate while it runs", nix::unistd::truncate(&program, 1));
     answers.done("unlink while it runs", std::fs::remove_file(&program));

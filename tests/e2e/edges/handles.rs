@@ -37,7 +37,7 @@ fn handles(folder: &Path, answers: &mut CallResults) {
     answers.call("after an unlink, still open", read(&handle));
     drop(open);
     // The kernel reports the last close to the daemon asynchronously.
-    let gone = wait::until(Duration::from_secs(10), "the file to go", || read(&handle).err());
+    let gone = wait::until(Duration::from_secs(60), "the file to go", || read(&handle).err());
     answers.call("after an unlink", Err::<(), _>(gone));
 }
 

@@ -7,7 +7,7 @@ use dfs_server::storage::metadata::{Batch, Durability, MetaStore, SqliteStore};
 use dfs_tests::mount::Mount;
 use dfs_tests::server::Server;
 use dfs_tests::unwrapped::{FileHandle, name_to_handle, open_by_handle};
-use dfs_tests::{shell, sys, world};
+use dfs_tests::{fusectl, shell, sys, world};
 use nix::libc;
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use std::collections::BTreeMap;
@@ -68,25 +68,20 @@ fn count_from(server: &Server, first: u64) {
     server.start();
 }
 
-/// Makes the kernel drop unused inodes and dentries.
-fn drop_caches() {
-    std::fs::write("/proc/sys/vm/drop_caches", "2").unwrap();
-}
-
 /// A named event that occurs between two checks.
 type Between = (&'static str, fn(&Server, &mut Mount));
 
 const BETWEEN: &[Between] = &[
     ("nothing", |_, _| ()),
-    ("caches dropped", |_, _| drop_caches()),
+    ("caches dropped", |_, a| fusectl::drop_caches(a.path())),
     ("mounted again", |_, a| {
         a.unmount();
         a.again();
     }),
     ("server killed", |server, _| server.kill_and_restart()),
-    ("server killed, caches dropped", |server, _| {
+    ("server killed, caches dropped", |server, a| {
         server.kill_and_restart();
-        drop_caches();
+        fusectl::drop_caches(a.path());
     }),
     ("server restarted while nothing is mounted", |server, a| {
         a.unmount();

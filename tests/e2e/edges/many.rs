@@ -1,6 +1,7 @@
 //! Very large directories, listed while they change, and files with very many links.
 
 use dfs_tests::mount::Mount;
+use dfs_tests::process::Process;
 use dfs_tests::world;
 use dfs_tests::{shell, sizes, sys, wait};
 use nix::libc;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 const STEP: Duration = Duration::from_secs(3 * 3600);
 /// Number of threads per mount that create entries.
 const MAKERS: usize = 4;
-/// Maximum slowdown of a lookup in a large directory compared with a small one.
+/// Maximum ratio of the CPU times of a call in a large directory and in a small one.
 const SLOWER: u32 = 4;
 /// Number of distinct names looked up, which is also the size of the small directory.
 const LOOKS: usize = 100;
@@ -169,13 +170,14 @@ fn check_places(folder: &Path) {
     }
 }
 
-/// Returns the median duration of `work`.
-fn middle(times: usize, mut work: impl FnMut(usize)) -> Duration {
+/// Returns the median CPU time that `work` costs the `processes`.
+fn middle(processes: [Process; 2], times: usize, mut work: impl FnMut(usize)) -> Duration {
+    let used = || processes.into_iter().map(Process::cpu_time).sum::<Duration>();
     let mut took: Vec<_> = (0..times)
         .map(|number| {
-            let begun = Instant::now();
+            let before = used();
             work(number);
-            begun.elapsed()
+            used() - before
         })
         .collect();
     took.sort();
@@ -183,12 +185,13 @@ fn middle(times: usize, mut work: impl FnMut(usize)) -> Duration {
 }
 
 /// Measures a lookup, a failed lookup and a create plus unlink, on a mount with a cold cache.
-fn reaction(folder: &Path, names: usize) -> [Duration; 3] {
+fn reaction(processes: [Process; 2], folder: &Path, names: usize) -> [Duration; 3] {
     let name = |n: usize| folder.join(format!("name{}", n * (names / LOOKS)));
-    let look = middle(LOOKS, |n| assert!(std::fs::symlink_metadata(name(n)).is_ok()));
-    let absent =
-        middle(LOOKS, |n| assert!(std::fs::metadata(folder.join(format!("no{n}"))).is_err()));
-    let change = middle(31, |n| {
+    let look = middle(processes, LOOKS, |n| assert!(std::fs::symlink_metadata(name(n)).is_ok()));
+    let absent = middle(processes, LOOKS, |n| {
+        assert!(std::fs::metadata(folder.join(format!("no{n}"))).is_err())
+    });
+    let change = middle(processes, 31, |n| {
         let path = folder.join(format!("more{n}"));
         File::create_new(&path).unwrap();
         std::fs::remove_file(path).unwrap();
@@ -212,7 +215,7 @@ fn check_programs(a: &Mount, b: &Mount, count: usize) {
 
 #[test]
 fn edges_large_directory_behaves_like_a_small_one() {
-    world::run_alone(STEP * 2, |w| {
+    world::run(STEP * 2, |w| {
         let count = sizes::names_of_one_folder();
         // The disk cost per entry is measured elsewhere.
         let server = w.server_builder().arg("--durability=relaxed").start();
@@ -244,8 +247,8 @@ fn edges_large_directory_behaves_like_a_small_one() {
         check_places(&b.at("many"));
         say("inode numbers, types, offsets");
         let c = w.mount(&server, "c");
-        let few = reaction(&c.at("few"), LOOKS);
-        let many = reaction(&c.at("many"), count);
+        let few = reaction([server.process(), c.daemon()], &c.at("few"), LOOKS);
+        let many = reaction([server.process(), c.daemon()], &c.at("many"), count);
         for (few, many) in few.into_iter().zip(many) {
             assert!(many < few * SLOWER + NOISE, "{few:?} among few, {many:?} among many");
         }

@@ -127,7 +127,7 @@ fn edges_programs_run_while_other_mounts_write_and_replace_them() {
         assert!(start("300").status().unwrap().success(), "it is /bin/true now");
         assert!(running.is_running());
         running.signal(nix::sys::signal::Signal::SIGTERM);
-        let end = running.end_within(Duration::from_secs(10));
+        let end = running.end_within(LIMIT);
         let signal = std::os::unix::process::ExitStatusExt::signal(&end);
         assert_eq!(signal, Some(libc::SIGTERM), "it ran from its old file to the end");
         w.say("a program written and replaced elsewhere while it runs");

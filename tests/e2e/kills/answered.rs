@@ -54,10 +54,11 @@ fn kills_of_the_client_lose_no_acknowledged_in_place_write() {
             answered += done.len();
             let path = a.at("f");
             let is = wait::within(BACK_WITHIN, "read", move || std::fs::read(path).unwrap());
-            let new = |at: usize| (cut..cut + WRITE).contains(&at) && is[at] == fill;
-            let wrong = (0..SIZE).find(|at| is[*at] != model[*at] && !new(*at));
-            assert_eq!((is.len(), wrong), (SIZE, None), "{} writes acknowledged", done.len());
-            model = is;
+            assert_eq!(is.len(), SIZE);
+            // The interrupted write may have taken effect in part.
+            (cut..cut + WRITE).filter(|at| is[*at] == fill).for_each(|at| model[at] = fill);
+            let wrong = || (0..SIZE).find(|at| is[*at] != model[*at]);
+            assert!(is == model, "wrong at {:?}, {} writes acknowledged", wrong(), done.len());
         }
         w.say(format!("{kills} kills during {answered} acknowledged writes"));
     });

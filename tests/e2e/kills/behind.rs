@@ -33,9 +33,8 @@ pub fn kills_of_the_client<T>(
     work: impl Fn(&Path, &mut StdRng) -> T,
     check: impl Fn(&Mount, &str, &T),
 ) {
-    let server = w.server();
-    let mut a = w.mount(&server, "a");
-    let b = w.mount(&server, "b");
+    // The other client waits for the session of each killed daemon to expire.
+    let (_server, mut a, b) = w.two_mounts_with_short_sessions();
     let (kills, mut random) = (sizes::client_kills(), w.random(1));
     for round in 0..kills {
         let folder = format!("d{round}");

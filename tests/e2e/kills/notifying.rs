@@ -22,7 +22,7 @@ fn is_looking_up(pid: i32) -> bool {
 
 #[test]
 fn regression_daemon_killed_while_it_follows_a_move_exits() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (server, a, b) = w.two_mounts();
         let (daemon, done) = (a.daemon(), AtomicBool::new(false));
         fs::create_dir(b.at("0")).unwrap();

@@ -37,7 +37,7 @@ impl Flushed {
 
 #[test]
 fn kills_by_power_loss_roll_back_unflushed_closes_on_all_mounts() {
-    world::run_alone(Duration::from_secs(300), |w| {
+    world::run(Duration::from_secs(300), |w| {
         let server = w.server_builder().arg("--durability=relaxed").start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let mounts = [&a, &b];

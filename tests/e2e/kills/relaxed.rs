@@ -16,7 +16,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
@@ -63,7 +63,7 @@ impl Saver {
 
 #[test]
 fn kills_of_a_relaxed_server_lose_nothing_synced() {
-    world::run_alone(Duration::from_secs(1200), |w| {
+    world::run(Duration::from_secs(1200), |w| {
         let server = w.server_builder().arg("--durability=relaxed").start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let stop = Arc::new(AtomicBool::new(false));
@@ -87,10 +87,7 @@ fn kills_of_a_relaxed_server_lose_nothing_synced() {
         });
         let kills = sizes::server_kills();
         for _ in 0..kills {
-            let began = Instant::now();
-            wait::until_true(ANSWER_WITHIN, "some seconds of work", || {
-                began.elapsed() > Duration::from_secs(3)
-            });
+            wait::pause(Duration::from_secs(3));
             server.kill_and_restart();
         }
         stop.store(true, Ordering::Relaxed);

@@ -28,7 +28,7 @@ fn write_beside_a_stopped_holder(mount: &Mount, name: &str) -> Duration {
 
 #[test]
 fn stopped_holder_loses_its_lease_and_late_writes_go_to_the_recovery_area() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts_with_short_sessions();
         std::fs::write(a.at("f"), b"base content").unwrap();
         let held = sys::open(&a.at("f"), libc::O_WRONLY).unwrap();
@@ -61,7 +61,7 @@ fn stopped_holder_loses_its_lease_and_late_writes_go_to_the_recovery_area() {
 
 #[test]
 fn stopped_holder_of_names_delays_changes_for_a_bounded_time() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts_with_short_sessions();
         std::fs::write(a.at("f"), b"x").unwrap();
         sys::look(&a.at("f")).unwrap();
@@ -80,16 +80,13 @@ fn stopped_holder_of_names_delays_changes_for_a_bounded_time() {
 
 #[test]
 fn stopped_holder_without_conflict_loses_nothing() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts_with_short_sessions();
         std::fs::write(a.at("f"), b"base content").unwrap();
         let held = sys::open(&a.at("f"), libc::O_WRONLY).unwrap();
         held.write_all_at(b"LATE", 5).unwrap();
         a.daemon().stop();
-        let stopped = std::time::Instant::now();
-        wait::until_true(LIMIT, "the session to lapse", || {
-            stopped.elapsed() > SHORT_SESSION * 3 / 2
-        });
+        wait::pause(SHORT_SESSION * 3 / 2);
         a.daemon().resume();
         wait::within(BACK_WITHIN, "fsync after a lapse", move || held.sync_all().unwrap());
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"base LATEent");

@@ -11,7 +11,11 @@ use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+// The matrix checks that nothing harmful happens while the servers' timers run, so there is often
+// no condition to wait for.
+pub use dfs_tests::wait::pause;
 
 const TIMERS: &str = "collection=1s,repair=1s,session=3s";
 /// More than two collection cycles under `TIMERS`.
@@ -194,14 +198,5 @@ impl<'w> Deployment<'w> {
     pub fn ok(&self, args: &[&str]) {
         let output = self.dfs(DEADLINE, args);
         assert!(output.status.success(), "dfs {args:?}: {}", shell::describe(&output));
-    }
-}
-
-/// Lets the servers' timers run. The matrix checks that nothing harmful happens in this time, so
-/// there is no condition to wait for.
-pub fn pause(time: Duration) {
-    let end = Instant::now() + time;
-    while let Some(left) = end.checked_duration_since(Instant::now()) {
-        std::thread::park_timeout(left);
     }
 }

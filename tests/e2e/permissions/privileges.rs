@@ -211,6 +211,7 @@ fn in_namespace(folder: &Path) -> Vec<String> {
 #[test]
 fn permissions_of_a_user_namespace_end_at_its_border() {
     world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("setfattr");
         same_as_local(w, |place: &Place| {
             let here = place.here.join("d");
             std::fs::create_dir(&here).unwrap();

@@ -174,7 +174,12 @@ fn less_follows_the_other_mount() {
         dfs_fixtures::require_program("less");
         let (_server, a, b) = w.two_mounts();
         std::fs::write(a.at("log"), "first\n").unwrap();
-        let mut less = Terminal::start(w, "less", b.path(), "less +F log");
+        let mut less = Terminal::start(
+            w,
+            "less",
+            b.path(),
+            "env -u LESS -u LESSOPEN LESSHISTFILE=- less +F log",
+        );
         less.shows("first");
         less.shows("Waiting for data");
         for number in 0..10 {

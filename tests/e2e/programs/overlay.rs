@@ -47,7 +47,8 @@ const ROOT: &str = "
 
 #[test]
 fn chroot_and_programs_with_their_libraries() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
+        dfs_fixtures::require_program("python3");
         let (_server, a, b) = w.two_mounts();
         shell::script(STEP, a.path(), ROOT);
         let inside = "echo inside > /tmp/file; cd ..; pwd; ls /; cat /tmp/file";
@@ -149,7 +150,7 @@ fn programs_run_with_their_set_user_id_and_capabilities() {
 
 #[test]
 fn disk_image_on_the_mount() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         dfs_fixtures::require_program("mkfs.ext4");
         let (_server, a, b) = w.two_mounts();
         let inside = w.folder("inside");
@@ -179,7 +180,7 @@ fn disk_image_on_the_mount() {
 
 #[test]
 fn mount_points_inside_a_mount() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         shell::script(STEP, a.path(), "mkdir -p tree/sub inner bound && echo text > tree/sub/f");
         let mount = "mount --bind tree bound && mount -t tmpfs none inner && echo own > inner/own";

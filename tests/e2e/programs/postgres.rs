@@ -126,7 +126,8 @@ impl Postgres {
 fn installed() -> PathBuf {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let found = versions.map(|v| v.path().join("bin")).filter(|p| p.join("initdb").is_file()).max();
-    found.expect("PostgreSQL is not installed: apt install postgresql-15")
+    dfs_fixtures::require(found.is_some(), "PostgreSQL (apt install postgresql-15)");
+    found.unwrap_or_default()
 }
 
 fn done(output: &Output) -> String {

@@ -66,7 +66,7 @@ impl Database {
         dfs_fixtures::require_program("python3");
         dfs_fixtures::require_program("sqlite3");
         let sql = format!("pragma journal_mode={mode}; create table t(who, n, text);");
-        shell::script(STEP, mount.path(), &format!("sqlite3 {name} '{sql}'"));
+        shell::script(STEP, mount.path(), &format!("sqlite3 -init /dev/null {name} '{sql}'"));
         let noted = w.dir().join(format!("{name}.noted"));
         std::fs::write(&noted, "").unwrap();
         Database { name: name.to_owned(), noted }
@@ -171,7 +171,8 @@ fn sqlite_in_rollback_mode() {
             wait::start("sqlite3", move || {
                 for n in 0..rounds {
                     let sql = format!("insert into t values('{who}', {n}, '');");
-                    let command = format!("sqlite3 -cmd '.timeout 60000' db \"{sql}\"");
+                    let command =
+                        format!("sqlite3 -init /dev/null -cmd '.timeout 60000' db \"{sql}\"");
                     shell::script(STEP, &path, &command);
                 }
             })
@@ -179,7 +180,7 @@ fn sqlite_in_rollback_mode() {
         let (one, two) = (insert(&a, "a"), insert(&b, "b"));
         one.within(STEP);
         two.within(STEP);
-        let check = "sqlite3 db 'pragma integrity_check; select who, count(*), sum(n) from t group by who;'";
+        let check = "sqlite3 -init /dev/null db 'pragma integrity_check; select who, count(*), sum(n) from t group by who;'";
         let sum: usize = (0..rounds).sum();
         for mount in [&a, &b] {
             let printed = shell::script(STEP, mount.path(), check);
@@ -205,7 +206,8 @@ fn sqlite_in_wal_mode_is_usable_from_one_mount_at_a_time() {
         // Readers and writers on another mount get an error. Processes on this mount can join.
         let sql = ["select count(*) from t", "insert into t values('refused', 0, '')"];
         let tries = sql.map(|sql| {
-            let (path, text) = (b.path().to_path_buf(), format!("sqlite3 db \"{sql}\""));
+            let (path, text) =
+                (b.path().to_path_buf(), format!("sqlite3 -init /dev/null db \"{sql}\""));
             wait::start("sqlite3", move || shell::try_script(STEP, &path, &text))
         });
         for refused in tries.map(|task| task.within(STEP)) {
@@ -231,7 +233,8 @@ fn sqlite_in_wal_mode_is_usable_from_one_mount_at_a_time() {
         let noted = database.check(&a);
         assert_eq!(database.check(&b), noted);
         assert!(
-            !shell::script(STEP, a.path(), "sqlite3 db 'select who from t'").contains("refused")
+            !shell::script(STEP, a.path(), "sqlite3 -init /dev/null db 'select who from t'")
+                .contains("refused")
         );
         w.say(format!(
             "2 refusals, {handovers} handovers to the other mount, {noted} rows: none lost"

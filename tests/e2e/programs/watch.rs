@@ -145,7 +145,7 @@ fn tail_follows_a_rotated_log_on_both_mounts() {
 
 #[test]
 fn newer_files_are_newer_on_every_mount() {
-    world::run_alone(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         dfs_fixtures::require_program("make");
         let (_server, a, b) = w.two_mounts();
         let count = 60;

@@ -79,7 +79,7 @@ impl User {
 
 #[test]
 fn regression_directory_renamed_without_root_keeps_its_inodes() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let user = User::new(w);
         user.script("ln out/a outside; chmod 555 out/sub out");
         let details = "find . -printf '%p %i %M %n %T@\\n' | sort";
@@ -92,7 +92,7 @@ fn regression_directory_renamed_without_root_keeps_its_inodes() {
 
 #[test]
 fn regression_files_keep_their_inodes_and_acls_without_root() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let user = User::new(w);
         user.script("echo 1 > moved; echo 1 > linked; echo 1 > protected");
         for name in ["t/moved", "t/protected"] {
@@ -114,7 +114,7 @@ fn regression_files_keep_their_inodes_and_acls_without_root() {
 
 #[test]
 fn random_calls_without_root_match_a_local_directory() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         dfs_fixtures::require_program("python3");
         let (user, mut random) = (User::new(w), w.random(1));
         w.say(format!("seed {}", w.seed()));
@@ -139,7 +139,7 @@ fn random_calls_without_root_match_a_local_directory() {
 
 #[test]
 fn real_programs_work_in_a_transaction_without_root() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         for program in ["git", "make", "cc", "python3"] {
             dfs_fixtures::require_program(program);
         }
@@ -172,7 +172,7 @@ fn real_programs_work_in_a_transaction_without_root() {
 
 #[test]
 fn regression_read_only_files_are_changed_without_root() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let user = User::new(w);
         let inode = user.script("ln page out/page; chmod 444 page draft; stat -c %i page");
         user.transaction("touch -d @5 page; chmod u+w draft; echo 1 >> draft; chmod u-w draft");
@@ -187,7 +187,7 @@ fn regression_read_only_files_are_changed_without_root() {
 
 #[test]
 fn files_of_other_users_are_readable_as_usual_but_never_changed() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let user = User::new(w);
         let prepare = "for f in public secret acl; do echo $f > out/$f; done; chmod 666 out/public
                        chmod 600 out/secret out/acl; chgrp 0 out/a";
@@ -207,7 +207,7 @@ fn files_of_other_users_are_readable_as_usual_but_never_changed() {
 
 #[test]
 fn changes_of_others_during_a_rename_without_root_are_never_undone() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         super::require_overlayfs(w);
         set_fuse_mode(w, "666");
@@ -232,7 +232,7 @@ fn changes_of_others_during_a_rename_without_root_are_never_undone() {
 
 #[test]
 fn signals_without_root_commit_nothing_and_leave_no_process() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let user = User::new(w);
         let before = user.other(LISTING);
         for (signal, code) in
@@ -255,7 +255,7 @@ fn signals_without_root_commit_nothing_and_leave_no_process() {
 
 #[test]
 fn interrupt_without_root_ends_a_wait_for_the_server() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let user = User::new(w);
         user.other("echo 1 > uncached");
         let (home, server) = (user.home.clone(), user.server.process());
@@ -279,7 +279,7 @@ fn interrupt_without_root_ends_a_wait_for_the_server() {
 
 #[test]
 fn process_that_outlives_the_command_gets_errors() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         let user = User::new(w);
         user.script("mkfifo ~/go ~/result");
         user.transaction(
@@ -293,7 +293,7 @@ fn process_that_outlives_the_command_gets_errors() {
 
 #[test]
 fn mapped_write_that_cannot_be_staged_fails_the_transaction() {
-    world::run_apart(LIMIT, |w| {
+    world::run(LIMIT, |w| {
         dfs_fixtures::require_program("python3");
         let (user, small) = (User::new(w), w.folder("small"));
         shell::script(STEP, &small, "mount -t tmpfs -o size=1m tmpfs \"$PWD\"");
