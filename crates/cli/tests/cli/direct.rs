@@ -54,7 +54,8 @@ impl Cluster {
         );
         if secured {
             administer(&folder, "secure");
-            options += " --root-owner daemon";
+            // The group is for the user of the Unix socket, who need not be root.
+            options += &format!(" --root-owner daemon:{} --root-mode 775", nix::unistd::getegid());
         }
         let server = serve_at(&folder, &format!("unix:{}/s", folder.display()), &options);
         let names = World { folder, server };

@@ -98,7 +98,8 @@ fn login_grants_access_until_revoked() {
     let said = laptop.fails("ls");
     assert!(said.contains("`dfs login INVITATION`"), "{said}");
     let said = laptop.ok(&format!("login {line}"));
-    let start = format!("logged in to {} as laptop; try `mount ", server.address);
+    let mount = if nix::unistd::geteuid().is_root() { "mount" } else { "dfs-fuse" };
+    let start = format!("logged in to {} as laptop; try `{mount} ", server.address);
     assert!(said.starts_with(&start) && said.lines().count() == 1, "{said}");
 
     let bytes: Vec<u8> = (0..3_000_000_u32).map(|at| (at / 7) as u8).collect();

@@ -1,7 +1,7 @@
 //! Starts a private server for a test, and runs the command against it.
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getegid, geteuid};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -160,6 +160,10 @@ pub fn serve_at(folder: &Path, address: &str, options: &str) -> Child {
     let mut command = server();
     command.arg("--data").arg(folder.join("data")).args(["--listen", address]);
     command.current_dir(folder).args(options.split_whitespace());
+    if !options.contains("--root-owner") {
+        // The commands run as the user of the tests, who need not be root.
+        command.arg(format!("--root-owner={}:{}", geteuid(), getegid()));
+    }
     let log = std::fs::File::options().create(true).append(true).open(folder.join("log"));
     command.stdout(Stdio::piped()).stderr(log.unwrap());
     let mut server = command.spawn().unwrap();
