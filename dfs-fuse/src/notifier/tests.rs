@@ -63,6 +63,7 @@ impl Fake {
         let started = Instant::now();
         while !self.sent().contains(want) {
             assert!(started.elapsed() < DEADLINE, "{want:?} not among {:?}", self.sent());
+            // Polling interval.
             std::thread::sleep(Duration::from_millis(1));
         }
     }

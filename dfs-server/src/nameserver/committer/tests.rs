@@ -314,6 +314,7 @@ fn inline_relaxed_commit_is_flushed_soon() {
         let end = Instant::now() + Duration::from_secs(60);
         while setting.disk.last() != Some(DiskCall::Flush) {
             assert!(Instant::now() < end, "no flush in round {round}");
+            // Polling interval.
             std::thread::sleep(Duration::from_micros(100));
         }
     }

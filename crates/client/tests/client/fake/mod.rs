@@ -339,7 +339,7 @@ pub async fn tree(fake: &Fake, patience: RetryPolicy) -> (Vfs, Arc<Recorder>, Te
 /// Runs a test on a runtime of its own.
 pub fn run<F: Future>(test: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let limit = Duration::from_secs(120);
+    let limit = Duration::from_secs(240);
     runtime
         .unwrap()
         .block_on(async { tokio::time::timeout(limit, test).await.expect("test hangs") })

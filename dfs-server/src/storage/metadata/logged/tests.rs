@@ -277,6 +277,7 @@ fn rows_are_applied_in_the_background() {
         store.commit(epoch, Seq(ino), &one_inode(ino), Durability::Relaxed).unwrap();
         while store.shared.store.inode(Ino(ino)).unwrap().is_none() {
             assert!(Instant::now() < deadline, "commit {ino} is not in the store");
+            // Polling interval.
             std::thread::sleep(Duration::from_millis(10));
         }
     }
