@@ -6,6 +6,7 @@ use super::open_to_all;
 use dfs_core::access::{Acl, Entry, Tag};
 use dfs_tests::mount::Mount;
 use dfs_tests::person::TestUser;
+use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::sys::{self, errno};
@@ -27,6 +28,7 @@ const PROJECT: u32 = 5003;
 
 /// A server with authentication enabled, and two hosts with the default invitation.
 fn invited(w: &World) -> (Server, Mount, Mount) {
+    keep_in_memory(w);
     open_to_all(&[w.dir()]);
     administer(&w.dir().join("data"), "secure");
     let server = w.server_builder().arg("--root-mode=777").start();
@@ -38,6 +40,7 @@ fn invited(w: &World) -> (Server, Mount, Mount) {
 }
 
 fn squashed(w: &World) -> (Server, Mount, Mount) {
+    keep_in_memory(w);
     open_to_all(&[w.dir()]);
     let server = w.server_builder().args(["--root-squash", "--root-mode=777"]).start();
     let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
@@ -110,71 +113,63 @@ fn describe(dir: &Path) -> Vec<String> {
     all
 }
 
-/// Makes one change of each kind that can return early.
+/// Makes one change of each kind that can return early. The removals come first, because an unlink
+/// waits for its reply while the create of any file is unconfirmed.
 fn change_names(dir: &Path) {
+    fs::remove_file(dir.join("removed")).unwrap();
+    fs::remove_dir(dir.join("empty")).unwrap();
     fs::write(dir.join("file"), b"content").unwrap();
     fs::hard_link(dir.join("file"), dir.join("link")).unwrap();
     fs::create_dir(dir.join("sub")).unwrap();
     fs::write(dir.join("sub/inner"), b"content").unwrap();
     fs::rename(dir.join("old"), dir.join("renamed")).unwrap();
-    fs::remove_file(dir.join("removed")).unwrap();
-    fs::remove_dir(dir.join("empty")).unwrap();
 }
 
 /// Changes names in a new directory while the server is stopped, and compares the result with what
-/// the other mount sees afterwards. Returns the directory's name.
-///
-/// A change waits for the server if the client has been idle for a second, so this continues until
-/// all changes of one round have returned early.
+/// the other mount sees afterwards.
 fn change_without_the_server(
     (server, a, b): &(Server, Mount, Mount),
     user: &TestUser,
-    prefix: &str,
+    name: &str,
     create_dir: impl Fn(&Path),
-) -> String {
-    let mut names = (0..).map(|round| format!("{prefix}{round}"));
-    wait::until(LIMIT, "all changes to return while the server is stopped", || {
-        let name = names.next()?;
-        let dir = a.at(&name);
-        create_dir(&dir);
-        until_deferred(server, user, &dir);
-        user.does(|| {
-            fs::create_dir(dir.join("empty")).unwrap();
-            for file in ["old", "removed"] {
-                fs::write(dir.join(file), b"content").unwrap();
-            }
-            sync(&dir);
-            sys::list_xattrs(&dir.join("old")).unwrap();
-        });
-        server.process().stop();
-        let (its_user, its_dir) = (user.clone(), dir.clone());
-        let changes = wait::start("changes", move || {
-            its_user.does(|| {
-                change_names(&its_dir);
-                describe(&its_dir)
-            })
-        });
-        let early = changes.ends_within(Duration::from_secs(1));
-        server.process().resume();
-        let is_early = early.is_some();
-        let seen = early.unwrap_or_else(|| changes.within(LIMIT));
-        user.does(|| sync(&dir));
-        assert_eq!(seen, user.does(|| describe(&b.at(&name))));
-        is_early.then_some(name)
-    })
+) {
+    // A change waits for the server if the last reply is a second old, or the connection is busy.
+    let realtime = Realtime::start(&[server.process(), a.daemon()]);
+    let dir = a.at(name);
+    create_dir(&dir);
+    until_deferred(server, user, &dir);
+    user.does(|| {
+        fs::create_dir(dir.join("empty")).unwrap();
+        for file in ["old", "removed"] {
+            fs::write(dir.join(file), b"content").unwrap();
+        }
+        sync(&dir);
+        sys::list_xattrs(&dir.join("old")).unwrap();
+    });
+    let (its_user, its_dir) = (user.clone(), dir.clone());
+    let seen = server.while_stopped(&format!("changes in '{name}'"), move || {
+        its_user.does(|| {
+            change_names(&its_dir);
+            describe(&its_dir)
+        })
+    });
+    drop(realtime);
+    user.does(|| sync(&dir));
+    assert_eq!(seen, user.does(|| describe(&b.at(name))));
 }
 
 fn early_changes_equal_those_of_the_server(site: &(Server, Mount, Mount)) {
     let b = &site.2;
-    for (user, prefix, owner) in [
+    for (user, name, owner) in [
         (writer(), "user", format!("100644 {ALICE}:{STAFF}")),
         (root(), "root", format!("100666 {NOBODY}:{NOBODY}")),
     ] {
         let create_dir = |dir: &Path| user.does(|| fs::create_dir(dir).unwrap());
-        let name = change_without_the_server(site, &user, prefix, create_dir);
+        change_without_the_server(site, &user, name, create_dir);
         assert_eq!(mode_of(&b.at(name).join("file")), owner);
     }
-    let dir = b.at(change_without_the_server(site, &writer(), "acl", share_with_alice));
+    change_without_the_server(site, &writer(), "acl", share_with_alice);
+    let dir = b.at("acl");
     let group = bob().gid;
     assert_eq!(mode_of(&dir.join("sub")), format!("42775 {ALICE}:{group}"));
     assert_eq!(mode_of(&dir.join("sub/inner")), format!("100664 {ALICE}:{group}"));
@@ -197,6 +192,7 @@ fn budget_creates_of_an_invited_host_are_deferred_also_under_a_default_acl() {
     const FILES: u64 = 40;
     world::run(LIMIT, |w| {
         let (server, a, _b) = invited(w);
+        let _realtime = Realtime::start(&[server.process(), a.daemon()]);
         alice().does(|| fs::create_dir(a.at("plain")).unwrap());
         share_with_alice(&a.at("acl"));
         for dir in [a.at("plain"), a.at("acl")] {
