@@ -1,5 +1,5 @@
-//! Upgrades from the previous release, whose programs are in `$DFS_PREVIOUS_RELEASE`.
-//! `scripts/test upgrade` builds them if that is not set.
+//! Upgrades from the release `$DFS_PREVIOUS_COMMIT`, whose programs are in `$DFS_PREVIOUS_RELEASE`.
+//! `scripts/test upgrade` builds each earlier release and runs these tests for it.
 
 use super::services::{STEP, content, write_synced};
 use super::{Engines, objects};
@@ -14,14 +14,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(900);
+pub const LIMIT: Duration = Duration::from_secs(900);
 /// Garbage waits 9 s, and so does each audit.
-const TIMERS: (&str, &str) = ("DFS_TEST_TIMERS", "collection=300ms,repair=3s");
+pub const TIMERS: (&str, &str) = ("DFS_TEST_TIMERS", "collection=300ms,repair=3s");
 
-fn previous_release() -> PathBuf {
+pub fn previous_release() -> PathBuf {
     let directory = std::env::var_os("DFS_PREVIOUS_RELEASE");
     dfs_fixtures::require(directory.is_some(), "the previous release in DFS_PREVIOUS_RELEASE");
     directory.unwrap_or_default().into()
+}
+
+/// The arguments with which the previous release creates a file system without history.
+fn without_history() -> &'static [&'static str] {
+    let commit = std::env::var("DFS_PREVIOUS_COMMIT");
+    dfs_fixtures::require(commit.is_ok(), "the previous release's commit in DFS_PREVIOUS_COMMIT");
+    if commit.unwrap_or_default() == "6834e99" { &[] } else { &["--no-history"] }
 }
 
 fn current_release() -> PathBuf {
@@ -67,17 +74,25 @@ impl Files {
 }
 
 /// A cluster under a mount of the previous release, which stays mounted throughout.
-struct Cluster<'w> {
+pub struct Cluster<'w> {
     w: &'w World,
     engines: Engines,
     /// The leader, then the standby.
-    names: [Server; 2],
-    mount: Mount,
+    pub names: [Server; 2],
+    pub stores: [Server; 3],
+    pub mount: Mount,
     files: Files,
+    /// Runs after each stage, with the leader and a mount that has an empty cache.
+    check: fn(&World, &Server, &Mount),
 }
 
 fn name_server<'w>(w: &'w World, engines: &Engines, name: &str, from: &Path) -> ServerBuilder<'w> {
     engines.name_server(w, name).programs(from).env(TIMERS)
+}
+
+fn store<'w>(w: &'w World, engines: &Engines, n: usize, from: &Path) -> ServerBuilder<'w> {
+    let builder = w.server_builder().data(&w.dir().join(format!("store{n}")));
+    builder.arg("--role=store").arg(engines.oracle()).programs(from).env(TIMERS)
 }
 
 fn mount(w: &World, engines: &Engines, server: &Server, name: &str, from: &Path) -> Mount {
@@ -85,12 +100,46 @@ fn mount(w: &World, engines: &Engines, server: &Server, name: &str, from: &Path)
     builder.option("oracle=zookeeper/dfs").programs(from).start()
 }
 
-impl Cluster<'_> {
+impl<'w> Cluster<'w> {
+    /// Starts the previous release. `arguments` are for the server that creates the file system.
+    pub fn start(w: &'w World, arguments: &[&str], check: fn(&World, &Server, &Mount)) -> Self {
+        let (old, engines) = (previous_release(), Engines::start());
+        let first = name_server(w, &engines, "first", &old);
+        let first = arguments.iter().fold(first, |builder, argument| builder.arg(*argument));
+        let names = [first.start(), name_server(w, &engines, "second", &old).stand_by()];
+        let stores = [0, 1, 2].map(|n| store(w, &engines, n, &old).start());
+        let mount = mount(w, &engines, &names[0], "old", &old);
+        Cluster { w, engines, names, stores, mount, files: Files::default(), check }
+    }
+
+    /// Follows docs/admin/upgrade.md, with a failover at every stage.
+    pub fn upgrade(&mut self) {
+        self.verify("previous release");
+        for n in 0..self.stores.len() {
+            self.stores[n].stop();
+            let upgraded = store(self.w, &self.engines, n, &current_release());
+            self.stores[n] = upgraded.at(self.stores[n].address()).start();
+            self.verify("a store is upgraded");
+            if n == 0 {
+                self.fail_over("failover with old and new stores");
+            }
+        }
+        self.fail_over("failover with new stores");
+        self.upgrade_standby();
+        self.fail_over("failover to the new release");
+        self.fail_over("failover back to the previous release");
+        self.fail_over("failover to the new release again");
+        self.upgrade_standby();
+        self.fail_over("failover within the new release");
+    }
+
     /// Writes through the old mount, and reads everything through a new one with an empty cache.
     fn verify(&mut self, stage: &str) {
         self.files.change(&self.mount);
         let name = format!("cold{}", self.files.0.len());
-        self.files.check(mount(self.w, &self.engines, &self.names[0], &name, &current_release()));
+        let cold = mount(self.w, &self.engines, &self.names[0], &name, &current_release());
+        (self.check)(self.w, &self.names[0], &cold);
+        self.files.check(cold);
         self.w.say(stage);
     }
 
@@ -121,33 +170,10 @@ impl Cluster<'_> {
 #[ignore = "long: run by `scripts/test upgrade`"]
 fn upgrade_of_a_cluster_one_process_at_a_time_loses_nothing() {
     world::run(LIMIT, |w| {
-        let (old, new, engines) = (previous_release(), current_release(), Engines::start());
-        let first = name_server(w, &engines, "first", &old).start();
-        let names = [first, name_server(w, &engines, "second", &old).stand_by()];
-        let oracle = engines.oracle();
-        let store = |n: usize, from: &Path| {
-            let builder = w.server_builder().data(&w.dir().join(format!("store{n}")));
-            builder.arg("--role=store").arg(&oracle).programs(from).env(TIMERS)
-        };
-        let mut stores = [0, 1, 2].map(|n| store(n, &old).start());
-        let old_mount = mount(w, &engines, &names[0], "old", &old);
-        let mut cluster = Cluster { w, engines, names, mount: old_mount, files: Files::default() };
-        cluster.verify("previous release");
-        for (n, running) in stores.iter_mut().enumerate() {
-            running.stop();
-            *running = store(n, &new).at(running.address()).start();
-            cluster.verify("a store is upgraded");
-            if n == 0 {
-                cluster.fail_over("failover with old and new stores");
-            }
-        }
-        cluster.fail_over("failover with new stores");
-        cluster.upgrade_standby();
-        cluster.fail_over("failover to the new release");
-        cluster.fail_over("failover back to the previous release");
-        cluster.fail_over("failover to the new release again");
-        cluster.upgrade_standby();
-        cluster.fail_over("failover within the new release");
+        let (old, new) = (previous_release(), current_release());
+        // The trash would retain the removed files, and hide wrong reference counts.
+        let mut cluster = Cluster::start(w, without_history(), |_, _, _| {});
+        cluster.upgrade();
 
         write_synced(&cluster.mount.at("garbage"), 0).unwrap();
         let inode =
@@ -157,7 +183,7 @@ fn upgrade_of_a_cluster_one_process_at_a_time_loses_nothing() {
         wait::until_true(STEP * 3, "garbage collection", || {
             shell::try_script(STEP, w.dir(), &find).stdout.is_empty()
         });
-        assert!(stores.iter().all(|store| objects(store) > 0));
+        assert!(cluster.stores.iter().all(|store| objects(store) > 0));
         cluster.verify("garbage was collected");
         cluster.files.check(mount(w, &cluster.engines, &cluster.names[0], "cold-old", &old));
         for command in ["fsck", "health"] {
