@@ -5,6 +5,7 @@ mod database;
 mod delegations;
 mod faults;
 mod history;
+mod keyless;
 mod rebuild;
 mod secured;
 mod services;
@@ -86,19 +87,21 @@ fn objects(store: &Server) -> usize {
     count(&objects) - usize::from(objects.join("identity").exists())
 }
 
+fn content(seed: u8, size: usize) -> Vec<u8> {
+    tree::repeated(&Vec::from_iter((0..249).map(|byte| byte ^ seed)), size)
+}
+
 fn write(mount: &Mount, folder: &str, seed: u8) {
     fs::create_dir(mount.at(folder)).unwrap();
     for size in SIZES {
-        let bytes: Vec<u8> = (0..size).map(|i| (i % 249) as u8 ^ seed).collect();
-        fs::write(mount.at(format!("{folder}/{size}")), bytes).unwrap();
+        fs::write(mount.at(format!("{folder}/{size}")), content(seed, size)).unwrap();
     }
 }
 
 fn check(mount: &Mount, folder: &str, seed: u8) {
     for size in SIZES {
         let bytes = fs::read(mount.at(format!("{folder}/{size}"))).unwrap();
-        let good = bytes.len() == size
-            && bytes.iter().enumerate().all(|(i, byte)| *byte == (i % 249) as u8 ^ seed);
+        let good = bytes == content(seed, size);
         assert!(good, "{folder}/{size}: {} bytes", bytes.len());
     }
 }
@@ -215,9 +218,10 @@ fn cluster_fails_over_to_the_standby_name_server() {
         first.kill();
         let begun = Instant::now();
         held.write_all(b" and after").unwrap();
+        held.sync_all().unwrap();
         drop(held);
-        write(&a, "second", 2);
         let away = begun.elapsed();
+        write(&a, "second", 2);
         assert_eq!(fs::read(b.at("held")).unwrap(), b"before and after");
         check(&b, "second", 2);
         assert!(away < Duration::from_secs(30), "{away:?}");
@@ -251,8 +255,9 @@ fn cluster_fails_over_to_the_standby_of_an_unreachable_database() {
         }
         standby.promote();
         let begun = Instant::now();
-        write(&a, "second", 2);
+        fs::File::create(a.at("probe")).unwrap().sync_all().unwrap();
         let away = begun.elapsed();
+        write(&a, "second", 2);
         let b = w.mount_builder(&names, "b").on(&hosts[2]).start();
         check(&b, "first", 1);
         check(&b, "second", 2);
@@ -287,20 +292,17 @@ fn cluster_keeps_writing_when_one_store_is_full() {
 #[test]
 fn cluster_rebuilds_lost_metadata() {
     world::run(LIMIT, |w| {
-        let names = w.server_builder().arg("--role=name").arg("--num-file-servers=3").start();
+        let name_server = || w.server_builder().arg("--role=name").arg("--num-file-servers=3");
+        // This server is killed long before it would write its records to the stores.
+        let names = name_server().env(("DFS_TEST_TIMERS", "repair=3600s")).start();
         let stores = ["store0", "store1", "store2"].map(|name| store(w, &names, name));
         let mut a = w.mount(&names, "a");
         write(&a, "kept", 1);
         fs::write(a.at("gone"), "x").unwrap();
-        let old = Instant::now();
         let before = tree::describe(a.path());
         a.unmount();
         names.kill();
-        assert!(
-            old.elapsed() < Duration::from_secs(15),
-            "too slow for the next check to be meaningful"
-        );
-        names.start();
+        let names = name_server().at(names.address()).env(services::TIMERS).start();
         let all = stores.iter().map(Server::source).collect::<Vec<_>>().join(",");
         let (mut tried, rebuild) = (0, ["rebuild", "--from-stores", &all, "--data"]);
         // The restarted server writes the records that were pending when it was killed.
@@ -314,8 +316,7 @@ fn cluster_rebuilds_lost_metadata() {
             said.starts_with("7 files").then_some(new)
         });
         names.kill();
-        let again = w.server_builder().data(&new).arg("--role=name").arg("--num-file-servers=3");
-        let again = again.at(names.address()).start();
+        let again = name_server().data(&new).at(names.address()).start();
         let b = w.mount(&again, "b");
         check(&b, "kept", 1);
         assert_eq!(tree::describe(b.path()), before);
