@@ -10,6 +10,7 @@ mod rebuild;
 mod secured;
 mod services;
 mod upgrade;
+mod upgrade_history;
 
 use dfs_tests::mount::Mount;
 use dfs_tests::network::Network;
