@@ -83,8 +83,6 @@ pub fn run(limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
     run_here(&name, limit, body);
 }
 
-pub use {run as run_alone, run as run_alone_apart, run as run_apart};
-
 fn run_here(name: &str, limit: Duration, body: impl FnOnce(&World) + Send + 'static) {
     let world = World::new(name);
     let (left, seed) = (world.left.clone(), world.seed);
