@@ -55,9 +55,8 @@ const CHECK: &str = r#"
     dfs trash list / | grep ' /removed'
     refused quota dfs put expected/random /limited/more
     refused 'quota exceeded' as 1002 touch $M/shared/second
-    dd if=expected/random of=$M/shared/other conv=fsync
-    refused 'quota exceeded' chown 1000 $M/shared/other
-    rm $M/shared/other
+    refused 'quota exceeded' as 1000 dd of=$M/shared/other conv=fsync < expected/random
+    rm -f $M/shared/other
 "#;
 
 /// Uses what the previous release recorded, and then releases all of it.
