@@ -135,6 +135,9 @@ impl Pair {
                 self.unlock(owner, Ino(1), Range::ALL);
                 self.unlock(owner, Ino(2), Range::ALL);
             }
+            if self.oracle.wishes.is_empty() && self.oracle.held.is_empty() {
+                break;
+            }
         }
         assert!(self.oracle.wishes.is_empty(), "stuck: {:?}", self.oracle);
         assert_eq!(self.table.locks().count(), 0);
