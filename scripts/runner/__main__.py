@@ -19,9 +19,11 @@ from suites import SUITES, Suite, Tier
 
 HEADINGS = {
     Tier.DEFAULT: "default suites:",
-    Tier.ALL: "--all adds the tests with ZooKeeper or PostgreSQL, more simulations, and:",
+    Tier.ALL: "--all adds the tests with ZooKeeper or PostgreSQL, the expensive ones, and:",
     Tier.LONG: "--long adds these, which run one at a time:",
 }
+# Prefixes of the variables that configure dfs and the database client.
+USER_SETTINGS = ("DFS_CACHE", "DFS_IDENTITIES", "DFS_SERVER", "DFS_ZOOKEEPER", "KRB5", "PG", "XDG_")
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -63,24 +65,38 @@ def build(suites: list[Suite]) -> list[cargo.Binary]:
     return cargo.build_tests(targets) if targets else []
 
 
+def set_environment(*, is_long: bool, is_complete: bool) -> None:
+    """Set the variables that all jobs inherit, and remove the user's settings for dfs."""
+    for name in [name for name in os.environ if name.startswith(USER_SETTINGS)]:
+        del os.environ[name]
+    if is_long:
+        os.environ.setdefault("DFS_SEED", str(random.randrange(10**9)))
+        os.environ["DFS_LONG"] = "1"
+    os.environ["PROPTEST_RNG_SEED"] = os.environ.get("DFS_SEED", "1")
+    if not is_complete:
+        os.environ["DFS_WITHOUT_SERVICES"] = "1"
+
+
 def run(arguments: argparse.Namespace) -> bool:
     """Run the selected tests, and return whether they have passed."""
     started = time.monotonic()
     tier = Tier.LONG if arguments.long else Tier.ALL if arguments.all else Tier.DEFAULT
     named = [suite for suite in SUITES if suite.name in arguments.suites]
     suites = named or [suite for suite in SUITES if suite.tier <= tier]
-    if arguments.long:
-        print("seed:", os.environ.setdefault("DFS_SEED", str(random.randrange(10**9))))
-        os.environ["DFS_LONG"] = "1"
+    is_complete = bool(named or arguments.text) or tier > Tier.DEFAULT
+    set_environment(is_long=arguments.long, is_complete=is_complete)
 
-    print("building (the first build takes several minutes)")
+    print(f"seed {os.environ['PROPTEST_RNG_SEED']}; building, which is slow the first time")
     binaries = build(suites)
     concurrent: list[Job] = []
     serial: list[Job] = []
+    left_out = 0
     for suite in suites:
-        jobs = suite.jobs(binaries, complete=bool(named) or tier > Tier.DEFAULT)
-        selected = (job for job in jobs if arguments.text in job.name)
-        (serial if suite.tier == Tier.LONG else concurrent).extend(selected)
+        for job in (job for job in suite.jobs(binaries) if arguments.text in job.name):
+            if job.is_expensive and not is_complete:
+                left_out += 1
+            else:
+                (serial if suite.tier == Tier.LONG else concurrent).append(job)
     if not concurrent and not serial:
         sys.exit(f"test: no test matches '{arguments.text}'")
 
@@ -93,7 +109,7 @@ def run(arguments: argparse.Namespace) -> bool:
             report.add(result)
     if arguments.record:
         schedule.record_durations(report.results)
-    return report.summarize(allow_skips=os.environ.get("CI") != "true")
+    return report.summarize(left_out, allow_skips=os.environ.get("CI") != "true")
 
 
 if __name__ == "__main__":

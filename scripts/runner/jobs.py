@@ -27,6 +27,8 @@ class Job:
     environment: dict[str, str] = field(default_factory=dict)
     # A single test counts once, whatever it prints. A suite's counts come from its output.
     is_single: bool = True
+    # The default run leaves it out.
+    is_expensive: bool = False
 
 
 @dataclass(frozen=True)

@@ -49,8 +49,8 @@ class Report:
             line = f"{erase}[{duration(now - self._started)}] {done} of {self._total} done"
             print(line, end="\n" if is_last else end, flush=True)
 
-    def summarize(self, *, allow_skips: bool) -> bool:
-        """Print the summary, and return whether the run has passed."""
+    def summarize(self, left_out: int, *, allow_skips: bool) -> bool:
+        """Print the summary and return whether the run has passed. `left_out` jobs never ran."""
         self._failures()
         print("\nslowest:")
         for result in sorted(self.results, key=lambda result: -result.seconds)[:SLOWEST_SHOWN]:
@@ -60,8 +60,10 @@ class Report:
         for suite in sorted({result.job.suite for result in self.results}):
             counts = _totals([result for result in self.results if result.job.suite == suite])
             print(f"{suite:<12}", *(f"{count:>7}" for count in counts))
-        if deferred := sum(result.deferred for result in self.results):
-            print(f"\nNot run: {deferred} tests with ZooKeeper or PostgreSQL. Use `{DEFERRED}`.")
+        if deferred := left_out + sum(result.deferred for result in self.results):
+            print(
+                f"\n`{DEFERRED}` also runs {deferred} expensive and cluster tests, and more suites."
+            )
         passed, failed, skipped = _totals(self.results)
         if skipped and not allow_skips:
             print("\nSkipped tests fail the run in CI.")

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import math
+import os
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from enum import IntEnum
+from pathlib import Path
 
 from cargo import PROGRAMS, Binary
 from jobs import ROOT, Job
@@ -13,8 +16,7 @@ from jobs import ROOT, Job
 # These only end a hung job. The tests have their own, shorter deadlines.
 TEST_TIMEOUT_S = 15 * 60
 SUITE_TIMEOUT_S = 45 * 60
-# Seeds that are 64 apart have the same scenario, so the sample has each scenario once.
-SAMPLE_SEEDS = 64
+SAMPLE_SEEDS = 16
 FIXED_SEEDS = 300
 
 
@@ -40,8 +42,8 @@ class Suite:
         """Return the cargo options that select its test binaries."""
         return []
 
-    def jobs(self, binaries: list[Binary], *, complete: bool) -> Iterator[Job]:
-        """Yield its jobs. Unless `complete`, leave out what belongs to `--all`."""
+    def jobs(self, binaries: list[Binary]) -> Iterator[Job]:
+        """Yield its jobs."""
         timeout = math.inf if self.tier == Tier.LONG else SUITE_TIMEOUT_S
         command = [str(ROOT / "scripts/suite"), self.name]
         yield Job(self.name, self.name, command, timeout, is_single=False)
@@ -62,33 +64,55 @@ class RustSuite(Suite):
         names = [f"--test={name}" for name in self.targets if name]
         return [*names, "--lib", "--bins"] if None in self.targets else names
 
-    def jobs(self, binaries: list[Binary], *, complete: bool) -> Iterator[Job]:
+    def jobs(self, binaries: list[Binary]) -> Iterator[Job]:
         """Yield one job per test."""
-        environment = self.environment | ({} if complete else {"DFS_WITHOUT_SERVICES": "1"})
+        environment = self.environment | _own_home()
+        expensive = tuple(_lines("scripts/runner/expensive.txt"))
         variant = f" ({self.name})" if self.environment else ""
         for binary in (binary for binary in binaries if binary.target in self.targets):
             for test in (test for test in binary.tests() if self.only in test):
                 name = f"{binary.label()} {test}{variant}"
                 command = [binary.path, test, "--exact", "--nocapture"]
-                yield Job(self.name, name, command, TEST_TIMEOUT_S, binary.directory, environment)
+                yield Job(
+                    self.name,
+                    name,
+                    command,
+                    TEST_TIMEOUT_S,
+                    binary.directory,
+                    environment,
+                    is_expensive=name.startswith(expensive),
+                )
 
 
 @dataclass(frozen=True)
 class Simulations(Suite):
     """The fixed seeds and the recorded regressions, each of which is a job."""
 
-    def jobs(self, binaries: list[Binary], *, complete: bool) -> Iterator[Job]:
+    def jobs(self, binaries: list[Binary]) -> Iterator[Job]:
         """Yield one job per seed."""
-        lines = (ROOT / "tests/sim/regressions.txt").read_text().splitlines()
-        recorded = {int(line.split()[0]) for line in lines if not line.startswith("#")}
-        fixed = range(1, (FIXED_SEEDS if complete else SAMPLE_SEEDS) + 1)
-        for seed in sorted(recorded.union(fixed)):
-            command = [str(PROGRAMS / "dfs-sim"), "--seed", str(seed)]
-            yield Job(self.name, f"dfs-sim seed {seed}", command, TEST_TIMEOUT_S)
+        recorded = {int(line.split()[0]) for line in _lines("tests/sim/regressions.txt")}
+        for seed in sorted(recorded.union(range(1, FIXED_SEEDS + 1))):
+            name, command = f"dfs-sim seed {seed}", [str(PROGRAMS / "dfs-sim"), "--seed", str(seed)]
+            is_expensive = seed > SAMPLE_SEEDS and seed not in recorded
+            yield Job(self.name, name, command, TEST_TIMEOUT_S, is_expensive=is_expensive)
+
+
+def _lines(path: str) -> list[str]:
+    """Return the lines of a file in the repository, without comments and empty lines."""
+    return [line for line in (ROOT / path).read_text().splitlines() if line and line[0] != "#"]
+
+
+def _own_home() -> dict[str, str]:
+    """Return variables that hide the user's logins, caches and settings, but not Rust."""
+    home = Path(tempfile.gettempdir(), "home")
+    home.mkdir(exist_ok=True)
+    rust = {"CARGO_HOME": ".cargo", "RUSTUP_HOME": ".rustup"}
+    kept = {name: os.environ.get(name, str(Path.home() / path)) for name, path in rust.items()}
+    return kept | {"HOME": str(home)}
 
 
 def _integration_tests() -> tuple[str, ...]:
-    packages = [ROOT / "proto", *ROOT.glob("dfs-*"), *ROOT.glob("crates/*")]
+    packages = [ROOT / "proto", ROOT / "tests/sim", *ROOT.glob("dfs-*"), *ROOT.glob("crates/*")]
     files = {file.stem for package in packages for file in package.glob("tests/*.rs")}
     mains = {file.parent.name for package in packages for file in package.glob("tests/*/main.rs")}
     return tuple(sorted(files | mains))

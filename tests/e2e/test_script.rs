@@ -26,7 +26,7 @@ case "$*" in
     build*) ;;
     *--no-run*) [ -n "$TESTS" ] || { echo 'does not compile' >&2; exit 101; }
         printf '{"executable":"%s/tests","profile":{"test":true},"target":{"kind":["lib"]},' "${0%/*}"
-        echo '"package_id":"path+file:///stub#0.1.0","manifest_path":"/Cargo.toml"}' ;;
+        echo '"package_id":"path+file:///stub#stub@0.1.0","manifest_path":"/Cargo.toml"}' ;;
     *) eval "$STEPS" ;;
 esac
 exit $status"#;
@@ -128,12 +128,12 @@ fn output_explains_failures_and_names_skipped_tests() {
 #[test]
 fn only_the_default_run_leaves_out_tests_with_services() {
     let tests = ("TESTS", "pass service");
-    let default = run(&["-k", "stub"], tests, true);
-    assert_outcome(&default, 0, "1 passed, 0 failed, 0 skipped");
-    assert!(default.1.contains("Not run: 1 tests"), "{}", default.1);
-    for selection in ["--all", "unit"] {
-        let outcome = run(&[selection, "-k", "stub"], tests, true);
-        assert_outcome(&outcome, 0, "2 passed, 0 failed, 0 skipped");
+    let (status, output) = run(&[], tests, true);
+    let unit = output.lines().find_map(|line| line.strip_prefix("unit ")).unwrap_or_default();
+    assert_eq!((status, Vec::from_iter(unit.split_whitespace())), (0, vec!["1", "0", "0"]));
+    assert!(output.contains("`scripts/test --all` also runs"), "{output}");
+    for selection in [&["unit"][..], &["-k", "stub"]] {
+        assert_outcome(&run(selection, tests, true), 0, "2 passed, 0 failed, 0 skipped");
     }
 }
 
