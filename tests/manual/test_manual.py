@@ -137,7 +137,7 @@ def restore_with_authentication(page: Page, network: Network) -> None:
     back_up_new_files(page, server, "secured-backup")
     server.type("mkdir -p /safe/place && cp -a /srv/dfs/security /safe/place")
     restore_command, start = restore.commands()
-    for choice, admitted in zip(choices.commands(), ["invited", "none", "all"], strict=True):
+    for choice, keeps_clients in zip(choices.commands(), [True, False], strict=True):
         server.stop_servers()
         server.type("rm -rf /srv/restored")
         server.type(restore_command)
@@ -147,12 +147,8 @@ def restore_with_authentication(page: Page, network: Network) -> None:
         server.type(choice)
         server.type(f"{start} --listen 0.0.0.0:7440")
         assert_restored(server, "localhost")
-        # A client with credentials never falls back to a server without authentication.
-        listing = "dfs ls --server server /"
-        assert (laptop.attempt(listing)[0] == 0) == (admitted == "invited")
-        assert (laptop.attempt(f"DFS_IDENTITIES=/tmp/none {listing}")[0] == 0) == (
-            admitted == "all"
-        )
+        assert (laptop.attempt("dfs ls --server server /")[0] == 0) == keeps_clients
+        assert laptop.attempt("DFS_IDENTITIES=/tmp/none dfs ls --server server /")[0] != 0
     choices.passed()
     laptop.switch_off()
 

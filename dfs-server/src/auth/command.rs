@@ -1,6 +1,5 @@
-//! The commands that manage authentication: `dfs-server secure`, `unsecure`, `invite`, `join`,
-//! `clients`, `token` and `revoke`. They work on the data directory, most also while the server
-//! runs.
+//! The commands that manage authentication: `dfs-server secure`, `invite`, `join`, `clients`,
+//! `token` and `revoke`. They work on the data directory, also while the server runs.
 
 mod arguments;
 
@@ -8,7 +7,7 @@ use super::authority::CertificateAuthority;
 use super::{
     ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, machine, missing_path, store_identity,
 };
-use super::{now, owner, requirement, tokens};
+use super::{now, owner, tokens};
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use dfs_core::{Code, FsError, Result};
@@ -35,7 +34,6 @@ pub struct Command {
 #[derive(Clone, Debug, PartialEq)]
 enum Action {
     Secure,
-    Unsecure { database: Option<String> },
     Invite { name: String, rights: Rights, days: u32, address: Option<String> },
     Expect { name: String, rights: Rights },
     Join(Invitation),
@@ -51,16 +49,10 @@ impl Command {
         Some(Arguments::parse(args)?.and_then(Arguments::into_command))
     }
 
-    /// `dfs-server unsecure`.
-    pub(crate) fn unsecure(data: PathBuf, database: Option<String>) -> Command {
-        Command { data, act: Action::Unsecure { database } }
-    }
-
     /// Executes the command and returns its output.
     pub fn run(&self) -> Result<String> {
         match &self.act {
             Action::Secure => secure(&self.data),
-            Action::Unsecure { database } => requirement::disable(&self.data, database.as_deref()),
             Action::Invite { name, rights, days, address } => {
                 let folder = self.folder()?;
                 let pin = Pin::of(CertificateAuthority::open(&folder)?.certificate());

@@ -40,10 +40,6 @@ fn regression_name_server_without_keys_neither_stands_by_nor_leads() {
         assert_refused(w, &engines, "the file system");
         first.stop();
         assert_refused(w, &engines, "the file system");
-        administer_database(first.data(), ["unsecure", "--metadata"], &engines);
-        let metadata = format!("--metadata={}", engines.database);
-        let open = w.server_builder().data(&w.dir().join("keyless")).arg("--role=name");
-        assert!(open.arg(metadata).start().is_alive());
     });
 }
 

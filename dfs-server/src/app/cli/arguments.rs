@@ -178,16 +178,6 @@ struct Logging {
 enum Task {
     #[command(flatten)]
     Security(command::Arguments),
-    /// Disable TLS and authentication; stop all servers first, and run it for each of them
-    #[command(mut_args = command::allow_hyphens)]
-    Unsecure {
-        /// The data directory; its keys are moved to 'security.disabled'
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
-        /// The database, for a name server that runs with --metadata
-        #[arg(long, value_name = "URL")]
-        metadata: Option<String>,
-    },
     /// Move the metadata to PostgreSQL or back
     #[command(mut_args = command::allow_hyphens)]
     Metadata {
@@ -333,9 +323,6 @@ impl Task {
     fn into_command(self) -> Result<Command, String> {
         match self {
             Task::Security(arguments) => arguments.into_command().map(Command::Security),
-            Task::Unsecure { data, metadata } => {
-                Ok(Command::Security(command::Command::unsecure(data, metadata)))
-            }
             Task::Metadata { data, to, from, reactivate } => match (data, to, from, reactivate) {
                 (Some(data), Some(url), None, None) => Ok(Command::Move { data, url, back: false }),
                 (Some(data), None, Some(url), None) => Ok(Command::Move { data, url, back: true }),

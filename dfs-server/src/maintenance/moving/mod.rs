@@ -25,7 +25,7 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
     let data = open_existing(data)?;
     if data.is_secured()? {
         // The name servers of the database have other data directories.
-        requirement::record_in_directory(&data, true)?;
+        requirement::record_in_directory(&data)?;
     }
     metadata::open(&data.meta_db())?.finish()?;
     let source = SqliteStore::open(&data.meta_db())?;

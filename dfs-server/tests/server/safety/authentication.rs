@@ -1,4 +1,4 @@
-//! Metadata that was served with authentication is served without it only on request.
+//! Metadata that was served with authentication is never served without it.
 
 use super::*;
 use std::fs;
@@ -41,19 +41,13 @@ async fn regression_metadata_is_not_served_from_a_directory_without_keys() {
 }
 
 #[tokio::test]
-async fn unsecure_disables_authentication_and_keeps_the_keys() {
+async fn new_keys_replace_lost_ones() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = served_with_authentication(dir.path()).await;
-    let data = server.folder.clone();
-    assert!(!administer("unsecure", &dir.path().join("typo")).status.success());
-    for _ in 0..2 {
-        assert!(administer("unsecure", &data).status.success());
-    }
-    server.begin();
-    assert_readable(&server, &["a"]).await;
-    assert!(!administer("unsecure", &data).status.success(), "the server runs");
-    server.kill();
-    fs::rename(data.join("security.disabled"), data.join("security")).unwrap();
+    fs::remove_dir_all(server.folder.join("security")).unwrap();
+    fs::write(server.folder.join("format"), "dfs 1\n").unwrap();
+    assert!(server.refusal().await.contains("`dfs-server secure`"));
+    assert!(administer("secure", &server.folder).status.success());
     server.begin();
     assert_requires_authentication(&server).await;
 }
