@@ -16,7 +16,9 @@ const MIB: u64 = 1 << 20;
 #[test]
 fn regression_compaction_keeps_holes_and_frees_mostly_dead_objects() {
     world::run(LIMIT, |w| {
-        let (server, a, b) = w.two_mounts();
+        // History would retain the file without holes whenever it records a state before the fsync.
+        let server = w.server_builder().arg("--no-history").start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let objects = || sys::disk_usage(&server.data().join("objects"));
         fs::write(a.at("image"), vec![1; 16 * MIB as usize]).unwrap();
         let image = File::options().write(true).open(a.at("image")).unwrap();
