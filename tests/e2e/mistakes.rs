@@ -99,7 +99,10 @@ fn run(cells: Vec<Cell>) {
         for program in ["mkfs.ext4", "xfs_io", "losetup"] {
             dfs_fixtures::require_program(program);
         }
-        dfs_fixtures::require(std::path::Path::new("/dev/loop-control").exists(), "loop devices");
+        dfs_fixtures::require(
+            std::path::Path::new("/dev/loop-control").exists(),
+            "loop devices (modprobe loop)",
+        );
         if cells.iter().any(|cell| cell.to_string().starts_with("Failover/")) {
             dfs_tests::zookeeper::require();
             dfs_tests::postgresql::require();

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Lists the tests in `TESTS`, which behave as their names say.
+/// Lists the tests in `TESTS`, which behave as their names say. One that passes leaves a directory
+/// that its owner cannot read, which must not fail the run.
 const TEST_BINARY: &str = r#"case "$*" in
     *--ignored) echo 'ignored: test' ;;
     --list*) for name in $TESTS ignored; do echo "$name: test"; done ;;
-    pass*) ;;
+    pass*) mkdir -p "$TMPDIR/$1/sealed/child" && chmod 0 "$TMPDIR/$1/sealed" ;;
     crash*) kill -ABRT $$ ;;
     skip*) echo "$1: requires vim (apt install vim)" >>"$DFS_SKIP_LOG"; echo panicked; exit 101 ;;
     service*) [ -z "$DFS_WITHOUT_SERVICES" ] ||

@@ -21,7 +21,7 @@ pub struct LoopDisk {
 impl LoopDisk {
     /// Mounts a new file system at `path`. `kind` is `ext4` or `xfs`; XFS needs at least 300 MiB.
     pub fn new(w: &World, path: &Path, kind: &str, mib: u64) -> LoopDisk {
-        require(Path::new("/dev/loop-control").exists(), "loop devices");
+        require(Path::new("/dev/loop-control").exists(), "loop devices (modprobe loop)");
         fs::create_dir_all(path).expect("cannot create the mount point");
         let path = path.canonicalize().expect("it was just created");
         let disk = LoopDisk { image: path.with_extension("img"), path };

@@ -98,7 +98,7 @@ impl Network {
     pub fn new(w: &World, hosts: usize) -> (Network, Vec<Host>) {
         let router = Namespace::new(w);
         let forwards = "echo 1 > /proc/sys/net/ipv4/ip_forward && ip rule add from 10.78.0.1 to 10.78.0.2 blackhole";
-        dfs_fixtures::require(router.run(forwards), "ip(8) and a kernel with policy routing");
+        dfs_fixtures::require(router.run(forwards), "policy routing (apt install iproute2)");
         let hosts = (0..hosts).map(|number| {
             let host = Host { net: Namespace::new(w), number };
             let (ip, pid) = (host.ip(), host.net.process.id());
@@ -132,7 +132,7 @@ impl Network {
         let number = to.number;
         let tc =
             format!("tc qdisc add dev host{number} root tbf rate {rate} burst 8k latency {queue}");
-        dfs_fixtures::require(self.0.run(&tc), "tc(8) and a kernel with tbf");
+        dfs_fixtures::require(self.0.run(&tc), "tc(8) (apt install iproute2; modprobe sch_tbf)");
     }
 
     /// The bytes that have passed the [throttle](Network::throttle) of a host.

@@ -46,7 +46,7 @@ pub(crate) async fn is_enforced_by(leader: &str) -> Option<bool> {
 pub(crate) fn refusal(subject: &str, data: &Path) -> FsError {
     let text = format!(
         "{subject} requires authentication, but {} has no directory 'security': copy it from \
-         another name server or from your own copy, or create a new one with `dfs-server secure`",
+         another name server or from a safe place, or create a new one with `dfs-server secure`",
         data.display()
     );
     FsError::new(Code::Invalid, text)

@@ -114,7 +114,10 @@ fn regression_watches_follow_directories_into_and_out_of_the_tree() {
 fn regression_whole_second_timestamps_are_refused() {
     world::run(TEST_LIMIT, |w| {
         dfs_fixtures::require_program("mkfs.ext4");
-        dfs_fixtures::require(std::path::Path::new("/dev/loop-control").exists(), "loop devices");
+        dfs_fixtures::require(
+            std::path::Path::new("/dev/loop-control").exists(),
+            "loop devices (modprobe loop)",
+        );
         let server = server(w);
         let a = Machine::new(w, "a", &server.source());
         w.left().mount(&a.home.join("dir"));

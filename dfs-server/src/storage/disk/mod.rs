@@ -100,7 +100,7 @@ pub(crate) mod tests {
             let options = Some(options.as_str());
             let mounted =
                 mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), options);
-            dfs_fixtures::require(mounted.is_ok(), "permission to mount a tmpfs");
+            dfs_fixtures::require(mounted.is_ok(), "root (sudo scripts/test)");
             TinyDisk(dir)
         }
 
