@@ -113,16 +113,15 @@ fn describe(dir: &Path) -> Vec<String> {
     all
 }
 
-/// Makes one change of each kind that can return early. The removals come first, because an unlink
-/// waits for its reply while the create of any file is unconfirmed.
+/// Makes one change of each kind that can return early.
 fn change_names(dir: &Path) {
-    fs::remove_file(dir.join("removed")).unwrap();
-    fs::remove_dir(dir.join("empty")).unwrap();
     fs::write(dir.join("file"), b"content").unwrap();
     fs::hard_link(dir.join("file"), dir.join("link")).unwrap();
     fs::create_dir(dir.join("sub")).unwrap();
     fs::write(dir.join("sub/inner"), b"content").unwrap();
     fs::rename(dir.join("old"), dir.join("renamed")).unwrap();
+    fs::remove_file(dir.join("removed")).unwrap();
+    fs::remove_dir(dir.join("empty")).unwrap();
 }
 
 /// Changes names in a new directory while the server is stopped, and compares the result with what

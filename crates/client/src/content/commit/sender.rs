@@ -191,7 +191,7 @@ impl CommitSender {
 
     /// Returns when the server has created the file. Errors: those of the create.
     pub(crate) async fn send_create(self: &Arc<Self>, ino: Ino) -> Result<()> {
-        if self.client.pending.creates.is_empty() {
+        if !self.client.pending.creates.has(ino) {
             return Ok(());
         }
         self.client.rpc.hurry();
