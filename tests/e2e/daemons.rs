@@ -1,15 +1,15 @@
 //! The server and the mount daemon as long-running processes: log rotation, exit and idle cost.
 
 use dfs_tests::process::Process;
-use dfs_tests::{fusectl, shell, wait, world};
+use dfs_tests::{admin, fusectl, shell, wait, world};
 use nix::sys::signal::Signal;
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// The limit on wake-ups per second of an idle program.
-const WAKES_MAX: f64 = 2.0;
+/// The limit on wake-ups per second of an idle program. Renewals, pings and their timers cause 2.
+const WAKES_MAX: f64 = 3.0;
 
 #[test]
 fn daemons_reopen_their_logs_on_sighup() {
@@ -84,20 +84,17 @@ fn idle_daemons_rarely_wake_up() {
         std::fs::create_dir(a.at("d")).unwrap();
         std::fs::write(a.at("d/f"), "x").unwrap();
         let both = [server.process(), a.daemon()];
-        // The daemon first releases its leases and writes its index.
-        let mut last = (Instant::now(), both.map(Process::sleeps));
-        let rates = wait::until(LIMIT, "fewer than 2 wake-ups per second", || {
-            let (since, before) = last;
-            let seconds = since.elapsed().as_secs_f64();
-            if seconds < 10.0 {
-                return None;
-            }
-            last = (Instant::now(), both.map(Process::sleeps));
-            // A thread that exits takes its count along, which invalidates this interval.
-            let rate = |n: usize| Some(last.1[n].checked_sub(before[n])? as f64 / seconds);
-            let rates = [rate(0)?, rate(1)?];
-            rates.iter().all(|rate| *rate < WAKES_MAX).then_some(rates)
+        wait::until_true(LIMIT, "the release of idle leases", || !admin::has_leases(&server));
+        let (since, before) = (Instant::now(), both.map(Process::sleeps));
+        // The interval of the measurement.
+        std::thread::sleep(Duration::from_secs(20));
+        let (after, seconds) = (both.map(Process::sleeps), since.elapsed().as_secs_f64());
+        let rates = [0, 1].map(|n| {
+            let added = |(thread, count): (_, &u64)| count - before[n].get(thread).unwrap_or(&0);
+            after[n].iter().map(added).sum::<u64>() as f64 / seconds
         });
+        assert!(both.iter().all(|process| process.is_alive()));
+        assert!(rates.iter().all(|rate| *rate < WAKES_MAX), "server and mount: {rates:?}");
         w.say(format!("wake-ups per second: server {:.1}, mount {:.1}", rates[0], rates[1]));
     });
 }

@@ -3,13 +3,22 @@
 use crate::server::Server;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::locks_client::LocksClient;
-use dfs_proto::v1::{Fail, LockIdReq, LockInfo, LocksReq, UnlockIdReq, User};
+use dfs_proto::v1::{Fail, GrantsReq, LockIdReq, LockInfo, LocksReq, UnlockIdReq, User};
 
 /// Lists the held record locks, followed by the waiting requests.
 pub fn locks(server: &Server) -> Vec<LockInfo> {
     run(async {
         let mut admin = AdminClient::connect(url(server)).await.expect("the server listens");
         admin.locks(LocksReq::default()).await.expect("locks are listed").into_inner().locks
+    })
+}
+
+/// Whether any client holds a lease.
+pub fn has_leases(server: &Server) -> bool {
+    run(async {
+        let mut admin = AdminClient::connect(url(server)).await.expect("the server listens");
+        let reply = admin.grants(GrantsReq::default()).await.expect("leases are listed");
+        !reply.into_inner().grants.is_empty()
     })
 }
 

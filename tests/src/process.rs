@@ -3,6 +3,7 @@
 use crate::wait;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -70,15 +71,15 @@ impl Process {
         stat(self.pid).is_some_and(|s| s.started == self.started && s.state != 'Z')
     }
 
-    /// Returns the total number of voluntary context switches of its threads.
-    pub fn sleeps(self) -> u64 {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.pid)).expect("it runs");
-        let of = |task: std::fs::DirEntry| -> Option<u64> {
-            let status = std::fs::read_to_string(task.path().join("status")).ok()?;
+    /// Returns the number of voluntary context switches of each thread, by thread ID.
+    pub fn sleeps(self) -> BTreeMap<i32, u64> {
+        let of = |thread: i32| {
+            let path = format!("/proc/{}/task/{thread}/status", self.pid);
+            let status = std::fs::read_to_string(path).ok()?;
             let line = status.lines().find_map(|l| l.strip_prefix("voluntary_ctxt_switches:"))?;
-            line.trim().parse().ok()
+            Some((thread, line.trim().parse().ok()?))
         };
-        tasks.flatten().filter_map(of).sum()
+        self.threads().into_iter().filter_map(of).collect()
     }
 
     /// Returns the IDs of its threads; none if it has exited.
