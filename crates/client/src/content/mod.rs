@@ -104,7 +104,7 @@ impl Content {
         Arc::new_cyclic(|me: &Weak<Content>| {
             let services = Services::new(client, cache, me.clone());
             let orphans = OrphanReaper::new(&services);
-            let sender = CommitSender::new(&services);
+            let sender = CommitSender::new(&services, &recovered);
             let uploader = Uploader::new(&services, &sender);
             let committer = Committer::new(&services, &orphans, &sender, &uploader);
             let rescuer = Rescuer::new(&services, &sender, &committer, recovered);

@@ -426,7 +426,7 @@ impl Committer {
         let held = {
             let mut state = file.lock();
             let Some(held) = state.machine.committable() else { return };
-            state.loss_reason = CORRUPT;
+            state.loss_reason = CORRUPT.into();
             // The rescue that this asks for is skipped.
             state.machine.step(self.client.clock.now(), Event::Revoked(held.fence));
             self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);

@@ -87,7 +87,7 @@ impl Rescuer {
         self.sender.send_recovered_creates().await;
         if work.size == 0 && self.client.config.rdwr_lease == RdwrLease::UntilClose {
             // Nothing but a truncation that was never flushed: the old content is worth more.
-            file.lock().loss_reason = "the program ended before it wrote the new content";
+            file.lock().loss_reason = "the program ended before it wrote the new content".into();
             return self.dispatcher.step(file, Event::RescueRefused);
         }
         let is_corrupt = file.view().working.is_corrupt();
@@ -97,8 +97,8 @@ impl Rescuer {
         }
         // Unflushed bytes may read as zero now, so the user must inspect the file.
         file.lock().loss_reason = match work.same_boot {
-            true => CORRUPT,
-            false => "the machine stopped before the work was committed",
+            true => CORRUPT.into(),
+            false => "the machine stopped before the work was committed".into(),
         };
         self.dispatcher.step(file, Event::RescueRefused);
     }
@@ -179,7 +179,7 @@ impl Rescuer {
             // A path known to this daemon is more recent than the journal's.
             path: if known.starts_with(b"/") { known } else { work.header.owner.path },
             uid: work.header.owner.uid,
-            reason: file.lock().loss_reason.to_owned(),
+            reason: file.lock().loss_reason.to_string(),
             time: self.client.clock.wall(),
         };
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;

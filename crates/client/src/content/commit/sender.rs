@@ -13,6 +13,7 @@ use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::metadata::Key;
 use crate::pending::creates::{CreateSendGuard, DEFER_MAX, PendingCreate, ReservedInode, is_final};
+use crate::recovered::{Meta, RecoveryArea};
 use crate::rpc::Order;
 use crate::sending;
 use crate::transport::Sent;
@@ -34,16 +35,18 @@ pub(crate) struct CommitSender {
     client: Arc<Client>,
     files: Arc<FileTable>,
     dispatcher: Arc<Dispatcher>,
+    recovered: Arc<RecoveryArea>,
     /// Deferred creates of an earlier daemon. Locked while they are sent.
     left_over: tokio::sync::Mutex<Vec<v1::CommitReq>>,
 }
 
 impl CommitSender {
-    pub(crate) fn new(services: &Services) -> Arc<CommitSender> {
+    pub(crate) fn new(services: &Services, recovered: &Arc<RecoveryArea>) -> Arc<CommitSender> {
         Arc::new(CommitSender {
             client: Arc::clone(&services.client),
             files: Arc::clone(&services.files),
             dispatcher: Arc::clone(&services.dispatcher),
+            recovered: Arc::clone(recovered),
             left_over: tokio::sync::Mutex::default(),
         })
     }
@@ -275,8 +278,29 @@ impl CommitSender {
         let PendingCreate { reserved, dir, name, .. } = create;
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
         self.client.pending.refusals.add(&[*dir], &error);
+        if let Some(file) = file {
+            let reason = format!("the server refused to create the file: {error}");
+            file.lock().loss_reason = reason.into();
+            self.recover_if_empty(create, file);
+        }
         self.abandon_create(create, file);
         FsError::new(Code::Io, format!("the new file {name} was refused: {error}"))
+    }
+
+    /// Gives a closed, empty file its entry in the recovery area. It has no data to rescue.
+    fn recover_if_empty(&self, create: &PendingCreate, file: &File) {
+        let (working, reason) = {
+            let state = file.lock();
+            if state.has_work() || state.open > 0 && !state.closed {
+                return;
+            }
+            (Arc::clone(&state.view.working), state.loss_reason.to_string())
+        };
+        let (path, time) = (self.client.metadata.last_path(file.ino), self.client.clock.wall());
+        let meta = Meta { path, uid: create.creds.uid, reason, time };
+        if let Err(error) = self.recovered.save(&working, meta, 0, 0) {
+            tracing::error!(%error, "cannot add an empty file to the recovery area");
+        }
     }
 
     /// Abandons a deferred create.

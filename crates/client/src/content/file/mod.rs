@@ -20,6 +20,7 @@ use dfs_core::limits::{COMMIT_EVERY, COMMIT_EVERY_APPEND, LEASE_HOLD_MIN_APPEND}
 use dfs_core::open_mode::OpenMode;
 use dfs_core::time::Timestamp;
 use dfs_core::{Fence, FsError, Ino};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -109,7 +110,7 @@ pub(crate) struct State {
     /// recovery area has not ended.
     pub(crate) moving_to_recovery: bool,
     /// Human-readable reason for the last such move.
-    pub(crate) loss_reason: &'static str,
+    pub(crate) loss_reason: Cow<'static, str>,
     /// How often the record locks were lost; handles opened before fail.
     pub(crate) lock_losses: u64,
     /// The content version at which a locked file without unsaved bytes lost its lease.
@@ -179,7 +180,7 @@ impl File {
                 logged_no_space: false,
                 losses: 0,
                 moving_to_recovery: false,
-                loss_reason: "the write lease was lost, and the file was changed by others",
+                loss_reason: "the write lease was lost, and the file was changed by others".into(),
                 lock_losses: 0,
                 lock_lost_at: None,
                 lock_breaks: 0,

@@ -51,6 +51,20 @@ fn regression_closed_file_whose_create_is_refused_reaches_the_recovery_area() {
 }
 
 #[test]
+fn regression_closed_empty_file_whose_create_is_refused_reaches_the_recovery_area() {
+    run(async {
+        let rig = alone_with(|_| {}).await;
+        let (ino, _) = make(&rig, "taken").unwrap();
+        rig.content.files.find(ino).unwrap().lock().open -= 1;
+        rig.fake.lock().refuse = Some(Code::Exists);
+        rig.content.sender.send_create(ino).await.unwrap_err();
+        let [entry] = &rig.content.rescuer.recovered.list().unwrap()[..] else { panic!() };
+        assert_eq!((entry.ino, entry.size), (ino, 0));
+        assert!(entry.meta.reason.starts_with("the server refused to create"), "{entry:?}");
+    });
+}
+
+#[test]
 fn regression_closed_file_whose_create_is_postponed_reaches_the_server() {
     run(async {
         let rig = alone_with(|_| {}).await;
