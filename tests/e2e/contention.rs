@@ -95,6 +95,27 @@ fn regression_append_racing_a_remote_unlink_does_not_deadlock() {
     });
 }
 
+#[test]
+fn regression_create_follows_a_symbolic_link_that_another_mount_has_just_created() {
+    world::run(Duration::from_secs(400), |w| {
+        let (_server, a, b) = w.two_mounts();
+        std::fs::write(a.at("target"), "").unwrap();
+        let (link, path) = (b.at("f"), a.at("f"));
+        std::thread::scope(|scope| {
+            let linker = scope.spawn(|| {
+                for _ in 0..100 {
+                    // It fails if the other mount has created the file.
+                    let _ = std::os::unix::fs::symlink("target", &link);
+                    std::fs::remove_file(&link).unwrap();
+                }
+            });
+            while !linker.is_finished() {
+                sys::open(&path, nix::libc::O_CREAT | nix::libc::O_WRONLY).unwrap();
+            }
+        });
+    });
+}
+
 /// The creating process holds the directory lock while it waits for the other mount's file.
 #[test]
 fn regression_file_created_concurrently_on_two_mounts_opens_on_both() {

@@ -17,6 +17,7 @@ mod inodes;
 mod lock_call;
 mod locks;
 mod names;
+mod open_retries;
 mod passthrough;
 mod xattr;
 
@@ -44,6 +45,7 @@ pub struct Driver {
     ended: Box<dyn Fn() + Send + Sync>,
     recent_inodes: Arc<RecentInodes>,
     lock_owners: Arc<locks::Owners>,
+    open_retries: Arc<open_retries::OpenRetries>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
     busy_poll: Arc<BusyPoll>,
@@ -102,7 +104,7 @@ impl Driver {
         let numbers = IdMap::new(vfs.root(), owners);
         let waits = Arc::new(WaitList::start()?);
         let backings = Arc::new(passthrough::Backings::of(cache));
-        let (lock_owners, busy_poll, recent_inodes) = Default::default();
+        let (lock_owners, open_retries, busy_poll, recent_inodes) = Default::default();
         let ended = Box::new(ended);
         Ok(Driver {
             vfs,
@@ -111,6 +113,7 @@ impl Driver {
             ended,
             recent_inodes,
             lock_owners,
+            open_retries,
             backings,
             waits,
             busy_poll,

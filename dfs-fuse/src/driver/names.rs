@@ -8,7 +8,7 @@ use crate::attr::{self, NO_ATTR, NO_REUSE};
 use dfs_client::vfs::{Entry, Found, Opened};
 use dfs_core::access::Privilege;
 use dfs_core::attr::NewMode;
-use dfs_core::{Code, Ino};
+use dfs_core::{Code, FsError, Ino};
 use fuser::{
     BackingId, Errno, FileAttr, FileHandle, FopenFlags, ReplyCreate, ReplyEmpty, ReplyEntry,
 };
@@ -19,6 +19,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
+/// Attempts of a create while other clients keep adding and removing a symbolic link of that name.
+const CREATE_TRIES: usize = 64;
+
 pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
     let (vfs, creds, dir, entry_builder) =
         (call.vfs(), call.creds(), call.ino, call.driver.entry_builder());
@@ -28,7 +31,10 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
         // Inode number 0 makes the kernel cache a negative entry.
         Found::Absent { ttl } => reply.entry(&ttl, &NO_ATTR, NO_REUSE),
     };
-    let now = || vfs.lookup_now(creds.now()?, dir, name.as_bytes());
+    let now = || match call.driver.open_retries.take(call.tid, dir, name.as_bytes()) {
+        Some(entry) => Some(Ok(Found::Entry(entry))),
+        None => vfs.lookup_now(creds.now()?, dir, name.as_bytes()),
+    };
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let name = name.as_bytes().to_vec();
     let work = async move { vfs.lookup(&creds.anywhere().await?, dir, &name).await };
@@ -107,9 +113,21 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
     let creds = call.exact_creds(&[Privilege::SetId]);
     let now = || vfs.create_now(creds.now()?, dir, name, mode, flags);
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
-    let name = name.to_vec();
-    let work =
-        async move { vfs.create(&creds.using(&[dir]).await?, dir, &name, mode, flags).await };
+    let (name, tid, retries) = (name.to_vec(), call.tid, call.driver.open_retries.clone());
+    let work = async move {
+        let creds = creds.using(&[dir]).await?;
+        for _ in 0..CREATE_TRIES {
+            match vfs.create(&creds, dir, &name, mode, flags).await {
+                Err(error) if error.code == Code::NoDevice => {}
+                done => return done,
+            }
+            if let Found::Entry(entry) = vfs.lookup(&creds, dir, &name).await? {
+                retries.add(tid, dir, name, entry);
+                break;
+            }
+        }
+        Err(FsError::new(Code::Stale, "the name belongs to a symbolic link or a special file"))
+    };
     call.serve_remote(reply, work, send_reply);
 }
 
