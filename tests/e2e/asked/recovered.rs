@@ -4,7 +4,7 @@ use super::{LIMIT, dfs, json, says, status};
 use dfs_tests::{shell, sys, wait, world};
 use nix::libc;
 use std::ffi::OsStr;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 #[test]
 fn asked_mount_restores_data_that_could_not_be_saved() {
@@ -47,6 +47,11 @@ fn asked_mount_restores_data_that_could_not_be_saved() {
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"ONE\ntwo\n");
         recovered(&[&"apply", &entry, &"--to", &"/beside"]);
         assert_eq!(std::fs::read(b.at("beside")).unwrap(), b"one\nTWO\n");
+        let manifest = cache.join(format!("recovered/{entry}.txt"));
+        let text = std::fs::read_to_string(&manifest).unwrap();
+        std::fs::write(&manifest, text.replace("uid = 0", "uid = 1234")).unwrap();
+        recovered(&[&"apply", &entry, &"--to", &"/theirs"]);
+        assert_eq!(b.at("theirs").metadata().unwrap().uid(), 1234, "root keeps the owner");
         recovered(&[&"apply", &entry, &"--force"]);
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"one\nTWO\n");
         recovered(&[&"drop", &entry]);

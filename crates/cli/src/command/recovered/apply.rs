@@ -86,12 +86,19 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     let storing = client.store(&target, header, read, &retries);
     let (sent, stored) = tokio::join!(assemble::send(found, theirs, pieces), storing);
     sent?;
-    stored.map_err(|error| match error.code {
+    let stored = stored.map_err(|error| match error.code {
         Code::StaleVersion => {
             Failure::new(&target, "was modified concurrently").hint("check it and try again")
         }
+        Code::NotFound => Failure::of_server(&target, &error)
+            .hint("create its directory, or use --to with another path on the server"),
         _ => Failure::of_server(&target, &error),
     })?;
+    let uid = found.entry.meta.uid;
+    if there.is_none() && stored.attr.uid == 0 && uid != 0 {
+        let changed = client.change_owner(&stored.attr, (uid, stored.attr.gid)).await;
+        changed.map_err(|error| Failure::of_server(&target, &error))?;
+    }
     let name = &found.entry.name;
     eprintln!("restored {name} to {target}; `dfs recovered drop {name}` removes the local copy");
     Ok(())

@@ -19,7 +19,7 @@ pub async fn run(found: &RecoveredFile) -> Result<()> {
     let client = found.connect().await?;
     let Some((path, entry)) = found.current(&client).await? else {
         let hint = format!("`dfs recovered show {}` prints what was recovered", found.entry.name);
-        return Err(failure(found, "the file no longer exists").hint(hint));
+        return Err(failure(found, "the original file is not on the server").hint(hint));
     };
     let folder = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
     let (current, recovered) = (folder.path().join("today"), folder.path().join("recovered"));

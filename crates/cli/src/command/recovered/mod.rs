@@ -55,7 +55,7 @@ pub enum Action {
 pub struct Apply {
     /// Entry name, as shown by `ls`
     pub entry: String,
-    /// Write to this path instead, and leave the original file unchanged
+    /// Write to this path on the server instead, and leave the original file unchanged
     #[arg(long, value_name = "PATH")]
     pub to: Option<OsString>,
     /// Overwrite the destination even if it is newer
