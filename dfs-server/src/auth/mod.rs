@@ -339,7 +339,10 @@ pub fn check_directory(data: &DataDir) -> Result<PathBuf> {
              or create a new one with `dfs-server secure`"
         )
     } else if !folder.join(authority::KEY).exists() {
-        format!("{path} belongs to a file store: use --role store")
+        format!(
+            "{path} has no 'security/{}': restore it, or use --role store for a file store",
+            authority::KEY
+        )
     } else {
         return Ok(folder);
     };

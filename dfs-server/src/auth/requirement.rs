@@ -46,7 +46,8 @@ pub(crate) async fn is_enforced_by(leader: &str) -> Option<bool> {
 pub(crate) fn refusal(subject: &str, data: &Path) -> FsError {
     let text = format!(
         "{subject} requires authentication, but {} has no directory 'security': copy it from \
-         another name server or from a safe place, or create a new one with `dfs-server secure`",
+         another name server or from a safe place. Only if every copy is lost, run \
+         `dfs-server secure` on one name server, and invite all clients and file stores again",
         data.display()
     );
     FsError::new(Code::Invalid, text)

@@ -104,7 +104,7 @@ fn accept(request: &Request, problems: &[String]) -> Result<()> {
     }
     let text = format!(
         "cannot rebuild all metadata:{}\nhint: start the missing file stores and run this command \
-         again, or accept the loss with --allow-partial",
+         again, or accept the loss with --allow-partial. Stores with authentication need --security",
         listed(problems)
     );
     Err(FsError::new(Code::Unavailable, text))
