@@ -1,7 +1,7 @@
 //! Tests of mkdir calls that are acknowledged once sent
 //! (`docs/internals/design/delegated-directories.md`).
 
-use crate::fake::{Fake, Fate, ROOT, Recorder, ask, run, tree};
+use crate::fake::{Fake, Fate, ROOT, Recorder, ask, early_tree, run};
 use dfs_client::config::RetryPolicy;
 use dfs_client::vfs::{Entry, Found, Vfs};
 use dfs_core::access::Credentials;
@@ -16,7 +16,7 @@ const DIR: Ino = Ino(ROOT);
 async fn alone() -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
     let fake = Fake::new();
     fake.with(|s| (s.delegates, s.makes, s.held) = (true, true, true));
-    let (vfs, kernel, dir) = tree(&fake, RetryPolicy::Hard).await;
+    let (vfs, kernel, dir) = early_tree(&fake, RetryPolicy::Hard).await;
     let vfs = Arc::new(vfs);
     // The first mkdir is synchronous and brings the delegation; the second reserves inodes.
     for name in [b"a", b"b"] {

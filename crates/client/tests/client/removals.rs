@@ -1,7 +1,7 @@
 //! Tests of removals that are acknowledged once sent
 //! (`docs/internals/design/delegated-directories.md`).
 
-use crate::fake::{Fake, Fate, ROOT, Recorder, State, ask, run, tree};
+use crate::fake::{Fake, Fate, ROOT, Recorder, State, ask, early_tree, run};
 use dfs_client::config::RetryPolicy;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
@@ -26,7 +26,7 @@ async fn alone() -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
 async fn alone_with(patience: RetryPolicy) -> (Fake, Arc<Vfs>, Arc<Recorder>, TempDir) {
     let fake = Fake::new();
     fake.with(|s| (s.delegates, s.held) = (true, true));
-    let (vfs, kernel, dir) = tree(&fake, patience).await;
+    let (vfs, kernel, dir) = early_tree(&fake, patience).await;
     let vfs = Arc::new(vfs);
     for name in [b"a", b"b", b"c", b"d"] {
         vfs.mkdir(&root(), DIR, name, 0o755.into()).await.unwrap();

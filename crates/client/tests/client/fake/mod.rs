@@ -14,6 +14,7 @@ use dfs_proto::v1::calls_server::CallsServer;
 use dfs_proto::v1::coherence_server::CoherenceServer;
 use dfs_proto::v1::meta_server::MetaServer;
 use dfs_proto::v1::session_server::SessionServer;
+use dfs_threads::Threads;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -330,8 +331,23 @@ impl KernelCache for Recorder {
 
 /// Starts a client of `fake`. Also returns its fake kernel and its temporary directory.
 pub async fn tree(fake: &Fake, patience: RetryPolicy) -> (Vfs, Arc<Recorder>, TempDir) {
+    tree_with(fake, patience, Threads::Many).await
+}
+
+/// Like [`tree`], for tests of early replies. With its own threads, the client sends early only if
+/// it gets the connection within 1 ms, which depends on the load of the machine.
+pub async fn early_tree(fake: &Fake, patience: RetryPolicy) -> (Vfs, Arc<Recorder>, TempDir) {
+    tree_with(fake, patience, Threads::One(|| Duration::ZERO)).await
+}
+
+async fn tree_with(
+    fake: &Fake,
+    patience: RetryPolicy,
+    threads: Threads,
+) -> (Vfs, Arc<Recorder>, TempDir) {
     let (dir, kernel) = (tempfile::tempdir().unwrap(), Arc::new(Recorder::default()));
     let config = config(fake.tcp().await, dir.path().join("cache"), patience);
+    let config = Config { threads, ..config };
     let vfs = Vfs::start(config, kernel.clone(), tokio::runtime::Handle::current()).await;
     (vfs.unwrap(), kernel, dir)
 }
