@@ -49,9 +49,12 @@ fn asked_mount_restores_data_that_could_not_be_saved() {
         assert_eq!(std::fs::read(b.at("beside")).unwrap(), b"one\nTWO\n");
         let manifest = cache.join(format!("recovered/{entry}.txt"));
         let text = std::fs::read_to_string(&manifest).unwrap();
-        std::fs::write(&manifest, text.replace("uid = 0", "uid = 1234")).unwrap();
+        std::fs::write(&manifest, text.replace("uid = 0", "uid = 65534")).unwrap();
         recovered(&[&"apply", &entry, &"--to", &"/theirs"]);
-        assert_eq!(b.at("theirs").metadata().unwrap().uid(), 1234, "root keeps the owner");
+        let theirs = b.at("theirs").metadata().unwrap();
+        let user = nix::unistd::User::from_uid(65534.into()).unwrap();
+        let group = user.map_or(0, |user| user.gid.as_raw());
+        assert_eq!((theirs.uid(), theirs.gid()), (65534, group), "root keeps the owner");
         recovered(&[&"apply", &entry, &"--force"]);
         assert_eq!(std::fs::read(b.at("f")).unwrap(), b"one\nTWO\n");
         recovered(&[&"drop", &entry]);

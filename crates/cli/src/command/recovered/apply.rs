@@ -7,6 +7,7 @@ use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::transfer::PIECES_AHEAD;
 use dfs_core::Code;
+use nix::unistd::{Uid, User};
 use tokio::sync::mpsc;
 
 /// Permissions of a file that has to be recreated.
@@ -96,7 +97,11 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     })?;
     let uid = found.entry.meta.uid;
     if there.is_none() && stored.attr.uid == 0 && uid != 0 {
-        let changed = client.change_owner(&stored.attr, (uid, stored.attr.gid)).await;
+        let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
+        // Any group but root's was inherited from the directory.
+        let own_group = user.filter(|_| stored.attr.gid == 0).map(|user| user.gid.as_raw());
+        let gid = own_group.unwrap_or(stored.attr.gid);
+        let changed = client.change_owner(&stored.attr, (uid, gid)).await;
         changed.map_err(|error| Failure::of_server(&target, &error))?;
     }
     let name = &found.entry.name;
