@@ -156,10 +156,13 @@ impl ControlServer {
     fn status(&self) -> MountStatusRep {
         let report = self.vfs.report();
         let without = Some(report.without_passthrough.clone()).filter(|why| !why.is_empty());
+        let limited = "except for snapshots and old trees; live files need ro,passthrough=on";
+        let limited = self.vfs.is_passthrough_limited_to_history().then(|| limited.to_owned());
+        let without = without.or(self.insight.without_passthrough()).or(limited);
         MountStatusRep {
             pid: std::process::id(),
             mountpoint: self.mountpoint.as_os_str().as_bytes().to_vec().into(),
-            without_passthrough: without.or(self.insight.without_passthrough()).unwrap_or_default(),
+            without_passthrough: without.unwrap_or_default(),
             ..report
         }
     }

@@ -250,7 +250,7 @@ fn start_session(
         let passthrough = args.options.passthrough.then_some(cache);
         let (vfs, runtime, served) =
             (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
-        vfs.set_write_back(args.options.write_back);
+        apply_options(args, &vfs);
         let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?;
         let (numbers, recent_inodes) = driver.entry_builder().parts();
         let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
@@ -275,6 +275,20 @@ fn start_session(
         let why = mounting::explain(&e);
         Failure::mount(format!("cannot mount on {}: {why}", mountpoint.display()))
     })
+}
+
+/// Applies the options that are not part of the client's configuration.
+fn apply_options(args: &MountArgs, vfs: &Vfs) {
+    let options = &args.options;
+    vfs.set_write_back(options.write_back);
+    let is_given = args.option_text.split(',').any(|word| word.trim() == "passthrough=on");
+    if !(is_given && options.passthrough) {
+        vfs.limit_passthrough_to_history();
+    } else if !options.read_only {
+        tracing::info!(
+            "passthrough=on applies only to snapshots and old trees: the mount is writable"
+        );
+    }
 }
 
 fn client_config(args: &MountArgs, mountpoint: &Path, location: &CacheLocation) -> Config {

@@ -36,7 +36,8 @@ Cache:
                          (default: below /var/cache/dfs, for users below ~/.cache/dfs)
   cache_size=SIZE        cache size, in bytes or with a suffix such as 20G; at least 64m
                          (default: a tenth of the disk, at most half of the free space)
-  passthrough=on|off     let the kernel read large cached files directly (default: on)
+  passthrough=on|off     let the kernel read large cached files directly; on needs ro to apply to
+                         live files (default: only for snapshots and old trees)
 
 Access:
   ro, rw                 mount read-only or for reading and writing (default: rw)

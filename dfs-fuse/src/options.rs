@@ -43,7 +43,7 @@ pub struct Options {
     pub rdwr_lease: RdwrLease,
     /// `rwlock=on|off`.
     pub rwlock: bool,
-    /// `passthrough=on|off`.
+    /// `passthrough=on|off`; also true by default, which limits it to snapshots and old trees.
     pub passthrough: bool,
     /// `lease_wait=SECONDS`.
     pub lease_wait: Duration,

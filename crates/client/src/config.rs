@@ -139,7 +139,8 @@ pub struct Config {
     pub rdwr_lease: RdwrLease,
     /// Opens for reading take a read lease too.
     pub rwlock: bool,
-    /// The kernel may read cache files directly.
+    /// The kernel may read cache files directly: those of snapshots and old trees, and with
+    /// `read_only` all files.
     pub passthrough: bool,
     /// Longest wait for a lease.
     pub lease_wait: Duration,

@@ -119,7 +119,7 @@ fn offer(cache: &Path, config: &mut KernelConfig) -> Result<(), String> {
     }
     let kind = statfs(cache).map_err(|e| e.to_string())?.filesystem_type();
     if kind == TMPFS_MAGIC {
-        // tmpfs does not report stores through a mapping.
+        // Passthrough gains nothing for data that is in memory.
         return Err("the cache directory is in memory (tmpfs)".to_owned());
     }
     if kind == OVERLAYFS_SUPER_MAGIC {

@@ -1,6 +1,6 @@
 //! Stores through mappings: only they are committed, and they do not override a later `utimens`.
 
-use super::passthrough::reader;
+use super::passthrough::cached_reader;
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::{sys, tree, wait, world};
@@ -27,14 +27,16 @@ fn corrupt(mount: &Mount, version: u64, at: u64) {
 }
 
 #[test]
-fn regression_corruption_beside_a_passthrough_reader_is_not_committed() {
+fn regression_corruption_beside_a_reader_is_not_committed() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let cases = [(true, "nothing"), (true, "store"), (false, "nothing"), (false, "write")];
+        let cases = [true, false].into_iter().flat_map(|before_open| {
+            ["nothing", "store", "write"].map(|action| (before_open, action))
+        });
         for (version, (before_open, action)) in (1..).zip(cases) {
             let (name, mut content) = (format!("f{version}"), tree::version_bytes(version, LENGTH));
             fs::write(a.at(&name), &content).unwrap();
-            let _reader = reader(&a, &name);
+            let _reader = cached_reader(&a, &name);
             before_open.then(|| corrupt(&a, version, 2 << 20));
             let file = sys::open(&a.at(&name), libc::O_RDWR).unwrap();
             (!before_open).then(|| corrupt(&a, version, 2 << 20));
@@ -55,50 +57,22 @@ fn regression_corruption_beside_a_passthrough_reader_is_not_committed() {
 }
 
 #[test]
-fn regression_server_bytes_that_a_mapping_overwrites_stay_recoverable() {
+fn regression_stores_after_the_last_close_are_saved_and_later_corruption_is_not() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let content = tree::version_bytes(1, LENGTH);
-        fs::write(a.at("f"), &content).unwrap();
-        let _reader = reader(&a, "f");
-        let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
-        let mut mapping = Mapping::new(&file, LENGTH, Sharing::Shared, false).unwrap();
-        corrupt(&a, 1, 2 << 20);
-        mapping.put(99, b"X");
-        file.sync_all().unwrap();
-        let mut restored = fs::read(b.at("f")).unwrap();
-        assert_eq!(restored[99], b'X');
-        let directory = a.cache().join("overwritten");
-        for name in sys::names(&directory).unwrap() {
-            let offset: usize = name.rsplit('-').next().unwrap().parse().unwrap();
-            let bytes = fs::read(directory.join(name)).unwrap();
-            restored[offset..][..bytes.len()].copy_from_slice(&bytes);
-        }
-        assert!(restored == content);
-    });
-}
-
-#[test]
-fn regression_file_is_watched_for_stores_only_while_it_is_open_or_mapped() {
-    world::run(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
-        let watched = || sys::names(&a.cache().join("mapped")).unwrap().len();
         let [mut kept, mut closed] = [1, 2].map(|version| {
             let name = format!("f{version}");
             fs::write(a.at(&name), tree::version_bytes(version, LENGTH)).unwrap();
-            let _reader = reader(&a, &name);
+            let _reader = cached_reader(&a, &name);
             let file = sys::open(&a.at(&name), libc::O_RDWR).unwrap();
             Mapping::new(&file, LENGTH, Sharing::Shared, false).unwrap()
         });
         closed.put(99, b"X");
         drop(closed);
-        wait::until_true(LIMIT / 4, "one file to be watched no longer", || watched() == 1);
         kept.put(99, b"Y");
         drop(kept);
-        wait::until_true(LIMIT / 4, "no file to be watched", || watched() == 0);
         assert_eq!(["f1", "f2"].map(|name| fs::read(b.at(name)).unwrap()[99]), *b"YX");
 
-        // Two bits, after a write: in a watched file this passes for a store.
         let file = sys::open(&a.at("f2"), libc::O_WRONLY).unwrap();
         [2 << 20, (2 << 20) + 1].into_iter().for_each(|at| corrupt(&a, 2, at));
         file.write_all_at(b"Z", 99).and_then(|()| file.sync_all()).unwrap();
@@ -143,9 +117,9 @@ fn regression_time_set_after_stores_through_a_mapping_stays() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let time = UNIX_EPOCH + Duration::from_secs(1_000_000_000);
-        for (name, is_closed) in [("cached", false), ("closed", true), ("passthrough", false)] {
+        for (name, is_closed) in [("cached", false), ("closed", true), ("read", false)] {
             fs::write(a.at(name), vec![b'o'; LENGTH]).unwrap();
-            let reader = (name == "passthrough").then(|| reader(&a, name));
+            let reader = (name == "read").then(|| cached_reader(&a, name));
             let mut file = Some(sys::open(&a.at(name), libc::O_RDWR).unwrap());
             let mapping = Mapping::new(file.as_ref().unwrap(), LENGTH, Sharing::Shared, false);
             let mut mapping = mapping.unwrap();

@@ -1,16 +1,17 @@
 //! Stores through a shared mapping while the file gets newer versions.
 
-use super::passthrough::{LENGTH, LIMIT, SOON, at, reader, write_at};
+use super::passthrough::{LENGTH, LIMIT, at, cached_reader, write_at};
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
-use dfs_tests::{sys, wait, world};
+use dfs_tests::{sys, world};
 use nix::libc;
 use std::fs::File;
+use std::os::unix::fs::FileExt;
 
-/// Creates the file `f` and maps it in passthrough mode.
+/// Creates the file `f` and maps it while another program reads it.
 fn mapped(mount: &Mount) -> (File, Mapping) {
     std::fs::write(mount.at("f"), vec![b'o'; LENGTH]).unwrap();
-    let _reader = reader(mount, "f");
+    let _reader = cached_reader(mount, "f");
     let file = sys::open(&mount.at("f"), libc::O_RDWR).unwrap();
     let mapping = Mapping::new(&file, LENGTH, Sharing::Shared, false).unwrap();
     (file, mapping)
@@ -53,16 +54,16 @@ fn regression_mapped_store_after_the_last_close_replaces_an_earlier_remote_write
         drop(file);
         write_at(&b.at("f"), 300_000, b"remote");
         write_at(&b.at("f"), 2_000_000, b"remote");
-        // The first commit moves the file to the new version, but does not fetch the second block.
         for offset in [300_000, 2_000_000] {
             mapping.put(offset, b"stored");
-            wait::until_true(SOON, "the store", || read_at(&b, offset as u64, 6) == b"stored");
+            mapping.sync().unwrap();
+            assert_eq!(read_at(&b, offset as u64, 6), b"stored");
         }
     });
 }
 
 #[test]
-fn regression_passthrough_mapping_shows_a_copied_range() {
+fn regression_mapping_shows_a_copied_range() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let (file, mut mapping) = mapped(&a);
@@ -125,5 +126,78 @@ fn regression_unlocking_commits_mapped_stores() {
                 unlock(file).unwrap();
             }
         }
+    });
+}
+
+#[test]
+fn reader_of_a_cached_file_sees_every_write_on_its_mount() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
+        let file = cached_reader(&a, "f");
+        let only = sys::open(&a.at("f"), libc::O_WRONLY).unwrap();
+        only.write_all_at(b"one", 100).unwrap();
+        assert_eq!(at(&file, 99, 5), b"oone"[..].iter().chain(b"o").copied().collect::<Vec<_>>());
+        let both = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+        both.write_all_at(b"two", 200_000).unwrap();
+        assert_eq!(at(&both, 200_000, 3), b"two");
+        assert_eq!(at(&both, 100, 3), b"one");
+        assert_eq!(at(&file, 200_000, 3), b"two");
+        let end = sys::open(&a.at("f"), libc::O_WRONLY | libc::O_APPEND).unwrap();
+        std::io::Write::write_all(&mut &end, b"end").unwrap();
+        assert_eq!(at(&file, LENGTH as u64, 3), b"end", "appended data, as read by tail -f");
+        assert_eq!(file.metadata().unwrap().len(), LENGTH as u64 + 3);
+        drop((only, both, end));
+        let there = std::fs::read(b.at("f")).unwrap();
+        assert_eq!(there.len(), LENGTH + 3);
+        assert_eq!((&there[100..103], &there[200_000..200_003]), (&b"one"[..], &b"two"[..]));
+        assert_eq!(there[LENGTH..], *b"end");
+        w.say("written in place, through both kinds of handles, and appended");
+    });
+}
+
+#[test]
+fn stores_beside_a_reader_are_visible_on_the_other_mount_after_close() {
+    world::run(LIMIT, |w| {
+        let (_server, a, b) = w.two_mounts();
+        std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
+        let file = cached_reader(&a, "f");
+        let both = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+        let mut mapping = Mapping::new(&both, LENGTH, Sharing::Shared, false).unwrap();
+        mapping.put(300_000, b"stored");
+        assert_eq!(at(&file, 300_000, 6), b"stored", "the concurrent reader");
+        assert_eq!(at(&both, 300_000, 6), b"stored", "a read of the same handle");
+        both.sync_all().unwrap();
+        assert_eq!(std::fs::read(b.at("f")).unwrap()[299_999..300_007], *b"ostoredo", "fsync");
+        // Store to the same page again, combined with a write to the same block and a remote write.
+        mapping.put(300_010, b"again");
+        both.write_all_at(b"write", 300_100).unwrap();
+        drop(both);
+        let there = std::fs::read(b.at("f")).unwrap();
+        assert_eq!(
+            (&there[300_010..300_015], &there[300_100..300_105]),
+            (&b"again"[..], &b"write"[..])
+        );
+        write_at(&b.at("f"), 2_000_000, b"other");
+        mapping.put(300_020, b"last");
+        mapping.sync().unwrap();
+        assert_eq!(std::fs::read(b.at("f")).unwrap()[300_020..300_024], *b"last", "msync");
+        assert_eq!(std::fs::read(b.at("f")).unwrap()[2_000_000..2_000_005], *b"other");
+        assert_eq!(mapping.get(2_000_000, 5), b"other");
+        assert_eq!(std::fs::read(a.at("f")).unwrap(), std::fs::read(b.at("f")).unwrap());
+        w.say("stores saved by fsync, by close and by msync");
+    });
+}
+
+#[test]
+fn regression_stores_survive_the_daemon_after_msync() {
+    world::run(LIMIT, |w| {
+        let (_server, mut a, b) = w.two_mounts_with_short_sessions();
+        let (file, mut mapping) = mapped(&a);
+        mapping.put(1_000_000, b"stored");
+        mapping.sync().unwrap();
+        a.kill();
+        drop((mapping, file));
+        assert_eq!(read_at(&b, 1_000_000, 6), b"stored", "without another mount of the cache");
     });
 }

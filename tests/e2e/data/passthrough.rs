@@ -1,7 +1,11 @@
 //! Passthrough: the kernel reads large files directly from the cache (`docs/internals/design/kernel.md`).
 
+use crate::history::sh;
+use dfs_tests::disk::LoopDisk;
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
+use dfs_tests::server::Server;
+use dfs_tests::world::World;
 use dfs_tests::{fusectl, sys, tree, wait, world};
 use nix::libc;
 use std::fs::File;
@@ -14,12 +18,27 @@ pub(super) const LIMIT: Duration = Duration::from_secs(240);
 pub(super) const SOON: Duration = Duration::from_secs(20);
 pub(super) const LENGTH: usize = 3 << 20;
 
-/// Opens a fully cached file in passthrough mode.
-pub(super) fn reader(mount: &Mount, name: &str) -> File {
+/// A mount that uses passthrough for live files.
+const READ_ONLY: &str = "ro,passthrough=on";
+
+/// A server, a writable mount, and a read-only one with passthrough.
+fn writer_and_reader(w: &World) -> (Server, Mount, Mount) {
+    let server = w.server();
+    let (a, b) = (w.mount(&server, "a"), w.mount_builder(&server, "b").option(READ_ONLY).start());
+    (server, a, b)
+}
+
+/// Opens a fully cached file that has no other handle.
+pub(super) fn cached_reader(mount: &Mount, name: &str) -> File {
     std::fs::read(mount.at(name)).unwrap();
     // The kernel releases a handle after close(2) returns, and an open waits only briefly for that.
     wait::until_true(SOON, "the release of closed handles", || fusectl::is_idle(mount.path()));
-    let file = File::open(mount.at(name)).unwrap();
+    File::open(mount.at(name)).unwrap()
+}
+
+/// Opens a fully cached file in passthrough mode.
+fn reader(mount: &Mount, name: &str) -> File {
+    let file = cached_reader(mount, name);
     assert!(is_served_by_the_kernel(mount, &file, SOON), "{name} is not in passthrough mode");
     file
 }
@@ -58,23 +77,76 @@ pub(super) fn write_at(path: &Path, place: u64, bytes: &[u8]) {
 #[test]
 fn passthrough_reads_continue_while_the_daemon_is_stopped() {
     world::run(LIMIT, |w| {
+        let (server, a, b) = writer_and_reader(w);
+        std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
+        drop(reader(&b, "f"));
+        for (name, options) in [("off", "ro,passthrough=off"), ("default", "ro")] {
+            assert_needs_the_daemon(&w.mount_builder(&server, name).option(options).start(), "f");
+        }
+        w.say("read while stopped with ro,passthrough=on only");
+    });
+}
+
+fn assert_needs_the_daemon(mount: &Mount, name: &str) {
+    let file = cached_reader(mount, name);
+    assert!(!is_served_by_the_kernel(mount, &file, Duration::from_secs(1)), "{:?}", mount.at(name));
+}
+
+#[test]
+fn regression_writable_mount_uses_passthrough_only_for_snapshots() {
+    world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
+        let on = w.mount_builder(&server, "on").option("passthrough=on").start();
         std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
-        drop(reader(&a, "f"));
-        let off = w.mount_builder(&server, "off").option("passthrough=off").start();
-        std::fs::read(off.at("f")).unwrap();
-        wait::until_true(SOON, "the release of the handle", || fusectl::is_idle(off.path()));
-        let file = File::open(off.at("f")).unwrap();
-        assert!(!is_served_by_the_kernel(&off, &file, Duration::from_secs(1)), "passthrough=off");
-        w.say("read while stopped with passthrough=on only");
+        sh(w, &server, "dfs snapshot create first");
+        for mount in [&a, &on] {
+            assert_needs_the_daemon(mount, "f");
+            let old = reader(mount, ".snapshots/first/f");
+            assert_eq!(tree::version_of(&at(&old, 0, LENGTH)), Ok(1));
+        }
+        assert!(on.log().contains("the mount is writable") && !a.log().contains("is writable"));
+    });
+}
+
+#[test]
+fn regression_passthrough_reader_follows_a_file_beyond_the_cache_limit() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let a = w.mount(&server, "a");
+        let b = w.mount_builder(&server, "b").option(READ_ONLY).option("cache_size=64m").start();
+        let content: Vec<u8> = tree::random_bytes(&mut w.random(1), 1 << 20).repeat(70);
+        std::fs::write(a.at("f"), &content[..LENGTH]).unwrap();
+        let file = reader(&b, "f");
+        write_at(&a.at("f"), LENGTH as u64, &content[LENGTH..]);
+        file.lock_shared().unwrap();
+        assert_eq!(b.at("f").metadata().unwrap().len(), content.len() as u64);
+        assert!(at(&file, 0, content.len()) == content);
+    });
+}
+
+#[test]
+fn regression_passthrough_reader_on_a_full_disk_is_reported_and_stat_is_true() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, disk) =
+            (w.mount(&server, "a"), LoopDisk::new(w, &w.dir().join("disk"), "ext4", 32));
+        let b = w.mount_builder(&server, "b").option(READ_ONLY).option("cache_size=64m");
+        let b = b.cache(&disk.path().join("cache")).start();
+        std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
+        let file = reader(&b, "f");
+        write_at(&a.at("f"), LENGTH as u64, &vec![b'n'; 40 << 20]);
+        assert_eq!(b.at("f").metadata().unwrap().len(), (LENGTH + (40 << 20)) as u64);
+        sh(w, &server, "refused 'see an older version' dfs health b");
+        assert_eq!(std::fs::read(b.at("f")).unwrap().len(), LENGTH + (40 << 20), "a new reader");
+        drop(file);
     });
 }
 
 #[test]
 fn passthrough_reader_and_its_mapping_see_what_another_mount_saves_in_place() {
     world::run(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
+        let (_server, a, b) = writer_and_reader(w);
         std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
         let file = reader(&b, "f");
         let mapping = Mapping::new(&file, LENGTH, Sharing::Shared, true).unwrap();
@@ -104,87 +176,25 @@ fn passthrough_reader_and_its_mapping_see_what_another_mount_saves_in_place() {
 }
 
 #[test]
-fn passthrough_reader_sees_every_write_on_its_mount() {
-    world::run(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
-        std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
-        let file = reader(&a, "f");
-        let only = sys::open(&a.at("f"), libc::O_WRONLY).unwrap();
-        only.write_all_at(b"one", 100).unwrap();
-        assert_eq!(at(&file, 99, 5), b"oone"[..].iter().chain(b"o").copied().collect::<Vec<_>>());
-        let both = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
-        both.write_all_at(b"two", 200_000).unwrap();
-        assert_eq!(at(&both, 200_000, 3), b"two");
-        assert_eq!(at(&both, 100, 3), b"one");
-        assert_eq!(at(&file, 200_000, 3), b"two");
-        let end = sys::open(&a.at("f"), libc::O_WRONLY | libc::O_APPEND).unwrap();
-        std::io::Write::write_all(&mut &end, b"end").unwrap();
-        assert_eq!(at(&file, LENGTH as u64, 3), b"end", "appended data, as read by tail -f");
-        assert_eq!(file.metadata().unwrap().len(), LENGTH as u64 + 3);
-        drop((only, both, end));
-        let there = std::fs::read(b.at("f")).unwrap();
-        assert_eq!(there.len(), LENGTH + 3);
-        assert_eq!((&there[100..103], &there[200_000..200_003]), (&b"one"[..], &b"two"[..]));
-        assert_eq!(there[LENGTH..], *b"end");
-        w.say("written in place, through both kinds of handles, and appended");
-    });
-}
-
-#[test]
-fn passthrough_mmap_stores_are_visible_on_the_other_mount_after_close() {
-    world::run(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
-        std::fs::write(a.at("f"), vec![b'o'; LENGTH]).unwrap();
-        let file = reader(&a, "f");
-        let both = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
-        let mut mapping = Mapping::new(&both, LENGTH, Sharing::Shared, false).unwrap();
-        mapping.put(300_000, b"stored");
-        assert_eq!(at(&file, 300_000, 6), b"stored", "the concurrent reader");
-        assert_eq!(at(&both, 300_000, 6), b"stored", "a read of the same handle");
-        both.sync_all().unwrap();
-        assert_eq!(std::fs::read(b.at("f")).unwrap()[299_999..300_007], *b"ostoredo", "fsync");
-        // Store to the same page again, combined with a write to the same block and a remote write.
-        mapping.put(300_010, b"again");
-        both.write_all_at(b"write", 300_100).unwrap();
-        drop(both);
-        let there = std::fs::read(b.at("f")).unwrap();
-        assert_eq!(
-            (&there[300_010..300_015], &there[300_100..300_105]),
-            (&b"again"[..], &b"write"[..])
-        );
-        write_at(&b.at("f"), 2_000_000, b"other");
-        // No handle remains open, so the last stores are saved in the background.
-        mapping.put(300_020, b"last");
-        wait::until_true(Duration::from_secs(20), "stores without a handle", || {
-            std::fs::read(b.at("f")).unwrap()[300_020..300_024] == *b"last"
-        });
-        assert_eq!(std::fs::read(b.at("f")).unwrap()[2_000_000..2_000_005], *b"other");
-        assert_eq!(mapping.get(2_000_000, 5), b"other");
-        assert_eq!(std::fs::read(a.at("f")).unwrap(), std::fs::read(b.at("f")).unwrap());
-        w.say("stores saved by fsync, by close and in the background");
-    });
-}
-
-#[test]
 fn passthrough_reader_keeps_a_file_that_is_unlinked_replaced_or_truncated() {
     world::run(LIMIT, |w| {
-        let (_server, a, b) = w.two_mounts();
+        let (_server, a, b) = writer_and_reader(w);
         let old = tree::version_bytes(1, LENGTH);
-        for name in ["unlinked", "replaced", "here"] {
+        for name in ["unlinked", "replaced"] {
             std::fs::write(a.at(name), &old).unwrap();
         }
-        let open = ["unlinked", "replaced", "here"].map(|name| reader(&b, name));
+        let open = ["unlinked", "replaced"].map(|name| reader(&b, name));
         std::fs::remove_file(a.at("unlinked")).unwrap();
         std::fs::write(a.at("new"), b"new").unwrap();
         std::fs::rename(a.at("new"), a.at("replaced")).unwrap();
-        std::fs::remove_file(b.at("here")).unwrap();
         for file in &open {
             assert!(at(file, 0, LENGTH) == old);
         }
         assert_eq!(std::fs::read(b.at("replaced")).unwrap(), b"new");
-        std::fs::write(b.at("cut"), &old).unwrap();
+        std::fs::write(a.at("cut"), &old).unwrap();
         let file = reader(&b, "cut");
-        sys::open(&b.at("cut"), libc::O_WRONLY).unwrap().set_len(10).unwrap();
+        sys::open(&a.at("cut"), libc::O_WRONLY).unwrap().set_len(10).unwrap();
+        file.lock_shared().unwrap();
         assert_eq!(file.read_at(&mut [0; 100], 0).unwrap(), 10);
         w.say("read to the end after their names were gone");
     });
@@ -195,7 +205,7 @@ fn passthrough_readers_and_mappings_keep_their_bytes_when_the_cache_is_full() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
-        let b = w.mount_builder(&server, "b").option("cache_size=64m").start();
+        let b = w.mount_builder(&server, "b").option(READ_ONLY).option("cache_size=64m").start();
         for file in 0..30 {
             std::fs::write(a.at(format!("f{file}")), tree::version_bytes(file, 4 << 20)).unwrap();
         }
@@ -217,26 +227,16 @@ fn passthrough_readers_and_mappings_keep_their_bytes_when_the_cache_is_full() {
 #[test]
 fn passthrough_resumes_after_the_daemon_was_killed() {
     world::run(LIMIT, |w| {
-        let (_server, mut a, b) = w.two_mounts();
+        let (_server, a, mut b) = writer_and_reader(w);
         std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
-        drop(reader(&a, "f"));
-        a.kill();
-        a.again();
-        assert_eq!(tree::version_of(&std::fs::read(a.at("f")).unwrap()), Ok(1));
-        let file = reader(&a, "f");
-        std::fs::write(b.at("f"), tree::version_bytes(2, LENGTH)).unwrap();
-        assert_eq!(tree::version_of(&std::fs::read(a.at("f")).unwrap()), Ok(2));
+        drop(reader(&b, "f"));
+        b.kill();
+        b.again();
+        assert_eq!(tree::version_of(&std::fs::read(b.at("f")).unwrap()), Ok(1));
+        let file = reader(&b, "f");
+        std::fs::write(a.at("f"), tree::version_bytes(2, LENGTH)).unwrap();
+        assert_eq!(tree::version_of(&std::fs::read(b.at("f")).unwrap()), Ok(2));
         assert_eq!(tree::version_of(&at(&file, 0, LENGTH)), Ok(2));
-        // Stores that a daemon did not detect before it died are saved by the next daemon.
-        let both = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
-        let mut mapping = Mapping::new(&both, LENGTH, Sharing::Shared, false).unwrap();
-        mapping.put(1_000_000, b"stored");
-        a.kill();
-        drop((mapping, both, file));
-        a.again();
-        wait::until_true(Duration::from_secs(60), "the earlier store to be saved", || {
-            std::fs::read(b.at("f")).unwrap()[1_000_000..1_000_006] == *b"stored"
-        });
-        w.say("killed, mounted again, read by the kernel again, nothing lost");
+        w.say("killed, mounted again, read by the kernel again");
     });
 }

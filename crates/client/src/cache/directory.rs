@@ -6,12 +6,12 @@
 //! index.db              versions and checksums of clean data
 //! data/XX/<ino>         working files; XX are the last two digits
 //! unsaved/<ino>         journals of unsaved work; an empty one means none
-//! mapped/<ino>          ID of the boot in which the working file has a passthrough mapping
+//! mapped/<ino>          earlier releases: marks a working file with a writable mapping
 //! slots                 writes that are acknowledged but not yet applied (slots.rs)
 //! pins                  pinned files: inode and size of each
 //! deferred              creates not yet sent to the server (pending/creates/journal.rs)
 //! fresh/                files about to replace working files; emptied at start
-//! overwritten/          earlier bytes of files with passthrough mappings (overwritten.rs)
+//! overwritten/          earlier releases: bytes that such a mapping overwrote (overwritten.rs)
 //! recovered/            the recovery area
 //! ```
 

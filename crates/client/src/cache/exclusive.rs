@@ -6,8 +6,7 @@ use std::os::fd::AsRawFd;
 
 /// Whether this is the only open or mapping of the file, tested by taking and releasing a write
 /// lease (fcntl(2), `F_SETLEASE`). False if the file system has no leases. A concurrent open waits
-/// and sends this process a SIGIO, so a daemon that uses passthrough blocks that signal in all
-/// threads.
+/// and sends this process a SIGIO, so the daemon blocks that signal in all threads.
 #[allow(unsafe_code)]
 pub fn is_exclusively_open(file: &File) -> bool {
     let lease = |kind: libc::c_int| {

@@ -185,12 +185,6 @@ impl FileMap {
         }
     }
 
-    /// Marks dropped clean bytes as present again; they still match their checksums.
-    pub fn keep(&mut self, parts: &[Known]) {
-        parts.iter().for_each(|known| self.present.insert(known.range));
-        self.sums.add_known(parts);
-    }
-
     /// Drops the pieces that `range` overlaps partly, which cannot be verified before the write.
     pub fn forget_cut(&mut self, range: Range) {
         for piece in self.sums.partly(range) {

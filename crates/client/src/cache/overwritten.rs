@@ -1,8 +1,6 @@
-//! Earlier bytes of files that a program may have changed through a passthrough mapping.
+//! Compatibility: earlier bytes of files that a program changed through a passthrough mapping.
 //!
-//! The daemon cannot always tell such a change from corruption of the cache, so it keeps what the
-//! commit overwrites on the server (`docs/internals/design/kernel.md`). The files are for manual
-//! recovery.
+//! Releases up to aa3fa6a kept them for manual recovery. The client no longer calls this.
 
 use super::directory::make_dir;
 use super::disk::{self, io_error};

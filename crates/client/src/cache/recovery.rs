@@ -136,6 +136,19 @@ impl Cache {
         Ok(mapped)
     }
 
+    /// Adds the stores that release aa3fa6a left in mapped files to the [unsaved](Cache::unsaved)
+    /// work.
+    pub(crate) fn recover_mapped(&self) -> Result<()> {
+        for file in self.mapped_before()? {
+            file.recover_stores()?;
+            let mut files = self.lock();
+            if file.has_work() && !files.found.contains(&file.ino()) {
+                files.found.push(file.ino());
+            }
+        }
+        Ok(())
+    }
+
     /// Compares the data directories with the file list once. Meant for a background thread after
     /// startup: it locks the list for one file at a time and returns early when `stop` is set.
     pub fn sweep(&self, stop: &AtomicBool) -> Result<SweepReport> {

@@ -7,7 +7,6 @@ use crate::content::file::File;
 use crate::content::file::table::Wakeups;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
 use dfs_core::inode_state::{Effect, HeldLease};
-use dfs_core::limits::COMMIT_EVERY;
 use dfs_core::{Ino, Result};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
@@ -29,15 +28,12 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 enum Due {
     Deadlines,
     Index,
-    Mapped,
 }
 
 /// The background task, which runs as long as the content layer exists.
 async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<Wakeups>) {
     let mut tick = interval(TICK);
-    let mut mapped = interval(COMMIT_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    mapped.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut persist = Instant::now() + PERSIST_EVERY;
     let (mut watching, mut in_use) = (true, true);
     loop {
@@ -47,7 +43,6 @@ async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<
             () = sleep_until(persist), if in_use => Due::Index,
             () = wakeups.opened.woken(), if !in_use => Due::Index,
             () = full.notified() => Due::Index,
-            _ = mapped.tick(), if in_use => Due::Mapped,
         };
         let Some(content) = content.upgrade() else { return };
         match due {
@@ -55,11 +50,9 @@ async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<
             Due::Index => {
                 wakeups.opened.set_idle();
                 let wrote = content.files.persist().await;
-                in_use =
-                    wrote || content.files.handles.any() || content.passthrough.expects_stores();
+                in_use = wrote || content.files.handles.any();
                 persist = Instant::now() + if wrote { PERSIST_EVERY } else { PERSIST_IDLE };
             }
-            Due::Mapped => content.committer.commit_mapped(),
         }
     }
 }
@@ -86,7 +79,6 @@ impl Content {
             Err(error) => tracing::warn!(%error, "cannot recreate the list of new files"),
         });
         content.rescuer.recover()?;
-        content.passthrough.recover_mapped()?;
         client.runtime.spawn(run_background(
             content.me.clone(),
             content.cache.full(),
@@ -181,9 +173,6 @@ impl Content {
         if let Err(error) = self.committer.commit(file).await {
             tracing::error!(path = self.client.metadata.named(file.ino), %error, "unsaved work stays in the cache");
             return Vec::new();
-        }
-        if let Err(error) = file.view().working.end_stores() {
-            tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove the passthrough marker");
         }
         let state = file.lock();
         let leases = [state.machine.committable(), state.readers.committable()];

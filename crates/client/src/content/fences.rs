@@ -40,7 +40,7 @@ impl Content {
             self.page_cache.invalidate(&file, 0);
             interrupt::wait(file.wait_for_invalidations()).await?;
         }
-        self.committer.collect_stores(&file).await
+        Ok(())
     }
 
     /// Makes the kernel write back the stores through mappings in `range`, before its lock is

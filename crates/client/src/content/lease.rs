@@ -129,9 +129,6 @@ impl LeaseManager {
             let is_broken = state.lock_lost_at.take().is_some_and(|lost_at| lost_at != version);
             state.lock_breaks += u64::from(is_broken);
         }
-        if file.lock().lags() {
-            self.dispatcher.dispatch(file, Effect::Advance);
-        }
         self.record_owner(file, &lease_request.creds, held)?;
         // The server counts the guaranteed time from the grant, and an appender's may be over
         // before the reply arrives. The lease would then pass from client to client unused.

@@ -78,7 +78,7 @@ impl OrphanReaper {
                 Some(file) => {
                     let in_use = {
                         let state = file.lock();
-                        state.open > 0 || state.has_work() || state.mapped_by.is_some()
+                        state.open > 0 || state.has_work()
                     };
                     if !in_use {
                         unused.push(file);

@@ -34,7 +34,7 @@ impl Services {
         let remote = Remote::new(&client);
         let dispatcher = Dispatcher::new(&client, &files, &remote, handler);
         let page_cache = PageCache::new(&client);
-        let passthrough = Passthrough::new(&client, &cache, &files, &page_cache);
+        let passthrough = Passthrough::new(&client, &files, &page_cache);
         let versions = VersionTracker::new(&cache, &files, &remote, &dispatcher, &page_cache);
         let leases = LeaseManager::new(&client, &remote, &dispatcher, &versions);
         Services {

@@ -16,7 +16,7 @@ use crate::content::kernel::PageCache;
 use crate::content::remote::{ContentRequest, Remote, Update, system};
 use crate::interrupt;
 use dfs_core::inode_state::Effect;
-use dfs_core::limits::{CHECKSUM_BLOCK, REPLY_DATA_MAX};
+use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
@@ -25,8 +25,6 @@ use std::sync::Arc;
 const PAGES_MAX: usize = 100_000;
 /// Maximum reloads of the extents after a missing object, which compaction may have replaced.
 pub(crate) const REFETCHES: usize = 3;
-/// Bytes merged at a time; a multiple of the checksum block.
-const MERGE_STEP: u64 = 32 * CHECKSUM_BLOCK;
 
 /// Tracks the version and the extents of files.
 pub(crate) struct VersionTracker {
@@ -196,39 +194,6 @@ impl VersionTracker {
         let ver = view.working.version();
         *view.manifest() = Manifest::new(ver, base_size(&view.working));
         self.load_extents(file, view, Range::ALL).await
-    }
-
-    /// Fetches the outdated pieces of a mapped file in `range`, and merges them with its stores.
-    /// Pieces stay outdated if the version changes meanwhile, so callers must recheck.
-    pub(crate) async fn merge_outdated(&self, file: &Arc<File>, range: Range) -> Result<()> {
-        let view = file.view();
-        let outdated = view.working.outdated(range);
-        let parts: Vec<Range> = outdated.iter().flat_map(|run| run.cut(MERGE_STEP)).collect();
-        for part in parts {
-            Box::pin(self.merge_part(file, &view, part)).await?;
-        }
-        Ok(())
-    }
-
-    async fn merge_part(&self, file: &Arc<File>, view: &Arc<View>, part: Range) -> Result<()> {
-        let mut refetches = 0;
-        loop {
-            self.load_extents(file, view, part).await?;
-            let (ver, sources) = {
-                let manifest = view.manifest();
-                if manifest.unknown(part).is_some() {
-                    return Ok(());
-                }
-                (manifest.ver(), manifest.sources(part))
-            };
-            match self.remote.read_extents(file.ino, sources).await {
-                Ok(bytes) => return view.working.merge(ver, part.start, &bytes),
-                Err(e) if !matches!(e.code, Code::NotFound | Code::BadChecksum) => return Err(e),
-                Err(e) if refetches == REFETCHES => return Err(FsError::new(Code::Io, e.message)),
-                Err(_) => self.refetch_extents(file, view).await?,
-            }
-            refetches += 1;
-        }
     }
 
     /// Frees space for `bytes` without waiting. Necessary commits run in the background.

@@ -138,6 +138,17 @@ impl Vfs {
         self.content.passthrough.stop_passthrough();
     }
 
+    /// Restricts passthrough to snapshots and old trees, also on a read-only mount. Call it before
+    /// the first open.
+    pub fn limit_passthrough_to_history(&self) {
+        self.content.passthrough.limit_to_history();
+    }
+
+    /// Whether the kernel may read snapshots and old trees directly, but no other files.
+    pub fn is_passthrough_limited_to_history(&self) -> bool {
+        self.content.passthrough.is_limited_to_history()
+    }
+
     /// The last reference to an open file is gone. Errors: `BadHandle`.
     pub fn release(&self, fh: u64) -> Result<()> {
         self.release_strict(fh);

@@ -16,12 +16,15 @@ impl Vfs {
             false => "",
         };
         let health = self.content.cache.check_directory();
+        let failure = health.failure.map(|error| error.message);
         MountStatusRep {
             version: dfs_core::VERSION.clone(),
             refusal: self.client.session.refusal().unwrap_or_default(),
             cache: config.cache_dir.as_os_str().as_bytes().to_vec().into(),
             without_passthrough: without_passthrough.to_owned(),
-            cache_failure: health.failure.map(|error| error.message).unwrap_or_default(),
+            cache_failure: failure
+                .or_else(|| self.content.passthrough.failure())
+                .unwrap_or_default(),
             cache_recreated_ms: health.recreated.map(|at| at.elapsed().as_millis() as u64),
             ..self.usage()
         }

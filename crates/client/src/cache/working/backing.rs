@@ -5,10 +5,8 @@
 //! mode only when it is complete and this daemon has verified it. A mapping outlives
 //! its handle, so the file is then never punched, emptied or replaced: ranges changed by a newer
 //! version keep their old bytes until the new ones overwrite them. This lasts until the file leaves
-//! the cache, or a writer arrives while no process has it open or mapped.
+//! the cache.
 
-use super::merge::OutdatedPieces;
-use super::page_sums::PageSums;
 use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK, io_error};
 use crate::cache::exclusive::is_exclusively_open;
@@ -30,16 +28,10 @@ pub(in crate::cache::working) struct Backing {
     unread: RangeSet,
     /// The file is or was in passthrough mode, and may still be mapped.
     pub(in crate::cache::working) active: bool,
-    /// A program may store through a mapping ([`crate::cache::working::mapped_writes`]).
+    /// An earlier release let a program store through a mapping (`compat.rs`).
     pub(in crate::cache::working) mapped: bool,
     /// A modification time at which the file is known to contain no undetected store.
     pub(in crate::cache::working) compared: Option<SystemTime>,
-    /// Changes by the daemon since then, after each of which it has reset that time.
-    pub(in crate::cache::working) own_writes: u64,
-    /// Pieces of a mapped file that still have the bytes of an older version.
-    pub(in crate::cache::working) outdated: OutdatedPieces,
-    /// Reveals the stores that the checksums of the map miss.
-    pub(in crate::cache::working) pages: PageSums,
 }
 
 impl Backing {
@@ -83,7 +75,6 @@ impl WorkingFile {
         let may = state.passthrough.active && !state.passthrough.mapped;
         if may && matches!(state.file.file(), Ok(Some(file)) if is_exclusively_open(&file)) {
             state.passthrough.active = false;
-            state.passthrough.pages = PageSums::default();
         }
     }
 
@@ -116,10 +107,8 @@ impl WorkingFile {
         changed: &[Range],
     ) -> Result<()> {
         let tail = Range::new(size.min(state.map.size), u64::MAX);
-        state.forget_exactly(tail)?;
-        state.passthrough.outdated.truncate(size);
-        changed.iter().for_each(|range| state.outdate(*range));
-        self.shorten(state, size)?;
+        changed.iter().chain([&tail]).for_each(|range| state.map.forget(*range));
+        state.shorten(size)?;
         state.moved_to(ver, size);
         self.account(state)
     }
@@ -133,26 +122,23 @@ impl WorkingFile {
         size: u64,
     ) -> Result<()> {
         if ver > 0 {
-            self.shorten(state, size)?;
+            state.shorten(size)?;
         }
         state.reset_state(ver, size);
         self.drop_idle_journal(state)?;
         self.account(state)
     }
-
-    /// Truncates a passthrough file to `size` if it is longer.
-    fn shorten(&self, state: &mut State, size: u64) -> Result<()> {
-        let Some(file) = state.disk_file()? else { return Ok(()) };
-        state.expect_zeros(Range::new(size, u64::MAX));
-        let cut = file.metadata().and_then(|meta| match meta.len() > size {
-            true => self.own_write(state, |_| file.set_len(size)),
-            false => Ok(()),
-        });
-        cut.map_err(|e| state.err("set the size of", &e))
-    }
 }
 
 impl State {
+    /// Truncates a passthrough file to `size` if it is longer.
+    fn shorten(&self, size: u64) -> Result<()> {
+        let Some(file) = self.disk_file()? else { return Ok(()) };
+        let cut =
+            file.metadata().and_then(|m| if m.len() > size { file.set_len(size) } else { Ok(()) });
+        cut.map_err(|e| self.err("set the size of", &e))
+    }
+
     /// `range` was read, and its bytes match their checksums.
     pub(in crate::cache::working) fn read_right(&mut self, range: Range) {
         if self.passthrough.unread.is_empty() {

@@ -43,7 +43,7 @@ impl State {
     /// there were any.
     pub(super) fn drop_corrupt(&mut self, start: u64, bytes: &[u8]) -> bool {
         let mut corrupt = self.map.clean_mismatches(start, bytes);
-        corrupt.retain(|mismatch| !self.is_store(*mismatch));
+        corrupt.retain(|_| !self.may_have_stores());
         corrupt.iter().for_each(|mismatch| self.forget_broken(mismatch.range));
         !corrupt.is_empty()
     }
@@ -51,7 +51,7 @@ impl State {
     /// Fails if unsaved bytes among `bytes`, which were read at `start`, are corrupt.
     pub(super) fn verify_unsaved(&self, start: u64, bytes: &[u8]) -> Result<()> {
         let mut mismatches = self.map.fresh.mismatches(start, bytes).into_iter();
-        let Some(corrupt) = mismatches.find(|mismatch| !self.is_store(*mismatch)) else {
+        let Some(corrupt) = mismatches.find(|_| !self.may_have_stores()) else {
             return Ok(());
         };
         let (Range { start, end }, path) = (corrupt.range, self.path.display());

@@ -259,7 +259,6 @@ impl State {
         sums.clear();
         self.map = FileMap { sums, ..FileMap::new(ver, size) };
         self.passthrough.mark_verified(Range::ALL);
-        self.passthrough.outdated.remove(Range::ALL);
         (self.whole_row, self.corrupt) = (true, false);
         self.void_snapshot();
     }

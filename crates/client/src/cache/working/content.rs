@@ -53,7 +53,7 @@ impl WorkingFile {
         if state.map.size > SMALL_MAX || !self.shared.may_hold(range.len()) {
             self.to_disk(&mut state)?;
         }
-        let filled = self.own_write(&mut state, |state| state.fill_gaps(range, start, pieces));
+        let filled = state.fill_gaps(range, start, pieces);
         self.account(&state)?;
         filled.map(|()| true)
     }
@@ -70,12 +70,9 @@ impl WorkingFile {
             return Ok(false);
         }
         let range = range.intersect(state.map.extent());
-        for gap in state.fillable(range) {
-            state.expect_zeros(gap);
-            self.own_write(&mut state, |state| {
-                state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
-                state.reach_to(gap.end)
-            })?;
+        for gap in state.map.present.gaps(range) {
+            state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
+            state.reach_to(gap.end)?;
             state.map.filled_hole(gap);
             state.passthrough.mark_verified(gap);
             state.row_changed = true;
@@ -176,8 +173,7 @@ impl WorkingFile {
         let after = state.sums_after_write(range, data, sums.clone())?;
         let known = self.record_write(state, range, data, &sums, &left)?;
         let has_room = state.has_room(range);
-        state.expect_bytes(off, data);
-        if let Err(e) = self.own_write(state, |state| state.file.write_all_at(data, off)) {
+        if let Err(e) = state.file.write_all_at(data, off) {
             let e = state.err("write", &e);
             state.write_failed(range, known)?;
             self.account(state)?;
@@ -247,8 +243,7 @@ impl WorkingFile {
             let mut records = kept_records(&left);
             records.push(Record::Zero(range));
             self.record(&mut state, &records, &[])?;
-            state.expect_zeros(range);
-            if let Err(e) = self.own_write(&mut state, |state| state.file.punch(range)) {
+            if let Err(e) = state.file.punch(range) {
                 let e = state.err("punch a hole in", &e);
                 state.write_failed(range, false)?;
                 return Err(e);
@@ -336,14 +331,12 @@ impl WorkingFile {
         let mut records = kept_records(&left);
         records.push(Record::Resize(size));
         self.record(state, &records, &[])?;
-        state.expect_zeros(cut);
-        if let Err(e) = self.own_write(state, |state| state.file.set_len(size)) {
+        if let Err(e) = state.file.set_len(size) {
             let e = state.err("set the size of", &e);
             state.undo()?;
             return Err(e);
         }
         state.map.resized(size);
-        state.passthrough.outdated.truncate(size);
         state.map.fresh.add_known(&remaining);
         state.map.left_over(left);
         state.invalidate_uploads(Range::new(size, u64::MAX));
@@ -359,11 +352,8 @@ impl WorkingFile {
 
 impl State {
     fn fill_gaps(&mut self, range: Range, start: u64, pieces: &[&[u8]]) -> Result<()> {
-        for gap in self.fillable(range) {
+        for gap in self.map.present.gaps(range) {
             let parts = within(gap, start, pieces);
-            if !self.tracked(gap).is_empty() {
-                self.expect_bytes(gap.start, &parts.concat());
-            }
             let written = self.file.write_pieces(&parts, gap.start, FILL_STEP);
             written.map_err(|e| self.err("fill", &e))?;
             let mut at = gap.start;
@@ -392,7 +382,6 @@ impl State {
     fn write_failed(&mut self, range: Range, known: bool) -> Result<()> {
         self.map.forget(range);
         self.map.fresh.remove(range);
-        self.passthrough.outdated.remove(range);
         self.changed(range);
         // The size matters to passthrough handles only; reads are cut at the size of the map.
         let _ = self.file.set_len(self.map.size);

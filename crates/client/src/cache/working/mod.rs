@@ -11,14 +11,12 @@ mod backing;
 mod buffered;
 mod check;
 mod commit;
+mod compat;
 mod content;
 #[cfg(test)]
 mod crash_tests;
 mod lost;
-mod mapped_writes;
-mod merge;
 mod open;
-mod page_sums;
 mod partial_blocks;
 mod shared;
 pub(super) mod store;

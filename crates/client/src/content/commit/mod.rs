@@ -11,15 +11,13 @@
 
 mod close;
 mod early;
-mod mapped;
-mod overwritten;
 mod plan;
 mod recall;
 pub(super) mod rescue;
 pub(super) mod sender;
 pub(super) mod upload;
 
-use crate::cache::{Cache, Snapshot};
+use crate::cache::Snapshot;
 use crate::client::Client;
 use crate::content::commit::early::EarlyClose;
 use crate::content::commit::plan::{Piece, data_of, plan, restrict};
@@ -31,13 +29,9 @@ use crate::content::file::manifest::Manifest;
 use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
 use crate::content::file::{File, State};
-use crate::content::kernel::PageCache;
-use crate::content::kernel::passthrough::Passthrough;
-use crate::content::lease::LeaseManager;
 use crate::content::orphans::{OrphanReaper, is_unknown_inode};
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
-use crate::content::version::VersionTracker;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
 use dfs_core::inode_state::{Event, HeldLease};
@@ -53,14 +47,9 @@ const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
 /// Turns unsaved work into new versions.
 pub(crate) struct Committer {
     client: Arc<Client>,
-    cache: Arc<Cache>,
     files: Arc<FileTable>,
     remote: Arc<Remote>,
     dispatcher: Arc<Dispatcher>,
-    page_cache: Arc<PageCache>,
-    passthrough: Arc<Passthrough>,
-    versions: Arc<VersionTracker>,
-    leases: Arc<LeaseManager>,
     orphans: Arc<OrphanReaper>,
     sender: Arc<CommitSender>,
     uploader: Arc<Uploader>,
@@ -120,14 +109,9 @@ impl Committer {
     ) -> Arc<Committer> {
         Arc::new(Committer {
             client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
             files: Arc::clone(&services.files),
             remote: Arc::clone(&services.remote),
             dispatcher: Arc::clone(&services.dispatcher),
-            page_cache: Arc::clone(&services.page_cache),
-            passthrough: Arc::clone(&services.passthrough),
-            versions: Arc::clone(&services.versions),
-            leases: Arc::clone(&services.leases),
             orphans: Arc::clone(orphans),
             sender: Arc::clone(sender),
             uploader: Arc::clone(uploader),
@@ -156,7 +140,6 @@ impl Committer {
         file: &Arc<File>,
         purpose: CommitPurpose,
     ) -> Result<bool> {
-        self.collect_stores(file).await?;
         if !file.lock().has_work() {
             return Ok(false);
         }
@@ -193,7 +176,6 @@ impl Committer {
         let early = purpose.early().cloned();
         let (committer, its) = (self.dispatcher.retain(self), Arc::clone(file));
         let work = Box::pin(async move {
-            committer.keep_overwritten(&its).await;
             let _turn = match its.commit_queue.try_lock() {
                 Ok(turn) => turn,
                 Err(_) => {

@@ -20,9 +20,6 @@ impl Committer {
         drop(file.gate.write().await);
         loop {
             let Some(held) = file.lock().machine.committable() else { return };
-            if let Err(error) = self.collect_stores_for_release(file).await {
-                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot collect mapped stores; will commit them later");
-            }
             let dirty = file.lock().has_work();
             if !dirty || planted(Fault::LeaseLeftDirty) {
                 self.remote.release_grant(file.ino, held.grant, held.fence).await;
@@ -61,14 +58,14 @@ impl Committer {
         }
     }
 
-    /// The lease, if no write, store, commit or create must precede its release.
+    /// The lease, if no write, commit or create must precede its release.
     fn ready_for_release(&self, file: &File) -> Option<HeldLease> {
         if self.client.pending.creates.has(file.ino) {
             return None;
         }
         let _gate = file.gate.try_write().ok()?;
         let state = file.lock();
-        state.machine.committable().filter(|_| !state.has_work() && state.mapped_by.is_none())
+        state.machine.committable().filter(|_| !state.has_work())
     }
 
     fn returned(&self, file: &Arc<File>) {

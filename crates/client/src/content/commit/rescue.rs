@@ -72,6 +72,7 @@ impl Rescuer {
     /// background, each file is committed if its base is still current, and otherwise moved to the
     /// recovery area. Writers of such a file wait for that.
     pub(crate) fn recover(self: &Arc<Self>) -> Result<()> {
+        self.cache.recover_mapped()?;
         for work in self.cache.unsaved()? {
             let Some(working) = self.cache.get(work.header.ino)? else { continue };
             let file = Arc::new(File::new(working, Some(work.header.owner.fence)));

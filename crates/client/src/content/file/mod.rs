@@ -12,7 +12,6 @@ use crate::content::file::manifest::Manifest;
 use crate::content::file::pages::Pages;
 use crate::content::file::view::{View, base_size};
 use batch::Batch;
-use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::early_upload::EarlyUploads;
 use dfs_core::inode_state::InodeState;
@@ -85,8 +84,8 @@ pub(crate) struct State {
     pub(crate) mode: OpenMode,
     /// Bytes counted against the limit of [`crate::content::kernel::passthrough`].
     pub(crate) passthrough_bytes: u64,
-    /// The user who may have a writable passthrough mapping of the file.
-    pub(crate) mapped_by: Option<Credentials>,
+    /// Why the last attempt to give passthrough readers the current version failed.
+    pub(crate) refill_failure: Option<FsError>,
     /// Number of kernel invalidations in flight.
     pub(crate) invalidations: u32,
     /// The size before the invalidations in flight ([`crate::content::kernel::barrier`]).
@@ -169,7 +168,7 @@ impl File {
                 pages: Pages::Of(ver),
                 mode: OpenMode::default(),
                 passthrough_bytes: 0,
-                mapped_by: None,
+                refill_failure: None,
                 invalidations: 0,
                 shown_size: size,
                 must_reach: 0,
@@ -247,7 +246,6 @@ impl State {
             && self.readers.is_idle()
             && self.pins.is_empty()
             && !self.refreshing
-            && self.mapped_by.is_none()
     }
 
     /// Records a request through a handle, whose open is therefore complete in the kernel.

@@ -41,12 +41,12 @@ impl State {
     pub(crate) fn is_behind(&self, attr: &Attr) -> bool {
         let ours = self.machine.committable().is_some() || self.machine.is_dirty();
         let moves = self.invalidations > 0 || self.view.working.version() != attr.content_ver;
-        self.has_readers() && !ours && (moves || self.lags())
+        self.has_readers() && !ours && (moves || self.is_refilling())
     }
 
     /// The file size that matches the kernel's pages.
     pub(crate) fn size_of_pages(&self) -> u64 {
-        let moves = self.invalidations > 0 || self.lags();
+        let moves = self.invalidations > 0 || self.is_refilling();
         if moves { self.shown_size } else { self.view.working.size() }
     }
 }

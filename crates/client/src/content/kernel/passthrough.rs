@@ -1,63 +1,61 @@
 //! Passthrough handles, which the kernel serves directly from the working file
 //! (`docs/internals/design/kernel.md`).
 //!
+//! A file that this mount could open for writing never uses passthrough, because stores through a
+//! mapping would bypass the daemon. That leaves history, and live files on a read-only mount.
+//!
 //! `dfs_core::open_mode` picks the mode under the file's state lock. [`Passthrough`] supplies its
-//! inputs, limits the total size of such files, and tracks those that may have a writable mapping.
-//! Newer versions overwrite such a file in place, so that it stays complete.
+//! inputs and limits the total size of such files. Newer versions overwrite such a file in place,
+//! so that it stays complete.
 
 use super::PageCache;
-use crate::cache::Cache;
 use crate::client::Client;
 use crate::config::Reads;
 use crate::content::file::handle::Handle;
 use crate::content::file::pages::Pages;
 use crate::content::file::table::FileTable;
 use crate::content::file::{File, State};
-use crate::content::remote::system;
 use crate::types::{OpenFlags, Opened};
+use dfs_core::history::view::is_old;
 use dfs_core::limits::{PASSTHROUGH_MIN, PASSTHROUGH_PART, PASSTHROUGH_WAIT};
 use dfs_core::open_mode::{Env, Mode, OpenAs, OpenKind};
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The passthrough state of the whole mount.
 pub(crate) struct Passthrough {
     client: Arc<Client>,
-    cache: Arc<Cache>,
     files: Arc<FileTable>,
     page_cache: Arc<PageCache>,
     /// Whether passthrough is enabled. Snapshot reads and read leases rule it out.
     on: AtomicBool,
+    /// Whether it also applies to files that other clients can change.
+    live: AtomicBool,
     /// Maximum total size of files in passthrough mode.
     limit: u64,
     /// Their current total size.
     passthrough_bytes: AtomicU64,
-    /// Files that a program may modify through a mapping.
-    mapped: Mutex<BTreeSet<Ino>>,
 }
 
 impl Passthrough {
     pub(crate) fn new(
         client: &Arc<Client>,
-        cache: &Arc<Cache>,
         files: &Arc<FileTable>,
         page_cache: &Arc<PageCache>,
     ) -> Arc<Passthrough> {
         let config = &client.config;
         Arc::new(Passthrough {
             client: Arc::clone(client),
-            cache: Arc::clone(cache),
             files: Arc::clone(files),
             page_cache: Arc::clone(page_cache),
             on: AtomicBool::new(
                 config.passthrough && config.reads == Reads::Follow && !config.rwlock,
             ),
+            live: AtomicBool::new(config.read_only),
             limit: config.cache_bytes / PASSTHROUGH_PART,
             passthrough_bytes: AtomicU64::new(0),
-            mapped: Mutex::default(),
         })
     }
 
@@ -70,30 +68,16 @@ impl Passthrough {
         let (mode, size) = (state.mode.mode(), state.view.working.size());
         let available = mode == Mode::Idle
             && kind == OpenKind::Read
-            && self.on.load(Ordering::Relaxed)
+            && self.applies_to(handle.file.ino)
             && size >= PASSTHROUGH_MIN
             && self.take(size);
         let wanted = available || mode == Mode::Passthrough && kind == OpenKind::Read;
         let whole = wanted && enter_passthrough(state);
         let opened_as = state.mode.open(kind, Env { available, whole });
         match (available, state.mode.mode()) {
-            // A file that may still be mapped is counted already.
-            (true, Mode::Passthrough) => {
-                self.release_bytes(std::mem::replace(&mut state.passthrough_bytes, size));
-            }
+            (true, Mode::Passthrough) => state.passthrough_bytes = size,
             (true, _) => self.release_bytes(size),
             (false, _) => {}
-        }
-        if opened_as == OpenAs::PassthroughDirect && flags.read && flags.write {
-            if let Err(error) = state.view.working.expect_stores() {
-                tracing::warn!(%error, "stores of a mapping may be lost if this daemon is killed");
-            }
-            state.mapped_by = Some(handle.creds.clone());
-            self.mapped().insert(handle.file.ino);
-        }
-        if opened_as == OpenAs::Cached && flags.write {
-            // Writes are not buffered in passthrough mode.
-            state.view.working.leave_passthrough();
         }
         let opened = self.open_reply(state, fh, flags, opened_as);
         // Anything that changes the bytes holds the gate exclusively.
@@ -108,7 +92,7 @@ impl Passthrough {
     pub(crate) async fn wait_for_closing_handles(&self, file: &File) {
         let waits = |state: &State| {
             let size = || state.view.working.size();
-            state.mode.ends_soon() && size() >= PASSTHROUGH_MIN && self.has_room(size())
+            state.mode.ends_soon() && size() >= PASSTHROUGH_MIN && self.has_room(file.ino, size())
         };
         if !waits(&file.lock()) {
             return;
@@ -129,7 +113,7 @@ impl Passthrough {
         let comes = {
             let state = handle.file.lock();
             let alone = state.mode.mode() == Mode::Cached && state.mode.handles() == 1;
-            alone && self.has_room(state.view.working.size())
+            alone && self.has_room(handle.file.ino, state.view.working.size())
         };
         if comes {
             self.client.kernel.forget_pages(handle.file.ino, range, Box::new(|| {}));
@@ -158,7 +142,7 @@ impl Passthrough {
                 keep
             }
             OpenAs::Direct => false,
-            // Changes through these handles bypass the kernel's existing pages.
+            // Newer versions reach these handles without updating the kernel's existing pages.
             OpenAs::Passthrough | OpenAs::PassthroughDirect => {
                 state.pages = Pages::Mixed;
                 false
@@ -193,61 +177,36 @@ impl Passthrough {
     pub(crate) fn handle_closed(&self, file: &File, fh: u64) {
         let state = &mut *file.lock();
         state.mode.close(fh);
-        // A file that may have a writable mapping stays in the cache.
-        if state.mode.mode() == Mode::Idle && state.mapped_by.is_none() {
+        if state.mode.mode() == Mode::Idle {
             self.release_bytes(std::mem::take(&mut state.passthrough_bytes));
         }
         file.changed.notify_waiters();
     }
 
-    /// Resumes tracking files that were mapped when the previous daemon was killed. Their stores
-    /// are committed as usual, unless the file has a newer version by now.
-    pub(crate) fn recover_mapped(&self) -> Result<()> {
-        for working in self.cache.mapped_before()? {
-            let (ver, size) = (working.version(), working.size());
-            let file = self.files.file(working.ino(), ver, size)?;
-            file.lock().mapped_by = Some(system());
-            self.mapped().insert(file.ino);
-        }
-        Ok(())
+    /// Restricts passthrough to snapshots and old trees.
+    pub(crate) fn limit_to_history(&self) {
+        self.live.store(false, Ordering::Relaxed);
     }
 
-    /// Stops looking for stores into a file whose last mapping is gone. Returns whether it did.
-    pub(crate) fn try_end_stores(&self, file: &File) -> bool {
-        let state = &mut *file.lock();
-        // The kernel opens the working file only after the reply to an open.
-        if state.is_passthrough() {
-            return false;
-        }
-        let has_ended = state.view.working.try_end_stores().unwrap_or_else(|error| {
-            tracing::debug!(ino = %file.ino, %error, "cannot remove the marker of a mapped file");
-            false
-        });
-        if has_ended {
-            state.mapped_by = None;
-            self.release_bytes(std::mem::take(&mut state.passthrough_bytes));
-            self.mapped().remove(&file.ino);
-        }
-        has_ended
+    /// Whether passthrough is enabled, but only for snapshots and old trees.
+    pub(crate) fn is_limited_to_history(&self) -> bool {
+        self.on.load(Ordering::Relaxed) && !self.live.load(Ordering::Relaxed)
     }
 
-    /// Whether a program may store into any file through a mapping, which outlives its handle.
-    pub(crate) fn expects_stores(&self) -> bool {
-        !self.mapped().is_empty()
+    fn applies_to(&self, ino: Ino) -> bool {
+        self.on.load(Ordering::Relaxed) && (is_old(ino) || self.live.load(Ordering::Relaxed))
     }
 
-    /// The files that a program may modify through a mapping.
-    pub(crate) fn mapped_files(&self) -> Vec<Ino> {
-        self.mapped().iter().copied().collect()
-    }
-
-    /// Stops tracking a mapped file that is no longer known.
-    pub(crate) fn forget_mapped(&self, ino: Ino) {
-        self.mapped().remove(&ino);
-    }
-
-    fn mapped(&self) -> MutexGuard<'_, BTreeSet<Ino>> {
-        self.mapped.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Describes a file whose passthrough readers cannot be given its current version.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.files.all().iter().find_map(|file| {
+            let error = {
+                let state = file.lock();
+                state.refill_failure.clone().filter(|_| state.lags())?
+            };
+            let path = self.client.metadata.named(file.ino);
+            Some(format!("open readers of {path} see an older version: {error}"))
+        })
     }
 
     /// Reserves `bytes` of the passthrough limit, if available.
@@ -258,10 +217,10 @@ impl Passthrough {
         self.passthrough_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    /// Whether `bytes` of the passthrough limit are available.
-    fn has_room(&self, bytes: u64) -> bool {
+    /// Whether a file of `bytes` could enter passthrough mode.
+    fn has_room(&self, ino: Ino, bytes: u64) -> bool {
         let sum = self.passthrough_bytes.load(Ordering::Relaxed).checked_add(bytes);
-        self.on.load(Ordering::Relaxed) && sum.is_some_and(|sum| sum <= self.limit)
+        self.applies_to(ino) && sum.is_some_and(|sum| sum <= self.limit)
     }
 
     fn release_bytes(&self, bytes: u64) {
@@ -284,6 +243,11 @@ impl State {
     /// Whether passthrough readers see parts of an older version.
     pub(crate) fn lags(&self) -> bool {
         self.is_passthrough() && !self.view.working.missing(Range::ALL).is_empty()
+    }
+
+    /// Whether they will soon see the current one. Otherwise `stat` must not hide its size.
+    pub(crate) fn is_refilling(&self) -> bool {
+        self.refill_failure.is_none() && self.lags()
     }
 
     /// Whether passthrough readers, which bypass the page cache, all see version `ver`.

@@ -23,7 +23,6 @@ use crate::content::lease::{LeaseManager, LeaseRequest};
 use crate::content::read::prefetch::Prefetcher;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::services::Services;
-use crate::content::task::off_thread;
 use crate::content::version::VersionTracker;
 use crate::content::write::Writer;
 use crate::interrupt;
@@ -120,18 +119,6 @@ impl Opener {
         }
         if flags.read && !flags.write {
             self.passthrough.wait_for_closing_handles(&file).await;
-        }
-        if flags.read && flags.write && file.lock().is_passthrough() {
-            // Once a mapping has stored something, older corruption would be mistaken for a store.
-            let working = Arc::clone(&file.view().working);
-            off_thread(&self.client, move || working.check(Range::ALL)).await?;
-            self.revalidator.refill(&file).await?;
-            let working = Arc::clone(&file.view().working);
-            off_thread(&self.client, move || working.track_pages()).await?;
-            // The exact changes of a newer version must be distinguishable from mapped stores.
-            self.versions.load_extents(&file, &file.view(), Range::ALL).await?;
-            // The next daemon needs the checksums too, if this one is killed.
-            self.files.persist().await;
         }
         let flags = if flags.truncate { bypass_page_cache(flags) } else { flags };
         Ok(self.opened(counted, creds, flags, snapshot))

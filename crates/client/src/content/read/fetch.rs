@@ -122,7 +122,6 @@ impl Fetcher {
         let mut pieces = Vec::new();
         for range in claim.ranges() {
             let ver = view.working.version();
-            self.versions.merge_outdated(file, *range).await?;
             self.versions.load_extents(file, view, *range).await?;
             let manifest = view.manifest();
             // The version changed, or the data arrived with the extents.
@@ -134,10 +133,13 @@ impl Fetcher {
             }
         }
         if file.lock().is_passthrough() {
-            // Most of it overwrites older bytes.
+            // Most of it overwrites older bytes. Its readers cannot bypass the cache, so the file may
+            // exceed the limit; a full disk fails the fill.
             let grown = view.working.size().saturating_sub(view.working.disk_bytes());
-            self.space.make_room_to_fetch(grown).await?;
-            return self.fill_in_order(view, pieces).await;
+            return match self.space.make_room_to_fetch(grown).await {
+                Err(error) if error.code != Code::NoSpace => Err(error),
+                _ => self.fill_in_order(view, pieces).await,
+            };
         }
         let bytes =
             pieces.iter().filter(|(_, e)| e.source != Source::Hole).map(|(_, e)| e.range.len());

@@ -145,22 +145,26 @@ impl Revalidator {
         interrupt::wait(file.wait_for_invalidations()).await
     }
 
-    /// Fetches the ranges that a newer version changed in a passthrough file. If there is no space,
-    /// its readers keep the old data and later ones are served by the daemon.
+    /// Fetches the ranges that a newer version changed in a passthrough file. If the cache's disk
+    /// is full, its readers keep the old data, later ones are served by the daemon, and the mount's
+    /// status reports the failure.
     ///
     /// Errors: those of fetching.
     pub(crate) async fn refill(&self, file: &Arc<File>) -> Result<()> {
         if !file.lock().is_passthrough() {
             return Ok(());
         }
-        let view = file.view();
-        match self.fetcher.ensure(file, &view, Range::ALL).await {
-            Err(error) if error.code == Code::NoSpace => {
-                tracing::debug!(ino = %file.ino, %error, "open readers stay on an older version");
-                Ok(())
-            }
-            filled => filled,
+        let filled = self.fetcher.ensure(file, &file.view(), Range::ALL).await;
+        let failure = filled.clone().err();
+        if failure.as_ref().is_some_and(|error| error.code == Code::Interrupted) {
+            return filled;
         }
+        let previous = std::mem::replace(&mut file.lock().refill_failure, failure.clone());
+        if let (None, Some(error)) = (previous, &failure) {
+            let path = self.client.metadata.named(file.ino);
+            tracing::warn!(path, %error, "passthrough readers stay on an older version");
+        }
+        failure.filter(|error| error.code != Code::NoSpace).map_or(Ok(()), Err)
     }
 }
 

@@ -1,10 +1,14 @@
 //! Tests of open modes: passthrough readers, closes without a flush, and direct writers.
 
 use super::rig::{Kernel, Rig, flags, root, run};
+use crate::cache::Cache;
+use crate::config::Config;
 use crate::types::Opened;
+use dfs_core::Ino;
 use dfs_core::limits::PASSTHROUGH_MIN;
 use dfs_core::range::Range;
 use std::future::poll_fn;
+use std::os::unix::fs::FileExt;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
@@ -21,14 +25,37 @@ async fn waits<F: Future<Output = Opened>>(opening: &mut Pin<&mut F>) -> bool {
     poll_fn(|cx| Poll::Ready(opening.as_mut().poll(cx).is_pending())).await
 }
 
+/// A read-only client with a fully cached file, and the flushed handle that has fetched it.
+async fn fetched() -> (Rig, u64) {
+    let content = vec![5; PASSTHROUGH_MIN as usize];
+    let rig = Rig::build(read_only, |_, fake| fake.lock().put(7, &content)).await;
+    rig.promise(7);
+    let fh = rig.open(7, "r").await;
+    rig.content.read(fh, 0, PASSTHROUGH_MIN as u32).await.unwrap();
+    rig.content.flush(fh).await.unwrap();
+    (rig, fh)
+}
+
+fn read_only(config: &mut Config) {
+    config.read_only = true;
+}
+
+#[test]
+fn regression_file_that_may_be_written_has_no_passthrough_reader() {
+    run(async {
+        let rig = Rig::new().await;
+        rig.content.release(written(&rig).await).unwrap();
+        assert!(rig.opened(7, "r").await.backing.is_none());
+    });
+}
+
 #[test]
 fn passthrough_open_after_a_close_waits_for_the_end_of_the_handle() {
     run(async {
-        let rig = Rig::new().await;
-        let writer = written(&rig).await;
+        let (rig, closed) = fetched().await;
         let mut opening = pin!(rig.opened(7, "r"));
         assert!(waits(&mut opening).await);
-        rig.content.release(writer).unwrap();
+        rig.content.release(closed).unwrap();
         assert!(opening.await.backing.is_some());
     });
 }
@@ -36,14 +63,45 @@ fn passthrough_open_after_a_close_waits_for_the_end_of_the_handle() {
 #[test]
 fn passthrough_open_waits_briefly_and_once_for_a_duplicated_handle() {
     run(async {
-        let rig = Rig::new().await;
-        let writer = written(&rig).await;
+        let (rig, duplicated) = fetched().await;
         let first = rig.opened(7, "r").await;
         assert!(first.backing.is_none() && !first.direct_io);
         rig.content.release(first.fh).unwrap();
         assert!(!waits(&mut pin!(rig.opened(7, "r"))).await);
-        rig.content.release(writer).unwrap();
+        rig.content.release(duplicated).unwrap();
     });
+}
+
+#[test]
+fn stores_in_the_cache_of_an_earlier_release_are_recovered() {
+    for newer in [None, Some(&b"newer"[..])] {
+        run(async {
+            let before = |dir: &std::path::Path, fake: &super::fake::Fake| {
+                fake.lock().put(7, &[b'o'; 100_000]);
+                let (cache, ver) =
+                    (Cache::open(dir, 1 << 30).unwrap(), fake.lock().attr(7).content_ver);
+                let file = cache.open_file(Ino(7), ver, 100_000).unwrap();
+                file.fill(ver, 0, &[b'o'; 100_000]).unwrap();
+                file.expect_stores().unwrap();
+                cache.persist().unwrap();
+                file.on_disk().unwrap().unwrap().write_all_at(b"stored", 70_000).unwrap();
+                newer.iter().for_each(|bytes| fake.lock().put(7, bytes));
+            };
+            let rig = Rig::build(|_| {}, before).await;
+            let is_stored = |bytes: &[u8]| bytes.get(69_999..70_007) == Some(b"ostoredo");
+            if let Some(newer) = newer {
+                rig.until("the entry", |rig| rig.content.conflict_of(Ino(7)).is_some()).await;
+                let entry = rig.content.conflict_of(Ino(7)).unwrap() + ".data";
+                assert!(is_stored(
+                    &std::fs::read(rig.content.cache.recovered_dir().join(entry)).unwrap()
+                ));
+                assert_eq!(rig.fake.lock().bytes(7), newer);
+            } else {
+                rig.until("the commit", |rig| is_stored(&rig.fake.lock().bytes(7))).await;
+            }
+            assert!(rig.content.cache.mapped_before().unwrap().is_empty());
+        });
+    }
 }
 
 #[test]
@@ -115,7 +173,9 @@ fn pages_are_kept_if_the_file_is_too_large_for_passthrough() {
     run(async {
         let kernel = Arc::new(Kernel::default());
         let len = 24 << 20;
-        let small = |config: &mut crate::config::Config| config.cache_bytes = 2 * len as u64 - 1;
+        let small = |config: &mut Config| {
+            (config.read_only, config.cache_bytes) = (true, 2 * len as u64 - 1);
+        };
         let file = |fake: &super::fake::Fake| fake.lock().put(7, &vec![3; len]);
         let rig = Rig::under(Arc::clone(&kernel) as _, small, |_, fake| file(fake)).await;
         rig.promise(7);
@@ -134,7 +194,7 @@ fn pages_behind_a_lone_reader_are_dropped_once_before_passthrough() {
     run(async {
         let kernel = Arc::new(Kernel::default());
         let file = |fake: &super::fake::Fake| fake.lock().put(7, &vec![3; LENGTH as usize]);
-        let rig = Rig::under(Arc::clone(&kernel) as _, |_| {}, |_, fake| file(fake)).await;
+        let rig = Rig::under(Arc::clone(&kernel) as _, read_only, |_, fake| file(fake)).await;
         rig.promise(7);
         let read = async |fh| {
             for at in (0..LENGTH).step_by(STEP as usize) {

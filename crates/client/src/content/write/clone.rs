@@ -71,12 +71,8 @@ impl Writer {
             let _gate = to.file.gate.write().await;
             let held = to.file.lock().machine.writable();
             let (Some(held), false) = (held, to.file.lock().has_work()) else { continue };
-            self.clone_under(&from.file, &to, held, copy).await?;
-            break;
+            return self.clone_under(&from.file, &to, held, copy).await.map(|()| len);
         }
-        // Passthrough readers and mappings cannot fetch the copied bytes themselves.
-        self.revalidator.refill(&to.file).await?;
-        Ok(len)
     }
 
     /// Requires a clean, leased target with its gate held exclusively. Runs with the writer's

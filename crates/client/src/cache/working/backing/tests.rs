@@ -1,7 +1,5 @@
 //! Tests of passthrough reads and of stores through mappings.
 
-mod merge;
-
 use crate::cache::{Cache, ReadOutcome, WorkingFile};
 use dfs_core::Ino;
 use dfs_core::limits::CHECKSUM_BLOCK;

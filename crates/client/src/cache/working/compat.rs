@@ -1,21 +1,15 @@
-//! Stores through a shared mapping of a file in passthrough mode.
+//! Compatibility: stores through a shared mapping of a file in passthrough mode.
 //!
-//! Such stores reach the working file without the daemon (`docs/internals/design/kernel.md`). They
-//! show as bytes that differ from their checksum, and so does corruption. The evidence that
-//! separates the two is the modification time of the working file, which a store moves and
-//! corruption does not.
-//!
-//! The daemon's own writes move that time as well, so it resets the time after each of them. That
-//! could hide a concurrent store. Until the next comparison, only a difference of a single bit
-//! therefore counts as corruption.
+//! Releases up to aa3fa6a let programs write to a working file without the daemon, and marked such
+//! a file in `mapped/`. This module finds those stores in an older cache, and keeps that release's
+//! public methods. A store shows as bytes that differ from their checksum, and so does corruption.
+//! Only a store moves the modification time of the working file.
 
-use super::page_sums::PageSums;
 use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK};
 use crate::cache::exclusive::is_exclusively_open;
 use crate::cache::journal::Record;
-use crate::cache::sums::{Known, Mismatch};
-use crate::cache::working::partial_blocks::left_of;
+use crate::cache::sums::Known;
 use dfs_core::Result;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
@@ -56,28 +50,26 @@ impl WorkingFile {
     /// that nothing was stored.
     fn write_marker(&self, state: &State) -> Result<()> {
         let (path, boot) = (self.shared.directory.mapped(self.ino), self.shared.directory.boot());
-        let compared = state.passthrough.compared.filter(|_| state.passthrough.own_writes == 0);
+        let compared = state.passthrough.compared;
         let since_epoch = compared.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let nanos = since_epoch.map(|time| (time.as_nanos() as u64).to_le_bytes());
         let marker: Vec<u8> = boot.into_iter().chain(nanos.into_iter().flatten()).collect();
         self.shared.retry_if_lost(|| disk::replace(&path, &marker))
     }
 
-    /// Makes a change of the daemon's own to the working file, which is not evidence of a store.
-    pub(super) fn own_write<T>(
-        &self,
-        state: &mut State,
-        change: impl FnOnce(&mut State) -> T,
-    ) -> T {
-        let is_unchanged = state.passthrough.mapped && !state.was_modified();
-        let result = change(state);
-        if is_unchanged {
-            state.passthrough.own_writes += 1;
-            if state.passthrough.own_writes > 1 || self.write_marker(state).is_ok() {
-                state.reset_modified();
-            }
+    /// Journals the stores that an earlier release left in this file as unsaved work. From then on
+    /// every mismatch is corruption.
+    pub(in crate::cache) fn recover_stores(&self) -> Result<()> {
+        self.take_stores(&self.find_stores()?)?;
+        {
+            let mut state = self.lock();
+            // The stores may have changed bytes whose checksums are in the old journal.
+            self.compact_journal(&mut state)?;
+            disk::remove(&self.shared.directory.mapped(self.ino))?;
+            state.passthrough.mapped = false;
         }
-        result
+        self.leave_passthrough();
+        Ok(())
     }
 
     /// Removes the marker at shutdown, once all stores are committed.
@@ -106,8 +98,6 @@ impl WorkingFile {
         }
         disk::remove(&self.shared.directory.mapped(self.ino))?;
         state.passthrough.mapped = false;
-        state.passthrough.pages = PageSums::default();
-        state.passthrough.outdated.remove(Range::ALL);
         Ok(true)
     }
 
@@ -127,7 +117,6 @@ impl WorkingFile {
             if state.may_have_stores() { state.disk_file()? } else { None }
         };
         let Some(file) = file else { return Ok(Vec::new()) };
-        let own_writes = self.lock().passthrough.own_writes;
         file.sync_data().map_err(|e| disk::io_error("flush", &self.path(), &e))?;
         let modified = self.lock().modified();
         let mut found = RangeSet::new();
@@ -137,53 +126,26 @@ impl WorkingFile {
             let step = Range::of_len(at, STEP).intersect(state.map.extent());
             if step.is_empty() {
                 let is_old = |time: SystemTime| time.elapsed().is_ok_and(|age| age >= CLOCK_STEP);
-                let is_quiet = found.is_empty() && state.passthrough.own_writes == own_writes;
-                if is_quiet && modified.is_some_and(is_old) {
-                    (state.passthrough.compared, state.passthrough.own_writes) = (modified, 0);
+                if found.is_empty() && modified.is_some_and(is_old) {
+                    state.passthrough.compared = modified;
                     self.write_marker(&state)?;
                 }
                 return Ok(found.iter().collect());
             }
             state.stored_in(step)?.into_iter().for_each(|(range, _)| found.insert(range));
-            state.outdated_with_stores(step)?.into_iter().for_each(|range| found.insert(range));
-            for block in state.tracked(step).align_out(CHECKSUM_BLOCK).cut(CHECKSUM_BLOCK) {
-                let bytes = state.bytes_of(block)?;
-                state
-                    .data_with_unexpected_pages(block, &bytes)
-                    .into_iter()
-                    .for_each(|part| found.insert(part));
-            }
             at = step.end;
         }
     }
 
     /// Journals the stores in `ranges` as unsaved work. Like a write, it requires the lease.
-    /// Outdated pieces are skipped until they are merged.
     ///
     /// Errors: those of the cache's file system.
     pub fn take_stores(&self, ranges: &[Range]) -> Result<()> {
         let mut state = self.lock();
         for range in ranges {
-            // A merge may have joined the pieces that were found with their neighbours.
-            for block in range.align_out(CHECKSUM_BLOCK).cut(CHECKSUM_BLOCK) {
-                self.take_stored(&mut state, block)?;
-                self.take_unexpected_pages(&mut state, block)?;
-            }
+            self.take_stored(&mut state, range.align_out(CHECKSUM_BLOCK))?;
         }
         self.account(&state)
-    }
-
-    fn take_unexpected_pages(&self, state: &mut State, block: Range) -> Result<()> {
-        let bytes = state.bytes_of(block)?;
-        let parts = state.data_with_unexpected_pages(block, &bytes);
-        for part in &parts {
-            let stored = &bytes[(part.start - block.start) as usize..][..part.len() as usize];
-            self.mark_stored(state, *part, stored)?;
-        }
-        if !parts.is_empty() {
-            state.passthrough.pages.accept(block.start, &bytes);
-        }
-        Ok(())
     }
 
     fn mark_stored(&self, state: &mut State, part: Range, bytes: &[u8]) -> Result<()> {
@@ -228,8 +190,8 @@ impl State {
         self.file.file().ok()??.metadata().ok()?.modified().ok()
     }
 
-    /// Whether anything but the daemon has modified the file since it was last compared.
-    pub(super) fn was_modified(&self) -> bool {
+    /// Whether the file was modified since it was last compared.
+    fn was_modified(&self) -> bool {
         self.passthrough.compared.is_none() || self.modified() != self.passthrough.compared
     }
 
@@ -241,20 +203,14 @@ impl State {
             file.and_then(|file| file.set_modified(time).ok()).map(|()| time);
     }
 
-    /// Whether the file may contain a store that was not found yet.
+    /// Whether a store may explain a mismatch. Must be called after the bytes were read.
     pub(super) fn may_have_stores(&self) -> bool {
-        self.passthrough.mapped && (self.passthrough.own_writes > 0 || self.was_modified())
-    }
-
-    /// Whether a program's store explains a mismatch. Must be called after the bytes were read.
-    pub(super) fn is_store(&self, mismatch: Mismatch) -> bool {
-        let may_be_hidden = || self.passthrough.own_writes > 0 && !mismatch.is_single_bit();
-        self.passthrough.mapped && (self.was_modified() || may_be_hidden())
+        self.passthrough.mapped && self.was_modified()
     }
 
     /// The parts of `range` that programs have stored into, with their bytes: whole pieces, and
-    /// blocks of holes. Corrupt clean pieces are dropped.
-    fn stored_in(&mut self, range: Range) -> Result<Vec<(Range, Vec<u8>)>> {
+    /// blocks of holes.
+    fn stored_in(&self, range: Range) -> Result<Vec<(Range, Vec<u8>)>> {
         let range = range.intersect(self.map.extent());
         let bytes = self.bytes_of(range)?;
         if !self.may_have_stores() {
@@ -262,15 +218,9 @@ impl State {
         }
         let place =
             |part: Range| (part.start - range.start) as usize..(part.end - range.start) as usize;
-        let mut found = Vec::new();
-        for mismatch in self.map.clean_mismatches(range.start, &bytes) {
-            match self.is_store(mismatch) {
-                true => found.push(mismatch.range),
-                false => self.forget_broken(mismatch.range),
-            }
-        }
-        let unsaved = self.map.fresh.mismatches(range.start, &bytes).into_iter();
-        found.extend(unsaved.filter(|one| self.is_store(*one)).map(|one| one.range));
+        let mut mismatches = self.map.clean_mismatches(range.start, &bytes);
+        mismatches.extend(self.map.fresh.mismatches(range.start, &bytes));
+        let mut found: Vec<Range> = mismatches.into_iter().map(|one| one.range).collect();
         for hole in self.map.holes.within(range) {
             let mut at = hole.start;
             while at < hole.end {
@@ -282,19 +232,6 @@ impl State {
             }
         }
         Ok(found.into_iter().map(|part| (part, bytes[place(part)].to_vec())).collect())
-    }
-
-    /// The cached data of a block in which a page has changed, unless corruption explains that.
-    fn data_with_unexpected_pages(&self, block: Range, bytes: &[u8]) -> Vec<Range> {
-        if self.passthrough.pages.differing(block.start, bytes).is_empty() {
-            return Vec::new();
-        }
-        let mut mismatches = self.map.clean_mismatches(block.start, bytes);
-        mismatches.extend(self.map.fresh.mismatches(block.start, bytes));
-        if !mismatches.into_iter().all(|mismatch| self.is_store(mismatch)) {
-            return Vec::new();
-        }
-        self.map.present.within(block).flat_map(|part| self.map.holes.gaps(part)).collect()
     }
 
     /// Checksums unsaved bytes before a commit reads them, so that later stores are detected.
@@ -313,27 +250,6 @@ impl State {
                 self.map.fresh.add(step.start, &bytes);
             }
         }
-        Ok(())
-    }
-
-    /// Drops exactly `range`, which a newer version removed. The rest of each piece stays, so that
-    /// a fetch does not overwrite stores there; a deliberately wrong checksum keeps them
-    /// detectable.
-    pub(in crate::cache::working) fn forget_exactly(&mut self, range: Range) -> Result<()> {
-        let mut rest = Vec::new();
-        if self.passthrough.mapped {
-            for piece in self.map.sums.partly(range) {
-                let bytes = self.bytes_of(piece)?;
-                if self.drop_corrupt(piece.start, &bytes) {
-                    continue;
-                }
-                let wrong = u32::from(!self.map.sums.broken(piece.start, &bytes).is_empty());
-                let parts = left_of(piece, &bytes, range).into_iter();
-                rest.extend(parts.map(|known| Known { crc: known.crc ^ wrong, ..known }));
-            }
-        }
-        self.map.forget(range);
-        self.map.keep(&rest);
         Ok(())
     }
 }
