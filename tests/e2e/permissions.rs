@@ -39,7 +39,7 @@ fn acl_of(random: &mut StdRng, uids: Range<u32>, gids: Range<u32>) -> Vec<Entry>
 }
 
 /// Lets every user enter these directories and create files in them.
-fn open_to_all(folders: &[&Path]) {
+pub fn open_to_all(folders: &[&Path]) {
     for folder in folders {
         std::fs::set_permissions(folder, Permissions::from_mode(0o777)).unwrap();
     }

@@ -131,7 +131,9 @@ impl Vfs {
             options.write_back = self.client.attr(ino).await?.mode & (S_ISUID | S_ISGID) == 0;
         }
         // Keeps the inode alive while it is open; nothing is read through this handle.
-        let anchor = OpenFlags { read: true, direct: true, strict: true, ..OpenFlags::default() };
+        let OpenFlags { read, execute, .. } = flags;
+        let anchor =
+            OpenFlags { read, execute, direct: true, strict: true, ..OpenFlags::default() };
         let opened = self.content.open(creds, ino, anchor).await?;
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let reported = file.losses().into();

@@ -87,12 +87,14 @@ impl Opener {
             return Err(FsError::from(Code::ReadOnly));
         }
         self.client.session.gate().await?;
+        // Otherwise the server would demand read permission.
+        let is_permitted = !flags.read || flags.execute;
         let known = self.files.known(ino)?;
         let is_known = known.is_some();
         let cached = self.cached_version(ino, known.as_deref(), flags)?;
         let file = match known {
             Some(file) => file,
-            None => self.revalidator.current(creds, ino, false, data_max(flags)).await?,
+            None => self.revalidator.current(creds, ino, is_permitted, data_max(flags)).await?,
         };
         let counted = OpenGuard::new(self, &file, flags)?;
         if flags.write {
@@ -105,7 +107,7 @@ impl Opener {
             if !flags.strict {
                 self.prefetcher.before_revalidation(&file).await?;
             }
-            self.revalidator.current(creds, ino, false, data_max(flags)).await?;
+            self.revalidator.current(creds, ino, is_permitted, data_max(flags)).await?;
         }
         if flags.read && self.client.config.rwlock {
             let lease_request = lease_request(creds, flags);
