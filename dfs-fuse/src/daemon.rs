@@ -281,6 +281,9 @@ fn start_session(
 fn apply_options(args: &MountArgs, vfs: &Vfs) {
     let options = &args.options;
     vfs.set_write_back(options.write_back);
+    if options.flags.sync || options.flags.dirsync {
+        vfs.set_dirsync();
+    }
     let is_given = args.option_text.split(',').any(|word| word.trim() == "passthrough=on");
     if !(is_given && options.passthrough) {
         vfs.limit_passthrough_to_history();

@@ -68,6 +68,7 @@ Sharing:
   reads=snapshot         open readers keep the version they opened
   rdwr_lease=try         opening read-write takes the write lease if it is free (default)
   rdwr_lease=open        opening read-write waits for the write lease
+  dirsync, sync          changes of directories, and with sync also writes, wait until durable
   rwlock=on|off          opening for reading takes a read lease too (default: off)
 
 Logs and metrics:

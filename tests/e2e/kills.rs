@@ -6,6 +6,7 @@ mod answered;
 mod behind;
 mod client;
 mod closed;
+mod early;
 mod made;
 mod named;
 mod notifying;

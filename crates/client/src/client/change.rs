@@ -66,6 +66,10 @@ pub(crate) async fn run<Q: Call>(
             Ok(_) => client.changed_names_synchronously(&creds, &running.touched).await,
             Err(error) => handle_failure(client, &running.touched, error),
         }
+        let changes_names = || running.touched.iter().any(|key| matches!(key, Key::Name(..)));
+        if outcome.is_ok() && client.pending.is_synchronous() && changes_names() {
+            Box::pin(client.flush()).await?;
+        }
         outcome
     };
     let mut task = match sends {

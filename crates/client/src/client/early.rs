@@ -48,7 +48,9 @@ impl Client {
     /// Whether this client ever acknowledges a change before the server has.
     pub(crate) fn acknowledges_early(&self) -> bool {
         // A soft mount can time out, which would undo the change.
-        self.config.patience == RetryPolicy::Hard && self.session.predicts_callers()
+        self.config.patience == RetryPolicy::Hard
+            && self.session.predicts_callers()
+            && !self.pending.is_synchronous()
     }
 
     /// Fetches the extended attributes of a delegated directory if they are not cached, because

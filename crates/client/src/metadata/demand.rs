@@ -21,6 +21,8 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 /// Bounds of the pause for an inode in use, which doubles each time.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(64);
+/// How long a directory counts as contended after another client has changed it.
+const CONTENTION: Duration = Duration::from_secs(15);
 /// Inodes whose history is remembered.
 const HISTORY_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not 0");
 
@@ -47,6 +49,7 @@ struct History {
     granted: Option<BootTime>,
     pause: Duration,
     paused_until: BootTime,
+    contended_until: BootTime,
 }
 
 impl History {
@@ -120,6 +123,12 @@ impl Demand {
     pub(super) fn changed_elsewhere(&mut self, now: BootTime, dir: Ino) {
         let history = self.history.get_or_insert_mut(dir, History::default);
         history.paused_until = history.paused_until.max(now + IDLE_MIN);
+        history.contended_until = now + CONTENTION;
+    }
+
+    /// Whether another client has changed the names of a directory recently.
+    pub(super) fn is_contended(&self, now: BootTime, dir: Ino) -> bool {
+        self.history.peek(&dir).is_some_and(|history| now < history.contended_until)
     }
 
     /// Whether another client was using the inode recently.
@@ -173,6 +182,14 @@ mod tests {
     #[test]
     fn clients_that_alternate_request_nothing() {
         assert_eq!(requests(|demand, now| demand.changed_elsewhere(now, DIR)), [0_u64; 0]);
+    }
+
+    #[test]
+    fn directory_is_contended_for_a_while_after_a_remote_change() {
+        let mut demand = Demand::new();
+        demand.changed_elsewhere(at(0), DIR);
+        assert!(demand.is_contended(at(14_999), DIR) && !demand.is_contended(at(15_000), DIR));
+        assert!(!demand.is_contended(at(0), Ino(6)));
     }
 
     #[test]

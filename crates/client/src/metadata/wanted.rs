@@ -19,6 +19,13 @@ impl Metadata {
         self.cache().is_exclusive(ino)
     }
 
+    /// Whether another client has recently changed the names of a directory. Exclusive creation
+    /// then waits for the server, because that client probably competes for the same names.
+    pub(crate) fn is_contended(&self, dir: Ino) -> bool {
+        let now = self.clock.now();
+        self.cache().demand.is_contended(now, dir)
+    }
+
     /// Records a change that waited for the server because `ino` is not delegated. After `Some`,
     /// the caller must end with [`delegations_granted`](Self::delegations_granted).
     pub(crate) fn missed_delegation(&self, ino: Ino) -> Option<Budget> {

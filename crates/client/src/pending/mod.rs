@@ -23,6 +23,7 @@ pub(crate) mod refused;
 pub(crate) mod unflushed;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// All state about changes that the server has not confirmed or flushed.
 #[derive(Default)]
@@ -32,4 +33,17 @@ pub(crate) struct Pending {
     pub(crate) order: Arc<order::InodeOrder>,
     pub(crate) refusals: refused::Refusals,
     pub(crate) unflushed: unflushed::Unflushed,
+    /// The mount has the option `sync` or `dirsync`.
+    is_synchronous: AtomicBool,
+}
+
+impl Pending {
+    /// Whether every change waits until the server has made it durable.
+    pub(crate) fn is_synchronous(&self) -> bool {
+        self.is_synchronous.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_synchronous(&self) {
+        self.is_synchronous.store(true, Ordering::Relaxed);
+    }
 }

@@ -127,6 +127,7 @@ impl Vfs {
         let naming = Naming { dir, ino, old: None, new: Name::new(name)? };
         let request_at = |at| v1::LinkReq { at: Some(convert::time_to(at)), ..request.clone() };
         if roomy
+            && !self.client.metadata.is_contended(dir)
             && self.name_early(creds, naming, request_at).await?
             && let Found::Entry(entry) = self.lookup(creds, dir, name).await?
         {

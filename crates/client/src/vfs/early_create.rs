@@ -35,6 +35,7 @@ impl Vfs {
         let (client, now, name) = (&self.client, self.client.clock.now(), Name::new(name)?);
         // No early acknowledgement if the server might refuse.
         let possible = client.metadata.is_delegated(dir)
+            && !client.metadata.is_contended(dir)
             && client.metadata.name(dir, &name) == Some(Target::Absent)
             && client.pending.creates.has_room(now);
         if !possible {

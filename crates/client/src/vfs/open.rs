@@ -31,7 +31,7 @@ impl Vfs {
         if is_being_removed {
             interrupt::wait(self.client.wait_for_changes_in(&[dir])).await?;
         }
-        let has_fetched = self.may_defer(flags) && self.client.fetch_acls(dir).await?;
+        let has_fetched = self.may_defer(dir, flags) && self.client.fetch_acls(dir).await?;
         if (is_being_removed || has_fetched)
             && let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags)
         {
@@ -86,7 +86,7 @@ impl Vfs {
         mode: NewMode,
         flags: OpenFlags,
     ) -> Option<Result<(Entry, Opened)>> {
-        if !self.may_defer(flags) {
+        if !self.may_defer(dir, flags) {
             return None;
         }
         let name = Name::new(name).ok()?;
@@ -96,10 +96,11 @@ impl Vfs {
         Some(made.map(|(attr, opened)| (self.entry(dir, &name, attr), opened)))
     }
 
-    /// Whether this mount defers the create of a file that is opened with `flags`.
-    fn may_defer(&self, flags: OpenFlags) -> bool {
-        let config = &self.client.config;
-        flags.write && !config.read_only && !config.strict && self.client.session.predicts_callers()
+    /// Whether this mount defers the create of a file in `dir` that is opened with `flags`.
+    fn may_defer(&self, dir: Ino, flags: OpenFlags) -> bool {
+        let Client { config, session, pending, metadata, .. } = &*self.client;
+        let waits = pending.is_synchronous() || flags.exclusive && metadata.is_contended(dir);
+        flags.write && !config.read_only && !config.strict && session.predicts_callers() && !waits
     }
 
     /// Opens a file at its current version (open(2)); see [`OpenFlags`].

@@ -50,7 +50,8 @@ impl Vfs {
             Some(Target::Absent) | None => None,
         };
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
-        if let Some(ino) = moved.filter(|_| plain) {
+        let is_contended = flags.noreplace && self.client.metadata.is_contended(dir);
+        if let Some(ino) = moved.filter(|_| plain && !is_contended) {
             let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
             let at = |at| v1::RenameReq { at: Some(convert::time_to(at)), ..request.clone() };
             if self.name_early(creds, naming, at).await? {

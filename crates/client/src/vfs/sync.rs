@@ -6,6 +6,12 @@ use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
 impl Vfs {
+    /// Makes every change of a directory wait until it is durable, as the mount option `dirsync`
+    /// does. Call it before the first change.
+    pub fn set_dirsync(&self) {
+        self.client.pending.set_synchronous();
+    }
+
     /// close(2): commits the unsaved work and reports the outcome.
     ///
     /// Errors: `NoSpace`, `QuotaExceeded`: the bytes stay cached and are retried; `Io`: they are in
