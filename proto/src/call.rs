@@ -46,6 +46,44 @@ pub async fn answer<R: Reply>(
     answered.map_err(|status| status::to_error(&status))?.into_inner().into_result()
 }
 
+/// The session of a change that a client can acknowledge before the reply; `None` for other calls.
+pub fn session_of_change(request: &one_call::Request) -> Option<u64> {
+    use one_call::Request as Call;
+    let (session, _) = match request {
+        Call::SetAttr(request) => request.identity(),
+        Call::Mkdir(request) => request.identity(),
+        Call::Symlink(request) => request.identity(),
+        Call::Link(request) => request.identity(),
+        Call::Unlink(request) => request.identity(),
+        Call::Rmdir(request) => request.identity(),
+        Call::Rename(request) => request.identity(),
+        Call::SetXattr(request) => request.identity(),
+        Call::RemoveXattr(request) => request.identity(),
+        Call::Commit(request) => request.identity(),
+        _ => return None,
+    };
+    Some(session)
+}
+
+/// The error in the reply to such a change; `None` if it succeeded, and for other calls.
+pub fn refusal_of_change(reply: &one_answer::Reply) -> Option<FsError> {
+    use one_answer::Reply as Answer;
+    let refusal = match reply {
+        Answer::SetAttr(reply) | Answer::SetXattr(reply) | Answer::RemoveXattr(reply) => {
+            reply.refusal()
+        }
+        Answer::Mkdir(reply) | Answer::Symlink(reply) | Answer::Link(reply) => reply.refusal(),
+        Answer::Unlink(reply) | Answer::Rmdir(reply) => reply.refusal(),
+        Answer::Rename(reply) => reply.refusal(),
+        Answer::Commit(reply) => reply.refusal(),
+        Answer::Unread(unread) => {
+            return Some(status::to_error(&status::from_unread(unread.clone())));
+        }
+        _ => None,
+    };
+    refusal.map(fail::from_wire)
+}
+
 macro_rules! requests {
     ($($name:ident),* $(,)?) => {$(
         impl Request for $name {

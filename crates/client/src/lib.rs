@@ -29,8 +29,8 @@ pub mod transport;
 pub mod types;
 pub mod vfs;
 
-/// Reads the deferred creates of an earlier daemon, for tests with corrupt input. Fails with `Io`.
+/// Reads the deferred creates of an earlier release, for tests with corrupt input. Fails with `Io`.
 #[doc(hidden)]
 pub fn left_by_earlier(path: &std::path::Path) -> dfs_core::Result<Vec<dfs_proto::v1::CommitReq>> {
-    pending::creates::Creates::default().open_journal(path)
+    pending::compat::read_deferred(path)
 }

@@ -9,6 +9,7 @@ pub mod access;
 pub mod attr;
 pub mod cache;
 pub mod callback;
+pub mod change_queue;
 pub mod checksum;
 pub mod code;
 pub mod collect;

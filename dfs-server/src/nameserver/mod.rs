@@ -238,6 +238,20 @@ impl NameServer {
         }
     }
 
+    /// The time on the server's monotonic clock.
+    pub(crate) fn boot_time(&self) -> dfs_core::BootTime {
+        self.state.clock.now()
+    }
+
+    /// Whether a session has returned from a lapse at or after `since`.
+    pub(crate) fn has_lapsed_since(
+        &self,
+        sid: dfs_core::SessionId,
+        since: dfs_core::BootTime,
+    ) -> bool {
+        self.state.inspect().absences.has_returned_since(sid, since)
+    }
+
     /// Returns when every change acknowledged so far is durable.
     pub async fn flush_for(&self, caller: &Caller) -> Result<()> {
         self.state.may_read(caller)?;

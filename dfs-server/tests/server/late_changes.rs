@@ -2,8 +2,9 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 use crate::harness::{Client, Running, run_within};
+use crate::protocol::call_stream;
 use dfs_core::Code;
-use dfs_proto::call::Reply;
+use dfs_proto::call::{Reply, refusal_of_change};
 use dfs_proto::v1::*;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -91,5 +92,61 @@ fn regression_late_changes_do_not_overwrite_newer_work() {
         assert_eq!(a.ask_code(rename("untouched", "moved", at)).await, None);
         assert_eq!(a.ask_code(unlink("moved", at)).await, None);
         assert_eq!(a.ask_code(unlink("replaced", now())).await, None, "a new change");
+    });
+}
+
+#[test]
+fn removal_or_rename_of_another_inode_than_expected_is_refused() {
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start_without_expiry(dir.path()).await;
+        let mut a = Client::connect(&server, 1).await;
+        let (file, other) = (create(&mut a, "file").await, create(&mut a, "other").await);
+        let mkdir = MkdirReq { dir: 1, name: "sub".into(), mode: 0o755, ..Default::default() };
+        assert_eq!(a.ask_code(mkdir).await, None);
+        let sub = a.lookup("sub").await.attr.unwrap().ino;
+        for (file, sub, outcome) in [(other, other, Some(Code::Stale)), (file, sub, None)] {
+            let rmdir =
+                RmdirReq { dir: 1, name: "sub".into(), expected_ino: sub, ..Default::default() };
+            assert_eq!(a.ask_code(rmdir).await, outcome);
+            let moved = RenameReq { expected_ino: file, ..rename("file", "moved", None) };
+            assert_eq!(a.ask_code(moved).await, outcome);
+            let name = if outcome.is_none() { "moved" } else { "file" };
+            assert_eq!(
+                a.ask_code(UnlinkReq { expected_ino: file, ..unlink(name, None) }).await,
+                outcome
+            );
+        }
+    });
+}
+
+#[test]
+fn stream_ends_instead_of_starting_a_change_after_a_refusal_or_a_lapse() {
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start(dir.path()).await;
+        let mut a = Client::connect(&server, 1).await;
+        for name in ["independent", "dependent"] {
+            create(&mut a, name).await;
+        }
+        let removal = |a: &mut Client, id, depends_from, name| {
+            let request = Some(one_call::Request::Unlink(a.ask(unlink(name, None))));
+            OneCall { id, after: 0, depends_from, request }
+        };
+        let (calls, mut answers) = call_stream(a.calls()).await;
+        for (id, name, code) in [(1, "missing", Some(Code::NotFound)), (2, "independent", None)] {
+            calls.send(removal(&mut a, id, id, name)).unwrap();
+            let reply = answers.message().await.unwrap().unwrap().reply.unwrap();
+            assert_eq!(refusal_of_change(&reply).map(|error| error.code), code);
+        }
+        calls.send(removal(&mut a, 3, 1, "dependent")).unwrap();
+        assert_eq!(answers.message().await.unwrap(), None);
+
+        let (calls, mut answers) = call_stream(a.calls()).await;
+        lapse(&mut a).await;
+        let _control = a.attach().await;
+        calls.send(removal(&mut a, 1, 1, "dependent")).unwrap();
+        assert_eq!(answers.message().await.unwrap(), None);
+        assert!(a.lookup("dependent").await.attr.is_some());
     });
 }

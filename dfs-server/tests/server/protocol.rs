@@ -249,7 +249,7 @@ fn session_of_a_new_daemon_start_ends_the_old_one() {
 }
 
 /// Opens a stream of calls and the stream of their replies.
-async fn call_stream(
+pub async fn call_stream(
     mut client: calls_client::CallsClient<tonic::transport::Channel>,
 ) -> (UnboundedSender<OneCall>, Streaming<OneAnswer>) {
     let (calls, queue) = tokio::sync::mpsc::unbounded_channel();
@@ -266,7 +266,8 @@ fn calls_over_one_stream_are_answered_independently_by_id() {
         let mut control = b.attach().await;
         assert!(b.lookup("d").await.mark.unwrap().promised_dir);
         let (calls, mut answers) = call_stream(a.calls()).await;
-        let ask = |id, request| calls.send(OneCall { id, after: 0, request }).unwrap();
+        let ask =
+            |id, request| calls.send(OneCall { id, after: 0, depends_from: 0, request }).unwrap();
         // This call waits for the other client, and does not delay later calls.
         let mkdir = a.ask(MkdirReq { dir: 1, name: "d".into(), mode: 0o755, ..Default::default() });
         ask(7, Some(one_call::Request::Mkdir(mkdir)));
@@ -310,7 +311,7 @@ async fn held_up(
     let (calls, answers) = call_stream(a.calls()).await;
     let mkdir = a.ask(MkdirReq { dir: 1, name: "d".into(), mode: 0o755, ..Default::default() });
     let request = Some(one_call::Request::Mkdir(mkdir));
-    calls.send(OneCall { id: 7, after: 0, request }).unwrap();
+    calls.send(OneCall { id: 7, after: 0, depends_from: 0, request }).unwrap();
     (a, calls, answers, control)
 }
 
@@ -321,7 +322,7 @@ fn call_in_turn_begins_when_all_before_it_are_answered() {
         let server = Running::start(dir.path()).await;
         let (mut a, calls, mut answers, mut control) = held_up(&server).await;
         let ask = |id, after, request| {
-            calls.send(OneCall { id, after, request: Some(request) }).unwrap();
+            calls.send(OneCall { id, after, depends_from: 0, request: Some(request) }).unwrap();
         };
         let rmdir = a.ask(RmdirReq { dir: 1, name: "d".into(), ..Default::default() });
         ask(8, AFTER_ALL, one_call::Request::Rmdir(rmdir));
@@ -355,7 +356,7 @@ fn call_that_follows_another_begins_when_that_one_is_answered() {
         let server = Running::start(dir.path()).await;
         let (mut a, calls, mut answers, mut control) = held_up(&server).await;
         let ask = |id, after, request| {
-            calls.send(OneCall { id, after, request: Some(request) }).unwrap();
+            calls.send(OneCall { id, after, depends_from: 0, request: Some(request) }).unwrap();
         };
         let rename = RenameReq {
             from_dir: 1,
@@ -423,7 +424,9 @@ fn calls_sent_before_a_client_died_are_executed() {
                 told.recv().unwrap();
                 for (id, request) in requests.into_iter().enumerate() {
                     let request = Some(one_call::Request::Mkdir(request));
-                    calls.send(OneCall { id: id as u64, after: 0, request }).unwrap();
+                    calls
+                        .send(OneCall { id: id as u64, after: 0, depends_from: 0, request })
+                        .unwrap();
                 }
                 // The connection task writes when no other task is ready.
                 for _ in 0..100 {

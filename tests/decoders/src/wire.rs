@@ -78,7 +78,7 @@ pub const MESSAGE: Decoder = Decoder {
             one_answer::Reply::GetXattrs(example("XattrsRep")),
         ];
         let calls = calls.map(|request| {
-            let call = OneCall { id: 7, after: u64::MAX, request: Some(request) };
+            let call = OneCall { id: 7, after: u64::MAX, depends_from: 0, request: Some(request) };
             (0, call.encode_to_vec())
         });
         let answers = replies.map(|reply| {

@@ -1,10 +1,12 @@
 //! Changes that return before the server has them, and those that must not
 //! (`docs/internals/design/delegated-directories.md`). The server is stopped while they are made.
 
+use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
-use dfs_tests::{wait, world};
+use dfs_tests::{sys, tree, wait, world};
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -84,4 +86,159 @@ fn regression_exclusive_creation_waits_where_another_client_has_changed_names() 
             other.again();
         }
     });
+}
+
+/// Makes changes in the directory `d` that return early, and kills the server before it has read
+/// them. The daemon is left stopped.
+fn acknowledge_and_lose(server: &Server, mount: &Mount, changes: Change) {
+    let (_realtime, dir) = (Realtime::start(&[server.process(), mount.daemon()]), mount.at("d"));
+    warm_up(&dir);
+    server.process().stop();
+    wait::within(Duration::from_secs(20), "early changes", move || changes(&dir).unwrap());
+    mount.daemon().stop();
+    server.kill();
+}
+
+fn every_kind_of_change(dir: &Path) -> std::io::Result<()> {
+    fs::create_dir(dir.join("sub"))?;
+    fs::write(dir.join("sub/file"), b"inside")?;
+    fs::write(dir.join("temporary"), b"renamed")?;
+    fs::rename(dir.join("temporary"), dir.join("final"))?;
+    fs::remove_file(dir.join("old0"))?;
+    // As `git checkout` replaces a file.
+    fs::remove_file(dir.join("old1"))?;
+    fs::write(dir.join("old1"), b"replaced")?;
+    fs::set_permissions(dir.join("old2"), fs::Permissions::from_mode(0o600))?;
+    fs::hard_link(dir.join("old3"), dir.join("link"))?;
+    std::os::unix::fs::symlink("final", dir.join("symlink"))
+}
+
+fn assert_every_change_arrives(a: &Mount, b: &Mount) {
+    wait::until_true(BACK_WITHIN, "the last change", || b.at("d/symlink").exists());
+    let names = ["final", "link", "old1", "old2", "old3", "sub", "symlink"];
+    let contents = [("sub/file", "inside"), ("symlink", "renamed"), ("old1", "replaced")];
+    for dir in [a.at("d"), b.at("d")] {
+        assert_eq!(sys::names(&dir).unwrap(), names);
+        for (name, content) in contents {
+            assert_eq!(fs::read_to_string(dir.join(name)).unwrap(), content);
+        }
+        assert_eq!(dir.join("old2").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    assert_eq!(recovered(a), [""; 0]);
+}
+
+/// The entries of the recovery area, once no data is unsaved.
+fn recovered(mount: &Mount) -> Vec<String> {
+    let is_saved = || {
+        let journals = fs::read_dir(mount.cache().join("unsaved")).unwrap();
+        let mut journals = journals.filter_map(|entry| fs::read(entry.unwrap().path()).ok());
+        journals.all(|journal| journal.iter().take(8).all(|byte| *byte == 0))
+    };
+    wait::until_true(BACK_WITHIN, "the end of unsaved data", is_saved);
+    sys::names(&mount.cache().join("recovered")).unwrap()
+}
+
+/// When the mount returns after the server has restarted without its changes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Return {
+    NewDaemonInGracePeriod,
+    NewDaemonLater,
+    SameDaemonLater,
+}
+
+/// Loses `changes` of the first mount. Before that mount returns late, a second one makes `theirs`.
+fn lose_and_return(how: Return, changes: Change, theirs: Change, check: fn(&Mount, &Mount)) {
+    world::run(LIMIT, move |w| {
+        keep_in_memory(w);
+        let server = w.server_builder().short_session().start();
+        let mut a = w.mount(&server, "a");
+        acknowledge_and_lose(&server, &a, changes);
+        if how != Return::SameDaemonLater {
+            a.kill();
+        }
+        server.start();
+        let b = w.mount(&server, "b");
+        if how != Return::NewDaemonInGracePeriod {
+            // Waits for the end of the grace period.
+            fs::create_dir(b.at("other")).unwrap();
+            theirs(&b.at("d")).unwrap();
+        }
+        match how {
+            Return::SameDaemonLater => a.daemon().resume(),
+            _ => a.again(),
+        }
+        // Returns when no change is in flight, and reports a refusal.
+        let _ = File::open(a.at("d")).unwrap().sync_all();
+        check(&a, &b);
+    });
+}
+
+#[test]
+fn regression_early_changes_survive_a_crash_of_both() {
+    for how in [Return::NewDaemonInGracePeriod, Return::NewDaemonLater] {
+        lose_and_return(how, every_kind_of_change, |_| Ok(()), assert_every_change_arrives);
+    }
+}
+
+#[test]
+fn regression_early_changes_survive_a_missed_grace_period() {
+    let how = Return::SameDaemonLater;
+    lose_and_return(how, every_kind_of_change, |_| Ok(()), assert_every_change_arrives);
+}
+
+fn assert_is_recovered(mount: &Mount, content: &[u8], reason: &str) {
+    recovered(mount);
+    let area = mount.cache().join("recovered");
+    let [data] = &tree::containing(&area, content)[..] else { panic!("{}", mount.log()) };
+    let manifest = fs::read_to_string(data.with_extension("txt")).unwrap();
+    assert!(manifest.contains(reason), "{manifest}");
+}
+
+#[test]
+fn regression_refused_file_cancels_its_rename_and_the_removal_of_its_source() {
+    let compress: Change = |dir| {
+        fs::write(dir.join("temporary"), b"compressed")?;
+        fs::rename(dir.join("temporary"), dir.join("old0.gz"))?;
+        fs::remove_file(dir.join("old0"))?;
+        fs::write(dir.join("unrelated"), b"mine")
+    };
+    for how in [Return::SameDaemonLater, Return::NewDaemonLater] {
+        lose_and_return(
+            how,
+            compress,
+            |dir| fs::write(dir.join("temporary"), b"theirs"),
+            |a, b| {
+                assert_is_recovered(a, b"compressed", "exists");
+                for dir in [a.at("d"), b.at("d")] {
+                    let read = |name| fs::read_to_string(dir.join(name)).ok();
+                    let found = ["temporary", "old0.gz", "old0", "unrelated"].map(read);
+                    let expected = [Some("theirs"), None, Some("old"), Some("mine")];
+                    assert_eq!(found, expected.map(|text| text.map(str::to_owned)));
+                }
+            },
+        );
+    }
+}
+
+#[test]
+fn regression_loser_of_an_exclusive_creation_changes_nothing() {
+    let locked_work: Change = |dir| {
+        fs::create_dir(dir.join("lock"))?;
+        fs::write(dir.join("result"), b"made under the lock")?;
+        fs::remove_file(dir.join("old0"))?;
+        fs::remove_dir(dir.join("lock"))
+    };
+    for how in [Return::SameDaemonLater, Return::NewDaemonLater] {
+        lose_and_return(
+            how,
+            locked_work,
+            |dir| fs::create_dir(dir.join("lock")),
+            |a, b| {
+                assert_is_recovered(a, b"made under the lock", "cancelled");
+                for dir in [a.at("d"), b.at("d")] {
+                    assert_eq!(sys::names(&dir).unwrap(), ["lock", "old0", "old1", "old2", "old3"]);
+                }
+            },
+        );
+    }
 }

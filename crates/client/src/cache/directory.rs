@@ -9,7 +9,8 @@
 //! mapped/<ino>          earlier releases: marks a working file with a writable mapping
 //! slots                 writes that are acknowledged but not yet applied (slots.rs)
 //! pins                  pinned files: inode and size of each
-//! deferred              creates not yet sent to the server (pending/creates/journal.rs)
+//! operations            changes that the server has not confirmed (pending/journal.rs)
+//! deferred              earlier releases: creates not yet sent to the server (pending/compat.rs)
 //! fresh/                files about to replace working files; emptied at start
 //! overwritten/          earlier releases: bytes that such a mapping overwrote (overwritten.rs)
 //! recovered/            the recovery area

@@ -222,7 +222,17 @@ impl Cache {
         self.shared.directory.recovered()
     }
 
-    /// The journal of creates not yet sent to the server.
+    /// The machine's boot ID.
+    pub(crate) fn boot(&self) -> [u8; 16] {
+        self.shared.directory.boot()
+    }
+
+    /// The journal of unconfirmed changes.
+    pub(crate) fn operations_file(&self) -> PathBuf {
+        self.shared.directory.root().join("operations")
+    }
+
+    /// The journal in which earlier releases kept creates that were not yet sent to the server.
     pub fn deferred_file(&self) -> PathBuf {
         self.shared.directory.deferred()
     }

@@ -53,9 +53,6 @@ pub(crate) async fn run<Q: Call>(
         if awaits_pending && !follows {
             client.send_pending_changes().await;
         }
-        if Q::VERB.removes() {
-            client.pending.creates.prune_journal();
-        }
         let outcome = client.rpc.call_early(&creds, request, order).await;
         for step in predecessors {
             // Replies are applied in the order of execution.

@@ -11,6 +11,7 @@ use crate::rpc::Order;
 use crate::sending;
 use crate::transport::{Call, Sent};
 use dfs_core::access::Credentials;
+use dfs_core::change_queue::Change;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -42,6 +43,8 @@ pub(crate) struct ChangeScope {
     pub(crate) follows: Ino,
     /// It is also ordered after all changes in flight inside `follows`.
     pub(crate) follows_within: bool,
+    /// What determines its order in the queue.
+    pub(crate) change: Change,
 }
 
 impl Client {
@@ -76,7 +79,7 @@ impl Client {
     pub(crate) async fn acknowledge_early<Q: Call, A: EarlyChange<Q::Reply>>(
         self: &Arc<Self>,
         creds: &Credentials,
-        ChangeScope { dirs, of, follows, follows_within }: ChangeScope,
+        ChangeScope { dirs, of, follows, follows_within, change: queued }: ChangeScope,
         known_here: impl FnOnce(Timestamp) -> Option<(Q, A)>,
     ) -> Result<bool> {
         if !dirs.iter().all(|ino| self.metadata.is_exclusive(*ino)) || !self.acknowledges_early() {
@@ -110,8 +113,10 @@ impl Client {
         // Only now, so that everything visible locally is already in flight.
         let within = if follows_within { self.within(follows, &step) } else { Vec::new() };
         let after = after.into_iter().chain(within).collect();
+        // Between the steps that it follows and those that can follow it, so no wait forms a cycle.
+        let place = Some(self.pending.queue.push(queued, sent.clone()));
         let step = self.pending.order.follow(of, step, end);
-        let order = Order { sent: Some(sent.clone()), after };
+        let order = Order { sent: Some(sent.clone()), after, place };
         let (answer, is_answered) = oneshot::channel();
         let (creds, client) = (creds.clone(), Arc::clone(self));
         let runtime = client.runtime.clone();
@@ -149,8 +154,11 @@ impl Client {
         let mut after = creates.collect::<Option<Vec<Step>>>()?;
         after.extend(self.pending.in_flight.steps());
         let are_sent = !after.is_empty() && after.iter().all(|step| step.sent().is_set());
-        (are_sent && self.session.calls_in_turn() && sending::may())
-            .then(|| Order { sent: Some(Sent::default()), after })
+        (are_sent && self.session.calls_in_turn() && sending::may()).then(|| Order {
+            sent: Some(Sent::default()),
+            after,
+            place: None,
+        })
     }
 
     /// The changes in flight in a directory, other than `step`.

@@ -71,12 +71,12 @@ impl Content {
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
         content.rescuer.add_conflicts(known.into_iter().map(|entry| (entry.ino, entry.name)));
         client.set_hooks(Arc::<Content>::clone(&content));
-        let left = client.pending.creates.open_journal(&content.cache.deferred_file())?;
-        content.sender.set_recovered_creates(left);
-        let (creates, list) = (Arc::clone(&client.pending.creates), content.cache.deferred_file());
-        content.cache.on_recreated(move || match creates.open_journal(&list) {
-            Ok(_) => creates.rewrite_journal(),
-            Err(error) => tracing::warn!(%error, "cannot recreate the list of new files"),
+        content.sender.open_journal(&content.cache)?;
+        let queue = Arc::clone(&client.pending.queue);
+        content.cache.on_recreated(move || {
+            if let Err(error) = queue.journal.restore() {
+                tracing::warn!(%error, "cannot recreate the operation journal");
+            }
         });
         content.rescuer.recover()?;
         client.runtime.spawn(run_background(
@@ -145,7 +145,6 @@ impl Content {
             }
         });
         self.run_concurrently(releases.collect()).await;
-        self.client.pending.creates.rewrite_journal();
         self.files.persist().await;
         self.cache.clear_spares();
     }

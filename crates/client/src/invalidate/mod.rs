@@ -207,17 +207,14 @@ impl Client {
     ) -> Option<v1::Ack> {
         let sent = files.is_empty() && !self.pending.in_flight.touch(&dirs);
         if sent || planted(Fault::DelegationLeftEarly) {
-            self.pending.creates.prune_journal();
             return Some(ack);
         }
         self.rpc.hurry();
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
         let (sent, removals) = (self.send_creates(files), Arc::clone(&self.pending.in_flight));
-        let creates = Arc::clone(&self.pending.creates);
         self.runtime.spawn(async move {
             sent.await;
             removals.over(&dirs).await;
-            creates.prune_journal();
             metrics.acks.inc();
             session.outbox.ack(ack);
         });

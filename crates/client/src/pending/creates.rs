@@ -6,19 +6,20 @@
 //! (`Client::send_pending_changes`). Only commits, each of which carries its
 //! own create, may arrive in any order.
 
-mod journal;
 #[cfg(test)]
-pub(in crate::pending) mod tests;
+mod tests;
 
+use super::journal::{Record, Slot};
+use super::queue::{Place, Queue};
+use crate::transport::Sent;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{NewMode, SetAttr};
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
-use dfs_core::{BootTime, Code, Fence, FsError, Ino, Result};
+use dfs_core::{BootTime, Code, Fence, FsError, Ino};
 use dfs_proto::{convert, v1};
-use journal::Journal;
 use std::collections::{BTreeMap, VecDeque};
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -52,6 +53,12 @@ pub(crate) struct PendingCreate {
     /// Creation time by the server's clock.
     pub(crate) at: Timestamp,
     pub(crate) created: BootTime,
+    /// It was opened with `O_EXCL`.
+    pub(crate) is_exclusive: bool,
+    /// A request has carried it.
+    was_sent: AtomicBool,
+    /// Its record in the journal.
+    slot: Mutex<Option<Slot>>,
     /// Mode and owner changes since the create.
     changed: Mutex<SetAttr>,
     /// Held while the create is sent. True once it is confirmed or abandoned.
@@ -68,8 +75,25 @@ impl PendingCreate {
         at: Timestamp,
         created: BootTime,
     ) -> PendingCreate {
-        let (changed, over) = (Mutex::default(), Arc::default());
-        PendingCreate { reserved, dir, name, creds, mode, at, created, changed, over }
+        let (is_exclusive, was_sent, slot, changed, over) = Default::default();
+        PendingCreate {
+            reserved,
+            dir,
+            name,
+            creds,
+            mode,
+            at,
+            created,
+            is_exclusive,
+            was_sent,
+            slot,
+            changed,
+            over,
+        }
+    }
+
+    fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
+        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Mode and owner changes since the create, which are sent with it.
@@ -123,10 +147,7 @@ pub(crate) struct Creates {
     /// The length of `files`, readable without its lock.
     count: AtomicUsize,
     pool: Mutex<InodePool>,
-    /// The on-disk copy of `files` for the next daemon; `None` until opened.
-    journal: Mutex<Option<Journal>>,
-    /// The journal contains confirmed creates.
-    stale: AtomicBool,
+    queue: Arc<Queue>,
     /// The timer task is running.
     pub(crate) watched: AtomicBool,
     /// Held shared during a create, from taking its inode number until its lease is recorded.
@@ -147,6 +168,10 @@ struct InodePool {
 }
 
 impl Creates {
+    pub(super) fn new(queue: &Arc<Queue>) -> Creates {
+        Creates { queue: Arc::clone(queue), ..Creates::default() }
+    }
+
     fn files(&self) -> MutexGuard<'_, BTreeMap<Ino, Arc<PendingCreate>>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -224,21 +249,8 @@ impl Creates {
         now < self.pool().has_space_until
     }
 
-    /// Opens the journal at `path`. Returns the requests for the creates that an earlier daemon
-    /// left there.
-    pub(crate) fn open_journal(&self, path: &Path) -> Result<Vec<v1::CommitReq>> {
-        let failed = |e| FsError::new(Code::Io, format!("cannot open {}: {e}", path.display()));
-        let (journal, left) = Journal::open(path).map_err(failed)?;
-        *self.journal() = Some(journal);
-        Ok(left)
-    }
-
-    fn journal(&self) -> MutexGuard<'_, Option<Journal>> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Registers a create and calls `create_locally`, which makes the file visible. If that returns
-    /// `None`, the create is withdrawn and its number is used for a later file.
+    /// `None` or the journal fails, the create is withdrawn and its number is used for a later file.
     ///
     /// Registration comes first, so that a recall of the directory finds the file. No task may send
     /// it before the outcome is known, or the server would have a file with the reused number.
@@ -250,10 +262,8 @@ impl Creates {
         let over = Arc::clone(&file.over).try_lock_owned().expect("not shared yet");
         self.add(Arc::clone(&file));
         let (reserved, guard) = (file.reserved, CreateSendGuard { file, over });
-        let created = create_locally();
-        if created.is_some() {
-            self.record(&guard.file);
-        } else {
+        let created = self.record(&guard.file).then(create_locally).flatten();
+        if created.is_none() {
             self.end(guard);
             self.put_back(reserved);
         }
@@ -266,48 +276,28 @@ impl Creates {
         }
     }
 
-    /// Journals a create for the next daemon. A failure affects only crash recovery.
-    fn record(&self, file: &PendingCreate) {
-        if let Err(error) = self.try_record(file) {
-            tracing::warn!(%error, "cannot journal a deferred create");
-        }
+    /// Journals a create for the next daemon. Returns whether it did.
+    fn record(&self, file: &PendingCreate) -> bool {
+        self.queue.journal.write(&mut file.slot(), Record::of_create(file.create_request()))
     }
 
-    fn try_record(&self, file: &PendingCreate) -> std::io::Result<()> {
-        let files = self.files();
-        let first = files.keys().all(|ino| *ino == file.reserved.ino);
-        match &mut *self.journal() {
-            Some(journal) => match journal.add(file, first) {
-                // Most of the journal is confirmed creates.
-                Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
-                    journal.set(files.values())
-                }
-                other => other,
-            },
-            None => Ok(()),
+    /// Appends a request that carries a create to the queue. The retry of a postponed create cancels
+    /// nothing if it fails again, because programs have had time to learn of the first failure.
+    pub(crate) fn enqueue(&self, file: &PendingCreate, sent: Sent) -> Arc<Place> {
+        let kind = if file.is_exclusive { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
+        let change = Change::new(kind, file.creds.uid, Some(file.reserved.ino));
+        let place = self.queue.push(change.with_names(file.dir, [file.name.clone()]), sent);
+        if !file.was_sent.swap(true, Ordering::Relaxed) {
+            place.acknowledge();
         }
-    }
-
-    /// Drops confirmed creates from the journal before names are removed or other clients see them.
-    /// The next daemon would otherwise create those files again.
-    pub(crate) fn prune_journal(&self) {
-        if self.stale.load(Ordering::Acquire) {
-            self.rewrite_journal();
-        }
-    }
-
-    /// Rewrites the journal with exactly the unconfirmed creates.
-    pub(crate) fn rewrite_journal(&self) {
-        self.stale.store(false, Ordering::Release);
-        let files = self.files();
-        if let Some(Err(error)) = self.journal().as_mut().map(|journal| journal.set(files.values()))
-        {
-            tracing::warn!(%error, "cannot write the journal of deferred creates");
-        }
+        place
     }
 
     /// Unregisters a create.
     pub(crate) fn remove(&self, ino: Ino) {
+        let Some(file) = self.get(ino) else { return };
+        // First, or the next daemon could create the file again after its removal.
+        self.queue.journal.clear(file.slot().take());
         if self.files().remove(&ino).is_some() {
             self.count.fetch_sub(1, Ordering::AcqRel);
         }
@@ -333,21 +323,22 @@ impl Creates {
         self.files().values().filter(|file| file.dir == dir).cloned().collect()
     }
 
-    /// Changes the mode and owner of a deferred create. False if it is confirmed or being sent.
+    /// Changes the mode and owner of a deferred create. False if it is confirmed or being sent, or
+    /// if the journal fails.
     pub(crate) fn change(&self, ino: Ino, set: &SetAttr) -> bool {
         let Some(file) = self.get(ino) else { return false };
         // The sender reads the change under this lock.
-        match file.over.try_lock() {
-            Ok(over) if !*over => {
-                let mut changed = file.changed.lock().unwrap_or_else(PoisonError::into_inner);
-                changed.mode = set.mode.or(changed.mode);
-                changed.uid = set.uid.or(changed.uid);
-                changed.gid = set.gid.or(changed.gid);
-            }
-            _ => return false,
+        let Some(_over) = file.over.try_lock().ok().filter(|over| !**over) else { return false };
+        let before = file.changed();
+        let store = |set| *file.changed.lock().unwrap_or_else(PoisonError::into_inner) = set;
+        let (mode, uid, gid) =
+            (set.mode.or(before.mode), set.uid.or(before.uid), set.gid.or(before.gid));
+        store(SetAttr { mode, uid, gid, ..before });
+        let is_recorded = self.record(&file);
+        if !is_recorded {
+            store(before);
         }
-        self.record(&file);
-        true
+        is_recorded
     }
 
     /// Waits for the right to send a create; `None` if it is already confirmed.
@@ -364,7 +355,6 @@ impl Creates {
     pub(crate) fn end(&self, mut guard: CreateSendGuard) {
         *guard.over = true;
         self.remove(guard.file.reserved.ino);
-        self.stale.store(true, Ordering::Release);
     }
 }
 

@@ -8,7 +8,9 @@
 //!
 //! | Module | State |
 //! |---|---|
-//! | [`creates`] | deferred creates, journaled for the next daemon in `creates/journal.rs` |
+//! | [`creates`] | deferred creates |
+//! | [`queue`] | the order of requests, and those that a refusal cancels |
+//! | [`journal`] | both of these on disk; [`replay`] completes them after a crash |
 //! | [`in_flight`] | directories with a change in flight |
 //! | [`order`] | the last change of each file, after which the next one is ordered |
 //! | [`refused`] | errors of undone changes, for the next `fsync` |
@@ -16,25 +18,44 @@
 //!
 //! Namespace changes other than file creation enter through `client/early.rs`.
 
+pub(crate) mod compat;
 pub(crate) mod creates;
 pub(crate) mod in_flight;
+pub(crate) mod journal;
 pub(crate) mod order;
+pub(crate) mod queue;
 pub(crate) mod refused;
+pub(crate) mod replay;
 pub(crate) mod unflushed;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// All state about changes that the server has not confirmed or flushed.
-#[derive(Default)]
 pub(crate) struct Pending {
-    pub(crate) creates: Arc<creates::Creates>,
+    pub(crate) creates: creates::Creates,
+    pub(crate) queue: Arc<queue::Queue>,
     pub(crate) in_flight: Arc<in_flight::InFlight>,
     pub(crate) order: Arc<order::InodeOrder>,
     pub(crate) refusals: refused::Refusals,
     pub(crate) unflushed: unflushed::Unflushed,
     /// The mount has the option `sync` or `dirsync`.
     is_synchronous: AtomicBool,
+}
+
+impl Default for Pending {
+    fn default() -> Pending {
+        let queue = Arc::new(queue::Queue::default());
+        Pending {
+            creates: creates::Creates::new(&queue),
+            queue,
+            in_flight: Arc::default(),
+            order: Arc::default(),
+            refusals: refused::Refusals::default(),
+            unflushed: unflushed::Unflushed::default(),
+            is_synchronous: AtomicBool::new(false),
+        }
+    }
 }
 
 impl Pending {

@@ -5,6 +5,7 @@ use super::backoff::Attempts;
 use crate::config::RetryPolicy;
 use crate::interrupt;
 use crate::pending::order::Step;
+use crate::pending::queue::Place;
 use crate::session::Identity;
 use crate::session::ops::Op;
 use crate::transport::direct;
@@ -17,6 +18,7 @@ use dfs_proto::{convert, status, v1};
 use std::any::Any;
 use std::future::pending;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -43,6 +45,15 @@ pub(crate) struct Order {
     pub(crate) sent: Option<Sent>,
     /// The server executes the call after these steps.
     pub(crate) after: Vec<Step>,
+    /// Its place in the queue, which journals it, orders it and may cancel it.
+    pub(crate) place: Option<Arc<Place>>,
+}
+
+impl Order {
+    /// The order of a synchronous change that has a place in the queue.
+    pub(crate) fn at(place: Arc<Place>) -> Order {
+        Order { place: Some(place), ..Order::default() }
+    }
 }
 
 impl Rpc {
@@ -67,17 +78,23 @@ impl Rpc {
         request: Q,
         order: Order,
     ) -> Pin<Box<impl Future<Output = Result<Q::Reply>> + use<'a, Q>>> {
-        Box::pin(self.retry_until_reply(creds, request, order))
+        Box::pin(async move {
+            let (mut order, mut op) = (order, None);
+            let outcome = self.retry_until_reply(creds, request, &mut order, &mut op).await;
+            order.place.inspect(|place| place.end(outcome.as_ref().err()));
+            drop(op);
+            outcome
+        })
     }
 
-    async fn retry_until_reply<Q: Call>(
-        &self,
+    async fn retry_until_reply<'a, Q: Call>(
+        &'a self,
         creds: &Credentials,
         mut request: Q,
-        Order { mut sent, mut after }: Order,
+        order: &mut Order,
+        op: &mut Option<Op<'a>>,
     ) -> Result<Q::Reply> {
         let mut attempts = Attempts::new(self);
-        let mut op: Option<Op<'_>> = None;
         // Whether an attempt may have taken effect without a reply.
         let mut doubtful = false;
         loop {
@@ -87,23 +104,20 @@ impl Rpc {
                     let text = format!("{}: the session expired before the answer", Q::VERB.name());
                     return Err(FsError::new(Code::Io, text));
                 }
-                op = Some(interrupt::wait(self.session.ops.begin()).await?);
+                *op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
             request.set_caller(self.caller(identity, op.as_ref(), creds));
             self.stamp(&mut request);
             self.metrics.sent_bytes.add(check_size(&request)? as u64);
             self.metrics.sent(Q::VERB);
             let begun = Instant::now();
-            let ahead = match sent.take() {
-                Some(sent) => self.ahead(&request, &sent, &after).await,
+            let is_recorded = order.place.iter().all(|place| place.record(|| request.packed()));
+            let ahead = match order.sent.take().filter(|_| is_recorded) {
+                Some(sent) => self.ahead(&request, &sent, order).await,
                 None => None,
             };
-            // On any other path the call could overtake its predecessors.
-            if !matches!(ahead, Some(Ok(_))) && !after.is_empty() {
-                self.hurry();
-                for step in after.drain(..) {
-                    interrupt::wait(step.over()).await?;
-                }
+            if !matches!(ahead, Some(Ok(_))) {
+                self.wait_for_predecessors(order).await?;
             }
             let answer = match ahead {
                 Some(Ok(reply)) => Ok(Ok(reply)),
@@ -140,6 +154,18 @@ impl Rpc {
         }
     }
 
+    /// Outside the direct connection, a call could overtake its predecessors.
+    async fn wait_for_predecessors(&self, order: &mut Order) -> Result<()> {
+        for step in order.after.drain(..) {
+            self.hurry();
+            interrupt::wait(step.over()).await?;
+        }
+        match &order.place {
+            Some(place) => interrupt::wait(place.wait_for_turn(|| self.hurry())).await?,
+            None => Ok(()),
+        }
+    }
+
     /// Renews the time in a commit that has one, so that an outage does not look like a clock step.
     fn stamp<Q: Call>(&self, request: &mut Q) {
         let request: &mut dyn Any = request;
@@ -169,14 +195,24 @@ impl Rpc {
         &self,
         request: &Q,
         sent: &Sent,
-        after: &[Step],
+        order: &Order,
     ) -> Option<Result<Q::Reply, Status>> {
-        let in_turn = after.len() < 2 || self.session.calls_in_turn();
-        if !self.is_answering() || !in_turn {
+        let queued = order.place.iter().flat_map(|place| place.predecessors());
+        let mut after: Vec<Sent> = order.after.iter().map(|step| step.sent().clone()).collect();
+        after.extend(queued);
+        // A single predecessor is usually both a step and queued.
+        after.dedup();
+        let is_ordered = match after.len() {
+            0 => true,
+            1 => self.session.ordered_calls(),
+            _ => self.session.calls_in_turn(),
+        };
+        if !self.is_answering() || !is_ordered {
             return None;
         }
-        let after: Vec<&Sent> = after.iter().map(Step::sent).collect();
-        let answer = match self.direct.send(|| request.packed(), sent, &after)? {
+        let sending = self.direct.send(|| request.packed(), sent, &Vec::from_iter(&after))?;
+        order.place.iter().for_each(|place| place.acknowledge_if_sent());
+        let answer = match sending {
             Ok(answering) => timeout(INTERRUPTIBLE_AFTER, answering).await,
             Err(status) => Ok(Err(status)),
         };

@@ -27,6 +27,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(super) struct SessionGrant {
     pub(super) identity: Identity,
+    /// The server had the session already.
+    pub(super) is_resumed: bool,
     pub(super) root: Ino,
     pub(super) acts_as: Option<Credentials>,
     pub(super) term: Duration,
@@ -108,6 +110,7 @@ pub(super) async fn once(
     let wall_offset_nanos = offset(None, rep.server_time, sent_at, clock.steady_nanos())?;
     Ok(SessionGrant {
         identity: Identity { sid: rep.sid, epoch: rep.epoch },
+        is_resumed: rep.resumed,
         root: Ino(rep.root),
         acts_as: rep.acts_as.as_ref().map(convert::credentials_from),
         term: Duration::from_millis(rep.term_ms.into()),

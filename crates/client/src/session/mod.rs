@@ -12,6 +12,7 @@ mod mount_id;
 pub(crate) mod ops;
 pub mod outbox;
 mod reclaim;
+mod resume;
 
 use crate::clock::Clock;
 use crate::config::{Address, Config, RetryPolicy};
@@ -30,6 +31,7 @@ use features::ServerFeatures;
 pub use mount_id::MountId;
 use ops::Ops;
 use outbox::Outbox;
+pub(crate) use resume::{Resumed, resume};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -242,9 +244,7 @@ impl Session {
 
     /// An estimate of the server's current wall time.
     pub fn server_time(&self) -> Timestamp {
-        let nanos = self.clock.steady_nanos() + i128::from(self.wall_offset());
-        let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
-        Timestamp { seconds: seconds as i64, nanos: nanos as u32 }
+        time_of(self.clock.steady_nanos(), self.wall_offset())
     }
 
     /// The remaining lease time; `None` if the gate is closed. Checks the clock, so an expiry
@@ -438,6 +438,13 @@ impl Session {
         let began = self.begin_beats();
         began + period * (began.elapsed().as_nanos() / period.as_nanos() + 1) as u32
     }
+}
+
+/// The server's wall time at a reading of the steady clock.
+fn time_of(steady_nanos: i128, wall_offset_nanos: i64) -> Timestamp {
+    let nanos = steady_nanos + i128::from(wall_offset_nanos);
+    let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
+    Timestamp { seconds: seconds as i64, nanos: nanos as u32 }
 }
 
 impl State {

@@ -73,11 +73,12 @@ impl CallStream {
     }
 
     async fn answer(&self, request: one_call::Request) -> CallOutcome {
-        self.open_stream().call(request, 0)?.await
+        self.open_stream().call(request, 0, 0)?.await
     }
 
-    /// Starts a call, which the server executes after those in `after`. The reply arrives while the
-    /// stream is driven. `None` if `after` is on another stream. Errors: why the stream ended.
+    /// Starts a call, which the server executes after those in `after` have succeeded. The reply
+    /// arrives while the stream is driven. `None` if `after` is on another stream. Errors: why the
+    /// stream ended.
     pub fn begin(
         &self,
         request: one_call::Request,
@@ -90,12 +91,13 @@ impl CallStream {
         {
             return Ok(None);
         }
+        let depends_from = after.iter().map(|place| place.id).min().unwrap_or(u64::MAX);
         let after = match after {
             [] => 0,
             [place] => place.id,
             _ => AFTER_ALL,
         };
-        open_stream.call(request, after).map(Some)
+        open_stream.call(request, after, depends_from).map(Some)
     }
 
     /// Whether the stream is believed to be open on the server.
@@ -175,15 +177,17 @@ impl OpenStream {
         self.waiting.lock().expect("no panic under this lock")
     }
 
-    /// Makes a call; `after` as in [`OneCall`].
+    /// Makes a call; `after` and `depends_from` as in [`OneCall`]. The latter is capped at its ID.
     fn call(
         self: Arc<Self>,
         request: one_call::Request,
         after: u64,
+        depends_from: u64,
     ) -> Result<PendingReply, Status> {
         let (id, answer) = self.begin()?;
+        let depends_from = depends_from.min(id);
         // If the stream has just ended, the reply reports why.
-        let _ = self.calls.send(OneCall { id, after, request: Some(request) });
+        let _ = self.calls.send(OneCall { id, after, depends_from, request: Some(request) });
         Ok(PendingReply { open_stream: self, id, answer })
     }
 

@@ -6,6 +6,7 @@ use crate::metadata::{Key, Naming, Parent};
 use crate::pending::creates::ReservedInode;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Kind, MKDIR_MODE, MODE_MASK, NewMode};
+use dfs_core::change_queue::ChangeKind;
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -127,8 +128,7 @@ impl Vfs {
         let naming = Naming { dir, ino, old: None, new: Name::new(name)? };
         let request_at = |at| v1::LinkReq { at: Some(convert::time_to(at)), ..request.clone() };
         if roomy
-            && !self.client.metadata.is_contended(dir)
-            && self.name_early(creds, naming, request_at).await?
+            && self.name_early(creds, naming, ChangeKind::ExclusiveCreate, request_at).await?
             && let Found::Entry(entry) = self.lookup(creds, dir, name).await?
         {
             return Ok(entry.for_once());

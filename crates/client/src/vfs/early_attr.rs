@@ -9,6 +9,7 @@ use crate::pending::creates::PendingCreate;
 use crate::transport::Call;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::{BootTime, Ino, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
@@ -44,7 +45,8 @@ impl Vfs {
             Some((request(convert::time_to(at)), PendingAttr { ino, number, now }))
         };
         let dirs = client.metadata.recalled_for(ino);
-        let about = ChangeScope { dirs, of: ino, follows: ino, follows_within: true };
+        let change = Change::new(ChangeKind::Update, creds.uid, Some(ino));
+        let about = ChangeScope { dirs, of: ino, follows: ino, follows_within: true, change };
         client.acknowledge_early(creds, about, known_here).await
     }
 

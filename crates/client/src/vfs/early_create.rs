@@ -9,6 +9,7 @@ use crate::pending::creates::ReservedInode;
 use crate::transport::Call;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Kind;
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::name::Name;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
@@ -51,8 +52,10 @@ impl Vfs {
         };
         let is_overlooked = kind == Kind::Symlink && planted(Fault::SymlinkOverlooked);
         let dirs = if is_overlooked { Vec::new() } else { vec![dir] };
+        let change = Change::new(ChangeKind::ExclusiveCreate, creds.uid, Some(ino));
+        let change = change.with_names(dir, [name.clone()]);
         // The parent's mkdir may still be in flight.
-        let about = ChangeScope { dirs, of: ino, follows: dir, follows_within: false };
+        let about = ChangeScope { dirs, of: ino, follows: dir, follows_within: false, change };
         match client.acknowledge_early(creds, about, known_here).await {
             Ok(true) => {}
             Ok(false) => return Ok(None),

@@ -40,6 +40,7 @@ use crate::client::Client;
 use crate::config::Config;
 use crate::content::Content;
 use crate::kernel::KernelCache;
+use crate::pending::replay::replay;
 use crate::session::MountId;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Kind;
@@ -77,6 +78,7 @@ impl Vfs {
         runtime: Handle,
     ) -> Result<Vfs> {
         let cache = Arc::new(Cache::open(&config.cache_dir, config.cache_bytes)?);
+        Box::pin(replay(&config, &cache)).await?;
         let mount = MountId { uuid: cache.uuid(), verifier: cache.verifier() };
         let client = Client::connect(config, mount, kernel, runtime).await?;
         let content = Content::start(&client, cache)?;

@@ -9,6 +9,7 @@ use crate::transport::Call;
 use dfs_core::Result;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::time::Timestamp;
 use dfs_proto::{convert, v1};
 
@@ -38,11 +39,15 @@ impl Vfs {
         &self,
         creds: &Credentials,
         naming: Naming,
+        kind: ChangeKind,
         request: impl FnOnce(Timestamp) -> Q,
     ) -> Result<bool>
     where
         Q: Call<Reply: LinkReply>,
     {
+        if kind == ChangeKind::ExclusiveCreate && self.client.metadata.is_contended(naming.dir) {
+            return Ok(false);
+        }
         self.client.fetch_acls(naming.dir).await?;
         let may = |dir: &Parent, child: &Attr| match naming.old {
             Some(_) => dir.may_remove(creds, child),
@@ -54,7 +59,9 @@ impl Vfs {
             Some((request(at), PendingLink { naming: naming.clone(), number }))
         };
         let (dirs, ino) = (vec![naming.dir], naming.ino);
-        let about = ChangeScope { dirs, of: ino, follows: ino, follows_within: false };
+        let names = naming.old.iter().chain([&naming.new]).cloned();
+        let change = Change::new(kind, creds.uid, Some(ino)).with_names(naming.dir, names);
+        let about = ChangeScope { dirs, of: ino, follows: ino, follows_within: false, change };
         self.client.acknowledge_early(creds, about, known_here).await
     }
 }

@@ -3,7 +3,6 @@
 use super::{Entry, OpenFlags, Opened, Vfs};
 use crate::client::Client;
 use crate::content::held;
-use crate::interrupt;
 use crate::metadata::Key;
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind, MODE_MASK, NewMode};
@@ -27,13 +26,8 @@ impl Vfs {
     ) -> Result<(Entry, Opened)> {
         self.writable()?;
         let name = Name::new(name)?;
-        let is_being_removed = self.client.metadata.is_being_removed(dir, &name);
-        if is_being_removed {
-            interrupt::wait(self.client.wait_for_changes_in(&[dir])).await?;
-        }
         let has_fetched = self.may_defer(dir, flags) && self.client.fetch_acls(dir).await?;
-        if (is_being_removed || has_fetched)
-            && let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags)
+        if has_fetched && let Some(made) = self.create_now(creds, dir, name.as_bytes(), mode, flags)
         {
             return made;
         }

@@ -2,12 +2,15 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 use super::Vfs;
-use crate::client::Client;
 use crate::client::early::{ChangeScope, EarlyChange};
+use crate::client::{Client, change};
 use crate::metadata::{Key, Parent, RequestStamp, Target};
+use crate::pending::queue::Place;
+use crate::rpc::Order;
 use crate::transport::Call;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
@@ -29,6 +32,7 @@ impl Vfs {
     pub async fn unlink(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
         self.writable()?;
         let name = Name::new(name)?;
+        let place = self.client.pending.queue.push_waiting_removal(creds.uid);
         let victim = self.victim(creds, dir, &name).await?;
         let open = self.open_of(victim);
         let request = v1::UnlinkReq {
@@ -37,16 +41,20 @@ impl Vfs {
             open: open.clone(),
             ..Default::default()
         };
-        let request_at = |at| v1::UnlinkReq { at: Some(convert::time_to(at)), ..request.clone() };
         if let Some(ino) = victim {
+            let request_at = |at| v1::UnlinkReq {
+                at: Some(convert::time_to(at)),
+                expected_ino: ino.0,
+                ..request.clone()
+            };
             let file = Victim::File(ino, !open.is_empty());
             // Removing one of several links can be ordered after the file's last change.
             let follows = self.client.pending.order.last(ino).is_some();
-            if follows && self.remove_early(creds, dir, &name, file, request_at).await? {
+            if follows && self.remove_early(creds, &place, (dir, &name), file, request_at).await? {
                 return Ok(());
             }
             if self.content.sender.prepare_removal(ino).await?
-                || self.remove_early(creds, dir, &name, file, request_at).await?
+                || self.remove_early(creds, &place, (dir, &name), file, request_at).await?
             {
                 return Ok(());
             }
@@ -59,7 +67,7 @@ impl Vfs {
             client.keep_orphan(&gone, &open);
             Ok(())
         };
-        self.client.change(creds, touched, request, apply).await.map(drop)
+        change::run(&self.client, creds, touched, request, Order::at(place), apply).await.map(drop)
     }
 
     /// Removes an empty directory. Errors: `NotFound`, `NotDirectory`, `NotEmpty`, `AccessDenied`,
@@ -67,6 +75,7 @@ impl Vfs {
     pub async fn rmdir(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<()> {
         self.writable()?;
         let name = Name::new(name)?;
+        let place = self.client.pending.queue.push_waiting_removal(creds.uid);
         let request = v1::RmdirReq {
             dir: dir.0,
             name: name.as_bytes().to_vec().into(),
@@ -74,8 +83,15 @@ impl Vfs {
         };
         let mut touched = Vec::new();
         if let Some(Target::Present(ino)) = self.client.metadata.name(dir, &name) {
-            let request = |at| v1::RmdirReq { at: Some(convert::time_to(at)), ..request.clone() };
-            if self.remove_early(creds, dir, &name, Victim::Directory(ino), request).await? {
+            let request = |at| v1::RmdirReq {
+                at: Some(convert::time_to(at)),
+                expected_ino: ino.0,
+                ..request.clone()
+            };
+            if self
+                .remove_early(creds, &place, (dir, &name), Victim::Directory(ino), request)
+                .await?
+            {
                 return Ok(());
             }
             touched.extend([Key::Attr(ino), Key::Listing(ino)]);
@@ -88,18 +104,19 @@ impl Vfs {
             client.hold_if_open_dir(gone.ino);
             Ok(())
         };
-        self.client.change(creds, touched, request, apply).await.map(drop)
+        change::run(&self.client, creds, touched, request, Order::at(place), apply).await.map(drop)
     }
 
     /// Removes a name locally from a delegated directory and sends `request`, built with the time
-    /// of the change. Returns true if it is in flight, and false if nothing was done.
+    /// of the change. Returns true if it is in flight, and false if nothing was done, also because
+    /// the `waiting` call is cancelled.
     ///
     /// Errors: those of waiting for an unreachable server.
     async fn remove_early<Q>(
         &self,
         creds: &Credentials,
-        dir: Ino,
-        name: &Name,
+        waiting: &Place,
+        (dir, name): (Ino, &Name),
         victim: Victim,
         request: impl FnOnce(Timestamp) -> Q,
     ) -> Result<bool>
@@ -115,14 +132,19 @@ impl Vfs {
         dirs.extend(directory.then_some(victim));
         client.fetch_acls(dir).await?;
         let may = |dir: &Parent, child: &Attr| {
-            (child.kind == Kind::Directory) == directory && dir.may_remove(creds, child)
+            let is_expected = (child.kind == Kind::Directory) == directory;
+            is_expected && dir.may_remove(creds, child) && !waiting.is_cancelled()
         };
         let known_here = |at| {
             let number = client.metadata.remove_name_early(dir, name, victim, at, open, may)?;
-            client.pending.creates.prune_journal();
             Some((request(at), PendingRemoval { dir, name: name.clone(), victim, number }))
         };
-        let about = ChangeScope { dirs, of: victim, follows: victim, follows_within: directory };
+        let has_other_names =
+            !directory && client.metadata.attr(victim).is_some_and(|a| a.nlink > 1);
+        let kind = if has_other_names { ChangeKind::Update } else { ChangeKind::Removal };
+        let change = Change::new(kind, creds.uid, Some(victim)).with_names(dir, [name.clone()]);
+        let about =
+            ChangeScope { dirs, of: victim, follows: victim, follows_within: directory, change };
         self.client.acknowledge_early(creds, about, known_here).await
     }
 

@@ -7,9 +7,12 @@ use crate::metadata::{Edit, Key, NameChange, Naming, RequestStamp, Target};
 use crate::rpc::Order;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
+use dfs_core::change_queue::ChangeKind;
 use dfs_core::name::Name;
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
+use std::sync::Arc;
 
 impl Vfs {
     /// Moves a name (renameat2(2)). Errors: `NotFound`, `Exists` (no-replace), `NotEmpty`,
@@ -29,6 +32,7 @@ impl Vfs {
             return Err(FsError::new(Code::Invalid, "exchanging names excludes the other flags"));
         }
         let (name, name2) = (Name::new(name)?, Name::new(name2)?);
+        let place = self.client.pending.queue.push_waiting_removal(creds.uid);
         let victim = match flags.noreplace {
             true => None,
             false => self.victim(creds, dir2, &name2).await?,
@@ -50,11 +54,11 @@ impl Vfs {
             Some(Target::Absent) | None => None,
         };
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
-        let is_contended = flags.noreplace && self.client.metadata.is_contended(dir);
-        if let Some(ino) = moved.filter(|_| plain && !is_contended) {
+        if let Some(ino) = moved.filter(|_| plain && !place.is_cancelled()) {
             let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
-            let at = |at| v1::RenameReq { at: Some(convert::time_to(at)), ..request.clone() };
-            if self.name_early(creds, naming, at).await? {
+            let kind =
+                if flags.noreplace { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
+            if self.name_early(creds, naming, kind, |at| early_request(&request, ino, at)).await? {
                 moved_in_kernel(&self.client, dir, &name2);
                 return Ok(());
             }
@@ -64,6 +68,7 @@ impl Vfs {
         touched.extend(victim.into_iter().chain(moved).map(Key::Attr));
         let args = RenameArgs { name, name2, flags, open };
         if let Some(order) = self.order_of_replacement(dir == dir2, moved, victim) {
+            let order = Order { place: Some(Arc::clone(&place)), ..order };
             match self
                 .send_rename(creds, touched.clone(), request.clone(), order, args.clone())
                 .await
@@ -79,7 +84,7 @@ impl Vfs {
         if dir != dir2 {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
         }
-        self.send_rename(creds, touched, request, Order::default(), args).await
+        self.send_rename(creds, touched, request, Order::at(place), args).await
     }
 
     /// The order in which a new file can replace another one in its directory without waiting for
@@ -91,7 +96,7 @@ impl Vfs {
         victim: Option<Ino>,
     ) -> Option<Order> {
         let creates = &self.client.pending.creates;
-        // A removed file must have left the journal of creates.
+        // The next daemon would create a removed file again until its create has left the journal.
         let is_possible = in_one_dir && creates.has(moved?) && !creates.has(victim?);
         is_possible.then(|| self.client.order_after_pending()).flatten()
     }
@@ -109,6 +114,13 @@ impl Vfs {
             move |client: &Client, reply: &v1::RenameRep| apply_rename(client, stamp, reply, &args);
         change::run(&self.client, creds, touched, request, order, apply).await.map(drop)
     }
+}
+
+/// The request for a rename of `ino` that was applied locally at `at`. It may arrive late, so it
+/// must neither move nor replace the file of another client.
+fn early_request(request: &v1::RenameReq, ino: Ino, at: Timestamp) -> v1::RenameReq {
+    let at = Some(convert::time_to(at));
+    v1::RenameReq { at, expected_ino: ino.0, noreplace: true, ..request.clone() }
 }
 
 /// The arguments of a rename.

@@ -3,7 +3,8 @@
 use super::Services;
 use crate::request_memory::Reservation;
 use dfs_core::limits::REPLAY_SLOTS;
-use dfs_proto::call::AFTER_ALL;
+use dfs_core::{BootTime, SessionId};
+use dfs_proto::call::{AFTER_ALL, refusal_of_change, session_of_change};
 use dfs_proto::status;
 use dfs_proto::v1::calls_server::Calls;
 use dfs_proto::v1::coherence_server::Coherence;
@@ -47,6 +48,9 @@ struct Incoming {
     in_turn: BTreeMap<u64, Received>,
     /// The number of calls in `after` and `in_turn`.
     held: usize,
+    /// The highest ID of a refused change.
+    last_refused: u64,
+    opened_at: BootTime,
     stopped: BoxFuture<'static, ()>,
 }
 
@@ -93,7 +97,21 @@ impl Incoming {
         }
     }
 
-    fn execute(&self, (call, memory): Received) {
+    /// Whether the client must decide again about a change (`OneCall.depends_from`).
+    fn is_in_doubt(&self, call: &OneCall) -> bool {
+        let is_late = |sid| self.services.server.has_lapsed_since(SessionId(sid), self.opened_at);
+        call.depends_from != 0
+            && (self.last_refused >= call.depends_from
+                || call.request.as_ref().and_then(session_of_change).is_some_and(is_late))
+    }
+
+    fn execute(&mut self, (call, memory): Received) {
+        if self.is_in_doubt(&call) {
+            // The stream ends once the running calls are answered.
+            (self.open, self.held) = (false, 0);
+            self.after.clear();
+            return self.in_turn.clear();
+        }
         let services = Arc::clone(&self.services);
         let answer = async move {
             let _memory = memory;
@@ -109,6 +127,9 @@ impl Incoming {
             Poll::Ready(None) if self.open => Poll::Pending,
             Poll::Ready(Some(answer)) => {
                 self.under_way.remove(&answer.id);
+                if answer.reply.as_ref().and_then(refusal_of_change).is_some() {
+                    self.last_refused = self.last_refused.max(answer.id);
+                }
                 let next = self.after.remove(&answer.id).unwrap_or_default();
                 self.held -= next.len();
                 next.into_iter().for_each(|call| self.execute(call));
@@ -240,6 +261,8 @@ impl Calls for Services {
             after: BTreeMap::new(),
             in_turn: BTreeMap::new(),
             held: 0,
+            last_refused: 0,
+            opened_at: self.server.boot_time(),
             stopped: async move {
                 // The sender lives until the server stops.
                 let _ = stopped.wait_for(|stop| *stop).await;

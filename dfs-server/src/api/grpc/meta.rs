@@ -49,6 +49,12 @@ fn opening(op: impl op::Op + 'static, open: Vec<u64>) -> Mutation {
     Mutation { open: open.into_iter().map(ino_from).collect(), ..Mutation::new(op) }
 }
 
+/// Restricts `op` to the inode `ino` under `name` in `dir`, unless `ino` is 0.
+fn expecting<O>(op: O, dir: u64, name: &[u8], ino: u64) -> Result<op::ExpectedInode<O>> {
+    let ino = (ino != 0).then(|| ino_from(ino));
+    Ok(op::ExpectedInode { op, dir: ino_from(dir), name: name_of(name)?, ino })
+}
+
 impl Services {
     async fn set_attr(&self, req: SetAttrReq) -> Result<AttrRep> {
         let caller = self.caller(&req);
@@ -273,6 +279,7 @@ impl Meta for Services {
         self.answer("unlink", req.identity(), async {
             let at = shown_at(req.at)?;
             let unlink = op::Unlink { dir: ino_from(req.dir), name: name_of(&req.name)?, at };
+            let unlink = expecting(unlink, req.dir, &req.name, req.expected_ino)?;
             let mutation = opening(unlink, req.open.clone());
             Ok(remove_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
@@ -284,6 +291,7 @@ impl Meta for Services {
         self.answer("rmdir", req.identity(), async {
             let at = shown_at(req.at)?;
             let rmdir = op::Rmdir { dir: ino_from(req.dir), name: name_of(&req.name)?, at };
+            let rmdir = expecting(rmdir, req.dir, &req.name, req.expected_ino)?;
             Ok(remove_rep(
                 &self.server.mutator.mutate(self.caller(&req), Mutation::new(rmdir)).await?,
             ))
@@ -304,6 +312,7 @@ impl Meta for Services {
                 whiteout: req.whiteout,
                 at: shown_at(req.at)?,
             };
+            let rename = expecting(rename, req.from_dir, &req.from_name, req.expected_ino)?;
             let mutation = opening(rename, req.open.clone());
             let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
             Ok(RenameRep {

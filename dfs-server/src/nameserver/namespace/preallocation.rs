@@ -72,6 +72,12 @@ impl Mutator {
         make: MakeFile,
         left_over: bool,
     ) -> Result<Applied> {
+        if guard.ino < self.state.first_ino
+            && let Some(applied) = self.answered(caller)?
+        {
+            // A retransmission from before the restart must not renew the grant.
+            return Ok(applied);
+        }
         let drawn = match self.grant_to_maker(caller, guard, left_over.then_some(make.dir)) {
             Ok(drawn) => drawn,
             // A retransmitted call has already used the number, and may have released the grant.
@@ -113,8 +119,13 @@ impl Mutator {
         // number is unused.
         let given = self.state.was_given_before(guard.grant, guard.fence)
             && guard.ino < self.state.first_ino;
-        let left = |dir| given && machines.reserved.was_left(caller.sid, dir);
-        if left_in.is_some_and(left) || machines.reserved.take(caller.sid, guard.ino, guard.fence) {
+        let is_unclaimed = match left_in {
+            Some(dir) => machines.reserved.was_left(caller.sid, dir),
+            // The session drew the number, but did not reclaim its grant. Unlike a later daemon, it
+            // repeats the operation ID, so it cannot create a removed file again.
+            None => guard.fence.0 > caller.sid.0 && caller.who.openers == Openers::Anybody,
+        };
+        if given && is_unclaimed || machines.reserved.take(caller.sid, guard.ino, guard.fence) {
             let claim = grant::Reclaim {
                 session: caller.sid,
                 ino: guard.ino,

@@ -45,6 +45,11 @@ impl Absences {
         self.returned.get(&sid).is_some_and(|back| age > now.0.since(*back).as_nanos() as i128)
     }
 
+    /// Whether the session has returned at or after `since`.
+    pub(crate) fn has_returned_since(&self, sid: SessionId, since: BootTime) -> bool {
+        self.returned.get(&sid).is_some_and(|back| *back >= since)
+    }
+
     /// Whether late changes of the session are still expected.
     pub fn has_just_returned(&self, now: BootTime, sid: SessionId) -> bool {
         self.returned.get(&sid).is_some_and(|back| now.since(*back) < WINDOW)

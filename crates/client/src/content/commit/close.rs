@@ -16,9 +16,8 @@ impl Committer {
     /// client can look the file up earlier, unless the server might refuse it.
     pub(crate) fn close_purpose(&self, fh: u64) -> CommitPurpose {
         let client = &self.client;
-        let Ok(ino) = self.files.handles.get(fh).map(|handle| handle.file.ino) else {
-            return CommitPurpose::Show;
-        };
+        let Ok(handle) = self.files.handles.get(fh) else { return CommitPurpose::Show };
+        let (ino, uid) = (handle.file.ino, handle.creds.uid);
         let enough = sending::may()
             && client.pending.creates.has(ino)
             // A soft mount can time out.
@@ -29,7 +28,7 @@ impl Committer {
             return CommitPurpose::Show;
         }
         let after = client.pending.order.last(ino).filter(|step| step.sent().is_set());
-        CommitPurpose::Close(EarlyClose { sent: Sent::default(), after })
+        CommitPurpose::Close(EarlyClose { sent: Sent::default(), uid, after })
     }
 
     /// Starts `work` for a close. Returns `None` if it is `sent` immediately and continues in the

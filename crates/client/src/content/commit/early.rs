@@ -11,6 +11,7 @@ use crate::rpc::Order;
 use crate::sending;
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
 
@@ -18,6 +19,8 @@ use dfs_proto::{convert, v1};
 #[derive(Clone, Debug)]
 pub(crate) struct EarlyClose {
     pub(super) sent: Sent,
+    /// The user who opened the file.
+    pub(super) uid: u32,
     /// The file's last change in flight, if an earlier close has sent the create.
     pub(super) after: Option<Step>,
 }
@@ -59,7 +62,9 @@ impl EarlyClose {
     ) -> Result<v1::CommitRep> {
         let (stamp, answered) = (client.metadata.stamp(), client.pending.unflushed.answered());
         let is_unflushed = request.later && client.session.relaxed();
-        let order = Order { sent: Some(self.sent.clone()), after: vec![after.clone()] };
+        let change = Change::new(ChangeKind::Update, self.uid, Some(Ino(request.ino)));
+        let place = Some(client.pending.queue.push(change, self.sent.clone()));
+        let order = Order { sent: Some(self.sent.clone()), after: vec![after.clone()], place };
         let outcome = client.rpc.call_early(creds, request, order).await;
         // Replies are applied in the order of execution.
         after.over().await;

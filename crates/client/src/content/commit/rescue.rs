@@ -73,10 +73,15 @@ impl Rescuer {
     /// recovery area. Writers of such a file wait for that.
     pub(crate) fn recover(self: &Arc<Self>) -> Result<()> {
         self.cache.recover_mapped()?;
+        let mut found = Vec::new();
         for work in self.cache.unsaved()? {
             let Some(working) = self.cache.get(work.header.ino)? else { continue };
             let file = Arc::new(File::new(working, Some(work.header.owner.fence)));
             self.files.insert(Arc::clone(&file));
+            found.push((file, work));
+        }
+        // Only now, because the first task sends the creates of all files.
+        for (file, work) in found {
             let rescuer = self.dispatcher.retain(self);
             self.client.runtime.spawn(async move { rescuer.recover_one(&file, &work).await });
         }

@@ -5,6 +5,7 @@
 //! refusal the file is removed locally and its data goes to the recovery area.
 
 use super::CommitPurpose;
+use crate::cache::Cache;
 use crate::client::{Client, change};
 use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
@@ -12,7 +13,9 @@ use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::metadata::Key;
+use crate::pending::compat::read_deferred;
 use crate::pending::creates::{CreateSendGuard, DEFER_MAX, PendingCreate, ReservedInode, is_final};
+use crate::pending::journal::{Record, Slot};
 use crate::recovered::{Meta, RecoveryArea};
 use crate::rpc::Order;
 use crate::sending;
@@ -37,7 +40,7 @@ pub(crate) struct CommitSender {
     dispatcher: Arc<Dispatcher>,
     recovered: Arc<RecoveryArea>,
     /// Deferred creates of an earlier daemon. Locked while they are sent.
-    left_over: tokio::sync::Mutex<Vec<v1::CommitReq>>,
+    left_over: tokio::sync::Mutex<Vec<(Option<Slot>, Record)>>,
 }
 
 impl CommitSender {
@@ -88,7 +91,10 @@ impl CommitSender {
         let after = create.as_ref().and_then(|create| self.client.pending.order.last(create.dir));
         // No other client knows the file, so the cached attributes stay valid.
         let touched = if sent.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
-        let order = Order { sent, after: Vec::from_iter(after) };
+        let creates = &self.client.pending.creates;
+        let place =
+            create.as_ref().map(|file| creates.enqueue(file, sent.clone().unwrap_or_default()));
+        let order = Order { sent, after: Vec::from_iter(after), place };
         let now = self.client.clock.now();
         let (stamp, late) =
             (self.client.metadata.stamp(), self.client.pending.unflushed.answered());
@@ -237,27 +243,60 @@ impl CommitSender {
             .map(drop)
     }
 
-    /// Sets the deferred creates that an earlier daemon left. Called once, at startup.
-    pub(crate) fn set_recovered_creates(&self, creates: Vec<v1::CommitReq>) {
-        *self.left_over.try_lock().expect("not shared yet") = creates;
+    /// Opens the journal and finds the deferred creates that an earlier daemon left. Called once, at
+    /// startup.
+    pub(crate) fn open_journal(&self, cache: &Cache) -> Result<()> {
+        let journal = &self.client.pending.queue.journal;
+        let mut left = self.left_over.try_lock().expect("not shared yet");
+        for (slot, record) in journal.open(cache)? {
+            match record.number {
+                0 => left.push((Some(slot), record)),
+                // It was not replayed, and its session has been replaced.
+                _ => journal.clear(Some(slot)),
+            }
+        }
+        for record in read_deferred(&cache.deferred_file())?.into_iter().map(Record::of_create) {
+            let mut slot = None;
+            journal.write(&mut slot, record.clone());
+            left.push((slot, record));
+        }
+        // If it stays, the server refuses its inode numbers next time.
+        let _ = std::fs::remove_file(cache.deferred_file());
+        Ok(())
     }
 
-    /// Sends the deferred creates left by an earlier daemon. The server refuses those whose inode
-    /// numbers were already used.
+    /// Sends the deferred creates left by an earlier daemon. The data of a refused one goes to the
+    /// recovery area.
     pub(crate) async fn send_recovered_creates(&self) {
         let mut left = self.left_over.lock().await;
-        while let Some(request) = left.last().cloned() {
-            // Root squashing is known only once there is a lease. The call reports an error again.
-            let _ = self.client.session.gate().await;
-            let mut request = v1::CommitReq { release: true, ..request };
-            request.create.iter_mut().for_each(|file| file.left_over = true);
-            let ino = request.ino;
-            match self.client.call(&self.create_credentials(&request), request).await {
-                Ok(_) => tracing::info!(ino, "sent a deferred create of the previous daemon"),
-                Err(error) => tracing::debug!(ino, %error, "create already sent or refused"),
+        while let Some((_, record)) = left.last() {
+            if let Some(request) = record.create() {
+                let refusal = match record.refusal.is_empty() {
+                    true => match self.send_recovered_create(request.clone()).await {
+                        Err(error) if error.code == Code::NotConnected => return,
+                        sent => sent.err().map(|error| error.to_string()),
+                    },
+                    false => Some(record.refusal.clone()),
+                };
+                tracing::info!(
+                    ino = request.ino,
+                    refusal,
+                    "a deferred create of the previous daemon"
+                );
+                if let Some((refusal, file)) = refusal.zip(self.files.find(Ino(request.ino))) {
+                    file.lock().loss_reason = refusal_reason(refusal).into();
+                }
             }
-            left.pop();
+            self.client.pending.queue.journal.clear(left.pop().and_then(|(slot, _)| slot));
         }
+    }
+
+    async fn send_recovered_create(&self, request: v1::CommitReq) -> Result<()> {
+        // Root squashing is known only once there is a lease.
+        self.client.session.gate().await?;
+        let mut request = v1::CommitReq { release: true, ..request };
+        request.create.iter_mut().for_each(|file| file.left_over = true);
+        self.client.call(&self.create_credentials(&request), request).await.map(drop)
     }
 
     /// Handles a refused create. If the refusal is final, the file is removed locally and its data
@@ -279,8 +318,7 @@ impl CommitSender {
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
         self.client.pending.refusals.add(&[*dir], &error);
         if let Some(file) = file {
-            let reason = format!("the server refused to create the file: {error}");
-            file.lock().loss_reason = reason.into();
+            file.lock().loss_reason = refusal_reason(&error).into();
             self.recover_if_empty(create, file);
         }
         self.abandon_create(create, file);
@@ -309,9 +347,13 @@ impl CommitSender {
         self.client.metadata.undo_create(*dir, name, reserved.ino);
         self.client.invalidate_kernel(&Key::touched_by(*dir, name));
         self.client.pending.creates.remove(reserved.ino);
-        self.client.pending.creates.rewrite_journal();
         if let Some(file) = file {
             self.dispatcher.step(file, Event::Revoked(reserved.fence));
         }
     }
+}
+
+/// The reason that the recovery area records for a refused create.
+fn refusal_reason(refusal: impl std::fmt::Display) -> String {
+    format!("the server refused to create the file: {refusal}")
 }

@@ -32,8 +32,10 @@ impl Opener {
         let _creating = creates.creation_guard();
         let reserved = self.sender.take_inode(now)?;
         let at = self.client.session.server_time();
-        let file =
-            Arc::new(PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now));
+        let mut file =
+            PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now);
+        file.is_exclusive = flags.exclusive;
+        let file = Arc::new(file);
         let child = |dir: &Parent| dir.new_child(creds, reserved.ino, Kind::File, mode, at);
         let attr =
             creates.register(file, || self.client.metadata.create_early(dir, name, child))?;

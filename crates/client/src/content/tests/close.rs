@@ -9,7 +9,7 @@ use crate::clock::ManualClock;
 use crate::config::RetryPolicy;
 use crate::metadata::RequestStamp;
 use crate::transport::Sent;
-use dfs_core::{Code, Ino, Result};
+use dfs_core::{Code, Ino, Result, change_queue};
 use dfs_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -309,7 +309,9 @@ fn regression_rename_is_not_ordered_after_an_unsent_close() {
         let rig = sending().await;
         let (ino, _) = written(&rig, "a", b"content").await;
         let _closing = rig.client.pending.order.begin(ino, Sent::default());
-        let about = ChangeScope { dirs: vec![DIR], of: ino, follows: ino, follows_within: false };
+        let change = change_queue::Change::new(change_queue::ChangeKind::Update, 0, Some(ino));
+        let about =
+            ChangeScope { dirs: vec![DIR], of: ino, follows: ino, follows_within: false, change };
         let known_here = |_| -> Option<(v1::RenameReq, Change)> { panic!("it has to wait") };
         assert!(!rig.client.acknowledge_early(&root(), about, known_here).await.unwrap());
     });

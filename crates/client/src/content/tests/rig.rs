@@ -200,7 +200,7 @@ impl Rig {
         let events = Arc::downgrade(&client);
         client.session.run(events as Weak<dyn Events>).unwrap();
         client.session.gate().await.unwrap();
-        client.pending.creates.open_journal(&dir.path().join("deferred")).unwrap();
+        content.sender.open_journal(&content.cache).unwrap();
         content.rescuer.recover().unwrap();
         Rig { fake, content, client, _dir: dir }
     }

@@ -83,7 +83,7 @@ impl Metadata {
         self.cache().mark_shared(ino);
     }
 
-    /// Whether the removal of a name is in flight. No file can be created there until it ends.
+    /// Whether the removal of a name is in flight. Only a regular file can take the name meanwhile.
     pub fn is_being_removed(&self, dir: Ino, name: &Name) -> bool {
         self.cache().unconfirmed.is_removed(dir, name)
     }

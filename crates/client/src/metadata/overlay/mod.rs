@@ -166,13 +166,13 @@ impl Cache {
         name: &Name,
         child: impl FnOnce(&Parent) -> Option<NewInode>,
     ) -> Option<Attr> {
-        if !self.is_ours(dir)
-            || self.name(dir, name) != Some(Target::Absent)
-            || self.unconfirmed.is_removed(dir, name)
-        {
+        if !self.is_ours(dir) || self.name(dir, name) != Some(Target::Absent) {
             return None;
         }
         let NewInode { attr, xattrs } = child(&self.parent(dir)?)?;
+        if attr.kind != Kind::File && self.unconfirmed.is_removed(dir, name) {
+            return None;
+        }
         let parent = self.nodes.get_mut(&dir)?.attr.as_mut()?;
         new_inode::named_at(parent, attr.btime);
         parent.size += 1;

@@ -1,12 +1,13 @@
 //! Tests of the table of deferred creates.
 
 use super::*;
+use crate::pending::journal::tests::{cache, left};
 
 fn reserved(n: u64) -> ReservedInode {
     ReservedInode { ino: Ino(n), fence: Fence(n) }
 }
 
-pub(in crate::pending) fn file(n: u64, dir: u64) -> Arc<PendingCreate> {
+fn file(n: u64, dir: u64) -> Arc<PendingCreate> {
     let (name, creds) = (Name::new(b"x").unwrap(), Credentials::root());
     let (at, created) = (Timestamp::default(), BootTime::default());
     Arc::new(PendingCreate::new(reserved(n), Ino(dir), name, creds, 0o644.into(), at, created))
@@ -84,67 +85,27 @@ fn regression_create_is_sent_only_if_it_succeeds_locally() {
     }
 }
 
-#[test]
-fn deferred_creates_are_journaled_for_the_next_daemon() {
-    let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
-    let path = temp.path().join("deferred");
-    assert!(all.open_journal(&path).unwrap().is_empty());
-    let left = || {
-        let left = Creates::default().open_journal(&path).unwrap();
-        left.into_iter().map(|request| request.ino).collect::<Vec<_>>()
-    };
-    for n in 1..4 {
-        all.add(file(n, 10));
-    }
-    all.remove(Ino(1));
-    assert!(left().is_empty(), "none was journaled");
-    [2, 3].iter().for_each(|n| all.record(&file(*n, 10)));
-    assert_eq!(left(), [2, 3]);
-    all.remove(Ino(2));
-    all.rewrite_journal();
-    assert_eq!(left(), [3]);
-    all.remove(Ino(3));
-    all.rewrite_journal();
-    assert!(left().is_empty());
-}
-
-#[test]
-fn full_journal_of_creates_is_compacted() {
-    let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
-    let path = temp.path().join("deferred");
-    all.open_journal(&path).unwrap();
-    all.add(file(1, 10));
-    all.record(&file(1, 10));
-    let mut longest = 0;
-    for n in 2..30_000 {
-        all.add(file(n, 10));
-        all.try_record(&file(n, 10)).unwrap();
-        longest = longest.max(std::fs::metadata(&path).unwrap().len());
-        if n > 2 {
-            all.remove(Ino(n - 1));
-        }
-    }
-    let left: Vec<u64> =
-        Creates::default().open_journal(&path).unwrap().iter().map(|left| left.ino).collect();
-    assert!(left.contains(&1) && left.contains(&29_999) && left.len() < 29_998);
-    assert!(longest <= 1 << 20, "{longest} bytes");
-}
-
 #[tokio::test]
-async fn confirmed_create_leaves_the_journal_before_a_removal() {
-    let (all, temp) = (Creates::default(), tempfile::tempdir().unwrap());
-    let path = temp.path().join("deferred");
-    all.open_journal(&path).unwrap();
-    let left = || Creates::default().open_journal(&path).unwrap().len();
-    for n in [1, 2] {
-        all.add(file(n, 10));
-        all.record(&file(n, 10));
+async fn deferred_creates_are_journaled_for_the_next_daemon_until_they_are_confirmed() {
+    let (all, (cache, _dir)) = (Creates::default(), cache());
+    all.queue.journal.open(&cache).unwrap();
+    let left = || {
+        let creates = left(&cache).into_iter().map(|record| record.create().unwrap().clone());
+        creates.map(|create| (create.ino, create.set.unwrap().mode)).collect::<Vec<_>>()
+    };
+    for (n, outcome) in [(1, Some(())), (2, None), (3, Some(()))] {
+        all.register(file(n, 10), || outcome);
     }
-    let guard = all.begin(Ino(1)).await.unwrap();
-    all.prune_journal();
-    assert_eq!(left(), 2);
-    all.end(guard);
-    assert_eq!(left(), 2, "confirming does not write");
-    all.prune_journal();
-    assert_eq!(left(), 1);
+    assert!(all.change(Ino(3), &SetAttr { mode: Some(0o600), ..SetAttr::default() }));
+    assert_eq!(left(), [(1, None), (3, Some(0o600))]);
+    all.end(all.begin(Ino(1)).await.unwrap());
+    assert_eq!(left(), [(3, Some(0o600))]);
+}
+
+#[test]
+fn create_is_not_deferred_while_the_journal_is_full() {
+    let (all, (cache, _dir)) = (Creates::default(), cache());
+    all.queue.journal.open(&cache).unwrap();
+    let deferred = (1..2000).filter_map(|n| all.register(file(n, 10), || Some(()))).count();
+    assert_eq!((deferred, left(&cache).len(), all.all().len()), (1024, 1024, 1024));
 }

@@ -42,7 +42,6 @@ impl Machines {
                 self.queue_grant(now, grant::Event::Gone { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Gone { session: sid }, queue);
                 self.uploads.forget(sid);
-                self.reserved.forget(sid);
             }
             session::Effect::JournalReturned { sid, floor } => {
                 self.record_row(sid, |row| (row.floor, row.absent) = (floor, false));

@@ -1,0 +1,338 @@
+//! The operation journal: the unconfirmed changes of a mount, for the daemon that follows a crash
+//! (`docs/internals/design/delegated-directories.md`).
+//!
+//! ```text
+//! slot  length:u32 crc32c(record):u32 record
+//! ```
+//!
+//! The file is sparse, with a slot every 128 KiB. Numbers are little-endian, a record is an encoded
+//! [`Record`], and a length of 0 marks a free slot. Each change has its own slot, so the file needs
+//! no compaction, and a torn write affects only a change that no program has seen succeed. Nothing
+//! is flushed: records survive the daemon, but not a power loss.
+
+use crate::cache::Cache;
+use dfs_core::change_queue::{Change, ChangeKind};
+use dfs_core::name::Name;
+use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::v1::{CommitReq, OneCall, one_call};
+use prost::Message;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const HEAD: usize = 8;
+/// Enough for a commit with the data of a small file.
+const SLOT_BYTES: usize = 128 * 1024;
+const SLOTS_MAX: usize = 1024;
+/// The kinds of changes by their number in a record.
+const KINDS: [ChangeKind; 3] =
+    [ChangeKind::Update, ChangeKind::ExclusiveCreate, ChangeKind::Removal];
+
+/// A request that may have been sent, or a deferred create.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Record {
+    /// The request. One that may have been sent has its session and operation ID.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) call: Option<OneCall>,
+    /// Its number in the queue; 0 for a deferred create.
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    /// The verifier of the daemon that wrote it.
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) verifier: Vec<u8>,
+    /// The boot ID and the inode number of the journal file at that time.
+    #[prost(bytes = "vec", tag = "4")]
+    origin: Vec<u8>,
+    /// Why a replay of this deferred create has failed, if it has.
+    #[prost(string, tag = "5")]
+    pub(crate) refusal: String,
+    /// The fields of its [`Change`], with 0 for an unknown inode.
+    #[prost(uint32, tag = "6")]
+    kind: u32,
+    #[prost(uint32, tag = "7")]
+    uid: u32,
+    #[prost(uint64, tag = "8")]
+    inode: u64,
+    #[prost(uint64, tag = "9")]
+    dir: u64,
+    #[prost(bytes = "vec", repeated, tag = "10")]
+    names: Vec<Vec<u8>>,
+}
+
+impl Record {
+    /// The record of a request that is about to be sent.
+    pub(crate) fn of_request(number: u64, change: &Change, request: one_call::Request) -> Record {
+        Record {
+            call: Some(OneCall { request: Some(request), ..OneCall::default() }),
+            number,
+            kind: KINDS.iter().take_while(|kind| **kind != change.kind).count() as u32,
+            uid: change.uid,
+            inode: change.inode.map_or(0, |ino| ino.0),
+            dir: change.dir.map_or(0, |ino| ino.0),
+            names: change.names.iter().map(|name| name.as_bytes().to_vec()).collect(),
+            ..Record::default()
+        }
+    }
+
+    /// The record of a deferred create.
+    pub(crate) fn of_create(request: CommitReq) -> Record {
+        let call =
+            OneCall { request: Some(one_call::Request::Commit(request)), ..OneCall::default() };
+        Record { call: Some(call), ..Record::default() }
+    }
+
+    pub(crate) fn request(&self) -> Option<&one_call::Request> {
+        self.call.as_ref()?.request.as_ref()
+    }
+
+    /// The request, if it creates a file.
+    pub(crate) fn create(&self) -> Option<&CommitReq> {
+        match self.request()? {
+            one_call::Request::Commit(commit) if commit.create.is_some() => Some(commit),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn change(&self) -> Change {
+        let inode = |number| (number != 0).then_some(Ino(number));
+        Change {
+            kind: KINDS.get(self.kind as usize).copied().unwrap_or(ChangeKind::Removal),
+            uid: self.uid,
+            inode: inode(self.inode),
+            dir: inode(self.dir),
+            names: self.names.iter().filter_map(|name| Name::new(name).ok()).collect(),
+        }
+    }
+}
+
+/// The position of a record. Dropping it leaves the record to the next daemon.
+#[derive(Debug)]
+pub(crate) struct Slot(usize);
+
+/// The journal of one client. It stores nothing until it is opened.
+#[derive(Debug, Default)]
+pub(crate) struct Journal(Mutex<Option<OpenJournal>>);
+
+#[derive(Debug)]
+struct OpenJournal {
+    file: File,
+    path: PathBuf,
+    verifier: [u8; 16],
+    boot: [u8; 16],
+    origin: Vec<u8>,
+    /// The record in each slot, to restore the file if the cache directory is removed.
+    slots: Vec<Option<Record>>,
+}
+
+impl Journal {
+    /// Opens or creates the journal of a cache. Returns the records of earlier daemons, in order.
+    ///
+    /// Requests from another boot or a copied file are dropped. They may have been confirmed since,
+    /// and the server no longer recognizes those as repetitions.
+    pub(crate) fn open(&self, cache: &Cache) -> Result<Vec<(Slot, Record)>> {
+        let path = cache.operations_file();
+        let failed = |e| FsError::new(Code::Io, format!("cannot open {}: {e}", path.display()));
+        let mut open =
+            OpenJournal::new(path.clone(), cache.verifier(), cache.boot()).map_err(failed)?;
+        let mut found = open.load().map_err(failed)?;
+        found.sort_by_key(|(_, record)| record.number);
+        *self.lock() = Some(open);
+        Ok(found)
+    }
+
+    /// Writes the journal again after the cache directory was recreated.
+    pub(crate) fn restore(&self) -> io::Result<()> {
+        let Some(open) = &mut *self.lock() else { return Ok(()) };
+        let mut new = OpenJournal::new(open.path.clone(), open.verifier, open.boot)?;
+        new.slots = std::mem::take(&mut open.slots);
+        *open = new;
+        let records = open.slots.iter().cloned().enumerate();
+        let records: Vec<_> = records.filter_map(|(at, record)| Some((at, record?))).collect();
+        records.into_iter().try_for_each(|(at, record)| open.write(at, record))
+    }
+
+    /// Writes a record to `slot`, or to a free slot if that is `None`. Returns whether it did.
+    pub(crate) fn write(&self, slot: &mut Option<Slot>, record: Record) -> bool {
+        let Some(open) = &mut *self.lock() else { return true };
+        let free = || open.slots.iter().position(Option::is_none).unwrap_or(open.slots.len());
+        let at = slot.as_ref().map_or_else(free, |slot| slot.0);
+        let written = open.write(at, record);
+        match &written {
+            Ok(()) => *slot = Some(Slot(at)),
+            Err(error) => tracing::debug!(%error, "cannot journal a change"),
+        }
+        written.is_ok()
+    }
+
+    /// Frees a slot.
+    pub(crate) fn clear(&self, slot: Option<Slot>) {
+        let (Some(Slot(at)), Some(open)) = (slot, &mut *self.lock()) else { return };
+        open.slots[at] = None;
+        // Losing the other records needs a crash to matter, but a stale one could be repeated.
+        let cleared =
+            open.file.write_all_at(&[0; HEAD], offset(at)).or_else(|_| open.file.set_len(0));
+        if let Err(error) = cleared {
+            tracing::warn!(%error, "cannot remove a confirmed change from the operation journal");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<OpenJournal>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl OpenJournal {
+    fn new(path: PathBuf, verifier: [u8; 16], boot: [u8; 16]) -> io::Result<OpenJournal> {
+        let mut options = OpenOptions::new();
+        let file =
+            options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        let origin = boot.into_iter().chain(file.metadata()?.ino().to_le_bytes()).collect();
+        Ok(OpenJournal { file, path, verifier, boot, origin, slots: Vec::new() })
+    }
+
+    fn load(&mut self) -> io::Result<Vec<(Slot, Record)>> {
+        let count = self.file.metadata()?.len().div_ceil(SLOT_BYTES as u64).min(SLOTS_MAX as u64);
+        for at in 0..count as usize {
+            let mut record = self.read(at)?;
+            if record.take_if(|record| record.number != 0 && record.origin != self.origin).is_some()
+            {
+                tracing::warn!(
+                    "dropping an unconfirmed change: the machine restarted or the cache was copied"
+                );
+                self.file.write_all_at(&[0; HEAD], offset(at))?;
+            }
+            self.slots.push(record);
+        }
+        if count > 0 && self.slots.iter().all(Option::is_none) {
+            self.file.set_len(0)?;
+        }
+        let slots = self.slots.iter().cloned().enumerate();
+        Ok(slots.filter_map(|(at, record)| Some((Slot(at), record?))).collect())
+    }
+
+    /// The record in a slot; `None` if the slot is free or torn.
+    fn read(&self, at: usize) -> io::Result<Option<Record>> {
+        let read = |len: usize, skip: usize| {
+            let mut bytes = vec![0; len];
+            match self.file.read_exact_at(&mut bytes, offset(at) + skip as u64) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+                read => read.map(|()| Some(bytes)),
+            }
+        };
+        let Some(head) = read(HEAD, 0)? else { return Ok(None) };
+        let [len, sum] = [0, 4].map(|at| u32::from_le_bytes([0, 1, 2, 3].map(|n| head[at + n])));
+        if len == 0 {
+            return Ok(None);
+        }
+        let bytes = read((len as usize).min(SLOT_BYTES - HEAD), HEAD)?;
+        let intact =
+            bytes.filter(|bytes| bytes.len() == len as usize && crc32c::crc32c(bytes) == sum);
+        let record = intact.and_then(|bytes| Record::decode(&bytes[..]).ok());
+        if record.is_none() {
+            tracing::warn!(slot = at, "ignoring a torn or corrupt record of the operation journal");
+        }
+        Ok(record)
+    }
+
+    fn write(&mut self, at: usize, record: Record) -> io::Result<()> {
+        let record =
+            Record { verifier: self.verifier.to_vec(), origin: self.origin.clone(), ..record };
+        let len = record.encoded_len();
+        if at >= SLOTS_MAX || HEAD + len > SLOT_BYTES {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let mut bytes = Vec::with_capacity(HEAD + len);
+        bytes.extend((len as u64).to_le_bytes());
+        record.encode(&mut bytes).expect("a vector grows");
+        let sum = crc32c::crc32c(&bytes[HEAD..]);
+        bytes[4..HEAD].copy_from_slice(&sum.to_le_bytes());
+        self.file.write_all_at(&bytes, offset(at))?;
+        self.slots.resize(self.slots.len().max(at + 1), None);
+        self.slots[at] = Some(record);
+        Ok(())
+    }
+}
+
+fn offset(slot: usize) -> u64 {
+    (slot * SLOT_BYTES) as u64
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use dfs_proto::v1::UnlinkReq;
+    use tempfile::TempDir;
+
+    pub(in crate::pending) fn cache() -> (Cache, TempDir) {
+        let dir = tempfile::tempdir().unwrap();
+        (Cache::open(dir.path(), 1 << 30).unwrap(), dir)
+    }
+
+    /// The records that the next daemon would find.
+    pub(in crate::pending) fn left(cache: &Cache) -> Vec<Record> {
+        Journal::default().open(cache).unwrap().into_iter().map(|(_, record)| record).collect()
+    }
+
+    fn numbers(cache: &Cache) -> Vec<u64> {
+        left(cache).iter().map(|record| record.number).collect()
+    }
+
+    fn removal() -> Change {
+        Change::new(ChangeKind::Removal, 7, Some(Ino(9))).with_names(Ino(1), Name::new(b"f"))
+    }
+
+    fn add(journal: &Journal, number: u64) -> Option<Slot> {
+        let (request, mut slot) = (one_call::Request::Unlink(UnlinkReq::default()), None);
+        journal.write(&mut slot, Record::of_request(number, &removal(), request));
+        slot
+    }
+
+    fn opened(cache: &Cache) -> Journal {
+        let journal = Journal::default();
+        assert!(journal.open(cache).unwrap().is_empty());
+        journal
+    }
+
+    #[test]
+    fn operation_journal_returns_unconfirmed_records_in_order_and_is_bounded() {
+        let (cache, _dir) = cache();
+        let journal = opened(&cache);
+        let [first, _] = [1, 2].map(|number| add(&journal, number));
+        journal.clear(first);
+        assert_eq!(add(&journal, 3).unwrap().0, 0, "a free slot is used again");
+        assert_eq!(numbers(&cache), [2, 3]);
+        assert_eq!(left(&cache)[0].change(), removal());
+        assert_eq!((4..2000).filter_map(|number| add(&journal, number)).count(), SLOTS_MAX - 2);
+    }
+
+    #[test]
+    fn operation_journal_ignores_a_record_that_is_torn_or_corrupt_at_any_byte() {
+        let (cache, _dir) = cache();
+        let journal = opened(&cache);
+        assert!([1, 2].into_iter().all(|number| add(&journal, number).is_some()));
+        let bytes = std::fs::read(cache.operations_file()).unwrap();
+        for at in SLOT_BYTES..bytes.len() {
+            let mut wrong = bytes.clone();
+            wrong[at] ^= 1;
+            for content in [&bytes[..at], &wrong] {
+                std::fs::write(cache.operations_file(), content).unwrap();
+                assert_eq!(numbers(&cache), [1], "at {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn copied_operation_journal_keeps_only_deferred_creates() {
+        let ((original, _dir), (copy, _other)) = (cache(), cache());
+        let journal = opened(&original);
+        add(&journal, 1);
+        assert!(journal.write(&mut None, Record::of_create(CommitReq::default())));
+        std::fs::copy(original.operations_file(), copy.operations_file()).unwrap();
+        assert_eq!((numbers(&original), numbers(&copy)), (vec![0, 1], vec![0]));
+        std::fs::remove_file(original.operations_file()).unwrap();
+        journal.restore().unwrap();
+        assert_eq!(numbers(&original), [0, 1], "restored from memory");
+    }
+}
