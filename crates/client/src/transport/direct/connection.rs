@@ -21,11 +21,14 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Scales the time budgets of the fast path. Unit tests assert that a call takes that path, which
-/// must not depend on the load of the machine.
-const BUDGET_SCALE: u64 = if cfg!(test) { 250 } else { 1 };
+/// A time budget of the fast path. Unit tests assert that a call takes that path, which must not
+/// depend on the load of the machine.
+const fn budget(millis: u64) -> Duration {
+    Duration::from_millis(if cfg!(test) { 5000 } else { millis })
+}
+
 /// A call that is not written within this time waits for its reply.
-const WRITE: Duration = Duration::from_millis(20 * BUDGET_SCALE);
+const WRITE: Duration = budget(20);
 /// Time for which replies are left to the next sender before the background thread reads them.
 const PAUSE: Duration = Duration::from_millis(1);
 /// Idle intervals after which the background thread sleeps until it is woken.
@@ -33,7 +36,7 @@ const IDLE_PAUSES: u32 = 20;
 /// Message and frame headers: the minimum overhead of a call on the connection.
 const HEADS: u64 = 5 + 9;
 /// Maximum time that a sender spins for the connection.
-const ENTER: Duration = Duration::from_millis(BUDGET_SCALE);
+const ENTER: Duration = budget(1);
 
 /// A direct connection. Its background thread ends when it is dropped.
 #[derive(Debug)]
