@@ -36,6 +36,11 @@ pub fn group() -> u32 {
     nix::unistd::getegid().as_raw()
 }
 
+/// The primary group of a user, if this machine knows the user.
+pub(crate) fn primary_group(uid: u32) -> Option<u32> {
+    Some(User::from_uid(Uid::from_raw(uid)).ok()??.gid.as_raw())
+}
+
 /// Whether this process runs as root, and so can change the owner of files.
 pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()

@@ -7,7 +7,6 @@ use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use crate::transfer::PIECES_AHEAD;
 use dfs_core::Code;
-use nix::unistd::{Uid, User};
 use tokio::sync::mpsc;
 
 /// Permissions of a file that has to be recreated.
@@ -97,9 +96,8 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     })?;
     let uid = found.entry.meta.uid;
     if there.is_none() && stored.attr.uid == 0 && uid != 0 {
-        let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
         // Any group but root's was inherited from the directory.
-        let own_group = user.filter(|_| stored.attr.gid == 0).map(|user| user.gid.as_raw());
+        let own_group = crate::local::primary_group(uid).filter(|_| stored.attr.gid == 0);
         let gid = own_group.unwrap_or(stored.attr.gid);
         let changed = client.change_owner(&stored.attr, (uid, gid)).await;
         changed.map_err(|error| Failure::of_server(&target, &error))?;
