@@ -266,8 +266,7 @@ fn calls_over_one_stream_are_answered_independently_by_id() {
         let mut control = b.attach().await;
         assert!(b.lookup("d").await.mark.unwrap().promised_dir);
         let (calls, mut answers) = call_stream(a.calls()).await;
-        let ask =
-            |id, request| calls.send(OneCall { id, after: 0, depends_from: 0, request }).unwrap();
+        let ask = |id, request| calls.send(OneCall { id, request, ..OneCall::default() }).unwrap();
         // This call waits for the other client, and does not delay later calls.
         let mkdir = a.ask(MkdirReq { dir: 1, name: "d".into(), mode: 0o755, ..Default::default() });
         ask(7, Some(one_call::Request::Mkdir(mkdir)));
@@ -422,11 +421,9 @@ fn calls_sent_before_a_client_died_are_executed() {
                 let (calls, _answers) = call_stream(client).await;
                 ready.send(()).unwrap();
                 told.recv().unwrap();
-                for (id, request) in requests.into_iter().enumerate() {
+                for (id, request) in (0..).zip(requests) {
                     let request = Some(one_call::Request::Mkdir(request));
-                    calls
-                        .send(OneCall { id: id as u64, after: 0, depends_from: 0, request })
-                        .unwrap();
+                    calls.send(OneCall { id, request, ..OneCall::default() }).unwrap();
                 }
                 // The connection task writes when no other task is ready.
                 for _ in 0..100 {
