@@ -144,12 +144,12 @@ fn regression_appending_and_executing_need_no_read_permission() {
     world::run(LIMIT, |w| {
         crate::permissions::open_to_all(&[w.dir()]);
         let server = w.server();
-        let _mounts = (strict(w, &server, "a"), w.mount(&server, "b"), w.mount(&server, "c"));
+        let _mounts = (strict(w, &server, "a"), w.mount(&server, "b"));
         let script = "
-            echo first > c/log; chmod 622 c/log; cp /bin/true c/true; chmod 711 c/true
+            echo first > a/log; chmod 622 a/log; cp /bin/true a/true; chmod 711 a/true
             for mount in a b; do as 65534 sh -ec \"echo $mount >> $mount/log; $mount/true\"; done
             refused 'Permission denied' as 65534 cat a/log
-            cat c/log";
+            cat b/log";
         assert_eq!(crate::history::sh(w, &server, script).trim(), "first\na\nb");
     });
 }
