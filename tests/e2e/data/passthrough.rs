@@ -99,7 +99,7 @@ fn regression_writable_mount_uses_passthrough_only_for_snapshots() {
         let a = w.mount(&server, "a");
         let on = w.mount_builder(&server, "on").option("passthrough=on").start();
         std::fs::write(a.at("f"), tree::version_bytes(1, LENGTH)).unwrap();
-        sh(w, &server, "dfs snapshot create first");
+        sh(w, &server, "dfs snapshot create / first");
         for mount in [&a, &on] {
             assert_needs_the_daemon(mount, "f");
             let old = reader(mount, ".snapshots/first/f");
@@ -137,7 +137,7 @@ fn regression_passthrough_reader_on_a_full_disk_is_reported_and_stat_is_true() {
         let file = reader(&b, "f");
         write_at(&a.at("f"), LENGTH as u64, &vec![b'n'; 40 << 20]);
         assert_eq!(b.at("f").metadata().unwrap().len(), (LENGTH + (40 << 20)) as u64);
-        sh(w, &server, "refused 'see an older version' dfs health b");
+        sh(w, &server, "refused 'see an older version' dfs health mnt-b");
         assert_eq!(std::fs::read(b.at("f")).unwrap().len(), LENGTH + (40 << 20), "a new reader");
         drop(file);
     });
