@@ -7,8 +7,8 @@
 //!
 //! The file is sparse, with a slot every 128 KiB. Numbers are little-endian, a record is an encoded
 //! [`Record`], and a length of 0 marks a free slot. Each change has its own slot, so the file needs
-//! no compaction, and a torn write affects only a change that no program has seen succeed. Nothing
-//! is flushed: records survive the daemon, but not a power loss.
+//! no compaction. A kill can tear a write between pages, so a longer record gets its length last.
+//! Nothing is flushed: records survive the daemon, but not a power loss.
 
 use crate::cache::Cache;
 use dfs_core::change_queue::{Change, ChangeKind};
@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const HEAD: usize = 8;
+const PAGE_BYTES: usize = 4096;
 /// Enough for a commit with the data of a small file.
 const SLOT_BYTES: usize = 128 * 1024;
 const SLOTS_MAX: usize = 1024;
@@ -126,11 +127,18 @@ struct OpenJournal {
     slots: Vec<Option<Record>>,
 }
 
+enum SlotContent {
+    Free,
+    Corrupt,
+    Intact(Box<Record>),
+}
+
 impl Journal {
     /// Opens or creates the journal of a cache. Returns the records of earlier daemons, in order.
     ///
     /// Requests from another boot or a copied file are dropped. They may have been confirmed since,
-    /// and the server no longer recognizes those as repetitions.
+    /// and the server no longer recognizes those as repetitions. All requests are dropped if a record
+    /// is corrupt, because any of them may rely on it.
     pub(crate) fn open(&self, cache: &Cache) -> Result<Vec<(Slot, Record)>> {
         let path = cache.operations_file();
         let failed = |e| FsError::new(Code::Io, format!("cannot open {}: {e}", path.display()));
@@ -194,17 +202,29 @@ impl OpenJournal {
 
     fn load(&mut self) -> io::Result<Vec<(Slot, Record)>> {
         let count = self.file.metadata()?.len().div_ceil(SLOT_BYTES as u64).min(SLOTS_MAX as u64);
-        for at in 0..count as usize {
-            let mut record = self.read(at)?;
-            if record.take_if(|record| record.number != 0 && record.origin != self.origin).is_some()
-            {
-                tracing::warn!(
-                    "dropping an unconfirmed change: the machine restarted or the cache was copied"
-                );
-                self.file.write_all_at(&[0; HEAD], offset(at))?;
-            }
-            self.slots.push(record);
+        let found = (0..count as usize).map(|at| self.read(at)).collect::<io::Result<Vec<_>>>()?;
+        let is_corrupt = found.iter().any(|content| matches!(content, SlotContent::Corrupt));
+        if is_corrupt {
+            tracing::warn!("the operation journal is corrupt; dropping its unconfirmed changes");
         }
+        let mut corrupt = Vec::new();
+        for (at, content) in found.into_iter().enumerate() {
+            self.slots.push(None);
+            match content {
+                SlotContent::Free => {}
+                SlotContent::Corrupt => corrupt.push(at),
+                SlotContent::Intact(record) if self.is_usable(&record, is_corrupt) => {
+                    self.slots[at] = Some(*record);
+                }
+                SlotContent::Intact(record) => {
+                    let change = record.change();
+                    tracing::warn!(?change, "dropping a change that cannot be repeated safely");
+                    self.file.write_all_at(&[0; HEAD], offset(at))?;
+                }
+            }
+        }
+        // Last, so that another crash cannot hide the corruption from the remaining requests.
+        corrupt.into_iter().try_for_each(|at| self.file.write_all_at(&[0; HEAD], offset(at)))?;
         if count > 0 && self.slots.iter().all(Option::is_none) {
             self.file.set_len(0)?;
         }
@@ -212,8 +232,11 @@ impl OpenJournal {
         Ok(slots.filter_map(|(at, record)| Some((Slot(at), record?))).collect())
     }
 
-    /// The record in a slot; `None` if the slot is free or torn.
-    fn read(&self, at: usize) -> io::Result<Option<Record>> {
+    fn is_usable(&self, record: &Record, is_journal_corrupt: bool) -> bool {
+        record.number == 0 || record.origin == self.origin && !is_journal_corrupt
+    }
+
+    fn read(&self, at: usize) -> io::Result<SlotContent> {
         let read = |len: usize, skip: usize| {
             let mut bytes = vec![0; len];
             match self.file.read_exact_at(&mut bytes, offset(at) + skip as u64) {
@@ -221,19 +244,16 @@ impl OpenJournal {
                 read => read.map(|()| Some(bytes)),
             }
         };
-        let Some(head) = read(HEAD, 0)? else { return Ok(None) };
+        let Some(head) = read(HEAD, 0)? else { return Ok(SlotContent::Free) };
         let [len, sum] = [0, 4].map(|at| u32::from_le_bytes([0, 1, 2, 3].map(|n| head[at + n])));
-        if len == 0 {
-            return Ok(None);
+        if (len, sum) == (0, 0) {
+            return Ok(SlotContent::Free);
         }
         let bytes = read((len as usize).min(SLOT_BYTES - HEAD), HEAD)?;
         let intact =
             bytes.filter(|bytes| bytes.len() == len as usize && crc32c::crc32c(bytes) == sum);
         let record = intact.and_then(|bytes| Record::decode(&bytes[..]).ok());
-        if record.is_none() {
-            tracing::warn!(slot = at, "ignoring a torn or corrupt record of the operation journal");
-        }
-        Ok(record)
+        Ok(record.map_or(SlotContent::Corrupt, |record| SlotContent::Intact(Box::new(record))))
     }
 
     fn write(&mut self, at: usize, record: Record) -> io::Result<()> {
@@ -248,7 +268,9 @@ impl OpenJournal {
         record.encode(&mut bytes).expect("a vector grows");
         let sum = crc32c::crc32c(&bytes[HEAD..]);
         bytes[4..HEAD].copy_from_slice(&sum.to_le_bytes());
-        self.file.write_all_at(&bytes, offset(at))?;
+        let (first, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES));
+        self.file.write_all_at(rest, offset(at) + PAGE_BYTES as u64)?;
+        self.file.write_all_at(first, offset(at))?;
         self.slots.resize(self.slots.len().max(at + 1), None);
         self.slots[at] = Some(record);
         Ok(())
@@ -308,18 +330,17 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn operation_journal_ignores_a_record_that_is_torn_or_corrupt_at_any_byte() {
+    fn regression_corrupt_record_drops_the_requests_that_may_rely_on_it() {
         let (cache, _dir) = cache();
         let journal = opened(&cache);
         assert!([1, 2].into_iter().all(|number| add(&journal, number).is_some()));
+        assert!(journal.write(&mut None, Record::of_create(CommitReq::default())));
         let bytes = std::fs::read(cache.operations_file()).unwrap();
-        for at in SLOT_BYTES..bytes.len() {
+        for at in 0..HEAD + usize::from(bytes[0]) {
             let mut wrong = bytes.clone();
             wrong[at] ^= 1;
-            for content in [&bytes[..at], &wrong] {
-                std::fs::write(cache.operations_file(), content).unwrap();
-                assert_eq!(numbers(&cache), [1], "at {at}");
-            }
+            std::fs::write(cache.operations_file(), wrong).unwrap();
+            assert_eq!([numbers(&cache), numbers(&cache)], [[0], [0]], "at {at}");
         }
     }
 

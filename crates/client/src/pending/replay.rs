@@ -108,7 +108,8 @@ impl Sender<'_> {
         loop {
             let session = self.session.filter(|own| Some(own.sid) == session_of_change(&request));
             let Some(session) = session else {
-                return Ok(Some(FsError::new(Code::SessionExpired, "its session has ended")));
+                let text = "its session has ended, or belongs to another file system";
+                return Ok(Some(FsError::new(Code::SessionExpired, text)));
             };
             if let one_call::Request::Commit(commit) = &mut request {
                 // An old value would look like a step of the server's clock.
