@@ -199,9 +199,12 @@ impl Rpc {
     ) -> Option<Result<Q::Reply, Status>> {
         let queued = order.place.iter().flat_map(|place| place.predecessors());
         let mut after: Vec<Sent> = order.after.iter().map(|step| step.sent().clone()).collect();
-        after.extend(queued);
-        // A single predecessor is usually both a step and queued.
-        after.dedup();
+        let relied_on: Vec<Sent> = queued.filter(|sent| !after.contains(sent)).collect();
+        // An older server would execute a removal although it has refused the write before it.
+        if !relied_on.is_empty() && !self.session.dependent_calls() {
+            return None;
+        }
+        after.extend(relied_on);
         let is_ordered = match after.len() {
             0 => true,
             1 => self.session.ordered_calls(),

@@ -10,6 +10,7 @@ pub(super) struct ServerFeatures {
     made_directories: bool,
     made_symlinks: bool,
     calls_in_turn: bool,
+    dependent_calls: bool,
     batched_releases: bool,
     tokens: bool,
     delegates: bool,
@@ -24,6 +25,7 @@ impl ServerFeatures {
             made_directories: attached.made_directories,
             made_symlinks: attached.made_symlinks,
             calls_in_turn: attached.calls_in_turn,
+            dependent_calls: attached.dependent_calls,
             batched_releases: attached.batched_releases,
             tokens: attached.tokens,
             delegates: attached.delegates,
@@ -52,6 +54,11 @@ impl Session {
     /// Whether the server can order a call after all earlier ones.
     pub fn calls_in_turn(&self) -> bool {
         self.state().features.calls_in_turn
+    }
+
+    /// Whether the server skips a call whose predecessor it has refused (`OneCall.depends_from`).
+    pub(crate) fn dependent_calls(&self) -> bool {
+        self.state().features.dependent_calls
     }
 
     /// Whether the server releases several leases in one call (`ReleaseReq.more`).

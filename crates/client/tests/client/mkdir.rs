@@ -2,6 +2,7 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 use crate::fake::{Fake, Fate, ROOT, Recorder, ask, early_tree, run};
+use crate::removals::{unlinking, waits};
 use dfs_client::config::RetryPolicy;
 use dfs_client::vfs::{Entry, Found, Vfs};
 use dfs_core::access::Credentials;
@@ -87,5 +88,17 @@ fn refused_early_mkdir_is_undone_and_invalidated_in_the_kernel() {
         assert!(told.contains(&DIR) && told.contains(&made), "{told:?}");
         assert_eq!(found(&vfs, b"c").await, None);
         assert!(!vfs.client().metadata.is_delegated(made));
+    });
+}
+
+#[test]
+fn regression_removal_waits_for_earlier_changes_if_the_server_cannot_cancel_it() {
+    run(async {
+        let (fake, vfs, _kernel, _dir) = alone().await;
+        mkdir(&vfs, b"c").await.unwrap();
+        let mut removal = unlinking(&vfs, b"a").await;
+        assert!(waits(&vfs, &mut removal).await && fake.ops("unlink").is_empty());
+        fake.with(|s| s.held = false);
+        removal.await.unwrap().unwrap();
     });
 }

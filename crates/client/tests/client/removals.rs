@@ -40,7 +40,7 @@ async fn alone_with(patience: RetryPolicy) -> (Fake, Arc<Vfs>, Arc<Recorder>, Te
 }
 
 /// Starts unlink(2) on a thread that may send.
-async fn unlinking(vfs: &Arc<Vfs>, name: &'static [u8]) -> JoinHandle<Result<()>> {
+pub async fn unlinking(vfs: &Arc<Vfs>, name: &'static [u8]) -> JoinHandle<Result<()>> {
     let vfs = Arc::clone(vfs);
     ask(async move { vfs.unlink(&root(), DIR, name).await }).await
 }
@@ -54,7 +54,7 @@ fn names(fake: &Fake) -> Vec<Vec<u8>> {
 }
 
 /// Whether a call is still pending after later round trips have completed.
-async fn waits(vfs: &Vfs, call: &mut (impl Future<Output = impl Sized> + Unpin)) -> bool {
+pub async fn waits(vfs: &Vfs, call: &mut (impl Future<Output = impl Sized> + Unpin)) -> bool {
     let round_trips = async {
         for _ in 0..3 {
             let request = StatFsReq::default();

@@ -118,6 +118,7 @@ impl Sessions {
             defers_squashed: true,
             batched_releases: true,
             calls_in_turn: true,
+            dependent_calls: true,
             tokens: true,
             has_stores: self.state.objects.is_shared() && stores == StoresFor::All,
             has_guarded_stores: self.state.objects.is_shared() && stores == StoresFor::Guarded,
