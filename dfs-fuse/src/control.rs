@@ -137,6 +137,10 @@ impl ControlServer {
         let vfs = self.vfs.clone();
         Ok(match from_bytes::<MountReq>(request)?.ask.ok_or_else(unknown)? {
             Ask::Status(_) => Answer::Status(self.status()),
+            Ask::Dirsync(_) => {
+                vfs.set_dirsync();
+                Answer::Status(self.status())
+            }
             Ask::Waiting(_) => Answer::Waiting(self.waiting()),
             Ask::CacheList(_) => Answer::CacheList(vfs.cache_list()),
             Ask::CachePin(pins) => Answer::CachePin(vfs.cache_pin(&pins)?),

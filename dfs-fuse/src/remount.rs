@@ -8,9 +8,20 @@ use crate::cli::MountArgs;
 use crate::exit::{Failure, Result};
 use crate::options::{KernelFlags, Options};
 use crate::{mountinfo, registry};
+use dfs_proto::mount::{SOCKETS, listening, to_bytes};
+use dfs_proto::v1::mount_req::Ask;
+use dfs_proto::v1::{MountReq, MountStatusReq};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
+use std::time::Duration;
+
+/// Timeout for the reply of the daemon.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Remounts with the given options. Client options cannot be changed, but mount(8) repeats them
 /// from fstab, so they are refused only if they differ from the current ones.
@@ -20,9 +31,10 @@ pub fn run(args: &MountArgs) -> Result<()> {
         .mountpoint
         .canonicalize()
         .map_err(|e| Failure::mount(format!("mount point {place} cannot be used: {e}")))?;
-    if mountinfo::find(&mountpoint).is_none_or(|m| m.fstype != mountinfo::FSTYPE) {
+    let Some(mounted) = mountinfo::find(&mountpoint).filter(|m| m.fstype == mountinfo::FSTYPE)
+    else {
         return Err(Failure::mount(format!("no dfs is mounted on {place}")));
-    }
+    };
     let holder = registry::find(&mountpoint).map(|found| found.holder).unwrap_or_default();
     if let Some(name) = holder.options.as_deref().and_then(|made| changed(made, &args.option_text))
     {
@@ -38,7 +50,26 @@ pub fn run(args: &MountArgs) -> Result<()> {
     if args.fake {
         return Ok(());
     }
+    if args.options.flags.sync || args.options.flags.dirsync {
+        let failed = |e| Failure::mount(format!("cannot remount {place} with sync: {e}"));
+        request_dirsync(&mounted.device).map_err(failed)?;
+    }
     apply(&mountpoint, flags(&args.options))
+}
+
+/// Tells the daemon of a mount to make changes of directories synchronous, because the kernel does
+/// not. A daemon of an earlier release refuses the request, and only its writes become synchronous.
+fn request_dirsync(device: &str) -> io::Result<()> {
+    let request = to_bytes(&MountReq { ask: Some(Ask::Dirsync(MountStatusReq {})) });
+    let sockets = listening(&std::fs::read_to_string(SOCKETS)?);
+    for socket in sockets.iter().filter(|socket| socket.device == device) {
+        let mut stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket.name())?)?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.write_all(&request)?;
+        stream.shutdown(Shutdown::Write)?;
+        stream.read_to_end(&mut Vec::new())?;
+    }
+    Ok(())
 }
 
 /// The first client option that `list` would change in a mount created with the options `made`.

@@ -116,6 +116,13 @@ pub struct Attr {
     pub parent: Ino,
 }
 
+impl Attr {
+    /// The number of changes of the inode itself, without those of a directory's names.
+    pub fn own_version(&self) -> u64 {
+        self.attr_ver.wrapping_sub(self.dir_ver)
+    }
+}
+
 /// A time to set (utimensat(2)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetTime {

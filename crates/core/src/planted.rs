@@ -33,7 +33,7 @@ faults! {
     "A delegation is released before its new files are reported." DelegationLeftEarly,
     "A directory is delegated again during a recall." DelegatedWhileAskedBack,
     "A restarted server forgets which directories were delegated." DelegationsForgotten,
-    "A file is renamed before its close has sent its requests." RenamedBeforeClose,
+    "A file is renamed before its create was sent." RenamedBeforeClose,
     "An inode is delegated on request while another client still caches it." DelegatedWhileCached,
     "A file's delegation is released before its changes have arrived." FileDelegationLeftEarly,
     "A delegation is released before a new symbolic link has arrived." SymlinkOverlooked,
@@ -76,6 +76,11 @@ faults! {
     "An upload replaces a version that another machine has just stored." SyncUploadUnconditional,
     "A write through the descriptor of a replaced file is not rescued." SyncLateWriteLost,
     "An overflow of the inotify queue causes no scan." SyncOverflowIgnored,
+    // The operation journal.
+    "The next daemon repeats only the creates of a killed one." JournalNotReplayed,
+    "A refusal cancels no later change." RefusalCancelsNothing,
+    "A late change is executed on a newer version." LateVersionIgnored,
+    "The data of a file whose create was refused is dropped." RefusedFileDropped,
 }
 
 /// The index of the active fault in [`Fault::ALL`] plus one; 0 for none.

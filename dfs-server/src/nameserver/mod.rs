@@ -101,6 +101,17 @@ pub struct Caller {
     pub who: Credentials,
     /// The server keeps the session for one request of a program without a mount.
     pub is_ephemeral: bool,
+    /// What the client assumed when it applied the change locally, if it says so.
+    pub precondition: Option<Precondition>,
+}
+
+/// The state on which a client has applied a change ahead of the server.
+#[derive(Clone, Copy, Debug)]
+pub struct Precondition {
+    /// The latest lapse of its session at that time.
+    pub last_lapse: Seq,
+    /// The [own version](dfs_core::attr::Attr::own_version) of the inode that it changes.
+    pub version: u64,
 }
 
 /// Settings of a name server.
@@ -193,6 +204,10 @@ impl NameServer {
             done_below: OpId(caller.done_below),
             who,
             is_ephemeral: false,
+            precondition: (caller.expected_version != 0).then_some(Precondition {
+                last_lapse: Seq(caller.last_lapse),
+                version: caller.expected_version,
+            }),
         }
     }
 

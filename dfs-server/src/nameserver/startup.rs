@@ -26,6 +26,7 @@ use super::op::PERSISTENT_LOCKS_USED_KEY;
 use super::session::Sessions;
 use super::session::traffic::Traffic;
 use super::state::State;
+use super::state::lapses::Lapses;
 use super::timeline::Timeline;
 use super::views::Viewed;
 use super::{NameServer, RootDir, Settings};
@@ -91,6 +92,8 @@ impl NameServer {
         };
         let state = State::start(setup, objects, settings)?;
         let server = NameServer::assemble(state, Start { now, position, counted, has_lookups })?;
+        let sids = recovered.sessions.iter().map(|row| row.sid);
+        server.state.lock().lapses = Lapses::load(&*server.state.store, sids)?;
         server.load(recovered);
         reservations::restore(&server.state, &server.access);
         server.coherence.restore_delegations()?;

@@ -95,6 +95,48 @@ fn regression_late_changes_do_not_overwrite_newer_work() {
     });
 }
 
+/// Sends a change that was applied on `version` of its inode before the session's first lapse.
+async fn late(client: &mut Client, request: UnlinkReq, version: u64) -> Option<Code> {
+    let mut request = client.ask(request);
+    request.caller.as_mut().unwrap().expected_version = version;
+    let reply = client.meta.unlink(request).await.unwrap().into_inner();
+    reply.into_result().err().map(|error| error.code)
+}
+
+#[test]
+fn regression_late_change_is_checked_by_version_also_after_a_restart() {
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Running::start(dir.path()).await;
+        let mut a = Client::connect(&server, 1).await;
+        for name in ["on time", "untouched"] {
+            create(&mut a, name).await;
+        }
+        let changed = create(&mut a, "changed").await;
+        let on_time = a.lookup("on time").await.attr.unwrap().ino;
+        assert_eq!(a.ask_code(chmod(on_time, 0o600, None)).await, None);
+        assert_eq!(late(&mut a, unlink("on time", now()), 1).await, None, "there was no lapse");
+        lapse(&mut a).await;
+        let mut b = Client::connect(&server, 2).await;
+        assert_eq!(b.ask_code(chmod(changed, 0o600, None)).await, None);
+        assert_eq!(b.ask_code(CloseReq::default()).await, None);
+        drop(a.attach().await);
+        // Waits until the return of the session is stored.
+        create(&mut a, "after the return").await;
+        let (identity, caller) = (a.identity, a.next_caller());
+        drop((a, b));
+        server.kill().await;
+        let server = Running::start(dir.path()).await;
+        let mut a = Client::connect_as(&server, identity).await;
+        while a.next_caller().op_id < caller.op_id {}
+        let (_control, Attached { leader_epoch, last_lapse, .. }) = a.try_attach().await;
+        assert_ne!(last_lapse, 0);
+        assert_eq!(a.ask_code(ReclaimDoneReq { caller: None, leader_epoch }).await, None);
+        assert_eq!(late(&mut a, unlink("changed", now()), 1).await, Some(Code::Stale));
+        assert_eq!(late(&mut a, unlink("untouched", now()), 1).await, None);
+    });
+}
+
 #[test]
 fn removal_or_rename_of_another_inode_than_expected_is_refused() {
     run_within(LIMIT, async {

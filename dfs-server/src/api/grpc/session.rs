@@ -80,8 +80,9 @@ impl Session for Services {
                 req.description = format!("{}: {}", self.peer.name(), req.description);
             }
             let session = self.server.sessions.establish(req).await?;
+            let file_system_id = self.server.history.identity().id.0;
             let acts_as = self.peer.acts_as().map(credentials_to);
-            Ok(EstablishRep { root: self.peer.root().0, acts_as, ..session })
+            Ok(EstablishRep { root: self.peer.root().0, acts_as, file_system_id, ..session })
         })
         .await
     }

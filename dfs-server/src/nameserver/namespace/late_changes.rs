@@ -1,10 +1,12 @@
 //! Refuses a change that its client acknowledged before a lapse, if it would overwrite newer work
 //! of another client (`docs/internals/design/delegated-directories.md`).
 
+use crate::nameserver::Caller;
 use crate::nameserver::op::Op;
 use crate::nameserver::state::State;
 use crate::nameserver::state::absences::is_newer;
 use dfs_core::callback::{Hold, IntentKey};
+use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
 
@@ -21,6 +23,42 @@ fn targets(intents: &[(IntentKey, Hold)]) -> impl Iterator<Item = Ino> {
 ///
 /// Errors: those of `checked`; `Stale` for a conflict.
 pub(super) fn check<T>(
+    state: &State,
+    caller: &Caller,
+    op: &dyn Op,
+    intents: &[(IntentKey, Hold)],
+    checked: Result<T>,
+) -> Result<T> {
+    let sid = caller.sid;
+    let Some(expected) = caller.precondition else {
+        return check_by_time(state, sid, op, intents, checked);
+    };
+    let value = checked?;
+    if state.inspect().lapses.last(sid) == expected.last_lapse || planted(Fault::LateVersionIgnored)
+    {
+        return Ok(value);
+    }
+    for ino in targets(intents) {
+        let version = state.store.inode(ino)?.map_or(0, |row| row.attr.own_version());
+        if version > expected.version || is_leased(state, sid, ino) {
+            return Err(conflict_error(op, ino));
+        }
+    }
+    Ok(value)
+}
+
+/// Another client's lease may cover data that is not committed yet.
+fn is_leased(state: &State, sid: SessionId, ino: Ino) -> bool {
+    state.inspect().grants.holders(ino).any(|grant| grant.session != sid)
+}
+
+fn conflict_error(op: &dyn Op, ino: Ino) -> FsError {
+    let text = format!("{}: inode {ino} changed while the session was lapsed", op.verb());
+    FsError::new(Code::Stale, text)
+}
+
+/// Like [`check`], for clients up to release aa3fa6a, which state no version.
+fn check_by_time<T>(
     state: &State,
     sid: SessionId,
     op: &dyn Op,
@@ -40,19 +78,14 @@ pub(super) fn check<T>(
     for (key, hold) in intents {
         let IntentKey::Attr(ino) = *key else { continue };
         let ctime = state.store.inode(ino)?.map(|row| row.attr.ctime).unwrap_or_default();
-        let mut machines = state.lock();
-        let ctime = machines.absences.touch(sid, ino, ctime);
-        // Another client's lease may cover data that is not committed yet.
-        let is_leased = machines.grants.holders(ino).any(|grant| grant.session != sid);
-        if *hold == Hold::Exclusive && late.is_some_and(|at| is_leased || is_newer(ctime, at)) {
+        let ctime = state.lock().absences.touch(sid, ino, ctime);
+        let is_changed = |at| is_leased(state, sid, ino) || is_newer(ctime, at);
+        if *hold == Hold::Exclusive && late.is_some_and(is_changed) {
             conflict = Some(ino);
         }
     }
-    let checked = checked.and_then(|value| {
-        let Some(ino) = conflict else { return Ok(value) };
-        let text = format!("{}: inode {ino} changed while the session was lapsed", op.verb());
-        Err(FsError::new(Code::Stale, text))
-    });
+    let checked =
+        checked.and_then(|value| conflict.map_or(Ok(value), |ino| Err(conflict_error(op, ino))));
     if late.is_some() && checked.is_err() {
         targets(intents).for_each(|ino| state.lock().absences.refused(sid, ino));
     }

@@ -203,7 +203,7 @@ impl Mutator {
             this.lock_check.check_displaced(caller, &**op).map(|()| verdict)
         });
         let (state, sid, verdict) = (&self.state, caller.sid, verdict.await);
-        let items = match late_changes::check(state, sid, &*mutation.op, &intents, verdict)? {
+        let items = match late_changes::check(state, caller, &*mutation.op, &intents, verdict)? {
             Verdict::Done(outcome) => return Ok(Some(self.unpromised(outcome))),
             Verdict::Change(items) => items,
         };

@@ -63,6 +63,7 @@ impl Sessions {
                     term_ms: millis(term),
                     leader_epoch: self.state.leader_epoch.into(),
                     root: Ino::ROOT.0,
+                    file_system_id: 0,
                     acts_as: None,
                     protocol,
                     features: negotiate::common(&req.features)
@@ -119,6 +120,7 @@ impl Sessions {
             batched_releases: true,
             calls_in_turn: true,
             dependent_calls: true,
+            last_lapse: machines.lapses.last(sid).0,
             tokens: true,
             has_stores: self.state.objects.is_shared() && stores == StoresFor::All,
             has_guarded_stores: self.state.objects.is_shared() && stores == StoresFor::Guarded,

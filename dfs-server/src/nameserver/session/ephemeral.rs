@@ -78,7 +78,15 @@ impl EphemeralSession {
     pub fn caller(&self) -> Caller {
         let op = OpId(self.ops.fetch_add(1, Ordering::Relaxed));
         let who = self.who.clone();
-        Caller { sid: self.sid, epoch: self.epoch, op, done_below: op, who, is_ephemeral: true }
+        Caller {
+            sid: self.sid,
+            epoch: self.epoch,
+            op,
+            done_below: op,
+            who,
+            precondition: None,
+            is_ephemeral: true,
+        }
     }
 
     /// Runs `call`, and retries it on `Grace` and `Retry` for up to 30 s.

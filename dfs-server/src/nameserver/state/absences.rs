@@ -1,5 +1,5 @@
-//! Detects conflicts of changes that a client acknowledged before its session lapsed
-//! (`docs/internals/design/delegated-directories.md`). Does no I/O.
+//! Detects conflicts of changes that a client up to release aa3fa6a acknowledged before its session
+//! lapsed (`docs/internals/design/delegated-directories.md`). Does no I/O.
 //!
 //! A lapse ends the session's delegations, so other clients may have changed an inode by the time
 //! such a *late* change arrives. The inode's `ctime` shows that. The session's own changes advance

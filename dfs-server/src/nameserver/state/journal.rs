@@ -6,7 +6,7 @@
 use crate::nameserver::op;
 use crate::storage::metadata::{Batch, LostRow, SessionRow};
 use dfs_core::session::{LostItem, OpenSession};
-use dfs_core::{BootTime, GrantId, Ino, SessionId};
+use dfs_core::{BootTime, GrantId, Ino, Seq, SessionId};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -28,6 +28,8 @@ pub enum Entry {
     Open(OpenSession),
     /// A session was closed.
     Close(SessionId),
+    /// A session lapsed at this sequence number.
+    Lapsed(SessionId, Seq),
     /// A grant or locks were revoked from a session.
     Lost(SessionId, LostItem),
     /// Nothing; only the order counts.
@@ -120,6 +122,7 @@ fn add_rows(batch: &mut Batch, fact: &Entry) {
             op::open_session(batch, row);
         }
         Entry::Close(sid) => op::close_session(batch, *sid),
+        Entry::Lapsed(sid, lapse) => super::lapses::store(batch, *sid, *lapse),
         Entry::Lost(sid, item) => {
             let (ino, fence) = match *item {
                 LostItem::Grant { ino, fence } => (ino, Some(fence)),

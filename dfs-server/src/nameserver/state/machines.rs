@@ -11,6 +11,7 @@ mod sessions;
 use super::absences::Absences;
 use super::delegation_table::DelegationTable;
 use super::journal::{Continuation, Entry, Record};
+use super::lapses::Lapses;
 use super::outbox::Outboxes;
 use super::preallocated::Reserved;
 use super::replay::Replay;
@@ -47,6 +48,8 @@ pub struct Machines {
     pub delegations: DelegationTable,
     /// The sessions that have returned after a lapse.
     pub absences: Absences,
+    /// The latest lapse of each session.
+    pub lapses: Lapses,
     /// Operations in flight, for duplicate detection.
     pub replay: Replay,
     /// Outgoing message queues of the clients.
@@ -95,6 +98,7 @@ impl Machines {
             reserved: Reserved::default(),
             delegations: DelegationTable::default(),
             absences: Absences::default(),
+            lapses: Lapses::default(),
             replay: Replay::default(),
             outboxes: Outboxes::default(),
             seq,

@@ -11,6 +11,7 @@
 pub(crate) mod absences;
 pub(crate) mod delegation_table;
 pub(crate) mod journal;
+pub(crate) mod lapses;
 pub(crate) mod machines;
 pub(crate) mod outbox;
 pub(crate) mod preallocated;

@@ -23,6 +23,7 @@ impl Machines {
             session::Effect::JournalLost { .. } => {}
             session::Effect::Lapsed { sid } => {
                 tracing::info!(session = %sid, "session lapsed");
+                self.record_lapse(sid);
                 self.record_row(sid, |row| row.absent = true);
                 self.queue_hub(now, callback::Event::Void { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Lapsed { session: sid }, queue);
@@ -37,6 +38,7 @@ impl Machines {
             }
             session::Effect::DropUnreclaimed { sid, floor } => {
                 tracing::warn!(session = %sid, "session missed the reclaim window");
+                self.record_lapse(sid);
                 self.record_row(sid, |row| (row.floor, row.absent) = (floor, true));
                 self.queue_hub(now, callback::Event::Gone { session: sid }, queue);
                 self.queue_grant(now, grant::Event::Gone { session: sid }, queue);
@@ -55,6 +57,7 @@ impl Machines {
                 self.reserved.forget(sid);
                 self.delegations.forget(sid);
                 self.absences.forget(sid);
+                self.lapses.forget(sid);
                 self.replay.forget(sid);
                 self.outboxes.close(sid);
             }
@@ -120,6 +123,15 @@ impl Machines {
         for effect in self.with_seq(|m, seq| m.sessions.step(now, event, seq)) {
             let answered = self.session_effect(now, effect, queue);
             debug_assert!(answered.is_none(), "a conflict has no reply");
+        }
+    }
+
+    /// Makes the changes that a session has acknowledged so far late, also for the next leader.
+    fn record_lapse(&mut self, sid: SessionId) {
+        if self.is_remembered(sid) {
+            let lapse = self.draw(1);
+            self.lapses.set(sid, lapse);
+            self.record(Entry::Lapsed(sid, lapse), Continuation::Nothing);
         }
     }
 
