@@ -8,6 +8,7 @@
 use crate::name::Name;
 use crate::{Code, Ino};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// What a change does, as far as its order depends on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub struct Change {
     pub uid: u32,
     /// The inode that it creates, changes or removes, if known.
     pub inode: Option<Ino>,
-    /// The directory of `names`.
+    /// The directory of `names`, or the only one in which other clients can find the inode.
     pub dir: Option<Ino>,
     /// The names that it adds or removes.
     pub names: Vec<Name>,
@@ -46,25 +47,32 @@ impl Change {
         Change { dir: Some(dir), names: names.into_iter().collect(), ..self }
     }
 
+    /// Whether a refusal with `code` means that another client has won an exclusive creation.
+    pub fn loses_lock(&self, code: Code) -> bool {
+        self.kind == ChangeKind::ExclusiveCreate && code == Code::Exists
+    }
+
     /// Whether the refusal of an earlier, acknowledged change with `code` cancels this one.
     pub fn is_cancelled_by(&self, refused: &Change, code: Code) -> bool {
-        let lost_lock = refused.kind == ChangeKind::ExclusiveCreate && code == Code::Exists;
-        self.builds_on(refused)
-            || self.uid == refused.uid && (self.kind == ChangeKind::Removal || lost_lock)
+        let is_inside = self.is_in(refused) && refused.kind == ChangeKind::ExclusiveCreate;
+        let relies = self.kind == ChangeKind::Removal || refused.loses_lock(code);
+        self.shares_inode(refused)
+            || is_inside
+            || self.shares_name(refused)
+            || self.uid == refused.uid && relies
     }
 
-    /// Whether this change may start only after an earlier, acknowledged one has succeeded.
-    /// Removals run concurrently, and so does the work under a lock: only a lapse of the session
-    /// can lose that, and [`Order::Serial`] applies after a lapse.
-    fn must_follow(&self, earlier: &Change) -> bool {
-        let removes = |change: &Change| change.kind == ChangeKind::Removal;
-        self.builds_on(earlier) || self.uid == earlier.uid && removes(self) && !removes(earlier)
+    /// Whether both change the same inode, or one changes the directory of the other.
+    pub fn is_adjacent(&self, other: &Change) -> bool {
+        self.shares_inode(other) || self.is_in(other) || other.is_in(self)
     }
 
-    fn builds_on(&self, earlier: &Change) -> bool {
-        let is_inside = self.dir == earlier.inode && earlier.kind == ChangeKind::ExclusiveCreate;
-        earlier.inode.is_some() && (self.inode == earlier.inode || is_inside)
-            || self.shares_name(earlier)
+    fn shares_inode(&self, other: &Change) -> bool {
+        self.inode.is_some() && self.inode == other.inode
+    }
+
+    fn is_in(&self, other: &Change) -> bool {
+        self.dir.is_some() && self.dir == other.inode
     }
 
     fn shares_name(&self, other: &Change) -> bool {
@@ -72,64 +80,94 @@ impl Change {
     }
 }
 
+/// How far a change has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It has no local effect, and its caller waits for the server. Nothing follows it.
+    Waiting,
+    /// It is visible locally.
+    Applied,
+    /// A program has seen it succeed.
+    Acknowledged,
+    /// The server has replied.
+    Answered,
+}
+
 /// Which earlier changes a change waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Those that it depends on.
+    /// Those that it depends on. Removals run concurrently, and so does the work under a lock. Only
+    /// a lapse of the session can lose that, and the server ends the direct connection after one.
     Pipelined,
-    /// All acknowledged ones, as after a failed attempt.
+    /// Also its user's exclusive creations, for data that is sent outside the direct connection.
+    AfterLocks,
+    /// All of them, as after a failed attempt.
     Serial,
 }
 
 /// The unconfirmed changes in the order in which programs made them, each with a value of the shell.
 #[derive(Debug)]
 pub struct ChangeQueue<T> {
-    last: u64,
     records: BTreeMap<u64, Record<T>>,
+    /// For each user who has lost an exclusive creation, the numbers from it to its refusal.
+    fences: BTreeMap<u32, Range<u64>>,
 }
 
+/// A queued change.
 #[derive(Debug)]
-struct Record<T> {
-    change: Change,
-    /// A program has seen it succeed.
-    is_acknowledged: bool,
-    value: T,
+pub struct Record<T> {
+    /// The change.
+    pub change: Change,
+    /// How far it has come.
+    pub stage: Stage,
+    /// The value of the shell.
+    pub value: T,
 }
 
 impl<T> Record<T> {
     fn precedes(&self, later: &Change, order: Order) -> bool {
-        self.is_acknowledged && (order == Order::Serial || later.must_follow(&self.change))
-            || later.shares_name(&self.change)
+        let own = &self.change;
+        let is_relied_on = own.uid == later.uid
+            && match own.kind {
+                ChangeKind::Removal => false,
+                ChangeKind::ExclusiveCreate if order == Order::AfterLocks => true,
+                _ => later.kind == ChangeKind::Removal,
+            };
+        let is_overtaken =
+            order == Order::Serial || later.is_adjacent(own) || later.shares_name(own);
+        match self.stage {
+            Stage::Waiting | Stage::Answered => false,
+            Stage::Applied => is_overtaken,
+            Stage::Acknowledged => is_overtaken || is_relied_on,
+        }
     }
 }
 
 impl<T> Default for ChangeQueue<T> {
     fn default() -> ChangeQueue<T> {
-        ChangeQueue { last: 0, records: BTreeMap::new() }
+        ChangeQueue { records: BTreeMap::new(), fences: BTreeMap::new() }
     }
 }
 
 impl<T> ChangeQueue<T> {
-    /// Appends a change that is not acknowledged yet. Returns its number, which is never 0.
-    pub fn push(&mut self, change: Change, value: T) -> u64 {
-        self.last += 1;
-        self.records.insert(self.last, Record { change, is_acknowledged: false, value });
-        self.last
+    /// Appends a change. Its `number` is higher than all earlier ones.
+    pub fn push(&mut self, number: u64, record: Record<T>) {
+        self.records.insert(number, record);
     }
 
-    /// Records that a program has seen the change succeed.
-    pub fn acknowledge(&mut self, number: u64) {
-        self.records.entry(number).and_modify(|record| record.is_acknowledged = true);
+    /// A queued change.
+    pub fn get_mut(&mut self, number: u64) -> Option<&mut Record<T>> {
+        self.records.get_mut(&number)
     }
 
-    /// A queued change and its value.
-    pub fn get_mut(&mut self, number: u64) -> Option<(&Change, &mut T)> {
-        self.records.get_mut(&number).map(|record| (&record.change, &mut record.value))
+    /// The queued changes with their numbers, in order.
+    pub fn records(&self) -> impl DoubleEndedIterator<Item = (u64, &Record<T>)> {
+        self.records.iter().map(|(number, record)| (*number, record))
     }
 
     /// The changes that must be confirmed before this one starts, the latest first. One that another
     /// of them follows is left out.
-    pub fn predecessors(&self, number: u64, order: Order) -> Vec<&T> {
+    pub fn predecessors(&self, number: u64, order: Order) -> Vec<&Record<T>> {
         let Some(own) = self.records.get(&number) else { return Vec::new() };
         let mut found: Vec<&Record<T>> = Vec::new();
         for (_, earlier) in self.records.range(..number).rev() {
@@ -138,17 +176,27 @@ impl<T> ChangeQueue<T> {
                 found.push(earlier);
             }
         }
-        found.into_iter().map(|record| &record.value).collect()
+        found
     }
 
     /// The later changes that the refusal of this one with `code` cancels. Each of them counts as
-    /// refused in turn.
-    pub fn cancelled_by(&mut self, number: u64, code: Code) -> Vec<&mut T> {
-        let refused = self.records.get(&number).filter(|record| record.is_acknowledged);
+    /// refused in turn. `since` are the numbers from the program's call until now.
+    pub fn refuse(&mut self, number: u64, code: Code, since: Range<u64>) -> Vec<&mut T> {
+        let refused = self.records.get(&number).filter(|own| own.stage == Stage::Acknowledged);
         let Some(refused) = refused.map(|record| record.change.clone()) else { return Vec::new() };
+        if refused.loses_lock(code) {
+            let fence = self.fences.entry(refused.uid).or_default();
+            let start = if fence.contains(&since.start) { fence.start } else { since.start };
+            *fence = start..since.end;
+        }
         let later = self.records.range_mut(number + 1..).map(|(_, record)| record);
         let cancelled = later.filter(|record| record.change.is_cancelled_by(&refused, code));
         cancelled.map(|record| &mut record.value).collect()
+    }
+
+    /// Whether a change that was buffered at `number` belongs to the work under a lost lock.
+    pub fn is_fenced(&self, uid: u32, number: u64) -> bool {
+        self.fences.get(&uid).is_some_and(|fence| fence.contains(&number))
     }
 
     /// Removes a change that is confirmed, refused or abandoned.
@@ -168,14 +216,18 @@ mod tests {
         let mut queue = ChangeQueue::default();
         for (number, (kind, uid, ino, dir, name)) in (1..).zip(changes) {
             let change = Change::new(*kind, *uid, Some(Ino(*ino)));
-            queue.push(change.with_names(Ino(*dir), Name::new(name.as_bytes())), number);
-            queue.acknowledge(number);
+            let change = change.with_names(Ino(*dir), Name::new(name.as_bytes()));
+            queue.push(number, Record { change, stage: Stage::Acknowledged, value: number });
         }
         queue
     }
 
     fn cancelled(queue: &mut ChangeQueue<u64>, number: u64, code: Code) -> Vec<u64> {
-        queue.cancelled_by(number, code).into_iter().map(|value| *value).collect()
+        queue.refuse(number, code, number..20).into_iter().map(|value| *value).collect()
+    }
+
+    fn before(queue: &ChangeQueue<u64>, number: u64, order: Order) -> Vec<u64> {
+        queue.predecessors(number, order).iter().map(|record| record.value).collect()
     }
 
     #[test]
@@ -200,10 +252,15 @@ mod tests {
             (Update, 8, 12, 10, "inside"),
             (Update, 8, 13, 1, "theirs"),
         ]);
-        assert_eq!(cancelled(&mut queue, 1, Code::Exists), [2, 3]);
         assert_eq!(cancelled(&mut queue, 1, Code::NoSpace), [3]);
-        assert!(queue.predecessors(2, Order::Pipelined).is_empty());
-        assert_eq!(queue.predecessors(2, Order::Serial), [&1]);
+        assert!(!queue.is_fenced(7, 5));
+        assert_eq!(cancelled(&mut queue, 1, Code::Exists), [2, 3]);
+        let fenced = [(7, 0), (7, 5), (7, 20), (8, 5)].map(|(uid, at)| queue.is_fenced(uid, at));
+        assert_eq!(fenced, [false, true, false, false]);
+        assert!(before(&queue, 2, Order::Pipelined).is_empty());
+        assert_eq!(before(&queue, 2, Order::AfterLocks), [1]);
+        assert!(before(&queue, 4, Order::AfterLocks).is_empty());
+        assert_eq!(before(&queue, 4, Order::Serial), [3, 2]);
     }
 
     #[test]
@@ -217,20 +274,33 @@ mod tests {
             (Removal, 7, 14, 1, "f"),
             (ExclusiveCreate, 7, 15, 1, "e"),
         ]);
-        assert_eq!(queue.predecessors(6, Order::Pipelined), [&3, &2]);
-        assert_eq!(queue.predecessors(7, Order::Pipelined), [&5], "the removal of its name");
+        assert_eq!(before(&queue, 6, Order::Pipelined), [3, 2]);
+        assert_eq!(before(&queue, 7, Order::Pipelined), [5], "the removal of its name");
     }
 
     #[test]
-    fn change_that_its_caller_awaits_cancels_and_delays_nothing() {
-        let mut queue = ChangeQueue::default();
-        let first = queue.push(Change::new(Update, 7, Some(Ino(10))), 1);
-        let second = queue.push(Change::new(Removal, 7, None), 2);
-        assert!(queue.predecessors(second, Order::Serial).is_empty());
-        assert!(queue.cancelled_by(first, Code::NoSpace).is_empty());
-        queue.acknowledge(first);
-        assert_eq!(queue.predecessors(second, Order::Pipelined), [&1]);
-        queue.remove(first);
-        assert!(queue.predecessors(second, Order::Serial).is_empty());
+    fn change_of_a_directory_follows_the_changes_inside_it() {
+        let queue = queue(&[
+            (ExclusiveCreate, 7, 10, 1, "dir"),
+            (Update, 8, 11, 10, "a"),
+            (Removal, 8, 12, 10, "b"),
+            (Update, 9, 10, 1, ""),
+        ]);
+        assert_eq!(before(&queue, 2, Order::Pipelined), [1]);
+        assert_eq!(before(&queue, 4, Order::Pipelined), [3]);
+    }
+
+    #[test]
+    fn only_an_acknowledged_change_cancels_others() {
+        let mut queue = queue(&[(Update, 7, 10, 1, "a"), (Removal, 7, 11, 1, "b")]);
+        for stage in [Stage::Waiting, Stage::Applied, Stage::Answered] {
+            queue.get_mut(1).unwrap().stage = stage;
+            assert!(before(&queue, 2, Order::Pipelined).is_empty());
+            assert_eq!(
+                before(&queue, 2, Order::Serial).len(),
+                usize::from(stage == Stage::Applied)
+            );
+            assert!(cancelled(&mut queue, 1, Code::NoSpace).is_empty());
+        }
     }
 }

@@ -4,10 +4,12 @@
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
-use dfs_tests::{sys, tree, wait, world};
+use dfs_tests::{programs, shell, sys, tree, wait, world};
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(300);
@@ -58,8 +60,13 @@ fn regression_directory_changes_wait_for_the_server_with_dirsync() {
     world::run(LIMIT, |w| {
         keep_in_memory(w);
         let server = w.server();
-        for option in ["dirsync", "sync"] {
+        for option in ["dirsync", "sync", "rw"] {
             let mount = w.mount_builder(&server, option).option(option).start();
+            if option == "rw" {
+                let mut remount = Command::new(programs::ours("dfs-fuse"));
+                remount.arg(server.source()).arg(mount.path()).args(["-o", "remount,sync"]);
+                assert!(shell::output_within(BACK_WITHIN, remount).status.success());
+            }
             let _realtime = Realtime::start(&[server.process(), mount.daemon()]);
             for (what, change) in EXCLUSIVE.into_iter().chain(OTHERS) {
                 let dir = mount.at(format!("{option}-{what}"));
@@ -241,4 +248,50 @@ fn regression_loser_of_an_exclusive_creation_changes_nothing() {
             },
         );
     }
+}
+
+#[test]
+fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_open() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let server = w.server_builder().short_session().start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
+        let mut counter = File::create(a.at("counter")).unwrap();
+        counter.sync_all().unwrap();
+        let realtime = Realtime::start(&[server.process(), a.daemon()]);
+        warm_up(&a.at("d"));
+        let lock = a.at("d/lock");
+        server.process().stop();
+        let counter = wait::within(Duration::from_secs(20), "early changes", move || {
+            fs::create_dir(lock).unwrap();
+            counter.write_all(b"made under the lock").unwrap();
+            counter
+        });
+        drop(realtime);
+        a.daemon().stop();
+        server.kill_and_restart();
+        fs::create_dir(b.at("d/lock")).unwrap();
+        a.daemon().resume();
+        assert!(counter.sync_all().is_err(), "the writer is fenced");
+        assert_is_recovered(&a, b"made under the lock", "cancelled");
+        assert_eq!(fs::read(b.at("counter")).unwrap(), b"");
+    });
+}
+
+#[test]
+fn regression_cache_with_unconfirmed_changes_refuses_another_file_system() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let server = w.server_builder().short_session().start();
+        let other = w.server_builder().data(&w.folder("other")).start();
+        let mut a = w.mount(&server, "a");
+        acknowledge_and_lose(&server, &a, every_kind_of_change);
+        a.kill();
+        let (_mount, output) = w.mount_builder(&other, "other").cache(a.cache()).attempt();
+        let said = shell::describe(&output);
+        assert!(!output.status.success() && said.contains("unconfirmed changes"), "{said}");
+        server.start();
+        a.again();
+        assert_every_change_arrives(&a, &w.mount(&server, "b"));
+    });
 }

@@ -144,7 +144,10 @@ impl Slots {
 
     /// Frees a slot whose write is applied or discarded.
     pub fn free(&self, slot: &Slot) {
-        if let Err(error) = self.file.write_all_at(&[0; MAGIC.len()], start_of(slot.place)) {
+        let whole = Range::of_len(start_of(slot.place), STRIDE);
+        // A full copy-on-write file system may refuse the write and still free the blocks.
+        let cleared = self.file.write_all_at(&[0; MAGIC.len()], whole.start);
+        if let Err(error) = cleared.or_else(|_| disk::punch(&self.file, whole)) {
             // The slot is not reused. A restart would replay its write over later data.
             tracing::error!(%error, "cannot clear a write buffer slot");
             return;

@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::interrupt;
 use crate::metadata::Key;
-use crate::rpc::Order;
+use crate::pending::queue::Place;
 use crate::sending::{self, StartedTask};
 use crate::transport::Call;
 use dfs_core::access::Credentials;
@@ -36,27 +36,26 @@ pub(crate) async fn run<Q: Call>(
     creds: &Credentials,
     touched: Vec<Key>,
     request: Q,
-    order: Order,
+    place: Arc<Place>,
     apply: impl FnOnce(&Client, &Q::Reply) -> Result<()> + Send + 'static,
 ) -> Result<Q::Reply> {
     client.session.gate().await?;
     client.metadata.begin_change(&touched);
     let running = ChangeGuard { client: Arc::clone(client), touched };
     let (creds, interruptible_at) = (creds.clone(), Instant::now() + INTERRUPTIBLE_AFTER);
-    let sends = order.sent.is_some();
+    let sends = place.direct().is_some();
     let awaits_pending = !Q::VERB.skips_pending_creates();
-    // The pending changes, if the server orders this one after them (`order_after_pending`).
-    let predecessors = if awaits_pending { order.after.clone() } else { Vec::new() };
-    let follows = !predecessors.is_empty();
+    // The server orders it after the pending changes (`push_after_pending`).
+    let follows = awaits_pending && sends;
     let work = async move {
         let client = &running.client;
         if awaits_pending && !follows {
             client.send_pending_changes().await;
         }
-        let outcome = client.rpc.call_early(&creds, request, order).await;
-        for step in predecessors {
+        let outcome = client.rpc.call_at(&creds, request, Some(&place)).await;
+        if follows {
             // Replies are applied in the order of execution.
-            step.over().await;
+            place.earlier(None).wait().await;
         }
         let outcome = outcome.and_then(|reply| apply(client, &reply).map(|()| reply));
         match &outcome {

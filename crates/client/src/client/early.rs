@@ -5,46 +5,52 @@
 use crate::client::Client;
 use crate::config::RetryPolicy;
 use crate::interrupt;
-use crate::metadata::RequestStamp;
-use crate::pending::order::Step;
-use crate::rpc::Order;
+use crate::metadata::{LocalChange, RequestStamp};
+use crate::pending::queue::{Place, Sending};
 use crate::sending;
 use crate::transport::{Call, Sent};
 use dfs_core::access::Credentials;
-use dfs_core::change_queue::Change;
+use dfs_core::change_queue::{Change, ChangeKind, Order, Stage};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
-use std::fmt::Debug;
+use dfs_core::{BootTime, Code, FsError, Ino, Result};
+use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A change applied locally but not yet on the server. A refusal fails the next `fsync`.
-pub(crate) trait EarlyChange<Reply>: Debug + Send + 'static {
-    /// Handles the reply; the change was applied locally at `stamp`. Fails on an invalid reply.
-    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: Reply) -> Result<()>;
+/// What the replies to all early changes have in common.
+pub(crate) struct Confirmation {
+    mark: Option<v1::Mark>,
+    attr: Option<v1::Attr>,
+    dir: Option<v1::Attr>,
+    /// Whether the server has ample free space, if it says so.
+    roomy: Option<bool>,
+}
 
-    /// Undoes the change locally, because the server refused it.
-    fn refused(&self, client: &Client);
-
-    /// Returns when nothing else must happen before the delegations may be released.
-    fn settled(&self, _: &Arc<Client>) -> impl Future<Output = ()> + Send {
-        async {}
+impl From<v1::EntryRep> for Confirmation {
+    fn from(reply: v1::EntryRep) -> Confirmation {
+        let roomy = Some(reply.roomy);
+        Confirmation { mark: reply.mark, attr: reply.attr, dir: reply.dir, roomy }
     }
 }
 
-/// The inodes that a namespace change involves.
-pub(crate) struct ChangeScope {
-    /// Inodes whose delegation must be kept until the change completes.
-    pub(crate) dirs: Vec<Ino>,
-    /// The inode that gains or loses a name.
-    pub(crate) of: Ino,
-    /// The change is ordered after the last change of this inode.
-    pub(crate) follows: Ino,
-    /// It is also ordered after all changes in flight inside `follows`.
-    pub(crate) follows_within: bool,
-    /// What determines its order in the queue.
-    pub(crate) change: Change,
+impl From<v1::RemoveRep> for Confirmation {
+    fn from(reply: v1::RemoveRep) -> Confirmation {
+        Confirmation { mark: reply.mark, attr: reply.attr, dir: reply.dir, roomy: None }
+    }
+}
+
+impl From<v1::RenameRep> for Confirmation {
+    fn from(reply: v1::RenameRep) -> Confirmation {
+        Confirmation { mark: reply.mark, attr: reply.moved, dir: reply.from_dir, roomy: None }
+    }
+}
+
+impl From<v1::AttrRep> for Confirmation {
+    fn from(reply: v1::AttrRep) -> Confirmation {
+        let roomy = reply.roomy.then_some(true);
+        Confirmation { mark: reply.mark, attr: reply.attr, dir: None, roomy }
+    }
 }
 
 impl Client {
@@ -71,69 +77,59 @@ impl Client {
         }
     }
 
-    /// Applies a namespace change locally and sends it to the server. Returns true if it is in
-    /// flight, and false if nothing was done and the caller must make a synchronous request.
+    /// Applies a change locally and sends it to the server. Returns true if it is in flight, and false
+    /// if nothing was done and the caller must make a synchronous request. The delegations of `holds`
+    /// are kept until it is confirmed.
     ///
-    /// `known_here` applies the change with the given time, if possible, and returns the request.
-    /// Errors: those of waiting for an unreachable server.
-    pub(crate) async fn acknowledge_early<Q: Call, A: EarlyChange<Q::Reply>>(
+    /// `apply` applies the change with the given time, if possible, and returns the request. It runs
+    /// under the lock of the queue. Errors: those of waiting for an unreachable server.
+    pub(crate) async fn acknowledge_early<Q: Call<Reply: Into<Confirmation>>>(
         self: &Arc<Self>,
         creds: &Credentials,
-        ChangeScope { dirs, of, follows, follows_within, change: queued }: ChangeScope,
-        known_here: impl FnOnce(Timestamp) -> Option<(Q, A)>,
+        change: Change,
+        holds: Vec<Ino>,
+        apply: impl FnOnce(Timestamp) -> Option<(Q, LocalChange)>,
     ) -> Result<bool> {
-        if !dirs.iter().all(|ino| self.metadata.is_exclusive(*ino)) || !self.acknowledges_early() {
+        if !holds.iter().all(|ino| self.metadata.is_exclusive(*ino)) || !self.acknowledges_early() {
             return Ok(false);
         }
-        if self.pending.in_flight.is_full() {
-            self.rpc.hurry();
-        }
-        let sent = Sent::default();
-        let (step, end) = Step::begin(sent.clone());
-        let concerned = [dirs.as_slice(), &[of]].concat();
-        // Registered before the change is visible, so that a recall of the directory finds it.
-        let begun = self.pending.in_flight.begin(dirs, step.clone());
-        let under_way = interrupt::wait(begun).await?;
+        // Read before the lease is checked, so that no lapse can lie between the two.
+        let last_lapse = self.session.last_lapse();
         if self.session.lease_left().is_none() || !self.rpc.is_answering() {
             return Ok(false);
         }
-        let after = self.pending.order.last(follows);
-        let possible = match &after {
-            // An unsent predecessor may first need a request that waits for this change.
-            Some(step) => {
-                let on_its_way = step.sent().is_set() || planted(Fault::RenamedBeforeClose);
-                self.session.ordered_calls() && on_its_way
-            }
-            // A file whose create is still deferred has no step to follow.
-            None => !self.pending.creates.has(of),
-        };
-        let stamp = self.metadata.stamp();
-        let known_here = possible.then(|| known_here(self.session.server_time())).flatten();
-        let Some((request, change)) = known_here else { return Ok(false) };
-        // Only now, so that everything visible locally is already in flight.
-        let within = if follows_within { self.within(follows, &step) } else { Vec::new() };
-        let after = after.into_iter().chain(within).collect();
-        // Between the steps that it follows and those that can follow it, so no wait forms a cycle.
-        let place = Some(self.pending.queue.push(queued, sent.clone()));
-        let step = self.pending.order.follow(of, step, end);
-        let order = Order { sent: Some(sent.clone()), after, place };
+        let creates = &self.pending.creates;
+        let deferred = Vec::from_iter(change.inode.and_then(|ino| creates.get(ino)));
+        if !creates.are_sent(&deferred) && !planted(Fault::RenamedBeforeClose) {
+            return Ok(false);
+        }
+        let concerned: Vec<Ino> = holds.iter().copied().chain(change.inode).collect();
+        let (sent, began) = (Sent::default(), (self.metadata.stamp(), self.clock.now()));
+        let applied = self.pending.queue.push_applied(change, || {
+            let (request, local) = apply(self.session.server_time())?;
+            let (direct, precondition) = (Some(sent.clone()), (local.version, last_lapse));
+            Some(((request, local), Sending { direct, holds, precondition, ..Sending::default() }))
+        });
+        let Some(((request, local), place)) = applied else { return Ok(false) };
         let (answer, is_answered) = oneshot::channel();
         let (creds, client) = (creds.clone(), Arc::clone(self));
-        let runtime = client.runtime.clone();
-        let task = sending::begin(&runtime, async move {
-            let reply = client.rpc.call_early(&creds, request, order).await;
-            let done = reply.and_then(|reply| change.confirmed(&client, stamp, reply));
+        let task = sending::begin(&self.runtime, async move {
+            let reply = client.rpc.call_at(&creds, request, Some(&place)).await;
+            let done = reply.and_then(|reply| client.confirm(&local, began, reply.into()));
             if let Err(error) = &done {
-                change.refused(&client);
+                client.forget_in_kernel(client.metadata.undo(&local), None);
+                client.invalidate_kernel(&local.keys());
                 // A caller that still waits returns the error itself.
                 if is_answered.await == Ok(true) {
-                    tracing::warn!(?change, %error, "the server refused an acknowledged change: undoing it");
+                    tracing::warn!(change = ?local, %error, "the server refused an acknowledged change: undoing it");
                     client.pending.refusals.add(&concerned, error);
                 }
             }
-            drop(step);
-            change.settled(&client).await;
-            drop(under_way);
+            if local.is_new_directory && !client.metadata.is_delegated(local.ino) {
+                // Other clients find it once its parent is released, and would recall nothing.
+                client.wait_for(client.pending.queue.holding(|ino| *ino == local.ino)).await;
+                client.send_creates(client.pending.creates.within(local.ino)).await;
+            }
             done
         });
         let is_sent = sent.is_set();
@@ -146,25 +142,40 @@ impl Client {
         Ok(true)
     }
 
-    /// An order that lets a synchronous change follow all pending ones without waiting for their
-    /// replies. `None` if there are none, or if one of them has not been sent.
-    pub(crate) fn order_after_pending(&self) -> Option<Order> {
-        let creates = self.pending.creates.all();
-        let creates = creates.iter().map(|file| self.pending.order.last(file.reserved.ino));
-        let mut after = creates.collect::<Option<Vec<Step>>>()?;
-        after.extend(self.pending.in_flight.steps());
-        let are_sent = !after.is_empty() && after.iter().all(|step| step.sent().is_set());
-        (are_sent && self.session.calls_in_turn() && sending::may()).then(|| Order {
-            sent: Some(Sent::default()),
-            after,
-            place: None,
-        })
+    /// Applies the reply to a change that began at `stamp` and `now`. Fails on an invalid reply.
+    fn confirm(
+        &self,
+        change: &LocalChange,
+        (stamp, now): (RequestStamp, BootTime),
+        reply: Confirmation,
+    ) -> Result<()> {
+        let attr = convert::need_attr(reply.attr)?;
+        let dir = change.dir.map(|_| convert::need_attr(reply.dir)).transpose()?;
+        let (is_new, is_removal) = (change.version == 0, dir.is_some() && change.added.is_none());
+        if is_new || is_removal {
+            self.pending.unflushed.add();
+        }
+        if is_removal {
+            self.keep_orphan(&attr, &[]);
+        }
+        // The reply to a link does not report the free space.
+        if let Some(roomy) = reply.roomy.filter(|roomy| is_new || *roomy) {
+            self.pending.creates.record_free_space(roomy, now);
+        }
+        let mark = reply.mark.unwrap_or_default();
+        self.forget_in_kernel(self.metadata.confirm(stamp, &mark, change, dir, attr), None);
+        Ok(())
     }
 
-    /// The changes in flight in a directory, other than `step`.
-    fn within(&self, dir: Ino, step: &Step) -> Vec<Step> {
-        let files = self.pending.creates.within(dir);
-        let creates = files.iter().filter_map(|file| self.pending.order.last(file.reserved.ino));
-        creates.chain(self.pending.in_flight.others_in(step, dir)).collect()
+    /// Appends a replacement that the server executes after all pending changes, so that it need not
+    /// wait for their replies. `None` if there are none, or if one of them has not been sent.
+    pub(crate) fn push_after_pending(&self, uid: u32) -> Option<Arc<Place>> {
+        let (creates, queue) = (&self.pending.creates, &self.pending.queue);
+        let are_sent = creates.are_sent(&creates.all()) && queue.is_all_sent();
+        (are_sent && self.session.calls_in_turn() && sending::may()).then(|| {
+            let (direct, order) = (Some(Sent::default()), Some(Order::Serial));
+            let sending = Sending { direct, order, ..Sending::default() };
+            queue.push(Change::new(ChangeKind::Removal, uid, None), Stage::Waiting, sending)
+        })
     }
 }

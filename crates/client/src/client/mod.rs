@@ -22,12 +22,14 @@ use crate::metadata::{Key, Metadata};
 use crate::metrics::Metrics;
 use crate::pending::Pending;
 use crate::pending::creates::PendingCreate;
-use crate::rpc::{Order, Rpc};
+use crate::pending::queue::Barrier;
+use crate::rpc::Rpc;
 use crate::session::{MountId, Session};
 use crate::transport::Call;
 use crate::types::Entry;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
 use open_dirs::OpenDirs;
@@ -184,17 +186,17 @@ impl Client {
     }
 
     async fn send_pending(&self, files: impl FnOnce() -> Vec<Arc<PendingCreate>>) {
-        self.wait_for_changes_in(&self.pending.in_flight.under_way()).await;
+        self.wait_for(self.pending.queue.holding(|_| true)).await;
         if !self.pending.creates.is_empty() {
             self.send_creates(files()).await;
         }
     }
 
-    /// Returns when no acknowledged change of these inodes, or inside them, is in flight.
-    pub(crate) async fn wait_for_changes_in(&self, dirs: &[Ino]) {
-        if self.pending.in_flight.touch(dirs) {
+    /// Returns when these changes are confirmed or undone.
+    pub(crate) async fn wait_for(&self, changes: Barrier) {
+        if !changes.is_passed() {
             self.rpc.hurry();
-            self.pending.in_flight.over(dirs).await;
+            changes.wait().await;
         }
     }
 
@@ -231,7 +233,10 @@ impl Client {
     where
         Q::Reply: Sync,
     {
-        crate::client::change::run(self, creds, touched, request, Order::default(), apply).await
+        let inode = if let [Key::Attr(ino)] = touched[..] { Some(ino) } else { None };
+        let change = Change::new(ChangeKind::Update, creds.uid, inode);
+        let place = self.pending.queue.push_waiting(change);
+        crate::client::change::run(self, creds, touched, request, place, apply).await
     }
 
     /// Waits for a task that saves data. A signal interrupts the wait only while the server is

@@ -162,6 +162,7 @@ impl Dispatcher {
     /// Records a change of the data. Called under a lease.
     pub(crate) fn mark_written(&self, file: &Arc<File>, state: &mut State) {
         state.written_at = Some(self.client.session.server_time());
+        state.position = self.client.pending.queue.position();
         // The time of this change is later than one set before.
         state.staged.mtime = None;
         self.step_locked(file, state, Event::Wrote);

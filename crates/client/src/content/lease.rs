@@ -13,6 +13,7 @@ use crate::content::remote::{Remote, system};
 use crate::content::version::{VersionTracker, have_ver};
 use crate::interrupt;
 use dfs_core::access::Credentials;
+use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::limits::{LEASE_HOLD_MIN_APPEND, REPLY_DATA_MAX};
 use dfs_core::{Code, FsError, Result};
@@ -74,16 +75,18 @@ impl LeaseManager {
     /// Returns when a write lease is held. It may already be in release by then, so writers check
     /// again under the gate.
     ///
-    /// Errors: `WouldBlock` with `nonblock`; `Busy` after `lease_wait`; `Interrupted`.
+    /// Errors: `WouldBlock` with `nonblock`; `Busy` after `lease_wait`; `Interrupted`; `Io` if the
+    /// refusal of an earlier change has cancelled the call.
     pub(crate) async fn lease(&self, file: &Arc<File>, lease_request: &LeaseRequest) -> Result<()> {
+        let (queue, uid) = (&self.client.pending.queue, lease_request.creds.uid);
+        let place = queue.push_waiting(Change::new(ChangeKind::Update, uid, Some(file.ino)));
         self.client.session.gate().await?;
-        if self.client.pending.in_flight.touch(&[file.ino]) {
-            // A commit would overtake an earlier change of the file's attributes.
-            interrupt::wait(self.client.wait_for_changes_in(&[file.ino])).await?;
-        }
+        // New data must not be committed under old permissions.
+        interrupt::wait(self.client.wait_for(queue.holding(|ino| *ino == file.ino))).await?;
         loop {
             if file.lock().machine.writable().is_some() {
-                return Ok(());
+                file.lock().writer = uid;
+                return place.check();
             }
             let _turn = match lease_request.nonblock {
                 true => file.lease_queue.try_lock().map_err(|_| would_block(file))?,

@@ -13,6 +13,7 @@ use crate::content::file::File;
 use crate::content::file::table::FileTable;
 use crate::content::remote::Remote;
 use crate::content::services::Services;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino};
 use std::sync::Arc;
 
@@ -53,7 +54,8 @@ impl OrphanReaper {
                     (state.unlinked, state.has_work())
                 };
                 // Bytes that wait for the recovery area are recorded only in the working file.
-                unlinked || !has_work && file.view().working.unsaved().is_none()
+                let is_saved = !has_work && file.view().working.unsaved().is_none();
+                unlinked || is_saved || planted(Fault::RefusedFileDropped)
             }
             Err(_) => false,
         }

@@ -50,7 +50,7 @@ impl Events for Client {
             // inotify watchers see the deletion.
             entry.deleted = Some(ino);
         }
-        let ack = self.ack_when_sent(unconfirmed, given_back, ack);
+        let ack = self.ack_when_sent(unconfirmed, |ino| given_back.contains(ino), ack);
         if behind_a_move {
             return self.ack_when_followed(stale, ack);
         }
@@ -68,10 +68,7 @@ impl Events for Client {
         // No promise covers the open files any more: the ack names them all (PROTOCOL 3.6).
         let open = self.hooks().map(|hooks| hooks.restate().open).unwrap_or_default();
         let ack = v1::Ack { number, open, ..v1::Ack::default() };
-        self.forget_in_kernel(
-            stale,
-            self.ack_when_sent(self.pending.creates.all(), self.pending.in_flight.under_way(), ack),
-        );
+        self.forget_in_kernel(stale, self.ack_when_sent(self.pending.creates.all(), |_| true, ack));
         // Open files would otherwise get no invalidations for newer versions.
         if let Some(hooks) = self.hooks() {
             hooks.resumed();
@@ -197,24 +194,25 @@ impl Client {
         }
     }
 
-    /// Returns the acknowledgement, unless these deferred creates or removals in these directories
+    /// Returns the acknowledgement, unless these deferred creates or changes of recalled inodes
     /// must reach the server first. In that case it is sent afterwards.
     fn ack_when_sent(
         &self,
         files: Vec<Arc<PendingCreate>>,
-        dirs: Vec<Ino>,
+        is_recalled: impl Fn(&Ino) -> bool,
         ack: v1::Ack,
     ) -> Option<v1::Ack> {
-        let sent = files.is_empty() && !self.pending.in_flight.touch(&dirs);
+        let changes = self.pending.queue.holding(is_recalled);
+        let sent = files.is_empty() && changes.is_passed();
         if sent || planted(Fault::DelegationLeftEarly) {
             return Some(ack);
         }
         self.rpc.hurry();
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
-        let (sent, removals) = (self.send_creates(files), Arc::clone(&self.pending.in_flight));
+        let sent = self.send_creates(files);
         self.runtime.spawn(async move {
             sent.await;
-            removals.over(&dirs).await;
+            changes.wait().await;
             metrics.acks.inc();
             session.outbox.ack(ack);
         });

@@ -258,9 +258,9 @@ impl Cache {
         let promised = promised && attr.nlink > 0;
         if self.keeps(stamp, PromiseSeq(promised.then_some(as_of)), &key, &key) {
             let node = self.nodes.get_or_insert_mut(ino, Node::default);
-            // A change of a name advances both versions, and affects no extended attribute.
-            let others = |attr: &Attr| attr.attr_ver.wrapping_sub(attr.dir_ver);
-            node.xattrs.take_if(|_| node.attr.as_ref().map(others) != Some(others(&attr)));
+            // A change of a name affects no extended attribute.
+            let known = node.attr.as_ref().map(Attr::own_version);
+            node.xattrs.take_if(|_| known != Some(attr.own_version()));
             node.attr = Some(attr);
         } else {
             self.forget(&key);

@@ -30,7 +30,7 @@ use dfs_proto::v1;
 pub use listing::{Edit, FIRST_COOKIE, Item, LISTING_MAX, Listing};
 use locations::Locations;
 pub use overlay::Naming;
-pub(crate) use overlay::{AttrChange, NewInode, Parent};
+pub(crate) use overlay::{AttrChange, LocalChange, NewInode, Parent};
 pub(crate) use prefetch::ENTRIES_PER_LOOKUP;
 use prefetch::Prefetch;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -71,6 +71,7 @@ impl Effect {
         attr.mtime = mtime.map_or(attr.mtime, time);
         attr.has_xattrs = self.has_xattrs.unwrap_or(attr.has_xattrs);
         attr.ctime = attr.ctime.max(self.at);
+        attr.attr_ver += 1;
     }
 }
 

@@ -10,11 +10,10 @@
 mod tests;
 
 use super::journal::{Record, Slot};
-use super::queue::{Place, Queue};
-use crate::transport::Sent;
+use super::queue::{Place, Queue, Sending};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{NewMode, SetAttr};
-use dfs_core::change_queue::{Change, ChangeKind};
+use dfs_core::change_queue::{Change, ChangeKind, Stage};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Code, Fence, FsError, Ino};
@@ -55,6 +54,8 @@ pub(crate) struct PendingCreate {
     pub(crate) created: BootTime,
     /// It was opened with `O_EXCL`.
     pub(crate) is_exclusive: bool,
+    /// The position of the queue at its creation.
+    pub(crate) position: u64,
     /// A request has carried it.
     was_sent: AtomicBool,
     /// Its record in the journal.
@@ -75,7 +76,7 @@ impl PendingCreate {
         at: Timestamp,
         created: BootTime,
     ) -> PendingCreate {
-        let (is_exclusive, was_sent, slot, changed, over) = Default::default();
+        let (is_exclusive, position, was_sent, slot, changed, over) = Default::default();
         PendingCreate {
             reserved,
             dir,
@@ -85,6 +86,7 @@ impl PendingCreate {
             at,
             created,
             is_exclusive,
+            position,
             was_sent,
             slot,
             changed,
@@ -283,14 +285,18 @@ impl Creates {
 
     /// Appends a request that carries a create to the queue. The retry of a postponed create cancels
     /// nothing if it fails again, because programs have had time to learn of the first failure.
-    pub(crate) fn enqueue(&self, file: &PendingCreate, sent: Sent) -> Arc<Place> {
+    pub(crate) fn enqueue(&self, file: &PendingCreate, sending: Sending) -> Arc<Place> {
         let kind = if file.is_exclusive { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
         let change = Change::new(kind, file.creds.uid, Some(file.reserved.ino));
-        let place = self.queue.push(change.with_names(file.dir, [file.name.clone()]), sent);
-        if !file.was_sent.swap(true, Ordering::Relaxed) {
-            place.acknowledge();
-        }
-        place
+        let is_retry = file.was_sent.swap(true, Ordering::Relaxed);
+        let stage = if is_retry { Stage::Applied } else { Stage::Acknowledged };
+        let sending = Sending { made_at: Some(file.position), ..sending };
+        self.queue.push(change.with_names(file.dir, [file.name.clone()]), stage, sending)
+    }
+
+    /// Whether all of these creates were sent directly.
+    pub(crate) fn are_sent(&self, files: &[Arc<PendingCreate>]) -> bool {
+        files.iter().all(|file| self.queue.is_sent(file.reserved.ino) == Some(true))
     }
 
     /// Unregisters a create.

@@ -60,6 +60,9 @@ pub(crate) struct Record {
     dir: u64,
     #[prost(bytes = "vec", repeated, tag = "10")]
     names: Vec<Vec<u8>>,
+    /// The ID of the file system; 0 if the server does not report it.
+    #[prost(uint64, tag = "11")]
+    pub(crate) file_system: u64,
 }
 
 impl Record {
@@ -123,6 +126,7 @@ struct OpenJournal {
     verifier: [u8; 16],
     boot: [u8; 16],
     origin: Vec<u8>,
+    file_system: u64,
     /// The record in each slot, to restore the file if the cache directory is removed.
     slots: Vec<Option<Record>>,
 }
@@ -150,11 +154,16 @@ impl Journal {
         Ok(found)
     }
 
+    /// Sets the file system of the records that follow.
+    pub(crate) fn set_file_system(&self, id: u64) {
+        self.lock().iter_mut().for_each(|open| open.file_system = id);
+    }
+
     /// Writes the journal again after the cache directory was recreated.
     pub(crate) fn restore(&self) -> io::Result<()> {
         let Some(open) = &mut *self.lock() else { return Ok(()) };
         let mut new = OpenJournal::new(open.path.clone(), open.verifier, open.boot)?;
-        new.slots = std::mem::take(&mut open.slots);
+        (new.slots, new.file_system) = (std::mem::take(&mut open.slots), open.file_system);
         *open = new;
         let records = open.slots.iter().cloned().enumerate();
         let records: Vec<_> = records.filter_map(|(at, record)| Some((at, record?))).collect();
@@ -197,7 +206,7 @@ impl OpenJournal {
         let file =
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         let origin = boot.into_iter().chain(file.metadata()?.ino().to_le_bytes()).collect();
-        Ok(OpenJournal { file, path, verifier, boot, origin, slots: Vec::new() })
+        Ok(OpenJournal { file, path, verifier, boot, origin, file_system: 0, slots: Vec::new() })
     }
 
     fn load(&mut self) -> io::Result<Vec<(Slot, Record)>> {
@@ -257,8 +266,8 @@ impl OpenJournal {
     }
 
     fn write(&mut self, at: usize, record: Record) -> io::Result<()> {
-        let record =
-            Record { verifier: self.verifier.to_vec(), origin: self.origin.clone(), ..record };
+        let (verifier, origin) = (self.verifier.to_vec(), self.origin.clone());
+        let record = Record { verifier, origin, file_system: self.file_system, ..record };
         let len = record.encoded_len();
         if at >= SLOTS_MAX || HEAD + len > SLOT_BYTES {
             return Err(io::ErrorKind::StorageFull.into());

@@ -9,10 +9,8 @@
 //! | Module | State |
 //! |---|---|
 //! | [`creates`] | deferred creates |
-//! | [`queue`] | the order of requests, and those that a refusal cancels |
+//! | [`queue`] | the changes in flight: their order, and those that a refusal cancels |
 //! | [`journal`] | both of these on disk; [`replay`] completes them after a crash |
-//! | [`in_flight`] | directories with a change in flight |
-//! | [`order`] | the last change of each file, after which the next one is ordered |
 //! | [`refused`] | errors of undone changes, for the next `fsync` |
 //! | [`unflushed`] | acknowledged changes that may not survive a power loss of the server |
 //!
@@ -20,9 +18,7 @@
 
 pub(crate) mod compat;
 pub(crate) mod creates;
-pub(crate) mod in_flight;
 pub(crate) mod journal;
-pub(crate) mod order;
 pub(crate) mod queue;
 pub(crate) mod refused;
 pub(crate) mod replay;
@@ -35,8 +31,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) struct Pending {
     pub(crate) creates: creates::Creates,
     pub(crate) queue: Arc<queue::Queue>,
-    pub(crate) in_flight: Arc<in_flight::InFlight>,
-    pub(crate) order: Arc<order::InodeOrder>,
     pub(crate) refusals: refused::Refusals,
     pub(crate) unflushed: unflushed::Unflushed,
     /// The mount has the option `sync` or `dirsync`.
@@ -49,8 +43,6 @@ impl Default for Pending {
         Pending {
             creates: creates::Creates::new(&queue),
             queue,
-            in_flight: Arc::default(),
-            order: Arc::default(),
             refusals: refused::Refusals::default(),
             unflushed: unflushed::Unflushed::default(),
             is_synchronous: AtomicBool::new(false),

@@ -1,55 +1,167 @@
 //! The queue of changes that are on their way to the server. It executes the rules of
 //! [`dfs_core::change_queue`] and keeps the [`Journal`] in agreement with them.
 //!
-//! Lock order: the queue, then the journal.
+//! Lock order: the queue, then the journal, the metadata cache or a file.
 
-use super::journal::{Journal, Record, Slot};
+use super::journal::{self, Journal, Slot};
 use crate::transport::Sent;
-use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order};
-use dfs_core::{Code, FsError, Result};
-use dfs_proto::v1::one_call;
+use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order, Record, Stage};
+use dfs_core::planted::{Fault, planted};
+use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::v1::{Caller, one_call};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
+
+const CANCELLED: &str = "cancelled because the server refused an earlier change";
 
 /// The queue of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     entries: Mutex<ChangeQueue<Entry>>,
-    /// Notified when an entry leaves.
-    left: Notify,
+    last: AtomicU64,
+    /// Notified when an entry is answered or leaves.
+    changed: Notify,
     pub(crate) journal: Journal,
 }
 
+/// How a change is sent.
 #[derive(Debug, Default)]
+pub(crate) struct Sending {
+    /// Lets the first thread that polls the call send it directly, and is set if it did. The call
+    /// is then executed even if this process dies.
+    pub(crate) direct: Option<Sent>,
+    /// The inodes whose delegations are kept until it is confirmed.
+    pub(crate) holds: Vec<Ino>,
+    /// The earlier changes that it follows, if not [`Order::Pipelined`].
+    pub(crate) order: Option<Order>,
+    /// The [position](Queue::position) at which a program made it, if it was buffered since.
+    pub(crate) made_at: Option<u64>,
+    /// `Caller.expected_version` and `Caller.last_lapse`.
+    pub(crate) precondition: (u64, u64),
+}
+
+#[derive(Debug)]
 struct Entry {
+    sending: Sending,
     is_journaled: bool,
-    /// Set if the change is acknowledged because it was sent directly.
-    sent: Sent,
     slot: Option<Slot>,
     cancelled: Option<FsError>,
 }
 
-/// A change's place in the queue, until it [ends](Place::end) or is dropped.
+impl Entry {
+    fn is_sent(&self) -> bool {
+        self.sending.direct.as_ref().is_some_and(Sent::is_set)
+    }
+
+    fn order(&self) -> Order {
+        self.sending.order.unwrap_or(Order::Pipelined)
+    }
+}
+
+/// A change's place in the queue. Drop it when its reply is in the cache.
 #[derive(Debug)]
 pub(crate) struct Place {
     queue: Arc<Queue>,
     number: u64,
 }
 
+/// Changes that were in the queue at one time.
+#[derive(Debug)]
+pub(crate) struct Barrier {
+    queue: Arc<Queue>,
+    numbers: Vec<u64>,
+}
+
 impl Queue {
-    /// Appends a change that is acknowledged when `sent` is set, or by [`Place::acknowledge`].
-    pub(crate) fn push(self: &Arc<Self>, change: Change, sent: Sent) -> Arc<Place> {
-        self.place(change, Entry { is_journaled: true, sent, ..Entry::default() })
+    /// The number of the latest change. Takes no lock.
+    pub(crate) fn position(&self) -> u64 {
+        self.last.load(Ordering::Relaxed)
     }
 
-    /// Appends a removal or rename whose caller waits for the server. A refusal of the user's
-    /// earlier changes cancels it, so call this before the caller waits for anything.
+    /// Takes the next number.
+    pub(crate) fn advance(&self) -> u64 {
+        self.last.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Appends a change that has no local effect yet. The refusal of an earlier one can cancel it, so
+    /// call this before its caller waits for anything.
+    pub(crate) fn push_waiting(self: &Arc<Self>, change: Change) -> Arc<Place> {
+        self.push(change, Stage::Waiting, Sending::default())
+    }
+
+    /// Like [`push_waiting`](Self::push_waiting), for a removal or rename.
     pub(crate) fn push_waiting_removal(self: &Arc<Self>, uid: u32) -> Arc<Place> {
-        self.place(Change::new(ChangeKind::Removal, uid, None), Entry::default())
+        self.push_waiting(Change::new(ChangeKind::Removal, uid, None))
     }
 
-    fn place(self: &Arc<Self>, change: Change, entry: Entry) -> Arc<Place> {
-        Arc::new(Place { queue: Arc::clone(self), number: self.lock().push(change, entry) })
+    /// Appends a change. It is journaled unless it is [`Stage::Waiting`].
+    pub(crate) fn push(self: &Arc<Self>, change: Change, stage: Stage, how: Sending) -> Arc<Place> {
+        self.insert(&mut self.lock(), change, stage, how)
+    }
+
+    /// Calls `apply` and appends the change, unless that returns `None`. Whoever sees its effect then
+    /// finds it in the queue.
+    pub(crate) fn push_applied<T>(
+        self: &Arc<Self>,
+        change: Change,
+        apply: impl FnOnce() -> Option<(T, Sending)>,
+    ) -> Option<(T, Arc<Place>)> {
+        let mut entries = self.lock();
+        let (applied, sending) = apply()?;
+        Some((applied, self.insert(&mut entries, change, Stage::Applied, sending)))
+    }
+
+    fn insert(
+        self: &Arc<Self>,
+        entries: &mut ChangeQueue<Entry>,
+        change: Change,
+        stage: Stage,
+        sending: Sending,
+    ) -> Arc<Place> {
+        let is_fenced = sending.made_at.is_some_and(|at| entries.is_fenced(change.uid, at));
+        let lost = || cancellation(&FsError::new(Code::Exists, "another client created the name"));
+        let (is_journaled, cancelled) = (stage != Stage::Waiting, is_fenced.then(lost));
+        let (number, value) =
+            (self.advance(), Entry { sending, is_journaled, slot: None, cancelled });
+        entries.push(number, Record { change, stage, value });
+        Arc::new(Place { queue: Arc::clone(self), number })
+    }
+
+    /// Whether the last local change of an inode was sent directly; `None` if it has none.
+    pub(crate) fn is_sent(&self, ino: Ino) -> Option<bool> {
+        let entries = self.lock();
+        let mut local = entries.records().rev().filter(|(_, own)| own.value.is_journaled);
+        local.find(|(_, own)| own.change.inode == Some(ino)).map(|(_, own)| own.value.is_sent())
+    }
+
+    /// Whether there are local changes, and all were sent directly.
+    pub(crate) fn is_all_sent(&self) -> bool {
+        let entries = self.lock();
+        let mut local = entries.records().filter(|(_, own)| own.value.is_journaled).peekable();
+        local.peek().is_some() && local.all(|(_, own)| own.value.is_sent())
+    }
+
+    /// The changes that hold the delegation of an inode for which `is_meant` holds.
+    pub(crate) fn holding(self: &Arc<Self>, is_meant: impl Fn(&Ino) -> bool) -> Barrier {
+        self.barrier(|_, own| own.value.sending.holds.iter().any(&is_meant))
+    }
+
+    fn barrier(self: &Arc<Self>, is_meant: impl Fn(u64, &Record<Entry>) -> bool) -> Barrier {
+        let entries = self.lock();
+        let meant = entries.records().filter(|(number, own)| is_meant(*number, own));
+        Barrier { queue: Arc::clone(self), numbers: meant.map(|(number, _)| number).collect() }
+    }
+
+    async fn wait_until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
+        loop {
+            let mut changed = std::pin::pin!(self.changed.notified());
+            changed.as_mut().enable();
+            if let Some(value) = check() {
+                return value;
+            }
+            changed.await;
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ChangeQueue<Entry>> {
@@ -57,115 +169,186 @@ impl Queue {
     }
 }
 
+impl Barrier {
+    /// Whether all of its changes have left the queue.
+    pub(crate) fn is_passed(&self) -> bool {
+        self.numbers.iter().all(|number| self.queue.lock().get_mut(*number).is_none())
+    }
+
+    /// Returns when it is passed.
+    pub(crate) async fn wait(self) {
+        self.queue.wait_until(|| self.is_passed().then_some(())).await;
+    }
+}
+
 impl Place {
-    /// Records that a program has seen the change succeed.
-    pub(crate) fn acknowledge(&self) {
-        self.queue.lock().acknowledge(self.number);
+    fn with<T>(&self, access: impl FnOnce(&mut Record<Entry>) -> T) -> T {
+        access(self.queue.lock().get_mut(self.number).expect("queued until it is dropped"))
     }
 
-    /// Acknowledges the change if it was just sent directly.
+    /// The flag of a change that may be sent directly.
+    pub(crate) fn direct(&self) -> Option<Sent> {
+        self.with(|own| own.value.sending.direct.clone())
+    }
+
+    /// Adds the change's precondition to its request.
+    pub(crate) fn state_precondition(&self, caller: &mut Caller) {
+        (caller.expected_version, caller.last_lapse) =
+            self.with(|own| own.value.sending.precondition);
+    }
+
+    /// Acknowledges a local change if it was just sent directly.
     pub(crate) fn acknowledge_if_sent(&self) {
-        let mut entries = self.queue.lock();
-        if entries.get_mut(self.number).is_some_and(|(_, entry)| entry.sent.is_set()) {
-            entries.acknowledge(self.number);
-        }
+        self.with(|own| {
+            if own.stage == Stage::Applied && own.value.is_sent() {
+                own.stage = Stage::Acknowledged;
+            }
+        });
     }
 
-    /// Journals the request before it is sent. After false, its caller must wait for the reply.
+    /// Journals the request before it is sent. After false, it must not be sent directly.
     pub(crate) fn record(&self, request: impl FnOnce() -> Option<one_call::Request>) -> bool {
-        match self.queue.lock().get_mut(self.number) {
-            Some((_, entry)) if entry.cancelled.is_some() => false,
-            Some((change, entry)) if entry.is_journaled => request().is_some_and(|request| {
-                let record = Record::of_request(self.number, change, request);
+        self.with(|Record { change, value: entry, .. }| {
+            let write = |request| {
+                let record = journal::Record::of_request(self.number, change, request);
                 self.queue.journal.write(&mut entry.slot, record)
-            }),
-            _ => true,
-        }
+            };
+            entry.cancelled.is_none() && (!entry.is_journaled || request().is_some_and(write))
+        })
     }
 
-    /// The calls after which the server must execute this one.
-    pub(crate) fn predecessors(&self) -> Vec<Sent> {
-        let entries = self.queue.lock();
-        let entries = entries.predecessors(self.number, Order::Pipelined);
-        entries.into_iter().map(|entry| entry.sent.clone()).collect()
+    /// The direct calls after which the server must execute this one; `None` if it has to wait. A
+    /// server that does not `stop_at_refusal` would execute a removal after refusing a write.
+    pub(crate) fn predecessors(&self, stops_at_refusal: bool) -> Option<Vec<Sent>> {
+        let mut entries = self.queue.lock();
+        let own = entries.get_mut(self.number)?;
+        let (change, order) = (own.change.clone(), own.value.order());
+        let sent = |earlier: &Record<Entry>| {
+            let is_safe = stops_at_refusal || change.is_adjacent(&earlier.change);
+            earlier.value.sending.direct.clone().filter(|_| is_safe)
+        };
+        entries.predecessors(self.number, order).into_iter().map(sent).collect()
     }
 
-    pub(crate) fn is_cancelled(&self) -> bool {
-        self.queue.lock().get_mut(self.number).is_some_and(|(_, entry)| entry.cancelled.is_some())
+    /// The earlier local changes of `ino`, or all of them.
+    pub(crate) fn earlier(&self, ino: Option<Ino>) -> Barrier {
+        let is_meant = |own: &Record<Entry>| ino.is_none() || own.change.inode == ino;
+        self.queue.barrier(|at, own| at < self.number && own.value.is_journaled && is_meant(own))
+    }
+
+    /// Fails with `Io` if the change is cancelled.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.with(|own| own.value.cancelled.clone()).map_or(Ok(()), Err)
     }
 
     /// Returns when the change may be sent outside the direct connection, which has no order. Calls
-    /// `hurry` before it waits. Errors: `Io` if the change is cancelled.
+    /// `hurry` before it waits. Errors: as for [`check`](Self::check).
     pub(crate) async fn wait_for_turn(&self, hurry: impl Fn()) -> Result<()> {
-        loop {
-            let mut left = std::pin::pin!(self.queue.left.notified());
-            left.as_mut().enable();
-            if self.has_turn()? {
-                return Ok(());
+        let turn = || {
+            let mut entries = self.queue.lock();
+            let entry = &entries.get_mut(self.number)?.value;
+            if let Some(error) = &entry.cancelled {
+                return Some(Err(error.clone()));
             }
-            hurry();
-            left.await;
-        }
+            // Its direct attempt has failed, so the session may have lapsed.
+            let order = if entry.is_sent() { Order::Serial } else { entry.order() };
+            entries.predecessors(self.number, order).is_empty().then_some(Ok(()))
+        };
+        let turn_or_hurry = || {
+            turn().or_else(|| {
+                hurry();
+                None
+            })
+        };
+        self.queue.wait_until(turn_or_hurry).await
     }
 
-    fn has_turn(&self) -> Result<bool> {
-        let mut entries = self.queue.lock();
-        let Some((_, entry)) = entries.get_mut(self.number) else { return Ok(true) };
-        entry.cancelled.clone().map_or(Ok(()), Err)?;
-        // Its direct attempt has failed, so the session may have lapsed.
-        let order = if entry.sent.is_set() { Order::Serial } else { Order::Pipelined };
-        Ok(entries.predecessors(self.number, order).is_empty())
-    }
-
-    /// Ends the change with its `refusal`, if any. Call it while its operation ID is in use, because
+    /// Ends the request with its `refusal`, if any. Call it while its operation ID is in use, because
     /// the server recognizes a repetition only that long.
     pub(crate) fn end(&self, refusal: Option<&FsError>) {
-        let (mut entries, journal) = (self.queue.lock(), &self.queue.journal);
-        match refusal {
-            // The client is stopping, so the next daemon sends it.
-            Some(error) if error.code == Code::NotConnected => return,
-            Some(error) => {
-                for entry in entries.cancelled_by(self.number, error.code) {
-                    entry.cancelled.get_or_insert_with(|| cancellation(error));
-                    journal.clear(entry.slot.take());
-                }
-            }
-            None => {}
+        // The client is stopping, so the next daemon sends it.
+        if refusal.is_some_and(|error| error.code == Code::NotConnected) {
+            return;
         }
-        journal.clear(entries.remove(self.number).and_then(|entry| entry.slot));
-        self.queue.left.notify_waiters();
+        let (mut entries, journal) = (self.queue.lock(), &self.queue.journal);
+        if let Some(error) = refusal.filter(|_| !planted(Fault::RefusalCancelsNothing)) {
+            let made_at = entries.get_mut(self.number).and_then(|own| own.value.sending.made_at);
+            let since = made_at.unwrap_or(self.number)..self.queue.advance();
+            for entry in entries.refuse(self.number, error.code, since) {
+                entry.cancelled.get_or_insert_with(|| cancellation(error));
+                journal.clear(entry.slot.take());
+            }
+        }
+        if let Some(own) = entries.get_mut(self.number) {
+            own.stage = Stage::Answered;
+            journal.clear(own.value.slot.take());
+        }
+        self.queue.changed.notify_waiters();
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        if self.queue.lock().remove(self.number).is_some() {
-            self.queue.left.notify_waiters();
-        }
+        self.queue.lock().remove(self.number);
+        self.queue.changed.notify_waiters();
     }
 }
 
 /// The error of a change that the refusal of an earlier one has cancelled.
 pub(super) fn cancellation(cause: &FsError) -> FsError {
-    const TEXT: &str = "cancelled because the server refused an earlier change";
-    match cause.message.starts_with(TEXT) {
+    match is_cancellation(cause) {
         true => cause.clone(),
-        false => FsError::new(Code::Io, format!("{TEXT}: {cause}")),
+        false => FsError::new(Code::Io, format!("{CANCELLED}: {cause}")),
     }
+}
+
+/// Whether the queue has cancelled the change that failed with `error`.
+pub(crate) fn is_cancellation(error: &FsError) -> bool {
+    error.message.starts_with(CANCELLED)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pending::in_flight::tests::is_ready;
     use crate::pending::journal::tests::{cache, left};
-    use dfs_core::Ino;
+    use std::task::{Context, Waker};
+
+    fn is_ready(future: impl Future) -> bool {
+        std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
 
     fn recorded(queue: &Arc<Queue>, kind: ChangeKind, ino: u64) -> Arc<Place> {
-        let place = queue.push(Change::new(kind, 7, Some(Ino(ino))), Sent::default());
+        let sending = Sending { holds: vec![Ino(ino / 10)], ..Sending::default() };
+        let place = queue.push(Change::new(kind, 7, Some(Ino(ino))), Stage::Acknowledged, sending);
         assert!(place.record(|| Some(one_call::Request::Unlink(Default::default()))));
-        place.acknowledge();
         place
+    }
+
+    #[test]
+    fn barrier_waits_until_the_replies_in_its_directory_are_applied() {
+        let queue = Arc::new(Queue::default());
+        let [first, _elsewhere] = [10, 20].map(|ino| recorded(&queue, ChangeKind::Removal, ino));
+        let barrier = queue.holding(|dir| *dir == Ino(1));
+        let _later = recorded(&queue, ChangeKind::Removal, 11);
+        first.end(None);
+        assert!(!barrier.is_passed() && queue.is_sent(Ino(10)) == Some(false));
+        drop(first);
+        assert!(is_ready(barrier.wait()) && queue.is_sent(Ino(10)).is_none());
+    }
+
+    #[test]
+    fn data_that_was_buffered_under_a_lost_lock_is_cancelled() {
+        let queue = Arc::new(Queue::default());
+        let before = queue.position();
+        let lock = recorded(&queue, ChangeKind::ExclusiveCreate, 10);
+        let during = queue.position();
+        lock.end(Some(&Code::Exists.into()));
+        let is_cancelled = |made_at| {
+            let sending = Sending { made_at: Some(made_at), ..Sending::default() };
+            let commit = Change::new(ChangeKind::Update, 7, Some(Ino(20)));
+            queue.push(commit, Stage::Waiting, sending).check().is_err()
+        };
+        assert_eq!([before, during, queue.position()].map(is_cancelled), [false, true, false]);
     }
 
     #[tokio::test]
@@ -176,7 +359,7 @@ mod tests {
         let early = recorded(&queue, ChangeKind::Removal, 11);
         let other_write = recorded(&queue, ChangeKind::Update, 12);
         let waiting = queue.push_waiting_removal(7);
-        assert!(!is_ready(async { drop(early.wait_for_turn(|| {}).await) }).await);
+        assert!(!is_ready(early.wait_for_turn(|| {})));
         write.end(Some(&Code::NoSpace.into()));
         for place in [early, waiting] {
             assert_eq!(place.wait_for_turn(|| {}).await.unwrap_err().code, Code::Io);

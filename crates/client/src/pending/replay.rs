@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::session::{MountId, Resumed, resume};
 use crate::transport::Channels;
 use dfs_core::change_queue::Change;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::{refusal_of_change, session_of_change};
 use dfs_proto::v1::one_call;
@@ -30,7 +31,8 @@ pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<()> {
     let journal = Journal::default();
     let (requests, creates): (Vec<_>, Vec<_>) =
         journal.open(cache)?.into_iter().partition(|(_, record)| record.number != 0);
-    let Some((_, first)) = requests.first() else { return Ok(()) };
+    let first = requests.first().filter(|_| !planted(Fault::JournalNotReplayed));
+    let Some((_, first)) = first else { return Ok(()) };
     let verifier = first.verifier[..].try_into().unwrap_or_default();
     let mount = MountId { uuid: cache.uuid(), verifier };
     let text = "the server does not complete the changes of the previous mount";
@@ -70,7 +72,9 @@ async fn send_all(
     requests: &[(Slot, Record)],
 ) -> Result<Vec<Option<FsError>>> {
     let channels = Channels::new(&config.server)?;
-    let mut sender = Sender { config, mount, channels, session: resume(config, mount).await? };
+    let file_system = requests.first().map_or(0, |(_, record)| record.file_system);
+    let session = resume(config, mount, file_system).await?;
+    let mut sender = Sender { config, mount, file_system, channels, session };
     let (mut refused, mut refusals) = (Vec::<(Change, FsError)>::new(), Vec::new());
     for (_, record) in requests {
         let change = record.change();
@@ -97,6 +101,7 @@ async fn send_all(
 struct Sender<'a> {
     config: &'a Config,
     mount: &'a MountId,
+    file_system: u64,
     channels: Channels,
     /// `None` if that session has ended.
     session: Option<Resumed>,
@@ -108,7 +113,7 @@ impl Sender<'_> {
         loop {
             let session = self.session.filter(|own| Some(own.sid) == session_of_change(&request));
             let Some(session) = session else {
-                let text = "its session has ended, or belongs to another file system";
+                let text = "its session has ended";
                 return Ok(Some(FsError::new(Code::SessionExpired, text)));
             };
             if let one_call::Request::Commit(commit) = &mut request {
@@ -121,7 +126,7 @@ impl Sender<'_> {
                 _ => return Ok(refusal),
             }
             sleep(RETRY).await;
-            self.session = resume(self.config, self.mount).await?;
+            self.session = resume(self.config, self.mount, self.file_system).await?;
         }
     }
 

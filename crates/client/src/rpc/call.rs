@@ -4,7 +4,6 @@ use super::Rpc;
 use super::backoff::Attempts;
 use crate::config::RetryPolicy;
 use crate::interrupt;
-use crate::pending::order::Step;
 use crate::pending::queue::Place;
 use crate::session::Identity;
 use crate::session::ops::Op;
@@ -18,7 +17,6 @@ use dfs_proto::{convert, status, v1};
 use std::any::Any;
 use std::future::pending;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -37,25 +35,6 @@ const SLACK: Duration = Duration::from_secs(10);
 /// Maximum bytes that the call stream adds to a request.
 const ENVELOPE: usize = 64;
 
-/// The ordering of a call relative to others.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Order {
-    /// Lets the first thread that polls the call send it directly, and is set if it did. The call
-    /// is then executed even if this process dies.
-    pub(crate) sent: Option<Sent>,
-    /// The server executes the call after these steps.
-    pub(crate) after: Vec<Step>,
-    /// Its place in the queue, which journals it, orders it and may cancel it.
-    pub(crate) place: Option<Arc<Place>>,
-}
-
-impl Order {
-    /// The order of a synchronous change that has a place in the queue.
-    pub(crate) fn at(place: Arc<Place>) -> Order {
-        Order { place: Some(place), ..Order::default() }
-    }
-}
-
 impl Rpc {
     /// Sends a call, retrying until there is a reply. Errors: those of the reply; `Io` when a soft
     /// mount times out, or when the session expired during a change with an unknown outcome;
@@ -68,20 +47,21 @@ impl Rpc {
         creds: &'a Credentials,
         request: Q,
     ) -> Pin<Box<impl Future<Output = Result<Q::Reply>> + use<'a, Q>>> {
-        self.call_early(creds, request, Order::default())
+        self.call_at(creds, request, None)
     }
 
-    /// Like [`call`](Rpc::call), with ordering constraints.
-    pub(crate) fn call_early<'a, Q: Call>(
+    /// Like [`call`](Rpc::call). A `place` in the queue journals the call, orders it and may cancel
+    /// it.
+    pub(crate) fn call_at<'a, Q: Call>(
         &'a self,
         creds: &'a Credentials,
         request: Q,
-        order: Order,
+        place: Option<&'a Place>,
     ) -> Pin<Box<impl Future<Output = Result<Q::Reply>> + use<'a, Q>>> {
         Box::pin(async move {
-            let (mut order, mut op) = (order, None);
-            let outcome = self.retry_until_reply(creds, request, &mut order, &mut op).await;
-            order.place.inspect(|place| place.end(outcome.as_ref().err()));
+            let mut op = None;
+            let outcome = self.retry_until_reply(creds, request, place, &mut op).await;
+            place.inspect(|place| place.end(outcome.as_ref().err()));
             drop(op);
             outcome
         })
@@ -91,9 +71,10 @@ impl Rpc {
         &'a self,
         creds: &Credentials,
         mut request: Q,
-        order: &mut Order,
+        place: Option<&Place>,
         op: &mut Option<Op<'a>>,
     ) -> Result<Q::Reply> {
+        let mut direct = place.and_then(|place| Some((place, place.direct()?)));
         let mut attempts = Attempts::new(self);
         // Whether an attempt may have taken effect without a reply.
         let mut doubtful = false;
@@ -106,18 +87,20 @@ impl Rpc {
                 }
                 *op = Some(interrupt::wait(self.session.ops.begin()).await?);
             }
-            request.set_caller(self.caller(identity, op.as_ref(), creds));
+            let mut caller = self.caller(identity, op.as_ref(), creds);
+            place.inspect(|place| place.state_precondition(&mut caller));
+            request.set_caller(caller);
             self.stamp(&mut request);
             self.metrics.sent_bytes.add(check_size(&request)? as u64);
             self.metrics.sent(Q::VERB);
             let begun = Instant::now();
-            let is_recorded = order.place.iter().all(|place| place.record(|| request.packed()));
-            let ahead = match order.sent.take().filter(|_| is_recorded) {
-                Some(sent) => self.ahead(&request, &sent, order).await,
+            let is_recorded = place.is_none_or(|place| place.record(|| request.packed()));
+            let ahead = match direct.take().filter(|_| is_recorded) {
+                Some((place, sent)) => self.ahead(&request, place, &sent).await,
                 None => None,
             };
-            if !matches!(ahead, Some(Ok(_))) {
-                self.wait_for_predecessors(order).await?;
+            if let Some(place) = place.filter(|_| !matches!(ahead, Some(Ok(_)))) {
+                interrupt::wait(place.wait_for_turn(|| self.hurry())).await??;
             }
             let answer = match ahead {
                 Some(Ok(reply)) => Ok(Ok(reply)),
@@ -154,18 +137,6 @@ impl Rpc {
         }
     }
 
-    /// Outside the direct connection, a call could overtake its predecessors.
-    async fn wait_for_predecessors(&self, order: &mut Order) -> Result<()> {
-        for step in order.after.drain(..) {
-            self.hurry();
-            interrupt::wait(step.over()).await?;
-        }
-        match &order.place {
-            Some(place) => interrupt::wait(place.wait_for_turn(|| self.hurry())).await?,
-            None => Ok(()),
-        }
-    }
-
     /// Renews the time in a commit that has one, so that an outage does not look like a clock step.
     fn stamp<Q: Call>(&self, request: &mut Q) {
         let request: &mut dyn Any = request;
@@ -194,17 +165,10 @@ impl Rpc {
     async fn ahead<Q: Call>(
         &self,
         request: &Q,
+        place: &Place,
         sent: &Sent,
-        order: &Order,
     ) -> Option<Result<Q::Reply, Status>> {
-        let queued = order.place.iter().flat_map(|place| place.predecessors());
-        let mut after: Vec<Sent> = order.after.iter().map(|step| step.sent().clone()).collect();
-        let relied_on: Vec<Sent> = queued.filter(|sent| !after.contains(sent)).collect();
-        // An older server would execute a removal although it has refused the write before it.
-        if !relied_on.is_empty() && !self.session.dependent_calls() {
-            return None;
-        }
-        after.extend(relied_on);
+        let after = place.predecessors(self.session.dependent_calls())?;
         let is_ordered = match after.len() {
             0 => true,
             1 => self.session.ordered_calls(),
@@ -213,8 +177,13 @@ impl Rpc {
         if !self.is_answering() || !is_ordered {
             return None;
         }
-        let sending = self.direct.send(|| request.packed(), sent, &Vec::from_iter(&after))?;
-        order.place.iter().for_each(|place| place.acknowledge_if_sent());
+        let Some(sending) = self.direct.send(|| request.packed(), sent, &Vec::from_iter(&after))
+        else {
+            // The connection may be full of calls whose replies have arrived.
+            self.hurry();
+            return None;
+        };
+        place.acknowledge_if_sent();
         let answer = match sending {
             Ok(answering) => timeout(INTERRUPTIBLE_AFTER, answering).await,
             Err(status) => Ok(Err(status)),

@@ -13,7 +13,6 @@ mod stores;
 pub mod transaction;
 mod users;
 
-pub(crate) use call::Order;
 pub use listing::Pages;
 pub use store_client::StoreClient;
 pub use users::Requester;

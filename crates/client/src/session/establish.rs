@@ -29,6 +29,7 @@ pub(super) struct SessionGrant {
     pub(super) identity: Identity,
     /// The server had the session already.
     pub(super) is_resumed: bool,
+    pub(super) file_system: u64,
     pub(super) root: Ino,
     pub(super) acts_as: Option<Credentials>,
     pub(super) term: Duration,
@@ -111,6 +112,7 @@ pub(super) async fn once(
     Ok(SessionGrant {
         identity: Identity { sid: rep.sid, epoch: rep.epoch },
         is_resumed: rep.resumed,
+        file_system: rep.file_system_id,
         root: Ino(rep.root),
         acts_as: rep.acts_as.as_ref().map(convert::credentials_from),
         term: Duration::from_millis(rep.term_ms.into()),

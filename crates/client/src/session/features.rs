@@ -16,6 +16,7 @@ pub(super) struct ServerFeatures {
     delegates: bool,
     pub(super) defers_squashed: bool,
     prefetches: bool,
+    last_lapse: u64,
 }
 
 impl ServerFeatures {
@@ -31,6 +32,7 @@ impl ServerFeatures {
             delegates: attached.delegates,
             defers_squashed: attached.defers_squashed,
             prefetches: attached.prefetches,
+            last_lapse: attached.last_lapse,
         }
     }
 }
@@ -59,6 +61,11 @@ impl Session {
     /// Whether the server skips a call whose predecessor it has refused (`OneCall.depends_from`).
     pub(crate) fn dependent_calls(&self) -> bool {
         self.state().features.dependent_calls
+    }
+
+    /// The session's latest lapse, as the server counts it.
+    pub(crate) fn last_lapse(&self) -> u64 {
+        self.state().features.last_lapse
     }
 
     /// Whether the server releases several leases in one call (`ReleaseReq.more`).

@@ -128,6 +128,7 @@ pub struct Session {
     threads: Threads,
     description: String,
     mount: MountId,
+    file_system: u64,
     state: Mutex<State>,
     /// Changes whenever a wait at the gate may be over.
     gate: watch::Sender<u64>,
@@ -169,6 +170,7 @@ impl Session {
             threads: config.threads,
             description: config.description.clone(),
             mount,
+            file_system: granted.file_system,
             gate: watch::Sender::new(0),
             outbox: Outbox::default(),
             events: OnceLock::new(),

@@ -27,12 +27,6 @@ struct Sending {
     place: OnceLock<CallPosition>,
 }
 
-impl PartialEq for Sent {
-    fn eq(&self, other: &Sent) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
 impl Sent {
     /// Records the call's position and whether it is `written`.
     fn begun(&self, place: CallPosition, written: bool) {

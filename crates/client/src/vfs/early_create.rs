@@ -2,9 +2,7 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 use super::{Entry, Found, Vfs};
-use crate::client::Client;
-use crate::client::early::{ChangeScope, EarlyChange};
-use crate::metadata::{Key, NewInode, Parent, RequestStamp, Target};
+use crate::metadata::{LocalChange, NewInode, Parent, Target};
 use crate::pending::creates::ReservedInode;
 use crate::transport::Call;
 use dfs_core::access::Credentials;
@@ -13,9 +11,8 @@ use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::name::Name;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
-use dfs_core::{BootTime, Code, Ino, Result};
+use dfs_core::{Code, Ino, Result};
 use dfs_proto::{convert, v1};
-use std::sync::Arc;
 
 impl Vfs {
     /// Creates `child`, which has this `kind`, locally in a delegated directory and sends
@@ -45,18 +42,16 @@ impl Vfs {
         client.fetch_acls(dir).await?;
         let Some(reserved) = self.content.sender.take_inode(now) else { return Ok(None) };
         let ino = reserved.ino;
-        let known_here = |at| {
+        let apply = |at| {
             client.metadata.create_early(dir, &name, |dir: &Parent| child(dir, ino, at))?;
-            let pending = PendingInode { dir, name: name.clone(), ino, kind, now };
-            Some((request(reserved, Some(convert::time_to(at))), pending))
+            let local = LocalChange::creation(dir, &name, ino, kind);
+            Some((request(reserved, Some(convert::time_to(at))), local))
         };
         let is_overlooked = kind == Kind::Symlink && planted(Fault::SymlinkOverlooked);
         let dirs = if is_overlooked { Vec::new() } else { vec![dir] };
         let change = Change::new(ChangeKind::ExclusiveCreate, creds.uid, Some(ino));
         let change = change.with_names(dir, [name.clone()]);
-        // The parent's mkdir may still be in flight.
-        let about = ChangeScope { dirs, of: ino, follows: dir, follows_within: false, change };
-        match client.acknowledge_early(creds, about, known_here).await {
+        match client.acknowledge_early(creds, change, dirs, apply).await {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             // The session for which the inode number was reserved has ended.
@@ -67,46 +62,5 @@ impl Vfs {
             Found::Entry(entry) => Some(entry),
             Found::Absent { .. } => None,
         })
-    }
-}
-
-/// A new inode that the server has not confirmed.
-#[derive(Debug)]
-struct PendingInode {
-    dir: Ino,
-    name: Name,
-    ino: Ino,
-    kind: Kind,
-    now: BootTime,
-}
-
-impl EarlyChange<v1::EntryRep> for PendingInode {
-    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: v1::EntryRep) -> Result<()> {
-        let mark = reply.mark.unwrap_or_default();
-        let (made, dir) = (convert::need_attr(reply.attr)?, convert::need_attr(reply.dir)?);
-        client.pending.unflushed.add();
-        client.pending.creates.record_free_space(reply.roomy, self.now);
-        if self.kind == Kind::Directory {
-            let stale = client.metadata.confirm_mkdir(stamp, &mark, dir, &self.name, made);
-            client.forget_in_kernel(stale, None);
-        } else {
-            client.metadata.confirm_create(stamp, &mark, dir, &self.name, made);
-        }
-        Ok(())
-    }
-
-    fn refused(&self, client: &Client) {
-        let PendingInode { dir, name, ino, .. } = self;
-        client.forget_in_kernel(client.metadata.undo_mkdir(*dir, name, *ino), None);
-        client.invalidate_kernel(&Key::touched_by(*dir, name));
-    }
-
-    /// If a new directory was not delegated, its pending changes must reach the server before
-    /// other clients can see it. They cannot find it until the parent's delegation is released.
-    async fn settled(&self, client: &Arc<Client>) {
-        if self.kind == Kind::Directory && !client.metadata.is_delegated(self.ino) {
-            client.wait_for_changes_in(&[self.ino]).await;
-            client.send_creates(client.pending.creates.within(self.ino)).await;
-        }
     }
 }

@@ -2,11 +2,9 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 use super::Vfs;
-use crate::client::early::{ChangeScope, EarlyChange};
 use crate::client::{Client, change};
-use crate::metadata::{Key, Parent, RequestStamp, Target};
+use crate::metadata::{Key, Parent, Target};
 use crate::pending::queue::Place;
-use crate::rpc::Order;
 use crate::transport::Call;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
@@ -49,7 +47,7 @@ impl Vfs {
             };
             let file = Victim::File(ino, !open.is_empty());
             // Removing one of several links can be ordered after the file's last change.
-            let follows = self.client.pending.order.last(ino).is_some();
+            let follows = self.client.pending.queue.is_sent(ino).is_some();
             if follows && self.remove_early(creds, &place, (dir, &name), file, request_at).await? {
                 return Ok(());
             }
@@ -67,7 +65,7 @@ impl Vfs {
             client.keep_orphan(&gone, &open);
             Ok(())
         };
-        change::run(&self.client, creds, touched, request, Order::at(place), apply).await.map(drop)
+        change::run(&self.client, creds, touched, request, place, apply).await.map(drop)
     }
 
     /// Removes an empty directory. Errors: `NotFound`, `NotDirectory`, `NotEmpty`, `AccessDenied`,
@@ -104,7 +102,7 @@ impl Vfs {
             client.hold_if_open_dir(gone.ino);
             Ok(())
         };
-        change::run(&self.client, creds, touched, request, Order::at(place), apply).await.map(drop)
+        change::run(&self.client, creds, touched, request, place, apply).await.map(drop)
     }
 
     /// Removes a name locally from a delegated directory and sends `request`, built with the time
@@ -131,21 +129,21 @@ impl Vfs {
         let mut dirs = vec![dir];
         dirs.extend(directory.then_some(victim));
         client.fetch_acls(dir).await?;
+        if waiting.check().is_err() {
+            return Ok(false);
+        }
         let may = |dir: &Parent, child: &Attr| {
-            let is_expected = (child.kind == Kind::Directory) == directory;
-            is_expected && dir.may_remove(creds, child) && !waiting.is_cancelled()
+            (child.kind == Kind::Directory) == directory && dir.may_remove(creds, child)
         };
-        let known_here = |at| {
-            let number = client.metadata.remove_name_early(dir, name, victim, at, open, may)?;
-            Some((request(at), PendingRemoval { dir, name: name.clone(), victim, number }))
+        let apply = |at| {
+            let local = client.metadata.remove_name_early(dir, name, victim, at, open, may)?;
+            Some((request(at), local))
         };
         let has_other_names =
             !directory && client.metadata.attr(victim).is_some_and(|a| a.nlink > 1);
         let kind = if has_other_names { ChangeKind::Update } else { ChangeKind::Removal };
         let change = Change::new(kind, creds.uid, Some(victim)).with_names(dir, [name.clone()]);
-        let about =
-            ChangeScope { dirs, of: victim, follows: victim, follows_within: directory, change };
-        self.client.acknowledge_early(creds, about, known_here).await
+        self.client.acknowledge_early(creds, change, dirs, apply).await
     }
 
     /// The inode that a name leads to, if any. Needed to tell the server whether it is open here.
@@ -167,33 +165,5 @@ impl Vfs {
 
     pub(super) fn open_of(&self, victim: Option<Ino>) -> Vec<u64> {
         victim.filter(|ino| self.client.is_open(*ino)).map(|ino| ino.0).into_iter().collect()
-    }
-}
-
-/// A removal that the server has not confirmed.
-#[derive(Debug)]
-struct PendingRemoval {
-    dir: Ino,
-    name: Name,
-    victim: Ino,
-    number: u64,
-}
-
-impl EarlyChange<v1::RemoveRep> for PendingRemoval {
-    fn confirmed(&self, client: &Client, stamp: RequestStamp, reply: v1::RemoveRep) -> Result<()> {
-        let mark = reply.mark.unwrap_or_default();
-        let (gone, dir) = (convert::need_attr(reply.attr)?, convert::need_attr(reply.dir)?);
-        client.pending.unflushed.add();
-        client.keep_orphan(&gone, &[]);
-        client.metadata.confirm_removal(stamp, &mark, dir, &self.name, gone, self.number);
-        Ok(())
-    }
-
-    fn refused(&self, client: &Client) {
-        let PendingRemoval { dir, name, victim, number } = self;
-        client.metadata.undo_removal(*dir, name, *victim, *number);
-        let mut touched = Key::touched_by(*dir, name);
-        touched.push(Key::Attr(*victim));
-        client.invalidate_kernel(&touched);
     }
 }

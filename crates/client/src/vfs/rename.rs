@@ -4,7 +4,7 @@ use super::{RenameFlags, Vfs};
 use crate::client::{Client, change};
 use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, NameChange, Naming, RequestStamp, Target};
-use crate::rpc::Order;
+use crate::pending::queue::Place;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::change_queue::ChangeKind;
@@ -54,7 +54,7 @@ impl Vfs {
             Some(Target::Absent) | None => None,
         };
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
-        if let Some(ino) = moved.filter(|_| plain && !place.is_cancelled()) {
+        if let Some(ino) = moved.filter(|_| plain && place.check().is_ok()) {
             let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
             let kind =
                 if flags.noreplace { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
@@ -67,10 +67,10 @@ impl Vfs {
         touched.extend(Key::touched_by(dir2, &name2));
         touched.extend(victim.into_iter().chain(moved).map(Key::Attr));
         let args = RenameArgs { name, name2, flags, open };
-        if let Some(order) = self.order_of_replacement(dir == dir2, moved, victim) {
-            let order = Order { place: Some(Arc::clone(&place)), ..order };
+        if let Some(next) = self.push_replacement(creds, dir == dir2, moved, victim) {
+            place.check()?;
             match self
-                .send_rename(creds, touched.clone(), request.clone(), order, args.clone())
+                .send_rename(creds, touched.clone(), request.clone(), next, args.clone())
                 .await
             {
                 // The create of the file may have been postponed.
@@ -84,21 +84,22 @@ impl Vfs {
         if dir != dir2 {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
         }
-        self.send_rename(creds, touched, request, Order::at(place), args).await
+        self.send_rename(creds, touched, request, place, args).await
     }
 
-    /// The order in which a new file can replace another one in its directory without waiting for
+    /// The place at which a new file can replace another one in its directory without waiting for
     /// the reply to its create. Saving a file that way then costs one round trip.
-    fn order_of_replacement(
+    fn push_replacement(
         &self,
+        creds: &Credentials,
         in_one_dir: bool,
         moved: Option<Ino>,
         victim: Option<Ino>,
-    ) -> Option<Order> {
+    ) -> Option<Arc<Place>> {
         let creates = &self.client.pending.creates;
         // The next daemon would create a removed file again until its create has left the journal.
         let is_possible = in_one_dir && creates.has(moved?) && !creates.has(victim?);
-        is_possible.then(|| self.client.order_after_pending()).flatten()
+        is_possible.then(|| self.client.push_after_pending(creds.uid)).flatten()
     }
 
     async fn send_rename(
@@ -106,13 +107,13 @@ impl Vfs {
         creds: &Credentials,
         touched: Vec<Key>,
         request: v1::RenameReq,
-        order: Order,
+        place: Arc<Place>,
         args: RenameArgs,
     ) -> Result<()> {
         let stamp = self.client.metadata.stamp();
         let apply =
             move |client: &Client, reply: &v1::RenameRep| apply_rename(client, stamp, reply, &args);
-        change::run(&self.client, creds, touched, request, order, apply).await.map(drop)
+        change::run(&self.client, creds, touched, request, place, apply).await.map(drop)
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 impl Vfs {
     /// Makes every change of a directory wait until it is durable, as the mount option `dirsync`
-    /// does. Call it before the first change.
+    /// does.
     pub fn set_dirsync(&self) {
         self.client.pending.set_synchronous();
     }

@@ -27,8 +27,8 @@ impl Committer {
         if !enough {
             return CommitPurpose::Show;
         }
-        let after = client.pending.order.last(ino).filter(|step| step.sent().is_set());
-        CommitPurpose::Close(EarlyClose { sent: Sent::default(), uid, after })
+        let follows_create = client.pending.queue.is_sent(ino) == Some(true);
+        CommitPurpose::Close(EarlyClose { sent: Sent::default(), uid, follows_create })
     }
 
     /// Starts `work` for a close. Returns `None` if it is `sent` immediately and continues in the
@@ -41,10 +41,8 @@ impl Committer {
     ) -> Result<Option<T>> {
         let (committer, file, its) = (self.dispatcher.retain(self), Arc::clone(file), sent.clone());
         file.lock().closing += 1;
-        let under_way = self.client.pending.order.begin(file.ino, sent.clone());
         let task = sending::begin(&self.client.runtime, async move {
             let result = work.await;
-            drop(under_way);
             let is_last = {
                 let mut state = file.lock();
                 state.closing -= 1;
@@ -76,7 +74,7 @@ impl Committer {
         let ino = file.ino;
         let sent = match purpose.early().filter(|_| self.client.pending.creates.has(ino)) {
             None => return self.sender.send_create(ino).await,
-            Some(EarlyClose { after: Some(_), .. }) => return Ok(()),
+            Some(EarlyClose { follows_create: true, .. }) => return Ok(()),
             Some(EarlyClose { sent, .. }) => sent.clone(),
         };
         let (committer, its) = (self.dispatcher.retain(self), sent.clone());

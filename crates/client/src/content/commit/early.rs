@@ -6,8 +6,7 @@
 
 use crate::client::Client;
 use crate::metadata::Key;
-use crate::pending::order::Step;
-use crate::rpc::Order;
+use crate::pending::queue::{Place, Sending};
 use crate::sending;
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
@@ -21,8 +20,8 @@ pub(crate) struct EarlyClose {
     pub(super) sent: Sent,
     /// The user who opened the file.
     pub(super) uid: u32,
-    /// The file's last change in flight, if an earlier close has sent the create.
-    pub(super) after: Option<Step>,
+    /// An earlier close has sent the create.
+    pub(super) follows_create: bool,
 }
 
 impl EarlyClose {
@@ -34,44 +33,40 @@ impl EarlyClose {
         client: &Client,
         creds: &Credentials,
         request: &v1::CommitReq,
+        made_at: Option<u64>,
     ) -> Option<Result<v1::CommitRep>> {
         let (ino, pending) = (Ino(request.ino), &client.pending);
-        let after = self.after.clone().filter(|_| client.session.ordered_calls())?;
-        let dir = client.metadata.home(ino).filter(|_| sending::may())?;
-        if pending.in_flight.is_full() {
-            client.rpc.hurry();
-        }
-        let (step, _end) = Step::begin(self.sent.clone());
-        let _under_way = pending.in_flight.begin(vec![dir], step).await;
+        let is_possible = client.session.ordered_calls() && sending::may();
+        let dir = client.metadata.home(ino).filter(|_| is_possible)?;
+        let change = Change::new(ChangeKind::Update, self.uid, Some(ino)).with_names(dir, []);
+        let direct = Some(self.sent.clone());
+        let sending = Sending { direct, holds: vec![dir], made_at, ..Sending::default() };
         // Checked again, because only a later recall of the directory waits for this commit.
-        client.metadata.home(ino)?;
+        let (_, place) =
+            pending.queue.push_applied(change, || Some((client.metadata.home(ino)?, sending)))?;
         // The server chooses the `ctime`, so programs get no attributes until it has replied.
         let hidden = [Key::Attr(ino)];
         client.metadata.begin_change(&hidden);
-        let outcome = self.commit_after(client, creds, request.clone(), after).await;
+        let outcome = commit_at(client, creds, request.clone(), &place).await;
         client.metadata.end_change(&hidden);
         (outcome.is_ok() || !pending.creates.has(ino)).then_some(outcome)
     }
+}
 
-    async fn commit_after(
-        &self,
-        client: &Client,
-        creds: &Credentials,
-        request: v1::CommitReq,
-        after: Step,
-    ) -> Result<v1::CommitRep> {
-        let (stamp, answered) = (client.metadata.stamp(), client.pending.unflushed.answered());
-        let is_unflushed = request.later && client.session.relaxed();
-        let change = Change::new(ChangeKind::Update, self.uid, Some(Ino(request.ino)));
-        let place = Some(client.pending.queue.push(change, self.sent.clone()));
-        let order = Order { sent: Some(self.sent.clone()), after: vec![after.clone()], place };
-        let outcome = client.rpc.call_early(creds, request, order).await;
-        // Replies are applied in the order of execution.
-        after.over().await;
-        let reply = outcome?;
-        client.pending.unflushed.committed(answered, is_unflushed);
-        let attr = convert::need_attr(reply.attr.clone())?;
-        client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
-        Ok(reply)
-    }
+async fn commit_at(
+    client: &Client,
+    creds: &Credentials,
+    request: v1::CommitReq,
+    place: &Place,
+) -> Result<v1::CommitRep> {
+    let (stamp, answered) = (client.metadata.stamp(), client.pending.unflushed.answered());
+    let (ino, is_unflushed) = (Ino(request.ino), request.later && client.session.relaxed());
+    let outcome = client.rpc.call_at(creds, request, Some(place)).await;
+    // Replies are applied in the order of execution.
+    place.earlier(Some(ino)).wait().await;
+    let reply = outcome?;
+    client.pending.unflushed.committed(answered, is_unflushed);
+    let attr = convert::need_attr(reply.attr.clone())?;
+    client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
+    Ok(reply)
 }

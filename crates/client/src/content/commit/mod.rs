@@ -32,6 +32,7 @@ use crate::content::file::{File, State};
 use crate::content::orphans::{OrphanReaper, is_unknown_inode};
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
+use crate::pending::queue::is_cancellation;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::extent::{Extent, Source};
 use dfs_core::inode_state::{Event, HeldLease};
@@ -140,7 +141,8 @@ impl Committer {
         file: &Arc<File>,
         purpose: CommitPurpose,
     ) -> Result<bool> {
-        if !file.lock().has_work() {
+        let is_settled = |state: &State| !state.has_work() && !state.moving_to_recovery;
+        if is_settled(&file.lock()) {
             return Ok(false);
         }
         self.commit_task(file, purpose).await
@@ -185,7 +187,7 @@ impl Committer {
             };
             let result = committer.commit_until_clean(&its, &purpose).await;
             if let Err(e) = &result {
-                committer.quarantine_if_corrupt(&its).await;
+                committer.give_up_if_hopeless(&its, e).await;
                 let mut state = its.lock();
                 state.failures += 1;
                 state.failure = Some(e.clone());
@@ -205,14 +207,16 @@ impl Committer {
     /// after the lease was lost and recovered. Returns whether there was something to commit: an
     /// earlier commit may have taken it.
     async fn commit_until_clean(&self, file: &Arc<File>, purpose: &CommitPurpose) -> Result<bool> {
-        let losses = file.lock().losses;
+        let real_losses = |state: &State| state.losses - state.false_losses;
+        let losses = real_losses(&file.lock());
         let mut from = 0;
         loop {
             // Unsaved bytes without a lease are being rescued.
             file.wait_until(|s| s.machine.committable().is_some() || !s.machine.is_dirty()).await;
             let ahead = self.uploader.end_uploads(file).await;
             let Some(job) = self.prepare(file, ahead, from).await? else {
-                return match file.lock().losses == losses {
+                file.wait_until(|state| !state.moving_to_recovery).await;
+                return match real_losses(&file.lock()) <= losses {
                     true => Ok(false),
                     false => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
                 };
@@ -400,15 +404,18 @@ impl Committer {
         self.dispatcher.step_locked(file, &mut state, Event::Committed { clean });
     }
 
-    /// After a failed commit: moves corrupt work to the recovery area and releases the lease.
-    async fn quarantine_if_corrupt(&self, file: &Arc<File>) {
-        if !file.view().working.is_corrupt() {
-            return;
-        }
+    /// After a failed commit: moves corrupt or cancelled work to the recovery area, and releases the
+    /// lease.
+    async fn give_up_if_hopeless(&self, file: &Arc<File>, error: &FsError) {
+        let reason = match file.view().working.is_corrupt() {
+            true => CORRUPT.into(),
+            false if is_cancellation(error) => error.message.clone().into(),
+            false => return,
+        };
         let held = {
             let mut state = file.lock();
             let Some(held) = state.machine.committable() else { return };
-            state.loss_reason = CORRUPT.into();
+            state.loss_reason = reason;
             // The rescue that this asks for is skipped.
             state.machine.step(self.client.clock.now(), Event::Revoked(held.fence));
             self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);

@@ -9,9 +9,9 @@ use crate::client::Client;
 use crate::config::RdwrLease;
 use crate::content::commit::sender::CommitSender;
 use crate::content::dispatcher::Dispatcher;
-use crate::content::file::File;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::table::FileTable;
+use crate::content::file::{CONFLICT, File};
 use crate::content::kernel::PageCache;
 use crate::content::lease::LeaseManager;
 use crate::content::remote::{ContentRequest, Remote, system};
@@ -130,7 +130,8 @@ impl Rescuer {
                     return;
                 }
                 Err(error) if is_refusal(&error) => {
-                    tracing::warn!(path = self.client.metadata.named(file.ino), %error, "unsaved work cannot be committed");
+                    // The server may have the work already. Otherwise the recovery area reports it.
+                    tracing::info!(path = self.client.metadata.named(file.ino), %error, "the lease is not granted again");
                     self.dispatcher.step(file, Event::RescueRefused);
                     return;
                 }
@@ -177,6 +178,7 @@ impl Rescuer {
                 "unsaved work was already committed; the reply was lost"
             );
             *view.manifest() = Manifest::new(ver, size);
+            file.lock().false_losses += 1;
             return view.working.abandon(ver, size);
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
@@ -191,6 +193,7 @@ impl Rescuer {
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
         self.conflicts().insert(file.ino, entry.name);
+        file.lock().loss_reason = CONFLICT.into();
         Ok(())
     }
 

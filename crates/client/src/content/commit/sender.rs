@@ -12,15 +12,17 @@ use crate::content::file::File;
 use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::services::Services;
-use crate::metadata::Key;
+use crate::metadata::{Key, LocalChange};
 use crate::pending::compat::read_deferred;
 use crate::pending::creates::{CreateSendGuard, DEFER_MAX, PendingCreate, ReservedInode, is_final};
 use crate::pending::journal::{Record, Slot};
+use crate::pending::queue::Sending;
 use crate::recovered::{Meta, RecoveryArea};
-use crate::rpc::Order;
 use crate::sending;
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
+use dfs_core::attr::Kind;
+use dfs_core::change_queue::{Change, ChangeKind, Order, Stage};
 use dfs_core::inode_state::Event;
 use dfs_core::limits::RESERVED_PER_REQUEST;
 use dfs_core::{BootTime, Code, Fence, FsError, Ino, Result};
@@ -61,9 +63,9 @@ impl CommitSender {
         request: v1::CommitReq,
         purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
-        if let Some(close) = purpose.early().filter(|close| close.after.is_some()) {
+        if let Some(close) = purpose.early().filter(|close| close.follows_create) {
             let creds = self.commit_credentials(file.ino).await?;
-            let following = close.follow_create(&self.client, &creds, &request);
+            let following = close.follow_create(&self.client, &creds, &request, last_write(file).1);
             if let Some(outcome) = Box::pin(following).await {
                 return outcome;
             }
@@ -86,15 +88,18 @@ impl CommitSender {
         if let Some(create) = &create {
             create.attach_to(&mut request, self.files.changed_at(ino));
         }
-        let sent = sent.filter(|_| create.is_some() && sending::may());
-        // The creation of its directory may still be in flight.
-        let after = create.as_ref().and_then(|create| self.client.pending.order.last(create.dir));
+        let direct = sent.filter(|_| create.is_some() && sending::may());
         // No other client knows the file, so the cached attributes stay valid.
-        let touched = if sent.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
-        let creates = &self.client.pending.creates;
-        let place =
-            create.as_ref().map(|file| creates.enqueue(file, sent.clone().unwrap_or_default()));
-        let order = Order { sent, after: Vec::from_iter(after), place };
+        let touched = if direct.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
+        let order = (direct.is_none() && !request.attrs_only).then_some(Order::AfterLocks);
+        let (uid, made_at) = file.map(|file| last_write(file)).unwrap_or_default();
+        let (pending, sending) =
+            (&self.client.pending, Sending { direct, order, made_at, ..Sending::default() });
+        let update = Change::new(ChangeKind::Update, uid, Some(ino));
+        let place = match &create {
+            Some(create) => pending.creates.enqueue(create, sending),
+            None => pending.queue.push(update, Stage::Waiting, sending),
+        };
         let now = self.client.clock.now();
         let (stamp, late) =
             (self.client.metadata.stamp(), self.client.pending.unflushed.answered());
@@ -109,7 +114,7 @@ impl CommitSender {
                 Some(create) => {
                     client.pending.creates.record_free_space(reply.roomy, now);
                     let dir = convert::need_attr(reply.dir.clone())?;
-                    client.metadata.confirm_create(stamp, &mark, dir, &create.name, attr);
+                    client.metadata.confirm(stamp, &mark, &local_change(&create), Some(dir), attr);
                 }
             }
             Ok(())
@@ -118,7 +123,7 @@ impl CommitSender {
             Some(_) => self.create_credentials(&request),
             None => self.commit_credentials(ino).await?,
         };
-        let change = change::run(&self.client, &creds, touched, request, order, apply);
+        let change = change::run(&self.client, &creds, touched, request, Arc::clone(&place), apply);
         let outcome = Box::pin(change).await;
         let Some(create_guard) = create_guard else { return outcome };
         let outcome = outcome.map_err(|error| self.create_refused(&create_guard.file, file, error));
@@ -255,6 +260,7 @@ impl CommitSender {
                 _ => journal.clear(Some(slot)),
             }
         }
+        journal.set_file_system(self.client.session.file_system());
         for record in read_deferred(&cache.deferred_file())?.into_iter().map(Record::of_create) {
             let mut slot = None;
             journal.write(&mut slot, record.clone());
@@ -283,11 +289,23 @@ impl CommitSender {
                     refusal,
                     "a deferred create of the previous daemon"
                 );
-                if let Some((refusal, file)) = refusal.zip(self.files.find(Ino(request.ino))) {
-                    file.lock().loss_reason = refusal_reason(refusal).into();
+                if let Some(refusal) = refusal {
+                    self.recovered_create_refused(request, &refusal, !record.refusal.is_empty());
                 }
             }
             self.client.pending.queue.journal.clear(left.pop().and_then(|(slot, _)| slot));
+        }
+    }
+
+    /// Records the reason for the recovery area. Unless the refusal `is_certain`, the earlier daemon
+    /// may have received the confirmation.
+    fn recovered_create_refused(&self, request: &v1::CommitReq, refusal: &str, is_certain: bool) {
+        let (ino, reason) = (Ino(request.ino), refusal_reason(refusal));
+        if let Some(file) = self.files.find(ino).filter(|file| file.lock().has_work()) {
+            file.lock().loss_reason = reason.into();
+        } else if let Some(new) = request.create.as_ref().filter(|_| is_certain) {
+            let uid = new.who.as_ref().map_or(0, |who| who.uid);
+            self.recover_empty(ino, new.name.to_vec(), uid, reason);
         }
     }
 
@@ -319,33 +337,33 @@ impl CommitSender {
         self.client.pending.refusals.add(&[*dir], &error);
         if let Some(file) = file {
             file.lock().loss_reason = refusal_reason(&error).into();
-            self.recover_if_empty(create, file);
+            let is_empty_and_closed = {
+                let state = file.lock();
+                !state.has_work() && (state.open == 0 || state.closed)
+            };
+            if is_empty_and_closed {
+                let path = self.client.metadata.last_path(file.ino);
+                self.recover_empty(file.ino, path, create.creds.uid, refusal_reason(&error));
+            }
         }
         self.abandon_create(create, file);
         FsError::new(Code::Io, format!("the new file {name} was refused: {error}"))
     }
 
     /// Gives a closed, empty file its entry in the recovery area. It has no data to rescue.
-    fn recover_if_empty(&self, create: &PendingCreate, file: &File) {
-        let (working, reason) = {
-            let state = file.lock();
-            if state.has_work() || state.open > 0 && !state.closed {
-                return;
-            }
-            (Arc::clone(&state.view.working), state.loss_reason.to_string())
-        };
-        let (path, time) = (self.client.metadata.last_path(file.ino), self.client.clock.wall());
-        let meta = Meta { path, uid: create.creds.uid, reason, time };
-        if let Err(error) = self.recovered.save(&working, meta, 0, 0) {
+    fn recover_empty(&self, ino: Ino, path: Vec<u8>, uid: u32, reason: String) {
+        let meta = Meta { path, uid, reason, time: self.client.clock.wall() };
+        let save = |file: Arc<File>| self.recovered.save(&file.view().working, meta, 0, 0);
+        if let Err(error) = self.files.file(ino, 0, 0).and_then(save) {
             tracing::error!(%error, "cannot add an empty file to the recovery area");
         }
     }
 
     /// Abandons a deferred create.
     fn abandon_create(&self, create: &PendingCreate, file: Option<&Arc<File>>) {
-        let PendingCreate { reserved, dir, name, .. } = create;
-        self.client.metadata.undo_create(*dir, name, reserved.ino);
-        self.client.invalidate_kernel(&Key::touched_by(*dir, name));
+        let (reserved, change) = (create.reserved, local_change(create));
+        self.client.metadata.undo(&change);
+        self.client.invalidate_kernel(&Key::touched_by(create.dir, &create.name));
         self.client.pending.creates.remove(reserved.ino);
         if let Some(file) = file {
             self.dispatcher.step(file, Event::Revoked(reserved.fence));
@@ -356,4 +374,14 @@ impl CommitSender {
 /// The reason that the recovery area records for a refused create.
 fn refusal_reason(refusal: impl std::fmt::Display) -> String {
     format!("the server refused to create the file: {refusal}")
+}
+
+/// The user who wrote a file's unsaved data, and the position of the queue at the last write.
+fn last_write(file: &File) -> (u32, Option<u64>) {
+    let state = file.lock();
+    (state.writer, state.written_at.map(|_| state.position))
+}
+
+fn local_change(create: &PendingCreate) -> LocalChange {
+    LocalChange::creation(create.dir, &create.name, create.reserved.ino, Kind::File)
 }

@@ -60,7 +60,10 @@ impl Handle {
         creds: Credentials,
         snapshot: Option<Arc<View>>,
     ) -> Handle {
-        let state = file.lock();
+        let mut state = file.lock();
+        if flags.write {
+            state.writer = creds.uid;
+        }
         let born = (state.losses, state.lock_losses, state.lock_breaks);
         let recent = Recent { reported: state.failures, ..Recent::default() };
         drop(state);

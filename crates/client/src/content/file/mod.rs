@@ -26,6 +26,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Mutex as Queue, Notify, RwLock};
 
+/// The reason recorded in the recovery area unless a more specific one is known.
+pub(crate) const CONFLICT: &str = "the write lease was lost, and the file was changed by others";
+
 /// The local state of one inode. Lock order: `lease_queue`, `commit_queue`, `gate`, state. The
 /// state is never held across an await.
 #[derive(Debug)]
@@ -76,6 +79,10 @@ pub(crate) struct State {
     pub(crate) staged: SetAttr,
     /// Time of the last write since the last commit, by the server's clock.
     pub(crate) written_at: Option<Timestamp>,
+    /// The position of the queue at that write.
+    pub(crate) position: u64,
+    /// The user who last opened the file for writing.
+    pub(crate) writer: u32,
     /// When attributes were last staged, by the same clock.
     pub(crate) staged_at: Timestamp,
     /// What the kernel's page cache may hold.
@@ -105,6 +112,8 @@ pub(crate) struct State {
     pub(crate) logged_no_space: bool,
     /// Number of moves of unsaved bytes to the recovery area. Handles opened earlier fail.
     pub(crate) losses: u64,
+    /// The number of those in which the server turned out to have the bytes.
+    pub(crate) false_losses: u64,
     /// The lost bytes are still in the working file, and the first attempt to move them to the
     /// recovery area has not ended.
     pub(crate) moving_to_recovery: bool,
@@ -164,6 +173,8 @@ impl File {
                 snapshots: 0,
                 staged: SetAttr::default(),
                 written_at: None,
+                position: 0,
+                writer: 0,
                 staged_at: Timestamp::default(),
                 pages: Pages::Of(ver),
                 mode: OpenMode::default(),
@@ -178,8 +189,9 @@ impl File {
                 unsure: false,
                 logged_no_space: false,
                 losses: 0,
+                false_losses: 0,
                 moving_to_recovery: false,
-                loss_reason: "the write lease was lost, and the file was changed by others".into(),
+                loss_reason: CONFLICT.into(),
                 lock_losses: 0,
                 lock_lost_at: None,
                 lock_breaks: 0,

@@ -34,7 +34,7 @@ impl Opener {
         let at = self.client.session.server_time();
         let mut file =
             PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now);
-        file.is_exclusive = flags.exclusive;
+        (file.is_exclusive, file.position) = (flags.exclusive, self.client.pending.queue.advance());
         let file = Arc::new(file);
         let child = |dir: &Parent| dir.new_child(creds, reserved.ino, Kind::File, mode, at);
         let attr =

@@ -3,12 +3,9 @@
 
 use super::creates::{DIR, alone_at, alone_with, make, stopped_clock};
 use super::rig::{Rig, asked, root, run};
-use crate::client::Client;
-use crate::client::early::{ChangeScope, EarlyChange};
 use crate::clock::ManualClock;
 use crate::config::RetryPolicy;
-use crate::metadata::RequestStamp;
-use crate::transport::Sent;
+use crate::metadata::LocalChange;
 use dfs_core::{Code, Ino, Result, change_queue};
 use dfs_proto::v1;
 use std::sync::Arc;
@@ -168,7 +165,8 @@ fn second_close_of_a_new_file_follows_its_create_without_waiting() {
             closed.expect("the second close returns").unwrap().unwrap();
             rig.content.release(fh).unwrap();
             let has_data = !content.is_empty();
-            assert_eq!(rig.client.pending.in_flight.touch(&[DIR]), has_data, "a recall waits");
+            let recall = rig.client.pending.queue.holding(|dir| *dir == DIR);
+            assert_eq!(!recall.is_passed(), has_data, "a recall waits");
             assert_eq!(rig.client.metadata.attr(ino).is_none(), has_data, "and so does stat");
             rig.fake.lock().slow_commits = false;
             rig.client.send_pending_changes().await;
@@ -291,28 +289,14 @@ fn closed_file_whose_create_is_refused_goes_to_the_recovery_area() {
     });
 }
 
-#[derive(Debug)]
-struct Change;
-
-impl EarlyChange<v1::RenameRep> for Change {
-    fn confirmed(&self, _: &Client, _: RequestStamp, _: v1::RenameRep) -> Result<()> {
-        Ok(())
-    }
-
-    fn refused(&self, _: &Client) {}
-}
-
 /// The close of a large file makes a request before its commit, and that request waits for renames.
 #[test]
 fn regression_rename_is_not_ordered_after_an_unsent_close() {
     run(async {
         let rig = sending().await;
         let (ino, _) = written(&rig, "a", b"content").await;
-        let _closing = rig.client.pending.order.begin(ino, Sent::default());
         let change = change_queue::Change::new(change_queue::ChangeKind::Update, 0, Some(ino));
-        let about =
-            ChangeScope { dirs: vec![DIR], of: ino, follows: ino, follows_within: false, change };
-        let known_here = |_| -> Option<(v1::RenameReq, Change)> { panic!("it has to wait") };
-        assert!(!rig.client.acknowledge_early(&root(), about, known_here).await.unwrap());
+        let apply = |_| -> Option<(v1::RenameReq, LocalChange)> { panic!("it has to wait") };
+        assert!(!rig.client.acknowledge_early(&root(), change, vec![DIR], apply).await.unwrap());
     });
 }

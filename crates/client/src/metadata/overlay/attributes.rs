@@ -1,13 +1,13 @@
 //! Attributes and extended attributes changed ahead of the server
 //! (`docs/internals/design/delegated-directories.md`).
 
+use super::LocalChange;
 use crate::metadata::cache::Cache;
 use crate::metadata::unconfirmed::Effect;
-use crate::metadata::{Key, Metadata, RequestStamp, Xattrs};
+use crate::metadata::{Metadata, Xattrs};
+use dfs_core::Ino;
 use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Seq};
-use dfs_proto::v1;
 use std::sync::Arc;
 
 /// The local effect of a change of attributes.
@@ -20,46 +20,15 @@ pub(crate) struct AttrChange {
 }
 
 impl Metadata {
-    /// The inodes whose recall must wait for a change of `ino`: itself, and the directory of a
-    /// private file.
-    pub(crate) fn recalled_for(&self, ino: Ino) -> Vec<Ino> {
-        [ino].into_iter().chain(self.cache().home(ino)).collect()
-    }
-
-    /// Changes an inode's attributes ahead of the server, if no other client can observe them and
-    /// `may` accepts the current ones. Returns the change's number. Replies about it are ignored
-    /// until [`confirm_set_attr`](Self::confirm_set_attr) or [`undo_set_attr`](Self::undo_set_attr).
-    pub fn change_early(
-        &self,
-        ino: Ino,
-        set: SetAttr,
-        at: Timestamp,
-        may: impl FnOnce(&Attr) -> bool,
-    ) -> Option<u64> {
-        self.apply_early(ino, at, |attr, _| may(attr).then_some(AttrChange { set, xattrs: None }))
-    }
-
-    /// Like [`change_early`](Self::change_early). `change` gets the attributes and, if they are
-    /// known, the extended attributes.
+    /// Changes an inode's attributes ahead of the server, if no other client can observe them.
+    /// `change` gets the attributes and, if they are known, the extended attributes.
     pub(crate) fn apply_early(
         &self,
         ino: Ino,
         at: Timestamp,
         change: impl FnOnce(&Attr, Option<&Xattrs>) -> Option<AttrChange>,
-    ) -> Option<u64> {
+    ) -> Option<LocalChange> {
         self.cache().apply_early(ino, at, change)
-    }
-
-    /// Confirms change `number` with the attributes from the reply.
-    pub fn confirm_set_attr(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
-        self.cache().confirm_set_attr(stamp, mark, attr, number);
-    }
-
-    /// Undoes change `number`, which the server refused.
-    pub fn undo_set_attr(&self, ino: Ino, number: u64) {
-        let mut cache = self.cache();
-        cache.end_change_early(ino, number);
-        cache.forget(&Key::Attr(ino));
     }
 }
 
@@ -69,7 +38,7 @@ impl Cache {
         ino: Ino,
         at: Timestamp,
         change: impl FnOnce(&Attr, Option<&Xattrs>) -> Option<AttrChange>,
-    ) -> Option<u64> {
+    ) -> Option<LocalChange> {
         let attr = self.attr(ino).filter(|attr| attr.nlink > 0)?.clone();
         let is_possible = match attr.kind {
             Kind::Directory => self.is_quiet(ino),
@@ -88,27 +57,8 @@ impl Cache {
             self.nodes.get_mut(&ino)?.xattrs = None;
         }
         *self.unconfirmed.dirs.entry(ino).or_default() += 1;
-        Some(self.begin_early_change(ino, Effect { links: 0, set, has_xattrs, at }))
-    }
-
-    fn confirm_set_attr(&mut self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
-        let (as_of, ino) = (Seq(mark.as_of), attr.ino);
-        self.end_change_early(ino, number);
-        if self.is_deferring(&Key::Attr(ino)) {
-            // The local state is newer.
-            return self.changed_here(Key::Attr(ino), as_of);
-        }
-        // The cached extended attributes already include the change.
-        let xattrs = self.nodes.peek(&ino).and_then(|node| node.xattrs.clone());
-        self.own_attr(stamp, as_of, mark.promised_attr, attr);
-        if let Some(node) = self.nodes.peek_mut(&ino).filter(|node| node.attr.is_some()) {
-            node.xattrs = xattrs;
-        }
-    }
-
-    fn end_change_early(&mut self, ino: Ino, number: u64) {
-        self.unconfirmed.pending.end(ino, number);
-        self.end_early_change(ino);
+        let number = self.begin_early_change(ino, Effect { links: 0, set, has_xattrs, at });
+        Some(LocalChange::of(ino, attr.own_version(), number))
     }
 }
 
@@ -118,7 +68,9 @@ mod tests {
     use crate::metadata::overlay::tests::{delegated, make};
     use crate::metadata::plain_attr;
     use crate::metadata::tests::{name, promised};
+    use dfs_core::Seq;
     use dfs_core::attr::SetTime;
+    use dfs_proto::v1;
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp { seconds, ..Timestamp::default() }
@@ -189,11 +141,14 @@ mod tests {
         };
         assert!(metadata.apply_early(file.ino, at(5), change).is_none(), "it is not delegated");
         metadata.delegations_granted(stamp, Seq(2), &[file.ino], &[file.ino]);
-        let number = metadata.apply_early(file.ino, at(5), change).unwrap();
-        let after = Attr { mode: 0o600, has_xattrs: true, ctime: at(5), ..file };
+        let LocalChange { number, version, .. } =
+            metadata.apply_early(file.ino, at(5), change).unwrap();
+        assert_eq!(version, file.attr_ver);
+        let after =
+            Attr { attr_ver: version + 1, mode: 0o600, has_xattrs: true, ctime: at(5), ..file };
         assert_eq!(metadata.attr(after.ino).as_ref(), Some(&after));
         assert!(!metadata.release_promises(100).attrs.contains(&after.ino));
-        metadata.confirm_set_attr(stamp, &promised(3), Attr { attr_ver: 2, ..after }, number);
+        metadata.confirm_set_attr(stamp, &promised(3), after, number);
         assert_eq!(metadata.xattrs(Ino(9)).as_deref(), Some(&all));
         metadata.change_early(Ino(9), mode(0o640), at(6), |_| true).unwrap();
         assert_eq!(metadata.xattrs(Ino(9)), None, "an ACL would be outdated");

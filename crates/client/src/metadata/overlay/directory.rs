@@ -2,39 +2,11 @@
 //! (`docs/internals/design/delegated-directories.md`). A new directory is delegated to this client
 //! from the start, as are the directories created in it.
 
+use crate::metadata::Listing;
 use crate::metadata::cache::Cache;
 use crate::metadata::entries::Dir;
-use crate::metadata::{Listing, Metadata, RequestStamp, Stale};
-use dfs_core::attr::Attr;
-use dfs_core::name::Name;
-use dfs_core::{BootTime, Ino};
-use dfs_proto::v1;
+use dfs_core::Ino;
 use std::sync::Arc;
-
-impl Metadata {
-    /// Confirms a mkdir with the attributes of the directory and its parent. If the server did not
-    /// delegate it, it is dropped from the cache. Returns what the kernel must invalidate.
-    pub fn confirm_mkdir(
-        &self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        dir: Attr,
-        name: &Name,
-        attr: Attr,
-    ) -> Stale {
-        let now = self.clock.now();
-        self.cache().confirm_mkdir(stamp, mark, dir, name, attr, now)
-    }
-
-    /// Undoes a refused mkdir or symlink. Returns what the kernel must invalidate.
-    pub fn undo_mkdir(&self, dir: Ino, name: &Name, ino: Ino) -> Stale {
-        let (now, mut stale) = (self.clock.now(), Stale::default());
-        let mut cache = self.cache();
-        cache.drop_directory(ino, now, &mut stale);
-        cache.undo_create(dir, name, ino);
-        stale
-    }
-}
 
 impl Cache {
     /// Caches a locally created directory as empty and delegated.
@@ -43,31 +15,6 @@ impl Cache {
         known.listing = Some(Listing::new(0, Arc::default()));
         known.delegated = Some(self.unconfirmed.delegation());
     }
-
-    /// See [`Metadata::confirm_mkdir`](crate::metadata::Metadata::confirm_mkdir).
-    fn confirm_mkdir(
-        &mut self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        dir: Attr,
-        name: &Name,
-        attr: Attr,
-        now: BootTime,
-    ) -> Stale {
-        let (ino, mut stale) = (attr.ino, Stale::default());
-        self.confirm_create(stamp, mark, dir, name, attr, 0);
-        let ours = mark.promised_attr && mark.delegated_made && stamp.era == self.era;
-        if !ours {
-            self.drop_directory(ino, now, &mut stale);
-        }
-        stale
-    }
-
-    /// Drops a directory's cached state, promise and delegation.
-    fn drop_directory(&mut self, dir: Ino, now: BootTime, stale: &mut Stale) {
-        self.nodes.pop(&dir).iter().for_each(|node| stale.attr(dir, node, now));
-        self.pop_dir(dir, now, stale);
-    }
 }
 
 #[cfg(test)]
@@ -75,8 +22,9 @@ mod tests {
     use super::*;
     use crate::metadata::overlay::tests::{delegated, make};
     use crate::metadata::tests::{name, promised};
-    use crate::metadata::{Target, plain_attr};
-    use dfs_core::attr::Kind;
+    use crate::metadata::{Metadata, Stale, Target, plain_attr};
+    use dfs_core::attr::{Attr, Kind};
+    use dfs_proto::v1;
     use std::time::Duration;
 
     /// Creates a directory and a file in it.

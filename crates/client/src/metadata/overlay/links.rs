@@ -4,7 +4,7 @@
 //! The link count changes early only for private files: those created here whose names have always
 //! been in one directory, which has been delegated to this client throughout.
 
-use super::parent::Parent;
+use super::{LocalChange, Parent};
 use crate::metadata::cache::Cache;
 use crate::metadata::unconfirmed::Effect;
 use crate::metadata::{Edit, Key, Metadata, RequestStamp, Target};
@@ -13,7 +13,6 @@ use dfs_core::limits::LINK_MAX;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Seq, new_inode};
-use dfs_proto::v1;
 
 /// A link or rename within one directory.
 #[derive(Clone, Debug)]
@@ -28,49 +27,25 @@ pub struct Naming {
     pub new: Name,
 }
 
-impl Metadata {
-    /// Links or renames a non-directory ahead of the server, if the directory has no extended
-    /// attributes, the new name is free and `may` accepts the attributes of directory and file.
-    /// Returns the change's number. Replies about it are ignored until
-    /// [`confirm_link`](Self::confirm_link) or [`undo_link`](Self::undo_link).
-    pub fn name_early(
-        &self,
-        naming: &Naming,
-        at: Timestamp,
-        may: impl FnOnce(&Attr, &Attr) -> bool,
-    ) -> Option<u64> {
-        let may = |dir: &Parent, child: &Attr| dir.plain().is_some_and(|dir| may(dir, child));
-        self.add_name_early(naming, at, may)
+impl Naming {
+    pub(super) fn change(&self, version: u64, number: u64) -> LocalChange {
+        let change = LocalChange::of(self.ino, version, number);
+        change.with_names(self.dir, self.old.as_ref(), Some(&self.new))
     }
+}
 
-    /// Like [`name_early`](Self::name_early), in any directory whose extended attributes are known.
+impl Metadata {
+    /// Links or renames a non-directory ahead of the server, if the directory is delegated, the new
+    /// name is free and `may` accepts directory and file.
     pub(crate) fn add_name_early(
         &self,
         naming: &Naming,
         at: Timestamp,
         may: impl FnOnce(&Parent, &Attr) -> bool,
-    ) -> Option<u64> {
-        let number = self.cache().name_early(naming, at, may)?;
+    ) -> Option<LocalChange> {
+        let change = self.cache().name_early(naming, at, may)?;
         self.record_location(naming.dir, &naming.new, Target::Present(naming.ino));
-        Some(number)
-    }
-
-    /// Confirms the change with the attributes of the directory and file, and the change's number.
-    pub fn confirm_link(
-        &self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        naming: &Naming,
-        dir: Attr,
-        attr: Attr,
-        number: u64,
-    ) {
-        self.cache().confirm_link(stamp, mark, naming, dir, attr, number);
-    }
-
-    /// Undoes change `number`, which the server refused.
-    pub fn undo_link(&self, naming: &Naming, number: u64) {
-        self.cache().undo_link(naming, number);
+        Some(change)
     }
 
     /// The directory of a private file.
@@ -116,7 +91,7 @@ impl Cache {
         naming: &Naming,
         at: Timestamp,
         may: impl FnOnce(&Parent, &Attr) -> bool,
-    ) -> Option<u64> {
+    ) -> Option<LocalChange> {
         let Naming { dir, ino, old, new } = naming;
         let (dir, ino) = (*dir, *ino);
         let free =
@@ -152,7 +127,7 @@ impl Cache {
         self.set_name(dir, new, Some(Target::Present(ino)));
         self.edit_listing(true, dir, dir_ver, &edit);
         *self.unconfirmed.dirs.entry(dir).or_default() += 1;
-        Some(self.link_early(ino, links, at))
+        Some(naming.change(self.version_at_server(&child), self.link_early(ino, links, at)))
     }
 
     /// Changes a link count by `links` ahead of the server.
@@ -166,26 +141,6 @@ impl Cache {
             effect.apply(attr);
         }
         self.unconfirmed.pending.begin(ino, effect)
-    }
-
-    /// See [`Metadata::confirm_link`](crate::metadata::Metadata::confirm_link).
-    pub(in crate::metadata) fn confirm_link(
-        &mut self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        naming: &Naming,
-        dir: Attr,
-        attr: Attr,
-        number: u64,
-    ) {
-        if let Some(old) = &naming.old {
-            self.unconfirmed.removed.remove(&(dir.ino, old.clone()));
-            self.changed_here(Key::Name(dir.ino, old.clone()), Seq(mark.as_of));
-            if !mark.promised_dir && self.dirs.contains(&dir.ino) {
-                self.set_name(dir.ino, old, None);
-            }
-        }
-        self.confirm_create(stamp, mark, dir, &naming.new, attr, number);
     }
 
     /// Caches a file's attributes from the reply to change `number`, with later pending changes
@@ -213,25 +168,6 @@ impl Cache {
             *known = attr;
         }
     }
-
-    /// See [`Metadata::undo_link`](crate::metadata::Metadata::undo_link).
-    pub(in crate::metadata) fn undo_link(&mut self, naming: &Naming, number: u64) {
-        let Naming { dir, ino, old, new } = naming;
-        if let Some(old) = old {
-            self.unconfirmed.removed.remove(&(*dir, old.clone()));
-            self.forget(&Key::Name(*dir, old.clone()));
-        }
-        self.not_linked(*dir, new, *ino, number);
-    }
-
-    /// Undoes a refused link or unlink.
-    pub(in crate::metadata) fn not_linked(&mut self, dir: Ino, name: &Name, ino: Ino, number: u64) {
-        self.unconfirmed.pending.end(ino, number);
-        self.end_early_change(dir);
-        for key in [Key::Name(dir, name.clone()), Key::Attr(dir), Key::Attr(ino)] {
-            self.forget(&key);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -240,6 +176,7 @@ mod tests {
     use crate::clock::ManualClock;
     use crate::metadata::tests::{name, promised};
     use crate::metadata::{Listing, plain_attr};
+    use dfs_proto::v1;
     use std::sync::Arc;
     use std::time::Duration;
 

@@ -2,8 +2,10 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 mod attributes;
+mod compat;
 mod directory;
 mod links;
+mod outcome;
 mod parent;
 
 use crate::metadata::cache::Cache;
@@ -14,27 +16,13 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Ino, Seq, new_inode};
-use dfs_proto::v1;
 pub use links::Naming;
+pub(crate) use outcome::LocalChange;
 pub(crate) use parent::{NewInode, Parent};
 
 impl Metadata {
-    /// Creates an inode ahead of the server, if `dir` is delegated and has no extended
-    /// attributes, and the name is free. `child` derives the attributes from the directory's, or
-    /// declines. Replies about it are ignored until [`Self::confirm_create`] or
-    /// [`Self::undo_create`], or their counterparts for directories.
-    pub fn defer(
-        &self,
-        dir: Ino,
-        name: &Name,
-        child: impl FnOnce(&Attr) -> Option<Attr>,
-    ) -> Option<Attr> {
-        let child =
-            |dir: &Parent| Some(NewInode { attr: child(dir.plain()?)?, xattrs: Vec::new() });
-        self.create_early(dir, name, child)
-    }
-
-    /// Like [`defer`](Self::defer), in any directory whose extended attributes are known.
+    /// Creates an inode ahead of the server, if `dir` is delegated, its extended attributes are known
+    /// and the name is free. `child` derives the inode from the directory, or declines.
     pub(crate) fn create_early(
         &self,
         dir: Ino,
@@ -51,48 +39,14 @@ impl Metadata {
         self.cache().change_deferred(ino, change);
     }
 
-    /// Confirms a deferred create with the attributes of the file and its directory.
-    pub fn confirm_create(
-        &self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        dir: Attr,
-        name: &Name,
-        attr: Attr,
-    ) {
-        self.cache().confirm_create(stamp, mark, dir, name, attr, 0);
-    }
-
     /// Keeps a deferred file cached after its create failed temporarily.
     pub fn still_deferred(&self, ino: Ino) {
         self.cache().still_deferred(ino);
     }
 
-    /// Undoes a deferred create that the server refused permanently.
-    pub fn undo_create(&self, dir: Ino, name: &Name, ino: Ino) {
-        self.cache().undo_create(dir, name, ino);
-    }
-
-    /// Removes a name ahead of the server, if `dir` is delegated and has no extended attributes,
-    /// `name` leads to `victim`, and `may` accepts the attributes of both. The victim must be an
-    /// empty directory, a file with one link that is not `open`, or a private file with several
-    /// links. Returns the change's number, or 0 for a file's last link. Replies about it are
-    /// ignored until [`Self::confirm_removal`] or [`Self::undo_removal`].
-    pub fn begin_removal(
-        &self,
-        dir: Ino,
-        name: &Name,
-        victim: Ino,
-        at: Timestamp,
-        open: bool,
-        may: impl FnOnce(&Attr, &Attr) -> bool,
-    ) -> Option<u64> {
-        let may = |dir: &Parent, child: &Attr| dir.plain().is_some_and(|dir| may(dir, child));
-        self.remove_name_early(dir, name, victim, at, open, may)
-    }
-
-    /// Like [`begin_removal`](Self::begin_removal), in any directory whose extended attributes are
-    /// known.
+    /// Removes a name ahead of the server, if `dir` is delegated, `name` leads to `victim`, and `may`
+    /// accepts both. The victim must be an empty directory, a file with one link that is not `open`,
+    /// or a private file with several links.
     pub(crate) fn remove_name_early(
         &self,
         dir: Ino,
@@ -101,26 +55,8 @@ impl Metadata {
         at: Timestamp,
         open: bool,
         may: impl FnOnce(&Parent, &Attr) -> bool,
-    ) -> Option<u64> {
+    ) -> Option<LocalChange> {
         self.cache().begin_removal(dir, name, victim, at, open, may)
-    }
-
-    /// Confirms a removal with the attributes of the directory and victim, and the change's number.
-    pub fn confirm_removal(
-        &self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        dir: Attr,
-        name: &Name,
-        gone: Attr,
-        number: u64,
-    ) {
-        self.cache().confirm_removal(stamp, mark, dir, name, gone, number);
-    }
-
-    /// Undoes removal `number`, which the server refused.
-    pub fn undo_removal(&self, dir: Ino, name: &Name, victim: Ino, number: u64) {
-        self.cache().undo_removal(dir, name, victim, number);
     }
 }
 
@@ -218,7 +154,7 @@ impl Cache {
         at: Timestamp,
         open: bool,
         may: impl FnOnce(&Parent, &Attr) -> bool,
-    ) -> Option<u64> {
+    ) -> Option<LocalChange> {
         let known = self.is_ours(dir) && self.name(dir, name) == Some(Target::Present(victim));
         let child = self.attr(victim).cloned().filter(|_| known)?;
         let directory = child.kind == Kind::Directory;
@@ -231,6 +167,7 @@ impl Cache {
         if !possible || !may(&self.parent(dir)?, &child) {
             return None;
         }
+        let version = self.version_at_server(&child);
         let parent = self.nodes.get_mut(&dir)?.attr.as_mut()?;
         new_inode::named_at(parent, at);
         parent.size = parent.size.saturating_sub(1);
@@ -249,70 +186,13 @@ impl Cache {
         self.edit_listing(true, dir, dir_ver, &Edit::Removed(name.clone()));
         *self.unconfirmed.dirs.entry(dir).or_default() += 1;
         self.unconfirmed.removed.insert((dir, name.clone()));
-        Some(number)
+        Some(LocalChange::of(victim, version, number).with_names(dir, Some(name), None))
     }
 
-    /// See [`Metadata::confirm_removal`](crate::metadata::Metadata::confirm_removal).
-    pub(in crate::metadata) fn confirm_removal(
-        &mut self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        dir: Attr,
-        name: &Name,
-        gone: Attr,
-        number: u64,
-    ) {
-        self.unconfirmed.removed.remove(&(dir.ino, name.clone()));
-        if gone.kind == Kind::Directory {
-            self.forget(&Key::Dir(gone.ino));
-        }
-        self.confirm_create(stamp, mark, dir, name, gone, number);
-    }
-
-    /// See [`Metadata::undo_removal`](crate::metadata::Metadata::undo_removal).
-    pub(in crate::metadata) fn undo_removal(
-        &mut self,
-        dir: Ino,
-        name: &Name,
-        victim: Ino,
-        number: u64,
-    ) {
-        self.unconfirmed.removed.remove(&(dir, name.clone()));
-        if number == 0 {
-            return self.undo_create(dir, name, victim);
-        }
-        self.not_linked(dir, name, victim, number);
-    }
-
-    /// See [`Metadata::confirm_create`](crate::metadata::Metadata::confirm_create).
-    pub(in crate::metadata) fn confirm_create(
-        &mut self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        dir: Attr,
-        name: &Name,
-        attr: Attr,
-        number: u64,
-    ) {
-        let (as_of, ino) = (Seq(mark.as_of), dir.ino);
-        // The first commit of a file leaves the ACL that it has inherited.
-        let (child, is_new) = (attr.ino, self.unconfirmed.files.contains_key(&attr.ino));
-        let inherited = self.nodes.peek(&child).filter(|_| is_new).and_then(|n| n.xattrs.clone());
-        self.end_deferral(ino, child);
-        self.confirm_attr(stamp, as_of, mark.promised_attr, attr, number);
-        if let Some(node) = self.nodes.peek_mut(&child).filter(|node| node.attr.is_some()) {
-            node.xattrs = node.xattrs.take().or(inherited);
-        }
-        self.changed_here(Key::Listing(ino), as_of);
-        self.changed_here(Key::Name(ino, name.clone()), as_of);
-        if !mark.promised_dir && self.dirs.contains(&ino) {
-            self.set_name(ino, name, None);
-        }
-        match self.is_deferring(&Key::Attr(ino)) {
-            // The local state is newer.
-            true => self.changed_here(Key::Attr(ino), as_of),
-            false => self.own_dir(stamp, as_of, mark.promised_dir_attr, dir),
-        }
+    /// The own version that a cached inode has at the server after the changes in flight. Each of
+    /// them has advanced the cached one, except for a commit that comes with the create.
+    fn version_at_server(&self, attr: &Attr) -> u64 {
+        attr.own_version() + u64::from(self.unconfirmed.files.contains_key(&attr.ino))
     }
 
     /// See [`Metadata::change_deferred`](crate::metadata::Metadata::change_deferred).
@@ -324,32 +204,10 @@ impl Cache {
         }
     }
 
-    /// See [`Metadata::undo_create`](crate::metadata::Metadata::undo_create).
-    pub(in crate::metadata) fn undo_create(&mut self, dir: Ino, name: &Name, ino: Ino) {
-        self.end_deferral(dir, ino);
-        self.nodes.pop(&ino);
-        [Key::Name(dir, name.clone()), Key::Attr(dir)].iter().for_each(|key| self.forget(key));
-    }
-
     /// See [`Metadata::still_deferred`](crate::metadata::Metadata::still_deferred).
     pub(in crate::metadata) fn still_deferred(&mut self, ino: Ino) {
         if let Some(attr) = self.unconfirmed.files.get(&ino) {
             self.nodes.get_or_insert_mut(ino, Node::default).attr.get_or_insert(attr.clone());
-        }
-    }
-
-    pub(in crate::metadata) fn end_deferral(&mut self, dir: Ino, ino: Ino) {
-        self.unconfirmed.files.remove(&ino);
-        self.end_early_change(dir);
-    }
-
-    /// Decrements the count of a directory's unconfirmed changes.
-    pub(in crate::metadata) fn end_early_change(&mut self, dir: Ino) {
-        if let Some(count) = self.unconfirmed.dirs.get_mut(&dir) {
-            *count -= 1;
-            if *count == 0 {
-                self.unconfirmed.dirs.remove(&dir);
-            }
         }
     }
 }
@@ -360,6 +218,7 @@ pub(in crate::metadata) mod tests {
     use crate::clock::ManualClock;
     use crate::metadata::tests::{name, promised};
     use crate::metadata::{Listing, plain_attr};
+    use dfs_proto::v1;
     use std::sync::Arc;
     use std::time::Duration;
 

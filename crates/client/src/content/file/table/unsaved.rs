@@ -18,7 +18,8 @@ impl FileTable {
         }
         for file in self.all() {
             let state = file.lock();
-            if !state.has_work() {
+            // Lost bytes stay in the working file until the recovery area has them.
+            if !(state.has_work() || state.losses > 0 && state.view.working.has_work()) {
                 continue;
             }
             let about = self.about(file.ino, self.working_since(&state));
