@@ -21,6 +21,9 @@ static CHANCE: AtomicU64 = AtomicU64::new(0);
 /// Simulated time in nanoseconds.
 static NOW: AtomicU64 = AtomicU64::new(0);
 
+/// Seconds by which the wall clocks were set back.
+static SET_BACK: AtomicU64 = AtomicU64::new(0);
+
 /// Runs all work on one thread.
 pub const THREADS: Threads = Threads::One(turn);
 
@@ -38,6 +41,11 @@ pub fn simulate(seed: u64) {
 /// Sets the elapsed simulated time.
 pub fn set_time(elapsed: Duration) {
     NOW.store(elapsed.as_nanos() as u64, Ordering::Relaxed);
+}
+
+/// Sets the wall clocks of all machines back.
+pub fn set_clocks_back(by: Duration) {
+    SET_BACK.fetch_add(by.as_secs(), Ordering::Relaxed);
 }
 
 /// The elapsed simulated time.
@@ -89,7 +97,9 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, at: *mut timespec) -> c_int
         return unsafe { libc::syscall(SYS_clock_gettime, clock, at) } as c_int;
     }
     let since = match clock {
-        CLOCK_REALTIME | CLOCK_REALTIME_COARSE => STARTED + UP,
+        CLOCK_REALTIME | CLOCK_REALTIME_COARSE => {
+            STARTED + UP - Duration::from_secs(SET_BACK.load(Ordering::Relaxed))
+        }
         _ => UP,
     };
     let now = since + time();

@@ -10,6 +10,7 @@ mod disk;
 mod fault;
 mod history;
 mod invariants;
+mod journal;
 mod kernel;
 mod machine;
 mod mix;

@@ -69,6 +69,19 @@ pub enum Faults {
     Cluster(Trouble),
     /// The clients run `dfs sync` instead of a mount.
     Sync(Editing),
+    /// One mount runs a fixed program, which is interrupted after each of its calls in turn.
+    Journal(Interruption),
+}
+
+/// What interrupts the program of a journal simulation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    /// The daemon, the server or both are killed.
+    Kills,
+    /// The mount is cut off beyond its lease, or beyond a grace period.
+    Partitions,
+    /// As `Partitions`, and another client changes the same names meanwhile.
+    Conflicts,
 }
 
 /// How the users of synced directories work.

@@ -4,7 +4,7 @@ use crate::cluster::{self, Coordinator};
 use crate::scenario::{Faults, Scenario};
 use crate::server::SERVER;
 use crate::world::World;
-use crate::{Failure, machine, network, single, sync};
+use crate::{Failure, journal, machine, network, single, sync};
 use dfs_client::config::Dialer;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -30,6 +30,10 @@ pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
     let world = Rc::new(World::new(seed, &mut random, folder.path(), server));
     world.history.note(format_args!("scenario {}", scenario.name));
     let healthy = match scenario.faults {
+        Faults::Journal(interruption) => {
+            let checked = journal::run(&world, interruption, random);
+            return checked.map(|()| world.history.log()).map_err(|text| world.failure(text));
+        }
         Faults::Cluster(trouble) => cluster::run(&world, coordinator, trouble, random),
         _ => single::run(&world, random),
     };

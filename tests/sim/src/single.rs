@@ -29,7 +29,9 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
     let (mut plan, ambush) = match &world.scenario.faults {
         Faults::Random => (fault::plan(world.seed, &mut random, &world.clients), None),
         Faults::Ambush(ambush) => (Vec::new(), Some(ambush)),
-        Faults::None | Faults::Cluster(_) | Faults::Sync(_) => (Vec::new(), None),
+        Faults::None | Faults::Cluster(_) | Faults::Sync(_) | Faults::Journal(_) => {
+            (Vec::new(), None)
+        }
     };
     let mut disks = Disks::new(vec![disk.folder.clone()]);
     let (mut happened, mut ambushes) = (0, ambush.map_or(0, |ambush| ambush.times));

@@ -72,22 +72,28 @@ pub fn network(seed: u64, latency: Duration) -> turmoil::Builder {
     builder
 }
 
-/// A machine with a mount and programs. After a kill it restarts from the contents of its disk.
-async fn client(name: String, world: Rc<World>) -> turmoil::Result {
+/// Mounts the file system on a machine. After a kill it restarts from the contents of its disk.
+pub async fn mount(name: &str, world: &World) -> turmoil::Result<Arc<Kernel>> {
     let notifier = Notifier::new(machine::THREADS);
     let vfs = loop {
-        let config = config(&name, &world);
-        disk::boot(&world.folder.join(&name))?;
+        let config = config(name, world);
+        disk::boot(&world.folder.join(name))?;
         match Vfs::start(config, notifier.clone(), Handle::current()).await {
             Ok(vfs) => break Arc::new(vfs),
             Err(error) => _ = world.history.note(format_args!("{name}: cannot mount: {error}")),
         }
         tokio::time::sleep(LOOK).await;
     };
-    world.running.mounts(&name, &vfs);
-    let root = vfs.root();
+    world.running.mounts(name, &vfs);
     let kernel = Kernel::new(vfs);
     notifier.attach(Box::new(Notified::new(&kernel)))?;
+    Ok(kernel)
+}
+
+/// A machine with a mount and programs.
+async fn client(name: String, world: Rc<World>) -> turmoil::Result {
+    let kernel = mount(&name, &world).await?;
+    let root = kernel.vfs().root();
     let program = |number: usize| {
         let seed = [world.seed, number as u64, world.history.now()];
         let seed = seed.into_iter().fold(0, |sum: u64, n| sum.wrapping_mul(0x100_0003) ^ n);
@@ -235,7 +241,8 @@ impl World {
     }
 }
 
-fn config(name: &str, world: &World) -> Config {
+/// The default options of a mount, unless the scenario has `rwlock`.
+pub fn config(name: &str, world: &World) -> Config {
     Config {
         server: Address::Network(world.server.clone(), StoreDialer(network::dial)),
         subtree: Vec::new(),
@@ -248,7 +255,7 @@ fn config(name: &str, world: &World) -> Config {
         rdwr_lease: RdwrLease::Try,
         rwlock: world.rwlock,
         multiuser: false,
-        passthrough: false,
+        passthrough: true,
         lease_wait: Duration::from_secs(60),
         threads: machine::THREADS,
         description: name.to_owned(),

@@ -1,6 +1,6 @@
 //! The scenarios that each concentrate on one part of the protocol.
 
-use super::{Editing, Faults, GENERAL, Homes, LARGE, Scenario, Trouble};
+use super::{Editing, Faults, GENERAL, Homes, Interruption, LARGE, Scenario, Trouble};
 use crate::fault::{Ambush, Outage};
 use crate::mix::Verb::*;
 use crate::network::Flaws;
@@ -44,6 +44,8 @@ const SNAPSHOTS: Scenario = Scenario {
     pause: Duration::from_millis(100),
     ..CONTENDED
 };
+
+const JOURNAL: Scenario = Scenario { clients: Some(2), calls: 12, ..CONTENDED };
 
 const DELAYS: Flaws = Flaws { delays: 0.1, ..Flaws::NONE };
 const SYNC: Scenario =
@@ -388,5 +390,18 @@ pub(super) const FOCUSED: &[Scenario] = &[
         mix: &[(Replace, 6), (Unlink, 2), (Rename, 1), (Transact, 1), (Snapshot, 4)],
         faults: Faults::Cluster(Trouble::Failures),
         ..CLUSTER
+    },
+    GENERAL,
+    GENERAL,
+    Scenario { name: "journal-kills", faults: Faults::Journal(Interruption::Kills), ..JOURNAL },
+    Scenario {
+        name: "journal-partitions",
+        faults: Faults::Journal(Interruption::Partitions),
+        ..JOURNAL
+    },
+    Scenario {
+        name: "journal-conflicts",
+        faults: Faults::Journal(Interruption::Conflicts),
+        ..JOURNAL
     },
 ];
