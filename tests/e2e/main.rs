@@ -21,6 +21,7 @@ mod leases;
 mod libraries;
 mod locks;
 mod mistakes;
+mod model;
 mod names;
 mod options;
 mod permissions;

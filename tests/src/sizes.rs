@@ -95,6 +95,11 @@ pub fn exercised() -> usize {
     pick(2_500, 200_000)
 }
 
+/// Calls of a random program that is compared with a local disk.
+pub fn model_calls() -> usize {
+    pick(1_200, 12_000)
+}
+
 /// Kills of database writers, per journal mode.
 pub fn writer_kills() -> usize {
     pick(3, 50)
