@@ -177,7 +177,8 @@ fn compare_with_model(stream: u64) {
         run.mounts[0].unmount();
         run.compare(1);
         let recovered = sys::names(&run.mounts[0].cache().join("recovered")).unwrap();
-        w.say(format!("{} calls match the model; recovered: {recovered:?}", run.log.len()));
+        assert_eq!(recovered, [""; 0], "there was no conflict");
+        w.say(format!("{} calls match the model", run.log.len()));
     });
 }
 
