@@ -417,7 +417,7 @@ impl Paths for Services {
             let (user, place) = (self.user(req.user), place_from(req.place)?);
             if req.replace {
                 let given = req.xattrs.into_iter().map(|x| (x.name.into(), x.value.into()));
-                self.paths.set_user_xattrs(&user, &place, given.collect()).await?;
+                Box::pin(self.paths.set_user_xattrs(&user, &place, given.collect())).await?;
             }
             let found = self.paths.user_xattrs(&user, &place).await?.into_iter();
             let xattr = |(name, value): (Vec<u8>, Vec<u8>)| Xattr {
