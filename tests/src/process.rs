@@ -38,14 +38,15 @@ impl Process {
         let mut found = Vec::new();
         for entry in std::fs::read_dir("/proc").expect("no /proc").flatten() {
             let Ok(pid) = entry.file_name().to_string_lossy().parse() else { continue };
-            let Ok(line) = std::fs::read(entry.path().join("cmdline")) else { continue };
-            let words: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
             let exe = std::fs::read_link(entry.path().join("exe")).unwrap_or_default();
             let is_program = exe.file_name().is_some_and(|name| {
                 name.to_string_lossy().trim_end_matches(" (deleted)") == program
             });
+            // Only now, because it blocks while the process waits for a mapped file.
+            let line = is_program.then(|| std::fs::read(entry.path().join("cmdline")));
+            let Some(Ok(line)) = line else { continue };
             let wanted = argument.as_os_str().as_encoded_bytes();
-            if is_program && words[1..].contains(&wanted) {
+            if line.split(|byte| *byte == 0).skip(1).any(|word| word == wanted) {
                 found.extend(Process::running(pid));
             }
         }
