@@ -143,14 +143,28 @@ impl Shutdown {
     fn left(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
         let why = if self.vfs.is_away() { "the server does not answer; " } else { "" };
-        if unsaved.is_empty() {
-            let fate = "they are lost if the daemon is stopped before the server has them";
-            return (!ended).then(|| format!("metadata changes: {why}{fate}"));
-        }
-        let mut what = unsaved.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
-        if unsaved.len() > NAMED {
-            what += &format!(" and {} more", unsaved.len() - NAMED);
-        }
-        Some(format!("{what}: {why}it stays in the cache directory, and the next mount saves it"))
+        let pending = match unsaved.is_empty() {
+            true => {
+                let fate = "they are lost if the daemon is stopped before the server has them";
+                (!ended).then(|| format!("metadata changes: {why}{fate}"))
+            }
+            false => {
+                let fate = "it stays in the cache directory, and the next mount saves it";
+                Some(format!("{}: {why}{fate}", named(&unsaved)))
+            }
+        };
+        let recovered = self.vfs.recovered();
+        let fate = "it is in the recovery area, see 'dfs recovered'";
+        let recovered = (!recovered.is_empty()).then(|| format!("{}: {fate}", named(&recovered)));
+        pending.into_iter().chain(recovered).reduce(|one, other| format!("{one}; {other}"))
+    }
+}
+
+/// The first few of `files`, in one line.
+fn named(files: &[String]) -> String {
+    let first = files[..files.len().min(NAMED)].join(", ").replace('\n', "\\n");
+    match files.len().saturating_sub(NAMED) {
+        0 => first,
+        more => format!("{first} and {more} more"),
     }
 }

@@ -14,6 +14,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// First line of a manifest.
@@ -63,6 +64,8 @@ pub struct RecoveryArea {
     dir: PathBuf,
     limit: u64,
     age_min: Duration,
+    /// The entries that were saved through this value or its clones.
+    added: Arc<Mutex<Vec<String>>>,
 }
 
 impl RecoveryArea {
@@ -70,7 +73,12 @@ impl RecoveryArea {
     /// incomplete by a crash are removed; their work is still in the cache.
     pub fn open(dir: &Path, limit_bytes: u64, age_min: Duration) -> Result<RecoveryArea> {
         make_dir(dir)?;
-        let area = RecoveryArea { dir: dir.to_owned(), limit: limit_bytes, age_min };
+        let area = RecoveryArea {
+            dir: dir.to_owned(),
+            limit: limit_bytes,
+            age_min,
+            added: Arc::default(),
+        };
         for name in area.names("data")? {
             let is_whole = match area.data_path(&name).metadata() {
                 // A second link means that the working file was not replaced yet.
@@ -87,7 +95,7 @@ impl RecoveryArea {
     /// Opens the area for inspection while a daemon may use it. Nothing is created or cleaned up.
     pub fn of(dir: &Path) -> RecoveryArea {
         let (limit, age_min) = (RECOVERED_LIMIT, RECOVERED_AGE_MIN);
-        RecoveryArea { dir: dir.to_owned(), limit, age_min }
+        RecoveryArea { dir: dir.to_owned(), limit, age_min, added: Arc::default() }
     }
 
     /// Moves the unsaved work of `file` here. The working file continues, empty, with version `ver`
@@ -113,6 +121,7 @@ impl RecoveryArea {
             self.remove(&entry.name)?;
             return Err(e);
         }
+        self.added.lock().unwrap_or_else(PoisonError::into_inner).push(entry.name.clone());
         tracing::warn!(ino = %entry.ino, path = %entry.meta.path.escape_ascii(),
             entry = entry.name, reason = entry.meta.reason, "unsaved work moved to the recovery area");
         Ok(entry)
@@ -145,6 +154,12 @@ impl RecoveryArea {
         tracing::error!(%ino, entry = entry.name, reason = entry.meta.reason,
             "unsaved work moved to the recovery area");
         remove_file(from)
+    }
+
+    /// The entries that were saved since the area was opened, and are still there.
+    pub(crate) fn added(&self) -> Vec<Entry> {
+        let names = self.added.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        names.iter().filter_map(|name| self.get(name).ok()).collect()
     }
 
     /// All entries, oldest first. An unreadable manifest is an error that names it.

@@ -65,6 +65,12 @@ impl Vfs {
         self.content.files.stranded()
     }
 
+    /// One line per file that this mount has moved to the recovery area, with the reason.
+    pub fn recovered(&self) -> Vec<String> {
+        let entries = self.content.rescuer.recovered.added().into_iter().map(|entry| entry.meta);
+        entries.map(|meta| format!("{} ({})", meta.path.escape_ascii(), meta.reason)).collect()
+    }
+
     /// One line per file with unsaved work, with the reason if known.
     pub fn unsaved(&self) -> Vec<String> {
         let line = |file: UnsavedFile| {
