@@ -189,9 +189,12 @@ impl<T> ChangeQueue<T> {
             let start = if fence.contains(&since.start) { fence.start } else { since.start };
             *fence = start..since.end;
         }
-        let later = self.records.range_mut(number + 1..).map(|(_, record)| record);
-        let cancelled = later.filter(|record| record.change.is_cancelled_by(&refused, code));
-        cancelled.map(|record| &mut record.value).collect()
+        // A deferred create enters the queue after the calls that have begun to wait for it.
+        let cancelled = self.records.range_mut(since).filter(|(at, record)| {
+            let is_later = **at > number || record.stage == Stage::Waiting;
+            is_later && record.change.is_cancelled_by(&refused, code)
+        });
+        cancelled.map(|(_, record)| &mut record.value).collect()
     }
 
     /// Whether a change that was buffered at `number` belongs to the work under a lost lock.
@@ -261,6 +264,17 @@ mod tests {
         assert_eq!(before(&queue, 2, Order::AfterLocks), [1]);
         assert!(before(&queue, 4, Order::AfterLocks).is_empty());
         assert_eq!(before(&queue, 4, Order::Serial), [3, 2]);
+    }
+
+    #[test]
+    fn refused_create_cancels_a_removal_that_waited_while_it_was_deferred() {
+        let mut queue = queue(&[
+            (Removal, 7, 9, 1, "before"),
+            (Removal, 7, 11, 1, "after"),
+            (ExclusiveCreate, 7, 10, 1, "lock"),
+        ]);
+        [1, 2].into_iter().for_each(|at| queue.get_mut(at).unwrap().stage = Stage::Waiting);
+        assert_eq!(queue.refuse(3, Code::Exists, 2..4), [&mut 2]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Changes that return before the server has them, and those that must not
 //! (`docs/internals/design/delegated-directories.md`). The server is stopped while they are made.
 
+use dfs_tests::cover::SystemOverlay;
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
@@ -254,10 +255,13 @@ fn regression_loser_of_an_exclusive_creation_changes_nothing() {
 fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_open() {
     world::run(LIMIT, |w| {
         keep_in_memory(w);
-        let server = w.server_builder().short_session().start();
-        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
+        // Other tests cannot see this cache, and would remove the record that umount needs.
+        let _records = SystemOverlay::over(w, "/run");
+        let (server, a, b) = w.two_mounts_with_short_sessions();
         let mut counter = File::create(a.at("counter")).unwrap();
         counter.sync_all().unwrap();
+        let mut log = File::options().append(true).create(true).open(a.at("log")).unwrap();
+        log.sync_all().unwrap();
         let realtime = Realtime::start(&[server.process(), a.daemon()]);
         warm_up(&a.at("d"));
         let lock = a.at("d/lock");
@@ -268,6 +272,8 @@ fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_op
             counter
         });
         drop(realtime);
+        let append = wait::start("append", move || log.write_all(b"x").and(log.sync_all()));
+        append.let_run(Duration::from_millis(500));
         a.daemon().stop();
         server.kill_and_restart();
         fs::create_dir(b.at("d/lock")).unwrap();
@@ -275,6 +281,16 @@ fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_op
         assert!(counter.sync_all().is_err(), "the writer is fenced");
         assert_is_recovered(&a, b"made under the lock", "cancelled");
         assert_eq!(fs::read(b.at("counter")).unwrap(), b"");
+        assert!(append.within(BACK_WITHIN).is_err(), "and so is a call that was waiting");
+        assert_eq!(fs::read(b.at("log")).unwrap(), b"");
+        drop(counter);
+        let helper = w.dir().join("umount.fuse.dfs");
+        std::os::unix::fs::symlink(programs::ours("dfs-fuse"), &helper).unwrap();
+        let mut umount = Command::new(helper);
+        umount.arg(a.path());
+        let output = shell::output_within(BACK_WITHIN, umount);
+        let said = shell::describe(&output);
+        assert!(!output.status.success() && said.contains("/counter (cancelled"), "{said}");
     });
 }
 
@@ -293,5 +309,30 @@ fn regression_cache_with_unconfirmed_changes_refuses_another_file_system() {
         server.start();
         a.again();
         assert_every_change_arrives(&a, &w.mount(&server, "b"));
+    });
+}
+
+#[test]
+fn regression_lock_file_that_stays_open_fences_its_loser() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let (server, a, b) = w.two_mounts_with_short_sessions();
+        let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
+        warm_up(&dir);
+        server.process().stop();
+        let lock = wait::within(Duration::from_secs(20), "early changes", move || {
+            let lock = File::create_new(dir.join("lock")).unwrap();
+            fs::write(dir.join("result"), b"made under the lock").unwrap();
+            fs::remove_file(dir.join("old0")).unwrap();
+            lock
+        });
+        drop(realtime);
+        a.daemon().stop();
+        server.kill_and_restart();
+        fs::write(b.at("d/lock"), b"theirs").unwrap();
+        a.daemon().resume();
+        assert!(lock.sync_all().is_err());
+        assert_is_recovered(&a, b"made under the lock", "cancelled");
+        assert_eq!(sys::names(&b.at("d")).unwrap(), ["lock", "old0", "old1", "old2", "old3"]);
     });
 }

@@ -93,6 +93,7 @@ impl Client {
         if !holds.iter().all(|ino| self.metadata.is_exclusive(*ino)) || !self.acknowledges_early() {
             return Ok(false);
         }
+        interrupt::wait(self.enqueue_locks(creds.uid, change.inode)).await?;
         // Read before the lease is checked, so that no lapse can lie between the two.
         let last_lapse = self.session.last_lapse();
         if self.session.lease_left().is_none() || !self.rpc.is_answering() {
@@ -140,6 +141,20 @@ impl Client {
             interrupt::wait(task).await?.unwrap_or_else(cut)?;
         }
         Ok(true)
+    }
+
+    /// Sends the deferred creates of a user's files that were opened with `O_EXCL`, before a change
+    /// of `ino` that may rely on them as locks. Waits for those that this thread cannot send.
+    pub(crate) async fn enqueue_locks(&self, uid: u32, ino: Option<Ino>) {
+        let unsent = || self.pending.creates.unsent_locks(uid, ino);
+        let mut locks = unsent();
+        if let Some(hooks) = self.hooks().filter(|_| !locks.is_empty() && sending::may()) {
+            locks.iter().for_each(|lock| hooks.send_create_now(lock.reserved.ino));
+            locks = unsent();
+        }
+        if !locks.is_empty() {
+            self.send_creates(locks).await;
+        }
     }
 
     /// Applies the reply to a change that began at `stamp` and `now`. Fails on an invalid reply.

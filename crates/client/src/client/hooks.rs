@@ -62,6 +62,10 @@ pub trait ContentHooks: Send + Sync {
     fn removed(&self, ino: Ino);
     /// Starts sending a deferred create. The task ends when the server has accepted or refused it.
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>>;
+    /// Like [`tell`](Self::tell), on this thread and over the direct connection.
+    fn send_create_now(&self, ino: Ino) {
+        self.tell(ino);
+    }
     /// Commits all unsaved work and releases all grants at shutdown.
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }

@@ -29,7 +29,6 @@ use crate::transport::Call;
 use crate::types::Entry;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
-use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
 use open_dirs::OpenDirs;
@@ -234,8 +233,7 @@ impl Client {
         Q::Reply: Sync,
     {
         let inode = if let [Key::Attr(ino)] = touched[..] { Some(ino) } else { None };
-        let change = Change::new(ChangeKind::Update, creds.uid, inode);
-        let place = self.pending.queue.push_waiting(change);
+        let place = self.pending.queue.push_waiting_update(creds.uid, inode);
         crate::client::change::run(self, creds, touched, request, place, apply).await
     }
 

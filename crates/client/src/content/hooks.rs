@@ -2,6 +2,8 @@
 
 use super::Content;
 use crate::client::{BoxFuture, ContentHooks, ReclaimState};
+use crate::sending;
+use crate::transport::Sent;
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event, InodeState};
 use dfs_core::limits::LEASE_HOLD_MIN_APPEND;
@@ -135,6 +137,12 @@ impl ContentHooks for Content {
 
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>> {
         self.sender.spawn_deferred_create(ino)
+    }
+
+    fn send_create_now(&self, ino: Ino) {
+        let sender = self.dispatcher.retain(&self.sender);
+        let work = async move { sender.send_create_only(ino, Some(Sent::default())).await };
+        sending::begin(&self.client.runtime, work);
     }
 
     fn restate(&self) -> ReclaimState {

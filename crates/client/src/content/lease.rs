@@ -13,7 +13,6 @@ use crate::content::remote::{Remote, system};
 use crate::content::version::{VersionTracker, have_ver};
 use crate::interrupt;
 use dfs_core::access::Credentials;
-use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::limits::{LEASE_HOLD_MIN_APPEND, REPLY_DATA_MAX};
 use dfs_core::{Code, FsError, Result};
@@ -79,7 +78,7 @@ impl LeaseManager {
     /// refusal of an earlier change has cancelled the call.
     pub(crate) async fn lease(&self, file: &Arc<File>, lease_request: &LeaseRequest) -> Result<()> {
         let (queue, uid) = (&self.client.pending.queue, lease_request.creds.uid);
-        let place = queue.push_waiting(Change::new(ChangeKind::Update, uid, Some(file.ino)));
+        let place = queue.push_waiting_update(uid, Some(file.ino));
         self.client.session.gate().await?;
         // New data must not be committed under old permissions.
         interrupt::wait(self.client.wait_for(queue.holding(|ino| *ino == file.ino))).await?;

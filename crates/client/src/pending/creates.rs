@@ -288,10 +288,27 @@ impl Creates {
     pub(crate) fn enqueue(&self, file: &PendingCreate, sending: Sending) -> Arc<Place> {
         let kind = if file.is_exclusive { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
         let change = Change::new(kind, file.creds.uid, Some(file.reserved.ino));
-        let is_retry = file.was_sent.swap(true, Ordering::Relaxed);
+        let is_retry = file.was_sent.load(Ordering::Relaxed);
         let stage = if is_retry { Stage::Applied } else { Stage::Acknowledged };
         let sending = Sending { made_at: Some(file.position), ..sending };
-        self.queue.push(change.with_names(file.dir, [file.name.clone()]), stage, sending)
+        let place =
+            self.queue.push(change.with_names(file.dir, [file.name.clone()]), stage, sending);
+        file.was_sent.store(true, Ordering::Relaxed);
+        place
+    }
+
+    /// The exclusive creates of a user that are not in the queue yet, up to that of `before`.
+    pub(crate) fn unsent_locks(&self, uid: u32, before: Option<Ino>) -> Vec<Arc<PendingCreate>> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let files = self.files();
+        let end = before.and_then(|ino| files.get(&ino)).map_or(u64::MAX, |own| own.position);
+        let is_lock = |file: &&Arc<PendingCreate>| {
+            let is_sent = file.was_sent.load(Ordering::Relaxed);
+            file.is_exclusive && file.creds.uid == uid && file.position < end && !is_sent
+        };
+        files.values().filter(is_lock).cloned().collect()
     }
 
     /// Whether all of these creates were sent directly.

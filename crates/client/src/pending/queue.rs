@@ -86,13 +86,13 @@ impl Queue {
 
     /// Appends a change that has no local effect yet. The refusal of an earlier one can cancel it, so
     /// call this before its caller waits for anything.
-    pub(crate) fn push_waiting(self: &Arc<Self>, change: Change) -> Arc<Place> {
-        self.push(change, Stage::Waiting, Sending::default())
+    pub(crate) fn push_waiting_update(self: &Arc<Self>, uid: u32, ino: Option<Ino>) -> Arc<Place> {
+        self.push(Change::new(ChangeKind::Update, uid, ino), Stage::Waiting, Sending::default())
     }
 
-    /// Like [`push_waiting`](Self::push_waiting), for a removal or rename.
+    /// The same for a removal or rename.
     pub(crate) fn push_waiting_removal(self: &Arc<Self>, uid: u32) -> Arc<Place> {
-        self.push_waiting(Change::new(ChangeKind::Removal, uid, None))
+        self.push(Change::new(ChangeKind::Removal, uid, None), Stage::Waiting, Sending::default())
     }
 
     /// Appends a change. It is journaled unless it is [`Stage::Waiting`].

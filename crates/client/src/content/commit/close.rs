@@ -5,8 +5,8 @@ use super::early::EarlyClose;
 use super::{CommitPurpose, Committer};
 use crate::config::RetryPolicy;
 use crate::content::file::File;
-use crate::sending;
 use crate::transport::Sent;
+use crate::{interrupt, sending};
 use dfs_core::{Code, FsError, Result};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -72,6 +72,9 @@ impl Committer {
         purpose: &CommitPurpose,
     ) -> Result<()> {
         let ino = file.ino;
+        if let Some(create) = self.client.pending.creates.get(ino) {
+            interrupt::wait(self.client.enqueue_locks(create.creds.uid, Some(ino))).await?;
+        }
         let sent = match purpose.early().filter(|_| self.client.pending.creates.has(ino)) {
             None => return self.sender.send_create(ino).await,
             Some(EarlyClose { follows_create: true, .. }) => return Ok(()),

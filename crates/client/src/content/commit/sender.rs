@@ -63,6 +63,7 @@ impl CommitSender {
         request: v1::CommitReq,
         purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
+        self.client.enqueue_locks(last_write(file).0, Some(file.ino)).await;
         if let Some(close) = purpose.early().filter(|close| close.follows_create) {
             let creds = self.commit_credentials(file.ino).await?;
             let following = close.follow_create(&self.client, &creds, &request, last_write(file).1);
@@ -347,7 +348,12 @@ impl CommitSender {
             }
         }
         self.abandon_create(create, file);
-        FsError::new(Code::Io, format!("the new file {name} was refused: {error}"))
+        let error = FsError::new(Code::Io, format!("the new file {name} was refused: {error}"));
+        if let Some(mut state) = file.map(|file| file.lock()) {
+            // For the close of a file without data.
+            (state.failures, state.failure) = (state.failures + 1, Some(error.clone()));
+        }
+        error
     }
 
     /// Gives a closed, empty file its entry in the recovery area. It has no data to rescue.

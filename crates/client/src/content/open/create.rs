@@ -64,7 +64,7 @@ impl Opener {
         }
         let (file, counted) = self.count_new(attr, flags)?;
         if flags.write {
-            self.open_to_write(&file, creds, OpenFlags { truncate: false, ..flags }).await?;
+            self.open_to_write(&file, creds, OpenFlags { truncate: false, ..flags }, None).await?;
         }
         Ok(self.opened_new(counted, creds, flags))
     }

@@ -26,6 +26,7 @@ use crate::content::services::Services;
 use crate::content::version::VersionTracker;
 use crate::content::write::Writer;
 use crate::interrupt;
+use crate::pending::queue::Place;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::{Credentials, Privilege};
 use dfs_core::attr::Kind;
@@ -86,6 +87,8 @@ impl Opener {
         if (flags.write || flags.truncate) && self.client.config.read_only {
             return Err(FsError::from(Code::ReadOnly));
         }
+        let queue = &self.client.pending.queue;
+        let place = flags.write.then(|| queue.push_waiting_update(creds.uid, Some(ino)));
         self.client.session.gate().await?;
         // Otherwise the server would demand read permission.
         let is_permitted = !flags.read || flags.execute;
@@ -97,8 +100,8 @@ impl Opener {
             None => self.revalidator.current(creds, ino, is_permitted, data_max(flags)).await?,
         };
         let counted = OpenGuard::new(self, &file, flags)?;
-        if flags.write {
-            self.open_to_write(&file, creds, flags).await?;
+        if let Some(place) = &place {
+            self.open_to_write(&file, creds, flags, Some(place)).await?;
         } else if flags.truncate {
             // Linux lets a reader truncate that may write (open(2)).
             self.writer.set_size(creds, ino, None, 0).await?;
@@ -158,6 +161,7 @@ impl Opener {
         file: &Arc<File>,
         creds: &Credentials,
         flags: OpenFlags,
+        place: Option<&Place>,
     ) -> Result<()> {
         // Readers elsewhere must not wait for the appends to a locked file.
         let append = flags.append && !file.lock().machine.is_locked();
@@ -165,6 +169,7 @@ impl Opener {
         if !lease_request.append {
             self.leases.update_append_flag(file, &lease_request).await?;
         }
+        place.map_or(Ok(()), Place::check)?;
         let lazy = flags.read && !flags.truncate && !flags.append;
         let lazy = lazy && self.client.config.rdwr_lease == RdwrLease::Try;
         if lazy {

@@ -240,6 +240,7 @@ impl Writer {
         kill_suid: bool,
     ) -> Result<()> {
         let file = &handle.file;
+        let place = self.client.pending.queue.push_waiting_update(handle.creds.uid, Some(file.ino));
         self.throttle(file).await?;
         self.space.make_room(data.len() as u64).await?;
         let lease_request = LeaseRequest::for_handle(handle);
@@ -249,7 +250,7 @@ impl Writer {
             if lease_request.append {
                 self.leases.update_append_flag(file, &lease_request).await?;
             }
-            handle.usable(true)?;
+            handle.usable(true).and(place.check())?;
             let staged = match at {
                 At::End => {
                     let _gate = file.gate.write().await;

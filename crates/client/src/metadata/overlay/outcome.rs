@@ -1,7 +1,7 @@
 //! Confirms or undoes a change that was applied ahead of the server.
 
 use crate::metadata::cache::Cache;
-use crate::metadata::{Key, Metadata, RequestStamp, Stale};
+use crate::metadata::{Key, Metadata, RequestStamp, Stale, Target};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
 use dfs_core::{BootTime, Ino, Seq};
@@ -77,6 +77,9 @@ impl Metadata {
     /// Undoes a change that the server refused. Returns what the kernel must invalidate besides its
     /// [keys](LocalChange::keys).
     pub(crate) fn undo(&self, change: &LocalChange) -> Stale {
+        if let (Some(dir), Some(old), Some(_)) = (change.dir, &change.removed, &change.added) {
+            self.record_location(dir, old, Target::Present(change.ino));
+        }
         let (now, mut stale, mut cache) = (self.clock.now(), Stale::default(), self.cache());
         cache.end_local_change(change);
         cache.unconfirmed.pending.end(change.ino, change.number);
