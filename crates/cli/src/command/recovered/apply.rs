@@ -79,7 +79,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         mtime: found.entry.meta.time,
         // Never overwrite a concurrent change, even with `--force`.
         if_version: Some(there.as_ref().map_or(0, version)),
-        empty: None,
+        empty: there.as_ref().filter(|there| version(there) == 0).map(|there| there.attr.ino.0),
     };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
     let retries = Retries::default();
