@@ -320,19 +320,47 @@ fn regression_lock_file_that_stays_open_fences_its_loser() {
         let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
         warm_up(&dir);
         server.process().stop();
-        let lock = wait::within(Duration::from_secs(20), "early changes", move || {
+        let (lock, mut later) = wait::within(Duration::from_secs(20), "early changes", move || {
             let lock = File::create_new(dir.join("lock")).unwrap();
             fs::write(dir.join("result"), b"made under the lock").unwrap();
             fs::remove_file(dir.join("old0")).unwrap();
-            lock
+            (lock, File::create(dir.join("later")).unwrap())
         });
         drop(realtime);
+        // Long enough for the timer that sends the create of an open file.
+        wait::pause(Duration::from_millis(100));
         a.daemon().stop();
         server.kill_and_restart();
         fs::write(b.at("d/lock"), b"theirs").unwrap();
         a.daemon().resume();
         assert!(lock.sync_all().is_err());
+        assert!(later.write_all(b"late").and(later.sync_all()).is_err());
         assert_is_recovered(&a, b"made under the lock", "cancelled");
         assert_eq!(sys::names(&b.at("d")).unwrap(), ["lock", "old0", "old1", "old2", "old3"]);
+    });
+}
+
+#[test]
+fn regression_unsaved_write_under_a_lost_lock_is_fenced_after_a_crash() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let (server, mut a, b) = w.two_mounts_with_short_sessions();
+        let mut counter = File::create(a.at("counter")).unwrap();
+        counter.sync_all().unwrap();
+        let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
+        warm_up(&dir);
+        server.process().stop();
+        let counter = wait::within(Duration::from_secs(20), "early changes", move || {
+            fs::create_dir(dir.join("lock")).unwrap();
+            counter.write_all(b"made under the lock").map(|()| counter).unwrap()
+        });
+        drop(realtime);
+        a.kill();
+        drop(counter);
+        server.kill_and_restart();
+        fs::create_dir(b.at("d/lock")).unwrap();
+        a.again();
+        assert_is_recovered(&a, b"made under the lock", "cancelled");
+        assert_eq!(fs::read(b.at("counter")).unwrap(), b"");
     });
 }

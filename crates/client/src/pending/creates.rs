@@ -280,7 +280,9 @@ impl Creates {
 
     /// Journals a create for the next daemon. Returns whether it did.
     fn record(&self, file: &PendingCreate) -> bool {
-        self.queue.journal.write(&mut file.slot(), Record::of_create(file.create_request()))
+        let record = Record::of_create(file.create_request());
+        let record = if file.is_exclusive { record.exclusive(file.creds.uid) } else { record };
+        self.queue.journal.write(&mut file.slot(), record)
     }
 
     /// Appends a request that carries a create to the queue. The retry of a postponed create cancels

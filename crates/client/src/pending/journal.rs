@@ -71,7 +71,7 @@ impl Record {
         Record {
             call: Some(OneCall { request: Some(request), ..OneCall::default() }),
             number,
-            kind: KINDS.iter().take_while(|kind| **kind != change.kind).count() as u32,
+            kind: kind_number(change.kind),
             uid: change.uid,
             inode: change.inode.map_or(0, |ino| ino.0),
             dir: change.dir.map_or(0, |ino| ino.0),
@@ -85,6 +85,11 @@ impl Record {
         let call =
             OneCall { request: Some(one_call::Request::Commit(request)), ..OneCall::default() };
         Record { call: Some(call), ..Record::default() }
+    }
+
+    /// The same record, for a file that `uid` has opened with `O_EXCL`.
+    pub(crate) fn exclusive(self, uid: u32) -> Record {
+        Record { kind: kind_number(ChangeKind::ExclusiveCreate), uid, ..self }
     }
 
     pub(crate) fn request(&self) -> Option<&one_call::Request> {
@@ -284,6 +289,10 @@ impl OpenJournal {
         self.slots[at] = Some(record);
         Ok(())
     }
+}
+
+fn kind_number(kind: ChangeKind) -> u32 {
+    KINDS.iter().take_while(|other| **other != kind).count() as u32
 }
 
 fn offset(slot: usize) -> u64 {

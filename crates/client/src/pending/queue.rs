@@ -120,12 +120,16 @@ impl Queue {
         sending: Sending,
     ) -> Arc<Place> {
         let is_fenced = sending.made_at.is_some_and(|at| entries.is_fenced(change.uid, at));
-        let lost = || cancellation(&FsError::new(Code::Exists, "another client created the name"));
-        let (is_journaled, cancelled) = (stage != Stage::Waiting, is_fenced.then(lost));
+        let (is_journaled, cancelled) = (stage != Stage::Waiting, is_fenced.then(lost_lock));
         let (number, value) =
             (self.advance(), Entry { sending, is_journaled, slot: None, cancelled });
         entries.push(number, Record { change, stage, value });
         Arc::new(Place { queue: Arc::clone(self), number })
+    }
+
+    /// Whether `position` lies between a user's exclusive creation and its refusal.
+    pub(crate) fn is_fenced(&self, uid: u32, position: u64) -> bool {
+        self.lock().is_fenced(uid, position)
     }
 
     /// Whether the last local change of an inode was sent directly; `None` if it has none.
@@ -250,8 +254,12 @@ impl Place {
             if let Some(error) = &entry.cancelled {
                 return Some(Err(error.clone()));
             }
-            // Its direct attempt has failed, so the session may have lapsed.
-            let order = if entry.is_sent() { Order::Serial } else { entry.order() };
+            let order = match &entry.sending.direct {
+                // Its direct attempt has failed, so the session may have lapsed.
+                Some(sent) if sent.is_set() => Order::Serial,
+                Some(_) => entry.sending.order.unwrap_or(Order::AfterLocks),
+                None => entry.order(),
+            };
             entries.predecessors(self.number, order).is_empty().then_some(Ok(()))
         };
         let turn_or_hurry = || {
@@ -302,6 +310,11 @@ pub(super) fn cancellation(cause: &FsError) -> FsError {
     }
 }
 
+/// The error of a change that was made under a lost lock.
+pub(crate) fn lost_lock() -> FsError {
+    cancellation(&FsError::new(Code::Exists, "another client created the name"))
+}
+
 /// Whether the queue has cancelled the change that failed with `error`.
 pub(crate) fn is_cancellation(error: &FsError) -> bool {
     error.message.starts_with(CANCELLED)
@@ -334,6 +347,19 @@ mod tests {
         assert!(!barrier.is_passed() && queue.is_sent(Ino(10)) == Some(false));
         drop(first);
         assert!(is_ready(barrier.wait()) && queue.is_sent(Ino(10)).is_none());
+    }
+
+    #[test]
+    fn regression_change_that_cannot_be_sent_directly_waits_for_the_locks_of_its_user() {
+        let queue = Arc::new(Queue::default());
+        let lock = recorded(&queue, ChangeKind::ExclusiveCreate, 10);
+        let sending = Sending { direct: Some(Sent::default()), ..Sending::default() };
+        let change = Change::new(ChangeKind::Update, 7, Some(Ino(20)));
+        let place = queue.push(change, Stage::Applied, sending);
+        assert_eq!(place.predecessors(true).map(|calls| calls.len()), Some(0));
+        assert!(!is_ready(place.wait_for_turn(|| {})));
+        lock.end(None);
+        assert!(is_ready(place.wait_for_turn(|| {})));
     }
 
     #[test]

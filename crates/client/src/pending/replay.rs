@@ -24,15 +24,16 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 /// Delay before a request is sent again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Completes the earlier daemon's requests. Its deferred creates stay in the journal.
+/// Completes the earlier daemon's requests. Its deferred creates stay in the journal. Returns the
+/// users who have lost an exclusive creation.
 ///
 /// Errors: those of establishing a session, and `Unavailable` after a timeout. The records stay.
-pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<()> {
+pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<Vec<u32>> {
     let journal = Journal::default();
     let (requests, creates): (Vec<_>, Vec<_>) =
         journal.open(cache)?.into_iter().partition(|(_, record)| record.number != 0);
     let first = requests.first().filter(|_| !planted(Fault::JournalNotReplayed));
-    let Some((_, first)) = first else { return Ok(()) };
+    let Some((_, first)) = first else { return Ok(Vec::new()) };
     let verifier = first.verifier[..].try_into().unwrap_or_default();
     let mount = MountId { uuid: cache.uuid(), verifier };
     let text = "the server does not complete the changes of the previous mount";
@@ -44,9 +45,12 @@ pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<()> {
             settle_create(&journal, slot, create, refusals[at].as_ref());
         }
     }
+    let changes = requests.iter().map(|(_, record)| record.change()).zip(&refusals);
+    let lost = changes.filter(|(own, refusal)| refusal.iter().any(|e| own.loses_lock(e.code)));
+    let fenced = lost.map(|(change, _)| change.uid).collect();
     // The last one first: after another crash, a refusal must still precede what it cancels.
     requests.into_iter().rev().for_each(|(slot, _)| journal.clear(Some(slot)));
-    Ok(())
+    Ok(fenced)
 }
 
 /// Updates the record of a deferred create whose request was repeated.

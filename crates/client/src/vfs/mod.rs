@@ -78,9 +78,10 @@ impl Vfs {
         runtime: Handle,
     ) -> Result<Vfs> {
         let cache = Arc::new(Cache::open(&config.cache_dir, config.cache_bytes)?);
-        Box::pin(replay(&config, &cache)).await?;
+        let fenced = Box::pin(replay(&config, &cache)).await?;
         let mount = MountId { uuid: cache.uuid(), verifier: cache.verifier() };
         let client = Client::connect(config, mount, kernel, runtime).await?;
+        client.pending.fenced_at_start().extend(fenced);
         let content = Content::start(&client, cache)?;
         client.run()?;
         let started = Vfs::over(Arc::clone(&client), content).await;

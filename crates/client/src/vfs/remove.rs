@@ -4,7 +4,7 @@
 use super::Vfs;
 use crate::client::{Client, change};
 use crate::metadata::{Key, Parent, Target};
-use crate::pending::queue::Place;
+use crate::pending::queue::{Place, lost_lock};
 use crate::transport::Call;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
@@ -31,6 +31,7 @@ impl Vfs {
         self.writable()?;
         let name = Name::new(name)?;
         let place = self.client.pending.queue.push_waiting_removal(creds.uid);
+        let position = self.client.pending.queue.position();
         let victim = self.victim(creds, dir, &name).await?;
         let open = self.open_of(victim);
         let request = v1::UnlinkReq {
@@ -51,9 +52,12 @@ impl Vfs {
             if follows && self.remove_early(creds, &place, (dir, &name), file, request_at).await? {
                 return Ok(());
             }
-            if self.content.sender.prepare_removal(ino).await?
-                || self.remove_early(creds, &place, (dir, &name), file, request_at).await?
-            {
+            if self.content.sender.prepare_removal(ino).await? {
+                // The name that is gone may have been the caller's lock.
+                let is_fenced = self.client.pending.queue.is_fenced(creds.uid, position);
+                return if is_fenced { Err(lost_lock()) } else { Ok(()) };
+            }
+            if self.remove_early(creds, &place, (dir, &name), file, request_at).await? {
                 return Ok(());
             }
         }

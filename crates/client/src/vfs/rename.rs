@@ -58,9 +58,15 @@ impl Vfs {
             let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
             let kind =
                 if flags.noreplace { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
-            if self.name_early(creds, naming, kind, |at| early_request(&request, ino, at)).await? {
-                moved_in_kernel(&self.client, dir, &name2);
-                return Ok(());
+            match self.name_early(creds, naming, kind, |at| early_request(&request, ino, at)).await
+            {
+                Ok(true) => {
+                    moved_in_kernel(&self.client, dir, &name2);
+                    return Ok(());
+                }
+                // Another client has taken the name while the caller waited.
+                Err(error) if error.code == Code::Exists && !flags.noreplace => {}
+                other => _ = other?,
             }
         }
         let mut touched = Key::touched_by(dir, &name);

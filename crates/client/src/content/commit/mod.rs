@@ -207,8 +207,7 @@ impl Committer {
     /// after the lease was lost and recovered. Returns whether there was something to commit: an
     /// earlier commit may have taken it.
     async fn commit_until_clean(&self, file: &Arc<File>, purpose: &CommitPurpose) -> Result<bool> {
-        let real_losses = |state: &State| state.losses - state.false_losses;
-        let losses = real_losses(&file.lock());
+        let losses = file.lock().losses;
         let mut from = 0;
         loop {
             // Unsaved bytes without a lease are being rescued.
@@ -216,7 +215,7 @@ impl Committer {
             let ahead = self.uploader.end_uploads(file).await;
             let Some(job) = self.prepare(file, ahead, from).await? else {
                 file.wait_until(|state| !state.moving_to_recovery).await;
-                return match real_losses(&file.lock()) <= losses {
+                return match file.lock().last_loss <= losses {
                     true => Ok(false),
                     false => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
                 };

@@ -16,6 +16,7 @@ use crate::content::kernel::PageCache;
 use crate::content::lease::LeaseManager;
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
+use crate::pending::queue::lost_lock;
 use crate::recovered::{Meta, RecoveryArea};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
@@ -95,6 +96,14 @@ impl Rescuer {
             // Nothing but a truncation that was never flushed: the old content is worth more.
             file.lock().loss_reason = "the program ended before it wrote the new content".into();
             return self.dispatcher.step(file, Event::RescueRefused);
+        }
+        if self.client.pending.fenced_at_start().contains(&work.header.owner.uid) {
+            // It may have been written under the lock.
+            let mut state = file.lock();
+            if state.loss_reason == CONFLICT {
+                state.loss_reason = lost_lock().message.into();
+            }
+            return self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
         }
         let is_corrupt = file.view().working.is_corrupt();
         if work.same_boot && !is_corrupt {
@@ -178,7 +187,9 @@ impl Rescuer {
                 "unsaved work was already committed; the reply was lost"
             );
             *view.manifest() = Manifest::new(ver, size);
-            file.lock().false_losses += 1;
+            let mut state = file.lock();
+            state.last_loss = state.earlier_loss;
+            drop(state);
             return view.working.abandon(ver, size);
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };

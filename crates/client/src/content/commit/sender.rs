@@ -63,10 +63,11 @@ impl CommitSender {
         request: v1::CommitReq,
         purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
-        self.client.enqueue_locks(last_write(file).0, Some(file.ino)).await;
+        self.client.enqueue_locks(self.last_write(file).0, Some(file.ino)).await;
         if let Some(close) = purpose.early().filter(|close| close.follows_create) {
             let creds = self.commit_credentials(file.ino).await?;
-            let following = close.follow_create(&self.client, &creds, &request, last_write(file).1);
+            let following =
+                close.follow_create(&self.client, &creds, &request, self.last_write(file).1);
             if let Some(outcome) = Box::pin(following).await {
                 return outcome;
             }
@@ -92,8 +93,10 @@ impl CommitSender {
         let direct = sent.filter(|_| create.is_some() && sending::may());
         // No other client knows the file, so the cached attributes stay valid.
         let touched = if direct.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
-        let order = (direct.is_none() && !request.attrs_only).then_some(Order::AfterLocks);
-        let (uid, made_at) = file.map(|file| last_write(file)).unwrap_or_default();
+        // Empty lock files do not wait for each other.
+        let is_lock = request.attrs_only && create.as_ref().is_some_and(|file| file.is_exclusive);
+        let order = (direct.is_none() && !is_lock).then_some(Order::AfterLocks);
+        let (uid, made_at) = file.map(|file| self.last_write(file)).unwrap_or_default();
         let (pending, sending) =
             (&self.client.pending, Sending { direct, order, made_at, ..Sending::default() });
         let update = Change::new(ChangeKind::Update, uid, Some(ino));
@@ -132,6 +135,17 @@ impl CommitSender {
             self.client.pending.creates.end(create_guard);
         }
         outcome
+    }
+
+    /// The user who wrote a file's unsaved data, and the position of the queue at the last write. A
+    /// file that was opened under a lost lock stays fenced, because its writer may have been waiting.
+    fn last_write(&self, file: &File) -> (u32, Option<u64>) {
+        let (uid, opened_at, written) = {
+            let state = file.lock();
+            let opened_at = state.opened_at.filter(|_| state.open > 0);
+            (state.writer, opened_at, state.written_at.map(|_| state.position))
+        };
+        (uid, opened_at.filter(|at| self.client.pending.queue.is_fenced(uid, *at)).or(written))
     }
 
     /// The credentials for a commit. The lease authorizes the data, but only the owner may set the
@@ -281,6 +295,10 @@ impl CommitSender {
                 let refusal = match record.refusal.is_empty() {
                     true => match self.send_recovered_create(request.clone()).await {
                         Err(error) if error.code == Code::NotConnected => return,
+                        Err(error) if record.change().loses_lock(error.code) => {
+                            self.client.pending.fenced_at_start().push(record.change().uid);
+                            Some(error.to_string())
+                        }
                         sent => sent.err().map(|error| error.to_string()),
                     },
                     false => Some(record.refusal.clone()),
@@ -380,12 +398,6 @@ impl CommitSender {
 /// The reason that the recovery area records for a refused create.
 fn refusal_reason(refusal: impl std::fmt::Display) -> String {
     format!("the server refused to create the file: {refusal}")
-}
-
-/// The user who wrote a file's unsaved data, and the position of the queue at the last write.
-fn last_write(file: &File) -> (u32, Option<u64>) {
-    let state = file.lock();
-    (state.writer, state.written_at.map(|_| state.position))
 }
 
 fn local_change(create: &PendingCreate) -> LocalChange {

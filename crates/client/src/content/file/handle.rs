@@ -111,7 +111,7 @@ impl Handle {
         if state.lock_losses > self.born.1 {
             return Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost")));
         }
-        if to_write && state.losses > self.born.0 {
+        if to_write && state.last_loss > self.born.0 {
             let text = format!("unsaved bytes of inode {ino} are in the recovery area");
             return Err(FsError::new(Code::Io, text));
         }

@@ -81,6 +81,8 @@ pub(crate) struct State {
     pub(crate) written_at: Option<Timestamp>,
     /// The position of the queue at that write.
     pub(crate) position: u64,
+    /// The position of the queue when the file was last opened for writing, while it is open.
+    pub(crate) opened_at: Option<u64>,
     /// The user who last opened the file for writing.
     pub(crate) writer: u32,
     /// When attributes were last staged, by the same clock.
@@ -112,8 +114,10 @@ pub(crate) struct State {
     pub(crate) logged_no_space: bool,
     /// Number of moves of unsaved bytes to the recovery area. Handles opened earlier fail.
     pub(crate) losses: u64,
-    /// The number of those in which the server turned out to have the bytes.
-    pub(crate) false_losses: u64,
+    /// The number of the latest of them, unless the server turned out to have those bytes.
+    pub(crate) last_loss: u64,
+    /// The value of `last_loss` before the latest move.
+    pub(crate) earlier_loss: u64,
     /// The lost bytes are still in the working file, and the first attempt to move them to the
     /// recovery area has not ended.
     pub(crate) moving_to_recovery: bool,
@@ -174,6 +178,7 @@ impl File {
                 staged: SetAttr::default(),
                 written_at: None,
                 position: 0,
+                opened_at: None,
                 writer: 0,
                 staged_at: Timestamp::default(),
                 pages: Pages::Of(ver),
@@ -189,7 +194,8 @@ impl File {
                 unsure: false,
                 logged_no_space: false,
                 losses: 0,
-                false_losses: 0,
+                last_loss: 0,
+                earlier_loss: 0,
                 moving_to_recovery: false,
                 loss_reason: CONFLICT.into(),
                 lock_losses: 0,
@@ -274,6 +280,7 @@ impl State {
     /// The unsaved bytes are going to the recovery area, so existing handles fail from now on.
     pub(crate) fn lose(&mut self) {
         self.losses += 1;
+        self.earlier_loss = std::mem::replace(&mut self.last_loss, self.losses);
         self.moving_to_recovery = true;
         self.staged = SetAttr::default();
         self.written_at = None;

@@ -229,6 +229,9 @@ impl Opener {
         flags: OpenFlags,
         snapshot: Option<Arc<View>>,
     ) -> Opened {
+        if let Some(file) = counted.file.as_ref().filter(|_| flags.write) {
+            file.lock().opened_at = Some(self.client.pending.queue.position());
+        }
         let file = counted.keep();
         if file.lock().machine.committable().is_none() {
             self.dispatcher.keep_promise(&file);
