@@ -56,17 +56,8 @@ impl Vfs {
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
         if let Some(ino) = moved.filter(|_| plain && place.check().is_ok()) {
             let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
-            let kind =
-                if flags.noreplace { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
-            match self.name_early(creds, naming, kind, |at| early_request(&request, ino, at)).await
-            {
-                Ok(true) => {
-                    moved_in_kernel(&self.client, dir, &name2);
-                    return Ok(());
-                }
-                // Another client has taken the name while the caller waited.
-                Err(error) if error.code == Code::Exists && !flags.noreplace => {}
-                other => _ = other?,
+            if self.rename_early(creds, naming, &request).await? {
+                return Ok(());
             }
         }
         let mut touched = Key::touched_by(dir, &name);
@@ -91,6 +82,27 @@ impl Vfs {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
         }
         self.send_rename(creds, touched, request, place, args).await
+    }
+
+    /// Renames a file locally in a delegated directory and sends `request`. Returns false if the
+    /// caller must make a synchronous request.
+    async fn rename_early(
+        &self,
+        creds: &Credentials,
+        naming: Naming,
+        request: &v1::RenameReq,
+    ) -> Result<bool> {
+        let (dir, ino, new) = (naming.dir, naming.ino, naming.new.clone());
+        let kind = if request.noreplace { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
+        match self.name_early(creds, naming, kind, |at| early_request(request, ino, at)).await {
+            Ok(true) => {
+                moved_in_kernel(&self.client, dir, &new);
+                Ok(true)
+            }
+            // Another client has taken the name while the caller waited.
+            Err(error) if error.code == Code::Exists && !request.noreplace => Ok(false),
+            other => other,
+        }
     }
 
     /// The place at which a new file can replace another one in its directory without waiting for
