@@ -124,16 +124,16 @@ impl Machines<'_> {
         self.finish(&running)?.map_err(|code| format!("cannot create a directory: {code:?}"))
     }
 
-    /// Waits until a mount has nothing left to send. Returns the result of syncfs(2).
+    /// Returns the result of syncfs(2), after which the mount must have nothing left to save.
     pub fn settle(&mut self, machine: &str) -> Result<Outcome<()>> {
         let running = self.begin(machine, async |kernel| {
             let synced = kernel.vfs().syncfs().await.map_err(|error| error.code);
-            while !kernel.vfs().unsaved().is_empty() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-            synced
+            (synced, kernel.vfs().unsaved())
         });
-        self.finish(&running)
+        match self.finish(&running)? {
+            (synced, unsaved) if unsaved.is_empty() => Ok(synced),
+            (synced, unsaved) => Err(format!("syncfs gives {synced:?} and leaves {unsaved:?}")),
+        }
     }
 
     /// Reads everything below `dir`.

@@ -97,7 +97,7 @@ impl Round<'_, '_> {
         self.running = None;
     }
 
-    /// Kills the daemon, the server or both, while requests or replies of `calls` are under way.
+    /// Kills the daemon, the server or both, while requests or replies of `calls` are in flight.
     fn kill(&mut self, calls: &[Call]) -> Result<()> {
         let writer = || WRITER.to_owned();
         let (kills_writer, kills_server) =
