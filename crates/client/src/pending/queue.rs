@@ -100,8 +100,8 @@ impl Queue {
         self.insert(&mut self.lock(), change, stage, how)
     }
 
-    /// Calls `apply` and appends the change, unless that returns `None`. Whoever sees its effect then
-    /// finds it in the queue.
+    /// Calls `apply` and appends the change, unless that returns `None`. A thread that sees its
+    /// effect also finds it in the queue.
     pub(crate) fn push_applied<T>(
         self: &Arc<Self>,
         change: Change,
@@ -222,7 +222,7 @@ impl Place {
     }
 
     /// The direct calls after which the server must execute this one; `None` if it has to wait. A
-    /// server that does not `stop_at_refusal` would execute a removal after refusing a write.
+    /// server without `stops_at_refusal` would execute a removal after refusing a write.
     pub(crate) fn predecessors(&self, stops_at_refusal: bool) -> Option<Vec<Sent>> {
         let mut entries = self.queue.lock();
         let own = entries.get_mut(self.number)?;
