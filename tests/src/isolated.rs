@@ -6,7 +6,9 @@
 //! from the mounts of other tests and of the machine.
 
 use crate::shell::Running;
+use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// Names the test that a process was started for.
@@ -27,8 +29,13 @@ pub(crate) fn name_of_caller() -> String {
     }
 }
 
-/// Runs one test of this executable in a new process. Panics unless it passes within `limit`.
+/// Runs one test of this executable in a new process. Panics unless it passes within `limit`. That
+/// process runs all worlds of the test, so further calls do nothing.
 pub(crate) fn run(name: &str, limit: Duration) {
+    static STARTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if !STARTED.lock().unwrap().insert(name.to_owned()) {
+        return;
+    }
     let program = std::env::current_exe().expect("no path of this program");
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "--"]).arg(program);
