@@ -8,9 +8,9 @@ use crate::cli::MountArgs;
 use crate::exit::{Failure, Result};
 use crate::options::{KernelFlags, Options};
 use crate::{mountinfo, registry};
-use dfs_proto::mount::{SOCKETS, listening, to_bytes};
+use dfs_proto::mount::{SOCKETS, from_bytes, listening, to_bytes};
 use dfs_proto::v1::mount_req::Ask;
-use dfs_proto::v1::{MountReq, MountStatusReq};
+use dfs_proto::v1::{MountRep, MountReq, MountStatusReq};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use std::io::{self, Read, Write};
@@ -67,7 +67,11 @@ fn request_dirsync(device: &str) -> io::Result<()> {
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         stream.write_all(&request)?;
         stream.shutdown(Shutdown::Write)?;
-        stream.read_to_end(&mut Vec::new())?;
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply)?;
+        if let Some(refusal) = from_bytes::<MountRep>(&reply).map_err(io::Error::other)?.fail {
+            eprintln!("dfs-fuse: changes of directories stay asynchronous: {}", refusal.text);
+        }
     }
     Ok(())
 }
