@@ -11,6 +11,7 @@ mod made;
 mod named;
 mod notifying;
 mod power;
+mod refused;
 mod relaxed;
 mod unflushed;
 

@@ -109,8 +109,59 @@ pub enum Order {
 #[derive(Debug)]
 pub struct ChangeQueue<T> {
     records: BTreeMap<u64, Record<T>>,
-    /// For each user who has lost an exclusive creation, the numbers from it to its refusal.
-    fences: BTreeMap<u32, Range<u64>>,
+}
+
+/// The spans from acknowledged changes to their refusals, in the order of the refusals. They decide
+/// about changes that were made within a span but enter the queue after it.
+#[derive(Debug, Default)]
+pub struct Fences(Vec<Span>);
+
+#[derive(Debug)]
+struct Span {
+    uid: u32,
+    numbers: Range<u64>,
+    /// It cancels every change, and not only removals.
+    is_lost_lock: bool,
+}
+
+impl Fences {
+    /// Adds the span from an exclusive creation to the news that another client has won it.
+    pub fn add_lost_lock(&mut self, uid: u32, numbers: Range<u64>) {
+        self.add(Span { uid, numbers, is_lost_lock: true });
+    }
+
+    fn add(&mut self, mut span: Span) {
+        let overlaps = |last: &mut Span| {
+            (last.uid, last.is_lost_lock) == (span.uid, span.is_lost_lock)
+                && span.numbers.start <= last.numbers.end
+        };
+        if let Some(last) = self.0.pop_if(overlaps) {
+            span.numbers.start = span.numbers.start.min(last.numbers.start);
+        }
+        self.0.push(span);
+    }
+
+    /// Whether a change that a user made at `number` is cancelled.
+    pub fn cancels(&self, uid: u32, kind: ChangeKind, number: u64) -> bool {
+        let applies = |span: &Span| span.is_lost_lock || kind == ChangeKind::Removal;
+        self.after(number)
+            .any(|span| span.uid == uid && span.numbers.start <= number && applies(span))
+    }
+
+    /// A number from `start` on at which a user worked under a lost lock, if there is one.
+    pub fn lost_lock_since(&self, uid: u32, start: u64) -> Option<u64> {
+        let span = self.after(start).find(|span| span.uid == uid && span.is_lost_lock)?;
+        Some(span.numbers.start.max(start))
+    }
+
+    /// Whether there has been a refusal after `number`.
+    pub fn has_refusal_after(&self, number: u64) -> bool {
+        self.after(number).next().is_some()
+    }
+
+    fn after(&self, number: u64) -> impl Iterator<Item = &Span> {
+        self.0.iter().rev().take_while(move |span| span.numbers.end > number)
+    }
 }
 
 /// A queued change.
@@ -145,7 +196,7 @@ impl<T> Record<T> {
 
 impl<T> Default for ChangeQueue<T> {
     fn default() -> ChangeQueue<T> {
-        ChangeQueue { records: BTreeMap::new(), fences: BTreeMap::new() }
+        ChangeQueue { records: BTreeMap::new() }
     }
 }
 
@@ -181,25 +232,23 @@ impl<T> ChangeQueue<T> {
 
     /// The later changes that the refusal of this one with `code` cancels. Each of them counts as
     /// refused in turn. `since` are the numbers from the program's call until now.
-    pub fn refuse(&mut self, number: u64, code: Code, since: Range<u64>) -> Vec<&mut T> {
+    pub fn refuse(
+        &mut self,
+        number: u64,
+        code: Code,
+        since: Range<u64>,
+        fences: &mut Fences,
+    ) -> Vec<&mut T> {
         let refused = self.records.get(&number).filter(|own| own.stage == Stage::Acknowledged);
         let Some(refused) = refused.map(|record| record.change.clone()) else { return Vec::new() };
-        if refused.loses_lock(code) {
-            let fence = self.fences.entry(refused.uid).or_default();
-            let start = if fence.contains(&since.start) { fence.start } else { since.start };
-            *fence = start..since.end;
-        }
+        let is_lost_lock = refused.loses_lock(code);
+        fences.add(Span { uid: refused.uid, numbers: since.clone(), is_lost_lock });
         // A deferred create enters the queue after the calls that have begun to wait for it.
         let cancelled = self.records.range_mut(since).filter(|(at, record)| {
             let is_later = **at > number || record.stage == Stage::Waiting;
             is_later && record.change.is_cancelled_by(&refused, code)
         });
         cancelled.map(|(_, record)| &mut record.value).collect()
-    }
-
-    /// Whether a change that was buffered at `number` belongs to the work under a lost lock.
-    pub fn is_fenced(&self, uid: u32, number: u64) -> bool {
-        self.fences.get(&uid).is_some_and(|fence| fence.contains(&number))
     }
 
     /// Removes a change that is confirmed, refused or abandoned.
@@ -226,7 +275,8 @@ mod tests {
     }
 
     fn cancelled(queue: &mut ChangeQueue<u64>, number: u64, code: Code) -> Vec<u64> {
-        queue.refuse(number, code, number..20).into_iter().map(|value| *value).collect()
+        let cancelled = queue.refuse(number, code, number..20, &mut Fences::default());
+        cancelled.into_iter().map(|value| *value).collect()
     }
 
     fn before(queue: &ChangeQueue<u64>, number: u64, order: Order) -> Vec<u64> {
@@ -256,14 +306,28 @@ mod tests {
             (Update, 8, 13, 1, "theirs"),
         ]);
         assert_eq!(cancelled(&mut queue, 1, Code::NoSpace), [3]);
-        assert!(!queue.is_fenced(7, 5));
         assert_eq!(cancelled(&mut queue, 1, Code::Exists), [2, 3]);
-        let fenced = [(7, 0), (7, 5), (7, 20), (8, 5)].map(|(uid, at)| queue.is_fenced(uid, at));
-        assert_eq!(fenced, [false, true, false, false]);
         assert!(before(&queue, 2, Order::Pipelined).is_empty());
         assert_eq!(before(&queue, 2, Order::AfterLocks), [1]);
         assert!(before(&queue, 4, Order::AfterLocks).is_empty());
         assert_eq!(before(&queue, 4, Order::Serial), [3, 2]);
+    }
+
+    #[test]
+    fn fences_cancel_what_was_made_between_a_change_and_its_refusal() {
+        let (mut queue, mut fences) =
+            (queue(&[(ExclusiveCreate, 7, 10, 1, "a")]), Fences::default());
+        let refusals = [(Code::Exists, 1..3), (Code::NoSpace, 4..6), (Code::NoSpace, 5..7)];
+        for (code, since) in refusals.into_iter().chain([(Code::Exists, 8..10)]) {
+            queue.refuse(1, code, since, &mut fences);
+        }
+        let cancelled =
+            |uid, kind| Vec::from_iter((0..12).filter(|at| fences.cancels(uid, kind, *at)));
+        assert_eq!(cancelled(7, Update), [1, 2, 8, 9]);
+        assert_eq!(cancelled(7, Removal), [1, 2, 4, 5, 6, 8, 9]);
+        assert_eq!(cancelled(8, Removal), [0; 0]);
+        assert_eq!([3, 9, 10].map(|at| fences.lost_lock_since(7, at)), [Some(8), Some(9), None]);
+        assert!(fences.has_refusal_after(9) && !fences.has_refusal_after(10));
     }
 
     #[test]
@@ -274,7 +338,7 @@ mod tests {
             (ExclusiveCreate, 7, 10, 1, "lock"),
         ]);
         [1, 2].into_iter().for_each(|at| queue.get_mut(at).unwrap().stage = Stage::Waiting);
-        assert_eq!(queue.refuse(3, Code::Exists, 2..4), [&mut 2]);
+        assert_eq!(queue.refuse(3, Code::Exists, 2..4, &mut Fences::default()), [&mut 2]);
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Serving one request without blocking the thread that read it.
 
 use super::Driver;
+use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
 use crate::busy_poll::RequestGuard;
 use crate::waitlist::WaitingRequest;
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::sending;
-use dfs_client::vfs::Vfs;
-use dfs_core::{FsError, Ino};
+use dfs_client::vfs::{CallStart, Vfs};
+use dfs_core::{Code, FsError, Ino};
 use fuser::Errno;
 use std::any::Any;
 use std::future::{Future, poll_fn};
@@ -23,6 +24,8 @@ pub struct Call<'a> {
     pub request: &'a fuser::Request,
     /// The thread that waits for the answer; 0: none.
     pub tid: u32,
+    /// The start of its system call.
+    pub start: CallStart,
     /// The inode or directory it is about.
     pub ino: Ino,
     /// Dropped when the request completes or is handed to the runtime.
@@ -60,7 +63,7 @@ impl<'a> Call<'a> {
         work: impl FnOnce() -> Option<dfs_core::Result<T>>,
         send_reply: impl FnOnce(R, T),
     ) -> Option<R> {
-        match catch_unwind(AssertUnwindSafe(work)) {
+        match catch_unwind(AssertUnwindSafe(|| self.start.enter(work))) {
             Ok(None) => return Some(reply),
             Ok(Some(Ok(value))) => send_reply(reply, value),
             Ok(Some(Err(error))) => fail(self.op, self.ino, reply, &error),
@@ -108,12 +111,19 @@ impl<'a> Call<'a> {
         R: Fail + Send + 'static,
         T: Send + 'static,
     {
-        let Call { driver, op, request, tid, ino, turn } = self;
+        let Call { driver, op, request, tid, start, ino, turn } = self;
         let interrupt = Interrupt::default();
-        let work = Box::pin(interrupt::scope(interrupt.clone(), work));
-        let send_reply = move |result| match result {
-            Ok(value) => send_reply(reply, value),
-            Err(error) => fail(op, ino, reply, &error),
+        let work = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
+        let (vfs, system_calls) = (driver.vfs.clone(), driver.system_calls.clone());
+        let send_reply = move |result: dfs_core::Result<T>| {
+            let is_stale = result.as_ref().is_err_and(|error| error.code == Code::Stale);
+            if (resolves_path(op) || is_stale) && vfs.may_cancel(start) {
+                system_calls.keep(tid, start);
+            }
+            match result {
+                Ok(value) => send_reply(reply, value),
+                Err(error) => fail(op, ino, reply, &error),
+            }
         };
         let task = Box::pin(guarded(op, work, send_reply));
         let waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);

@@ -19,6 +19,7 @@ mod locks;
 mod names;
 mod open_retries;
 mod passthrough;
+mod system_calls;
 mod xattr;
 
 use crate::attr::IdMap;
@@ -46,6 +47,7 @@ pub struct Driver {
     recent_inodes: Arc<RecentInodes>,
     lock_owners: Arc<locks::Owners>,
     open_retries: Arc<open_retries::OpenRetries>,
+    system_calls: Arc<system_calls::SystemCalls>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
     busy_poll: Arc<BusyPoll>,
@@ -114,6 +116,7 @@ impl Driver {
             recent_inodes,
             lock_owners,
             open_retries,
+            system_calls: Arc::default(),
             backings,
             waits,
             busy_poll,
@@ -145,6 +148,9 @@ impl Driver {
         let ino = self.numbers.from_kernel(ino);
         let turn = self.busy_poll.request_read(request.pid(), op);
         crate::metrics::count_request(op);
-        Call { driver: self, op, request, tid: request.pid(), ino, turn }
+        let tid = request.pid();
+        let start =
+            self.system_calls.continued_by(tid, op).unwrap_or_else(|| self.vfs.call_start());
+        Call { driver: self, op, request, tid, start, ino, turn }
     }
 }

@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(300);
-const BACK_WITHIN: Duration = Duration::from_secs(90);
+pub(super) const LIMIT: Duration = Duration::from_secs(300);
+pub(super) const BACK_WITHIN: Duration = Duration::from_secs(90);
 
-type Change = fn(&Path) -> std::io::Result<()>;
+pub(super) type Change = fn(&Path) -> std::io::Result<()>;
 
 /// Makes `dir` a delegated directory with the saved files `old0` to `old3`. With real-time
 /// priority, a default mount then acknowledges changes early for a second.
-fn warm_up(dir: &Path) {
+pub(super) fn warm_up(dir: &Path) {
     fs::create_dir_all(dir).unwrap();
     // The first files reserve inode numbers and open the direct connection.
     for round in 0..12 {
@@ -136,7 +136,7 @@ fn assert_every_change_arrives(a: &Mount, b: &Mount) {
 }
 
 /// The entries of the recovery area, once no data is unsaved.
-fn recovered(mount: &Mount) -> Vec<String> {
+pub(super) fn recovered(mount: &Mount) -> Vec<String> {
     let is_saved = || {
         let journals = fs::read_dir(mount.cache().join("unsaved")).unwrap();
         let mut journals = journals.filter_map(|entry| fs::read(entry.unwrap().path()).ok());
@@ -194,7 +194,7 @@ fn regression_early_changes_survive_a_missed_grace_period() {
     lose_and_return(how, every_kind_of_change, |_| Ok(()), assert_every_change_arrives);
 }
 
-fn assert_is_recovered(mount: &Mount, content: &[u8], reason: &str) {
+pub(super) fn assert_is_recovered(mount: &Mount, content: &[u8], reason: &str) {
     recovered(mount);
     let area = mount.cache().join("recovered");
     let [data] = &tree::containing(&area, content)[..] else { panic!("{}", mount.log()) };

@@ -5,6 +5,7 @@ use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::table::Wakeups;
+use crate::pending::replay::OwnVersions;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
 use dfs_core::inode_state::{Effect, HeldLease};
 use dfs_core::{Ino, Result};
@@ -63,6 +64,15 @@ impl Content {
     ///
     /// Errors: those of the cache's file system.
     pub fn start(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
+        Content::start_after_replay(client, cache, &OwnVersions::new())
+    }
+
+    /// As [`start`](Self::start), if the earlier daemon has committed `versions`.
+    pub(crate) fn start_after_replay(
+        client: &Arc<Client>,
+        cache: Arc<Cache>,
+        versions: &OwnVersions,
+    ) -> Result<Arc<Content>> {
         let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN)?;
         for work in cache.take_unusable() {
             area.quarantine(&work, client.clock.wall())?;
@@ -78,7 +88,7 @@ impl Content {
                 tracing::warn!(%error, "cannot recreate the operation journal");
             }
         });
-        content.rescuer.recover()?;
+        content.rescuer.recover(versions)?;
         client.runtime.spawn(run_background(
             content.me.clone(),
             content.cache.full(),
@@ -121,7 +131,21 @@ impl Content {
         }
         self.committer.return_leases(expired);
         self.files.wakeups.deadlines.set_idle();
-        self.files.has_deadlines()
+        let has_fences = self.client.pending.queue.retire_fences(|| self.has_fenced_work());
+        has_fences || self.files.has_deadlines()
+    }
+
+    /// Whether the cache may hold anything that was made under a lost lock.
+    fn has_fenced_work(&self) -> bool {
+        let pending = &self.client.pending;
+        let is_fenced = |file: &Arc<File>| {
+            let origin = file.lock().origin;
+            pending.queue.is_fenced(origin) && file.view().working.has_work()
+        };
+        let mut creates = pending.creates.all().into_iter();
+        self.sender.has_recovered_creates()
+            || creates.any(|file| pending.queue.is_fenced(file.origin()))
+            || self.files.all().iter().any(is_fenced)
     }
 
     /// Commits all work and releases all leases, several files at a time.

@@ -83,8 +83,12 @@ impl Dispatcher {
         if effect == Some(Effect::SaveAside) {
             state.lose();
         }
-        if event == Event::Wrote && was_dirty {
-            return;
+        if event == Event::Wrote {
+            let earlier = was_dirty.then_some(state.origin);
+            state.origin = self.client.pending.queue.origin(state.writer, earlier);
+            if was_dirty {
+                return;
+            }
         }
         if state.machine.next_deadline().is_some() || state.machine.is_dirty() {
             self.files.watch(file.ino);
@@ -162,7 +166,6 @@ impl Dispatcher {
     /// Records a change of the data. Called under a lease.
     pub(crate) fn mark_written(&self, file: &Arc<File>, state: &mut State) {
         state.written_at = Some(self.client.session.server_time());
-        state.position = self.client.pending.queue.position();
         // The time of this change is later than one set before.
         state.staged.mtime = None;
         self.step_locked(file, state, Event::Wrote);

@@ -77,15 +77,25 @@ impl LeaseManager {
     /// Errors: `WouldBlock` with `nonblock`; `Busy` after `lease_wait`; `Interrupted`; `Io` if the
     /// refusal of an earlier change has cancelled the call.
     pub(crate) async fn lease(&self, file: &Arc<File>, lease_request: &LeaseRequest) -> Result<()> {
-        let (queue, uid) = (&self.client.pending.queue, lease_request.creds.uid);
-        let place = queue.push_waiting_update(uid, Some(file.ino));
+        let queue = &self.client.pending.queue;
+        let place = queue.push_waiting_update(lease_request.creds.uid, Some(file.ino));
+        self.acquire(file, lease_request).await.and_then(|()| place.check())
+    }
+
+    /// As [`lease`](Self::lease), but no refusal cancels it.
+    pub(crate) async fn acquire(
+        &self,
+        file: &Arc<File>,
+        lease_request: &LeaseRequest,
+    ) -> Result<()> {
+        let queue = &self.client.pending.queue;
         self.client.session.gate().await?;
         // New data must not be committed under old permissions.
         interrupt::wait(self.client.wait_for(queue.holding(|ino| *ino == file.ino))).await?;
         loop {
             if file.lock().machine.writable().is_some() {
-                file.lock().writer = uid;
-                return place.check();
+                file.lock().writer = lease_request.creds.uid;
+                return Ok(());
             }
             let _turn = match lease_request.nonblock {
                 true => file.lease_queue.try_lock().map_err(|_| would_block(file))?,
@@ -131,7 +141,7 @@ impl LeaseManager {
             let is_broken = state.lock_lost_at.take().is_some_and(|lost_at| lost_at != version);
             state.lock_breaks += u64::from(is_broken);
         }
-        self.record_owner(file, &lease_request.creds, held)?;
+        self.record_owner(file, lease_request.creds.uid, held)?;
         // The server counts the guaranteed time from the grant, and an appender's may be over
         // before the reply arrives. The lease would then pass from client to client unused.
         let least = if lease_request.append { LEASE_HOLD_MIN_APPEND } else { Duration::ZERO };
@@ -211,14 +221,9 @@ impl LeaseManager {
     }
 
     /// Records the writer and the fence for the journal.
-    pub(crate) fn record_owner(
-        &self,
-        file: &File,
-        creds: &Credentials,
-        held: HeldLease,
-    ) -> Result<()> {
+    pub(crate) fn record_owner(&self, file: &File, uid: u32, held: HeldLease) -> Result<()> {
         let path = self.client.metadata.last_path(file.ino);
-        file.view().working.set_owner(Owner { fence: held.fence, path, uid: creds.uid })
+        file.view().working.set_owner(Owner { fence: held.fence, path, uid })
     }
 
     /// Takes a read lease under `rwlock`, which is kept until the server recalls it.

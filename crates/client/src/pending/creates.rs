@@ -9,6 +9,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::fences::Origin;
 use super::journal::{Record, Slot};
 use super::queue::{Place, Queue, Sending};
 use dfs_core::access::Credentials;
@@ -94,7 +95,11 @@ impl PendingCreate {
         }
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
+    pub(crate) fn origin(&self) -> Origin {
+        Origin { uid: self.creds.uid, position: self.position }
+    }
+
+    pub(super) fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
         self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -280,19 +285,22 @@ impl Creates {
 
     /// Journals a create for the next daemon. Returns whether it did.
     fn record(&self, file: &PendingCreate) -> bool {
-        let record = Record::of_create(file.create_request());
+        let mut record = Record::of_create(file.create_request());
+        record.position = file.position;
         let record = if file.is_exclusive { record.exclusive(file.creds.uid) } else { record };
         self.queue.journal.write(&mut file.slot(), record)
     }
 
     /// Appends a request that carries a create to the queue. The retry of a postponed create cancels
     /// nothing if it fails again, because programs have had time to learn of the first failure.
-    pub(crate) fn enqueue(&self, file: &PendingCreate, sending: Sending) -> Arc<Place> {
+    pub(crate) fn enqueue(&self, file: &Arc<PendingCreate>, sending: Sending) -> Arc<Place> {
         let kind = if file.is_exclusive { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
         let change = Change::new(kind, file.creds.uid, Some(file.reserved.ino));
         let is_retry = file.was_sent.load(Ordering::Relaxed);
         let stage = if is_retry { Stage::Applied } else { Stage::Acknowledged };
-        let sending = Sending { made_at: Some(file.position), ..sending };
+        let is_fenced = |at: &u64| self.queue.is_fenced(Origin { uid: change.uid, position: *at });
+        let made_at = sending.made_at.filter(is_fenced).or(Some(file.position));
+        let sending = Sending { made_at, create: Some(Arc::clone(file)), ..sending };
         let place =
             self.queue.push(change.with_names(file.dir, [file.name.clone()]), stage, sending);
         file.was_sent.store(true, Ordering::Relaxed);

@@ -31,13 +31,13 @@ const SLOTS_MAX: usize = 1024;
 const KINDS: [ChangeKind; 3] =
     [ChangeKind::Update, ChangeKind::ExclusiveCreate, ChangeKind::Removal];
 
-/// A request that may have been sent, or a deferred create.
+/// A request that may have been sent, a deferred create, or the fence of a user.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Record {
     /// The request. One that may have been sent has its session and operation ID.
     #[prost(message, optional, tag = "1")]
     pub(crate) call: Option<OneCall>,
-    /// Its number in the queue; 0 for a deferred create.
+    /// Its number in the queue; 0 unless it is a request.
     #[prost(uint64, tag = "2")]
     pub(crate) number: u64,
     /// The verifier of the daemon that wrote it.
@@ -63,6 +63,9 @@ pub(crate) struct Record {
     /// The ID of the file system; 0 if the server does not report it.
     #[prost(uint64, tag = "11")]
     pub(crate) file_system: u64,
+    /// The position of the queue at a deferred create.
+    #[prost(uint64, tag = "12")]
+    pub(crate) position: u64,
 }
 
 impl Record {
@@ -85,6 +88,16 @@ impl Record {
         let call =
             OneCall { request: Some(one_call::Request::Commit(request)), ..OneCall::default() };
         Record { call: Some(call), ..Record::default() }
+    }
+
+    /// The record of a user who has lost an exclusive creation.
+    pub(crate) fn of_fence(uid: u32) -> Record {
+        Record { uid, ..Record::default() }
+    }
+
+    /// Whether its request is a [`probe`].
+    pub(crate) fn is_probe(&self) -> bool {
+        matches!(self.request(), Some(one_call::Request::Commit(commit)) if commit.grant == 0)
     }
 
     /// The same record, for a file that `uid` has opened with `O_EXCL`.
@@ -114,6 +127,13 @@ impl Record {
             names: self.names.iter().filter_map(|name| Name::new(name).ok()).collect(),
         }
     }
+}
+
+/// A request that gets the stored reply of a commit. It names no grant, so the server refuses it if
+/// the commit has not been executed.
+pub(super) fn probe(request: one_call::Request) -> Option<one_call::Request> {
+    let one_call::Request::Commit(CommitReq { caller, ino, .. }) = request else { return None };
+    Some(one_call::Request::Commit(CommitReq { caller, ino, ..CommitReq::default() }))
 }
 
 /// The position of a record. Dropping it leaves the record to the next daemon.
@@ -157,6 +177,13 @@ impl Journal {
         found.sort_by_key(|(_, record)| record.number);
         *self.lock() = Some(open);
         Ok(found)
+    }
+
+    /// Whether the server cannot have executed a deferred create that is left after the replay. That
+    /// is unknown after a reboot, in a copied cache, and for those of release aa3fa6a.
+    pub(crate) fn is_unsent(&self, create: &Record) -> bool {
+        create.position != 0
+            && self.lock().as_ref().is_some_and(|open| open.origin == create.origin)
     }
 
     /// Sets the file system of the records that follow.

@@ -10,7 +10,8 @@
 //! |---|---|
 //! | [`creates`] | deferred creates |
 //! | [`queue`] | the changes in flight: their order, and those that a refusal cancels |
-//! | [`journal`] | both of these on disk; [`replay`] completes them after a crash |
+//! | [`fences`] | past refusals, for changes that reach the queue later |
+//! | [`journal`] | all of these on disk; [`replay`] completes them after a crash |
 //! | [`refused`] | errors of undone changes, for the next `fsync` |
 //! | [`unflushed`] | acknowledged changes that may not survive a power loss of the server |
 //!
@@ -18,14 +19,15 @@
 
 pub(crate) mod compat;
 pub(crate) mod creates;
+pub(crate) mod fences;
 pub(crate) mod journal;
 pub(crate) mod queue;
 pub(crate) mod refused;
 pub(crate) mod replay;
 pub(crate) mod unflushed;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// All state about changes that the server has not confirmed or flushed.
 pub(crate) struct Pending {
@@ -33,7 +35,6 @@ pub(crate) struct Pending {
     pub(crate) queue: Arc<queue::Queue>,
     pub(crate) refusals: refused::Refusals,
     pub(crate) unflushed: unflushed::Unflushed,
-    fenced_at_start: Mutex<Vec<u32>>,
     /// The mount has the option `sync` or `dirsync`.
     is_synchronous: AtomicBool,
 }
@@ -46,18 +47,12 @@ impl Default for Pending {
             queue,
             refusals: refused::Refusals::default(),
             unflushed: unflushed::Unflushed::default(),
-            fenced_at_start: Mutex::default(),
             is_synchronous: AtomicBool::new(false),
         }
     }
 }
 
 impl Pending {
-    /// The users who lost an exclusive creation of the previous daemon.
-    pub(crate) fn fenced_at_start(&self) -> MutexGuard<'_, Vec<u32>> {
-        self.fenced_at_start.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether every change waits until the server has made it durable.
     pub(crate) fn is_synchronous(&self) -> bool {
         self.is_synchronous.load(Ordering::Relaxed)

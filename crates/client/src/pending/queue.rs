@@ -3,7 +3,9 @@
 //!
 //! Lock order: the queue, then the journal, the metadata cache or a file.
 
-use super::journal::{self, Journal, Slot};
+use super::creates::PendingCreate;
+use super::fences::FenceState;
+use super::journal::{self, Journal, Slot, probe};
 use crate::transport::Sent;
 use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order, Record, Stage};
 use dfs_core::planted::{Fault, planted};
@@ -13,13 +15,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-const CANCELLED: &str = "cancelled because the server refused an earlier change";
+pub(super) const CANCELLED: &str = "cancelled because the server refused an earlier change";
 
 /// The queue of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     entries: Mutex<ChangeQueue<Entry>>,
     last: AtomicU64,
+    pub(super) fences: Mutex<FenceState>,
     /// Notified when an entry is answered or leaves.
     changed: Notify,
     pub(crate) journal: Journal,
@@ -39,6 +42,10 @@ pub(crate) struct Sending {
     pub(crate) made_at: Option<u64>,
     /// `Caller.expected_version` and `Caller.last_lapse`.
     pub(crate) precondition: (u64, u64),
+    /// It is a commit whose caller waits. The next daemon must not repeat it, but needs its outcome.
+    pub(crate) is_probed: bool,
+    /// The deferred create that it carries.
+    pub(crate) create: Option<Arc<PendingCreate>>,
 }
 
 #[derive(Debug)]
@@ -119,17 +126,19 @@ impl Queue {
         stage: Stage,
         sending: Sending,
     ) -> Arc<Place> {
-        let is_fenced = sending.made_at.is_some_and(|at| entries.is_fenced(change.uid, at));
-        let (is_journaled, cancelled) = (stage != Stage::Waiting, is_fenced.then(lost_lock));
+        let cancelled = self.admit(change.uid, change.kind, sending.made_at).err();
+        let is_journaled = stage != Stage::Waiting;
         let (number, value) =
             (self.advance(), Entry { sending, is_journaled, slot: None, cancelled });
         entries.push(number, Record { change, stage, value });
         Arc::new(Place { queue: Arc::clone(self), number })
     }
 
-    /// Whether `position` lies between a user's exclusive creation and its refusal.
-    pub(crate) fn is_fenced(&self, uid: u32, position: u64) -> bool {
-        self.lock().is_fenced(uid, position)
+    /// Whether a refusal has arrived since `position`, or can still arrive.
+    pub(crate) fn may_be_refused_after(&self, position: u64) -> bool {
+        let entries = self.lock();
+        entries.records().any(|(_, own)| own.stage == Stage::Acknowledged)
+            || self.fences().all.has_refusal_after(position)
     }
 
     /// Whether the last local change of an inode was sent directly; `None` if it has none.
@@ -213,11 +222,18 @@ impl Place {
     /// Journals the request before it is sent. After false, it must not be sent directly.
     pub(crate) fn record(&self, request: impl FnOnce() -> Option<one_call::Request>) -> bool {
         self.with(|Record { change, value: entry, .. }| {
-            let write = |request| {
-                let record = journal::Record::of_request(self.number, change, request);
-                self.queue.journal.write(&mut entry.slot, record)
+            let (number, journal) = (self.number, &self.queue.journal);
+            let mut write = |request| {
+                journal.write(&mut entry.slot, journal::Record::of_request(number, change, request))
             };
-            entry.cancelled.is_none() && (!entry.is_journaled || request().is_some_and(write))
+            match entry.cancelled {
+                Some(_) => false,
+                None if entry.is_journaled => request().is_some_and(write),
+                None if entry.sending.is_probed => {
+                    request().and_then(probe).is_some_and(&mut write)
+                }
+                None => true,
+            }
         })
     }
 
@@ -280,15 +296,22 @@ impl Place {
         }
         let (mut entries, journal) = (self.queue.lock(), &self.queue.journal);
         if let Some(error) = refusal.filter(|_| !planted(Fault::RefusalCancelsNothing)) {
-            let made_at = entries.get_mut(self.number).and_then(|own| own.value.sending.made_at);
-            let since = made_at.unwrap_or(self.number)..self.queue.advance();
-            for entry in entries.refuse(self.number, error.code, since) {
+            let own = entries.get_mut(self.number).expect("queued until it is dropped");
+            let mut fences = self.queue.fences();
+            if own.stage == Stage::Acknowledged && own.change.loses_lock(error.code) {
+                self.queue.record_fence(&mut fences, own.change.uid);
+            }
+            let since = own.value.sending.made_at.unwrap_or(self.number)..self.queue.advance();
+            for entry in entries.refuse(self.number, error.code, since, &mut fences.all) {
                 entry.cancelled.get_or_insert_with(|| cancellation(error));
                 journal.clear(entry.slot.take());
             }
         }
         if let Some(own) = entries.get_mut(self.number) {
             own.stage = Stage::Answered;
+            // First, so that a create without the record of a request has not been executed.
+            let confirmed = own.value.sending.create.as_ref().filter(|_| refusal.is_none());
+            journal.clear(confirmed.and_then(|create| create.slot().take()));
             journal.clear(own.value.slot.take());
         }
         self.queue.changed.notify_waiters();
@@ -360,6 +383,21 @@ mod tests {
         assert!(!is_ready(place.wait_for_turn(|| {})));
         lock.end(None);
         assert!(is_ready(place.wait_for_turn(|| {})));
+    }
+
+    #[test]
+    fn regression_fence_stays_in_the_journal_while_it_is_needed() {
+        let ((cache, _dir), queue) = (cache(), Arc::new(Queue::default()));
+        queue.journal.open(&cache).unwrap();
+        let lock = recorded(&queue, ChangeKind::ExclusiveCreate, 10);
+        let during = queue.origin(7, None);
+        lock.end(Some(&Code::Exists.into()));
+        let fenced = || Vec::from_iter(left(&cache).iter().map(|record| record.change().uid));
+        assert!(queue.retire_fences(|| true) && fenced() == [7]);
+        assert!(!queue.retire_fences(|| false) && fenced().is_empty());
+        assert!(!queue.is_fenced(queue.origin(7, None)) && fenced().is_empty());
+        assert!(queue.is_fenced(queue.origin(8, Some(during))), "a later write lifts no fence");
+        assert_eq!(fenced(), [7]);
     }
 
     #[test]

@@ -12,10 +12,11 @@ use crate::session::{MountId, Resumed, resume};
 use crate::transport::Channels;
 use dfs_core::change_queue::Change;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::{refusal_of_change, session_of_change};
-use dfs_proto::v1::one_call;
+use dfs_proto::v1::{CommitRep, one_answer, one_call};
 use dfs_proto::{convert, status};
+use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -24,33 +25,40 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 /// Delay before a request is sent again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Completes the earlier daemon's requests. Its deferred creates stay in the journal. Returns the
-/// users who have lost an exclusive creation.
+/// For each inode, the last version that the earlier daemon committed without learning of it.
+pub(crate) type OwnVersions = HashMap<Ino, u64>;
+
+/// Completes the earlier daemon's requests. Its deferred creates and fences stay in the journal.
 ///
 /// Errors: those of establishing a session, and `Unavailable` after a timeout. The records stay.
-pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<Vec<u32>> {
+pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<OwnVersions> {
     let journal = Journal::default();
     let (requests, creates): (Vec<_>, Vec<_>) =
         journal.open(cache)?.into_iter().partition(|(_, record)| record.number != 0);
     let first = requests.first().filter(|_| !planted(Fault::JournalNotReplayed));
-    let Some((_, first)) = first else { return Ok(Vec::new()) };
+    let Some((_, first)) = first else { return Ok(OwnVersions::new()) };
     let verifier = first.verifier[..].try_into().unwrap_or_default();
     let mount = MountId { uuid: cache.uuid(), verifier };
     let text = "the server does not complete the changes of the previous mount";
     let refusals = timeout(TIMEOUT, send_all(config, &mount, &requests)).await;
-    let refusals = refusals.map_err(|_| FsError::new(Code::Unavailable, text))??;
+    let (refusals, versions) = refusals.map_err(|_| FsError::new(Code::Unavailable, text))??;
+    for (change, refusal) in requests.iter().map(|(_, record)| record.change()).zip(&refusals) {
+        if refusal.as_ref().is_some_and(|error| change.loses_lock(error.code))
+            && !journal.write(&mut None, Record::of_fence(change.uid))
+        {
+            return Err(FsError::new(Code::NoSpace, "cannot write to the operation journal"));
+        }
+    }
     for (slot, create) in creates {
         let ino = |record: &Record| record.create().map(|commit| commit.ino);
-        if let Some(at) = requests.iter().position(|(_, request)| ino(request) == ino(&create)) {
+        let carries = |request: &Record| ino(request).is_some() && ino(request) == ino(&create);
+        if let Some(at) = requests.iter().position(|(_, request)| carries(request)) {
             settle_create(&journal, slot, create, refusals[at].as_ref());
         }
     }
-    let changes = requests.iter().map(|(_, record)| record.change()).zip(&refusals);
-    let lost = changes.filter(|(own, refusal)| refusal.iter().any(|e| own.loses_lock(e.code)));
-    let fenced = lost.map(|(change, _)| change.uid).collect();
     // The last one first: after another crash, a refusal must still precede what it cancels.
     requests.into_iter().rev().for_each(|(slot, _)| journal.clear(Some(slot)));
-    Ok(fenced)
+    Ok(versions)
 }
 
 /// Updates the record of a deferred create whose request was repeated.
@@ -74,11 +82,12 @@ async fn send_all(
     config: &Config,
     mount: &MountId,
     requests: &[(Slot, Record)],
-) -> Result<Vec<Option<FsError>>> {
+) -> Result<(Vec<Option<FsError>>, OwnVersions)> {
     let channels = Channels::new(&config.server)?;
     let file_system = requests.first().map_or(0, |(_, record)| record.file_system);
     let session = resume(config, mount, file_system).await?;
-    let mut sender = Sender { config, mount, file_system, channels, session };
+    let versions = OwnVersions::new();
+    let mut sender = Sender { config, mount, file_system, channels, session, versions };
     let (mut refused, mut refusals) = (Vec::<(Change, FsError)>::new(), Vec::new());
     for (_, record) in requests {
         let change = record.change();
@@ -88,7 +97,7 @@ async fn send_all(
             (None, Some(request)) => sender.send(request.clone()).await?,
             (None, None) => Some(FsError::new(Code::NotSupported, "unknown type of request")),
         };
-        if let Some(error) = &refusal {
+        if let Some(error) = refusal.as_ref().filter(|_| !record.is_probe()) {
             tracing::warn!(?change, %error, "a change of the previous daemon cannot be repeated");
             refused.push((change, error.clone()));
         }
@@ -98,7 +107,7 @@ async fn send_all(
         count = requests.len() - refused.len(),
         "completed changes of the previous daemon"
     );
-    Ok(refusals)
+    Ok((refusals, sender.versions))
 }
 
 /// Sends requests in the earlier daemon's session.
@@ -109,6 +118,7 @@ struct Sender<'a> {
     channels: Channels,
     /// `None` if that session has ended.
     session: Option<Resumed>,
+    versions: OwnVersions,
 }
 
 impl Sender<'_> {
@@ -134,10 +144,16 @@ impl Sender<'_> {
         }
     }
 
-    async fn attempt(&self, request: one_call::Request) -> Option<FsError> {
+    async fn attempt(&mut self, request: one_call::Request) -> Option<FsError> {
         let unsupported = FsError::new(Code::NotSupported, "the server has no call stream");
         let Some(stream) = self.channels.stream() else { return Some(unsupported) };
         match stream.call(request).await {
+            Ok(Some(one_answer::Reply::Commit(CommitRep {
+                attr: Some(attr), fail: None, ..
+            }))) => {
+                self.versions.insert(Ino(attr.ino), attr.content_ver);
+                None
+            }
             Ok(Some(reply)) => refusal_of_change(&reply),
             Ok(None) => Some(unsupported),
             Err(failure) => Some(status::to_error(&failure)),

@@ -32,6 +32,7 @@ mod write;
 mod xattr;
 mod xattr_effect;
 
+pub use crate::pending::fences::CallStart;
 pub use crate::rpc::Requester;
 pub use crate::types::*;
 
@@ -78,11 +79,10 @@ impl Vfs {
         runtime: Handle,
     ) -> Result<Vfs> {
         let cache = Arc::new(Cache::open(&config.cache_dir, config.cache_bytes)?);
-        let fenced = Box::pin(replay(&config, &cache)).await?;
+        let versions = Box::pin(replay(&config, &cache)).await?;
         let mount = MountId { uuid: cache.uuid(), verifier: cache.verifier() };
         let client = Client::connect(config, mount, kernel, runtime).await?;
-        client.pending.fenced_at_start().extend(fenced);
-        let content = Content::start(&client, cache)?;
+        let content = Content::start_after_replay(&client, cache, &versions)?;
         client.run()?;
         let started = Vfs::over(Arc::clone(&client), content).await;
         if started.is_err() {
@@ -118,6 +118,16 @@ impl Vfs {
     /// The caller's credentials as the server maps them, so that local checks match the server's.
     pub fn as_the_server_sees(&self, creds: Credentials) -> Credentials {
         self.client.session.seen_by_the_server(creds)
+    }
+
+    /// The start of a system call that begins now.
+    pub fn call_start(&self) -> CallStart {
+        CallStart(self.client.pending.queue.position())
+    }
+
+    /// Whether a refusal can cancel the changes of a system call that began at `start`.
+    pub fn may_cancel(&self, start: CallStart) -> bool {
+        self.client.pending.queue.may_be_refused_after(start.0)
     }
 
     /// Saves everything and ends the session.

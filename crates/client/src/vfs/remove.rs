@@ -31,7 +31,7 @@ impl Vfs {
         self.writable()?;
         let name = Name::new(name)?;
         let place = self.client.pending.queue.push_waiting_removal(creds.uid);
-        let position = self.client.pending.queue.position();
+        let origin = self.client.pending.queue.origin(creds.uid, None);
         let victim = self.victim(creds, dir, &name).await?;
         let open = self.open_of(victim);
         let request = v1::UnlinkReq {
@@ -54,7 +54,7 @@ impl Vfs {
             }
             if self.content.sender.prepare_removal(ino).await? {
                 // The name that is gone may have been the caller's lock.
-                let is_fenced = self.client.pending.queue.is_fenced(creds.uid, position);
+                let is_fenced = self.client.pending.queue.is_fenced(origin);
                 return if is_fenced { Err(lost_lock()) } else { Ok(()) };
             }
             if self.remove_early(creds, &place, (dir, &name), file, request_at).await? {

@@ -121,9 +121,9 @@ impl Mutator {
             && guard.ino < self.state.first_ino;
         let is_unclaimed = match left_in {
             Some(dir) => machines.reserved.was_left(caller.sid, dir),
-            // The session drew the number, but did not reclaim its grant. Unlike a later daemon, it
-            // repeats the operation ID, so it cannot create a removed file again.
-            None => guard.fence.0 > caller.sid.0 && caller.who.openers == Openers::Anybody,
+            // The session did not reclaim its grant. It repeats the operation ID, or knows that the
+            // create was never sent, so it cannot create a removed file again.
+            None => caller.who.openers == Openers::Anybody,
         };
         if given && is_unclaimed || machines.reserved.take(caller.sid, guard.ino, guard.fence) {
             let claim = grant::Reclaim {

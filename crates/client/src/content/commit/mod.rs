@@ -390,7 +390,7 @@ impl Committer {
             manifest.commit(ver, job.snapshot.min_size, job.snapshot.size, extents);
         }
         let mut state = file.lock();
-        (state.unsure, state.logged_no_space) = (false, false);
+        (state.unsure, state.logged_no_space, state.own_version) = (false, false, 0);
         if job.content {
             state.pages = state.pages.move_to(ver);
         }

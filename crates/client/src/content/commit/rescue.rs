@@ -16,7 +16,9 @@ use crate::content::kernel::PageCache;
 use crate::content::lease::LeaseManager;
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
+use crate::pending::fences::Origin;
 use crate::pending::queue::lost_lock;
+use crate::pending::replay::OwnVersions;
 use crate::recovered::{Meta, RecoveryArea};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
@@ -72,24 +74,25 @@ impl Rescuer {
     /// Recovers the unsaved work of an earlier daemon, before any file is opened. In the
     /// background, each file is committed if its base is still current, and otherwise moved to the
     /// recovery area. Writers of such a file wait for that.
-    pub(crate) fn recover(self: &Arc<Self>) -> Result<()> {
+    pub(crate) fn recover(self: &Arc<Self>, versions: &OwnVersions) -> Result<()> {
         self.cache.recover_mapped()?;
         let mut found = Vec::new();
         for work in self.cache.unsaved()? {
             let Some(working) = self.cache.get(work.header.ino)? else { continue };
             let file = Arc::new(File::new(working, Some(work.header.owner.fence)));
+            file.lock().origin = Origin { uid: work.header.owner.uid, position: 0 };
             self.files.insert(Arc::clone(&file));
             found.push((file, work));
         }
         // Only now, because the first task sends the creates of all files.
         for (file, work) in found {
-            let rescuer = self.dispatcher.retain(self);
-            self.client.runtime.spawn(async move { rescuer.recover_one(&file, &work).await });
+            let (rescuer, own) = (self.dispatcher.retain(self), versions.get(&file.ino).copied());
+            self.client.runtime.spawn(async move { rescuer.recover_one(&file, &work, own).await });
         }
         Ok(())
     }
 
-    async fn recover_one(&self, file: &Arc<File>, work: &Unsaved) {
+    async fn recover_one(&self, file: &Arc<File>, work: &Unsaved, own_version: Option<u64>) {
         // The file itself may not be known to the server.
         self.sender.send_recovered_creates().await;
         if work.size == 0 && self.client.config.rdwr_lease == RdwrLease::UntilClose {
@@ -97,7 +100,8 @@ impl Rescuer {
             file.lock().loss_reason = "the program ended before it wrote the new content".into();
             return self.dispatcher.step(file, Event::RescueRefused);
         }
-        if self.client.pending.fenced_at_start().contains(&work.header.owner.uid) {
+        let origin = file.lock().origin;
+        if self.client.pending.queue.is_fenced(origin) {
             // It may have been written under the lock.
             let mut state = file.lock();
             if state.loss_reason == CONFLICT {
@@ -107,6 +111,13 @@ impl Rescuer {
         }
         let is_corrupt = file.view().working.is_corrupt();
         if work.same_boot && !is_corrupt {
+            // Work that the server has in full must not be committed again with a new `mtime`.
+            if let Some(version) = own_version.filter(|own| *own > work.header.base_ver)
+                && self.saved_as(file).await.is_none()
+            {
+                let mut state = file.lock();
+                (state.own_version, state.unsure) = (version, true);
+            }
             self.rescue(file, work.header.owner.fence).await;
             return self.committer.commit_in_background(file).await;
         }
@@ -126,9 +137,13 @@ impl Rescuer {
                 return;
             }
             let base_ver = file.view().working.version();
+            let (base_ver, uid) = {
+                let state = file.lock();
+                (base_ver.max(state.own_version), state.origin.uid)
+            };
             match self.remote.request_rescue(file.ino, base_ver, fence).await {
                 Ok((held, _)) => {
-                    if let Err(error) = self.leases.record_owner(file, &system(), held) {
+                    if let Err(error) = self.leases.record_owner(file, uid, held) {
                         tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot record the new lease");
                     }
                     tracing::info!(

@@ -15,8 +15,9 @@ use crate::content::services::Services;
 use crate::metadata::{Key, LocalChange};
 use crate::pending::compat::read_deferred;
 use crate::pending::creates::{CreateSendGuard, DEFER_MAX, PendingCreate, ReservedInode, is_final};
+use crate::pending::fences::Origin;
 use crate::pending::journal::{Record, Slot};
-use crate::pending::queue::Sending;
+use crate::pending::queue::{Sending, lost_lock};
 use crate::recovered::{Meta, RecoveryArea};
 use crate::sending;
 use crate::transport::Sent;
@@ -27,6 +28,7 @@ use dfs_core::inode_state::Event;
 use dfs_core::limits::RESERVED_PER_REQUEST;
 use dfs_core::{BootTime, Code, Fence, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -63,11 +65,11 @@ impl CommitSender {
         request: v1::CommitReq,
         purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
-        self.client.enqueue_locks(self.last_write(file).0, Some(file.ino)).await;
+        let (uid, made_at) = last_write(file);
+        self.client.enqueue_locks(uid, Some(file.ino)).await;
         if let Some(close) = purpose.early().filter(|close| close.follows_create) {
             let creds = self.commit_credentials(file.ino).await?;
-            let following =
-                close.follow_create(&self.client, &creds, &request, self.last_write(file).1);
+            let following = close.follow_create(&self.client, &creds, &request, made_at);
             if let Some(outcome) = Box::pin(following).await {
                 return outcome;
             }
@@ -96,9 +98,9 @@ impl CommitSender {
         // Empty lock files do not wait for each other.
         let is_lock = request.attrs_only && create.as_ref().is_some_and(|file| file.is_exclusive);
         let order = (direct.is_none() && !is_lock).then_some(Order::AfterLocks);
-        let (uid, made_at) = file.map(|file| self.last_write(file)).unwrap_or_default();
-        let (pending, sending) =
-            (&self.client.pending, Sending { direct, order, made_at, ..Sending::default() });
+        let (uid, made_at) = file.map(|file| last_write(file)).unwrap_or_default();
+        let (pending, is_probed) = (&self.client.pending, !request.attrs_only);
+        let sending = Sending { direct, order, made_at, is_probed, ..Sending::default() };
         let update = Change::new(ChangeKind::Update, uid, Some(ino));
         let place = match &create {
             Some(create) => pending.creates.enqueue(create, sending),
@@ -135,17 +137,6 @@ impl CommitSender {
             self.client.pending.creates.end(create_guard);
         }
         outcome
-    }
-
-    /// The user who wrote a file's unsaved data, and the position of the queue at the last write. A
-    /// file that was opened under a lost lock stays fenced, because its writer may have been waiting.
-    fn last_write(&self, file: &File) -> (u32, Option<u64>) {
-        let (uid, opened_at, written) = {
-            let state = file.lock();
-            let opened_at = state.opened_at.filter(|_| state.open > 0);
-            (state.writer, opened_at, state.written_at.map(|_| state.position))
-        };
-        (uid, opened_at.filter(|at| self.client.pending.queue.is_fenced(uid, *at)).or(written))
     }
 
     /// The credentials for a commit. The lease authorizes the data, but only the owner may set the
@@ -266,10 +257,14 @@ impl CommitSender {
     /// Opens the journal and finds the deferred creates that an earlier daemon left. Called once, at
     /// startup.
     pub(crate) fn open_journal(&self, cache: &Cache) -> Result<()> {
-        let journal = &self.client.pending.queue.journal;
+        let queue = &self.client.pending.queue;
+        let journal = &queue.journal;
         let mut left = self.left_over.try_lock().expect("not shared yet");
         for (slot, record) in journal.open(cache)? {
             match record.number {
+                0 if record.call.is_none() => {
+                    queue.fence_recovered_work(record.change().uid, Some(slot));
+                }
                 0 => left.push((Some(slot), record)),
                 // It was not replayed, and its session has been replaced.
                 _ => journal.clear(Some(slot)),
@@ -281,27 +276,42 @@ impl CommitSender {
             journal.write(&mut slot, record.clone());
             left.push((slot, record));
         }
+        left.sort_by_key(|(_, record)| Reverse(record.position));
         // If it stays, the server refuses its inode numbers next time.
         let _ = std::fs::remove_file(cache.deferred_file());
         Ok(())
     }
 
-    /// Sends the deferred creates left by an earlier daemon. The data of a refused one goes to the
-    /// recovery area.
+    /// Whether deferred creates of an earlier daemon remain to be sent.
+    pub(crate) fn has_recovered_creates(&self) -> bool {
+        !self.left_over.try_lock().is_ok_and(|left| left.is_empty())
+    }
+
+    /// Sends the deferred creates left by an earlier daemon, in their order. The data of a refused
+    /// one goes to the recovery area.
     pub(crate) async fn send_recovered_creates(&self) {
-        let mut left = self.left_over.lock().await;
+        let (mut left, queue) = (self.left_over.lock().await, &self.client.pending.queue);
         while let Some((_, record)) = left.last() {
             if let Some(request) = record.create() {
-                let refusal = match record.refusal.is_empty() {
-                    true => match self.send_recovered_create(request.clone()).await {
+                let (uid, is_lock) =
+                    (creator(request), record.change().kind == ChangeKind::ExclusiveCreate);
+                let is_fenced = queue.is_fenced(Origin { uid, position: 0 });
+                let known = (!record.refusal.is_empty()).then(|| record.refusal.clone());
+                let known = known.or_else(|| is_fenced.then(|| lost_lock().to_string()));
+                let refusal = match &known {
+                    Some(_) => known.clone(),
+                    None => match self
+                        .send_recovered_create(request, queue.journal.is_unsent(record))
+                        .await
+                    {
                         Err(error) if error.code == Code::NotConnected => return,
-                        Err(error) if record.change().loses_lock(error.code) => {
-                            self.client.pending.fenced_at_start().push(record.change().uid);
+                        // Whatever the reason, another client may hold that lock by now.
+                        Err(error) if is_lock && is_final(&error) => {
+                            queue.fence_recovered_work(uid, None);
                             Some(error.to_string())
                         }
                         sent => sent.err().map(|error| error.to_string()),
                     },
-                    false => Some(record.refusal.clone()),
                 };
                 tracing::info!(
                     ino = request.ino,
@@ -309,10 +319,10 @@ impl CommitSender {
                     "a deferred create of the previous daemon"
                 );
                 if let Some(refusal) = refusal {
-                    self.recovered_create_refused(request, &refusal, !record.refusal.is_empty());
+                    self.recovered_create_refused(request, &refusal, known.is_some());
                 }
             }
-            self.client.pending.queue.journal.clear(left.pop().and_then(|(slot, _)| slot));
+            queue.journal.clear(left.pop().and_then(|(slot, _)| slot));
         }
     }
 
@@ -323,17 +333,24 @@ impl CommitSender {
         if let Some(file) = self.files.find(ino).filter(|file| file.lock().has_work()) {
             file.lock().loss_reason = reason.into();
         } else if let Some(new) = request.create.as_ref().filter(|_| is_certain) {
-            let uid = new.who.as_ref().map_or(0, |who| who.uid);
-            self.recover_empty(ino, new.name.to_vec(), uid, reason);
+            self.recover_empty(ino, new.name.to_vec(), creator(request), reason);
         }
     }
 
-    async fn send_recovered_create(&self, request: v1::CommitReq) -> Result<()> {
+    async fn send_recovered_create(&self, request: &v1::CommitReq, is_unsent: bool) -> Result<()> {
         // Root squashing is known only once there is a lease.
         self.client.session.gate().await?;
-        let mut request = v1::CommitReq { release: true, ..request };
-        request.create.iter_mut().for_each(|file| file.left_over = true);
-        self.client.call(&self.create_credentials(&request), request).await.map(drop)
+        let (creds, unsent) = (self.create_credentials(request), request.clone());
+        let unsent = v1::CommitReq { release: true, ..unsent };
+        let mut left_over = unsent.clone();
+        left_over.create.iter_mut().for_each(|file| file.left_over = true);
+        match self.client.call(&creds, left_over).await {
+            // The server has restarted, and cannot rule out that others have removed the file.
+            Err(error) if error.code == Code::Fenced && is_unsent => {
+                self.client.call(&creds, unsent).await.map(drop)
+            }
+            sent => sent.map(drop),
+        }
     }
 
     /// Handles a refused create. If the refusal is final, the file is removed locally and its data
@@ -392,6 +409,20 @@ impl CommitSender {
         if let Some(file) = file {
             self.dispatcher.step(file, Event::Revoked(reserved.fence));
         }
+    }
+}
+
+/// The user on whose behalf a commit creates its file.
+fn creator(request: &v1::CommitReq) -> u32 {
+    request.create.as_ref().and_then(|file| file.who.as_ref()).map_or(0, |who| who.uid)
+}
+
+/// The user who wrote a file's unsaved data, and the position of its origin.
+fn last_write(file: &File) -> (u32, Option<u64>) {
+    let state = file.lock();
+    match state.has_work() {
+        true => (state.origin.uid, Some(state.origin.position)),
+        false => (state.writer, None),
     }
 }
 

@@ -4,6 +4,7 @@ use super::view::View;
 use crate::cache::Reservation;
 use crate::content::file::File;
 use crate::content::file::pages::Pages;
+use crate::pending::fences::Origin;
 use crate::types::OpenFlags;
 use dfs_core::access::Credentials;
 use dfs_core::open_mode::{Mode, OpenKind};
@@ -31,6 +32,8 @@ pub(crate) struct Handle {
     pub(crate) flags: OpenFlags,
     /// The credentials of the opener.
     pub(crate) creds: Credentials,
+    /// The origin of the open.
+    pub(crate) origin: Origin,
     /// The version a handle with `reads=snapshot` stays on.
     pub(crate) snapshot: Option<Arc<View>>,
     /// Its share of the cache for read-ahead, from the first sequential read on.
@@ -58,6 +61,7 @@ impl Handle {
         file: Arc<File>,
         flags: OpenFlags,
         creds: Credentials,
+        origin: Origin,
         snapshot: Option<Arc<View>>,
     ) -> Handle {
         let mut state = file.lock();
@@ -68,7 +72,7 @@ impl Handle {
         let recent = Recent { reported: state.failures, ..Recent::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
-        Handle { file, flags, creds, snapshot, read_ahead, born, recent }
+        Handle { file, flags, creds, origin, snapshot, read_ahead, born, recent }
     }
 
     /// The kind of access, which determines how the kernel opens the handle.

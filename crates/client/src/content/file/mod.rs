@@ -11,6 +11,7 @@ use crate::cache::WorkingFile;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::pages::Pages;
 use crate::content::file::view::{View, base_size};
+use crate::pending::fences::Origin;
 use batch::Batch;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::early_upload::EarlyUploads;
@@ -79,10 +80,10 @@ pub(crate) struct State {
     pub(crate) staged: SetAttr,
     /// Time of the last write since the last commit, by the server's clock.
     pub(crate) written_at: Option<Timestamp>,
-    /// The position of the queue at that write.
-    pub(crate) position: u64,
-    /// The position of the queue when the file was last opened for writing, while it is open.
-    pub(crate) opened_at: Option<u64>,
+    /// The origin of the unsaved work.
+    pub(crate) origin: Origin,
+    /// A version that an earlier daemon committed from part of the unsaved work, or 0.
+    pub(crate) own_version: u64,
     /// The user who last opened the file for writing.
     pub(crate) writer: u32,
     /// When attributes were last staged, by the same clock.
@@ -177,8 +178,8 @@ impl File {
                 snapshots: 0,
                 staged: SetAttr::default(),
                 written_at: None,
-                position: 0,
-                opened_at: None,
+                origin: Origin::default(),
+                own_version: 0,
                 writer: 0,
                 staged_at: Timestamp::default(),
                 pages: Pages::Of(ver),

@@ -8,6 +8,7 @@ use crate::pending::creates::PendingCreate;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind, NewMode};
+use dfs_core::change_queue::ChangeKind;
 use dfs_core::inode_state::{Event, HeldLease};
 use dfs_core::limits::LEASE_HOLD_MIN;
 use dfs_core::name::Name;
@@ -28,6 +29,7 @@ impl Opener {
         if !self.client.metadata.is_delegated(dir) {
             return None;
         }
+        self.client.pending.queue.admit(creds.uid, ChangeKind::Update, None).ok()?;
         let (creates, now) = (&self.client.pending.creates, self.client.clock.now());
         let _creating = creates.creation_guard();
         let reserved = self.sender.take_inode(now)?;
@@ -78,7 +80,7 @@ impl Opener {
         flags: OpenFlags,
     ) -> Result<Opened> {
         let (file, counted) = self.count_new(attr, flags)?;
-        self.leases.record_owner(&file, creds, held)?;
+        self.leases.record_owner(&file, creds.uid, held)?;
         // No other client can have requested the lease of a file that did not exist.
         file.lock().machine.step(self.client.clock.now(), Event::Wanted);
         self.dispatcher.step(&file, Event::Granted(held));

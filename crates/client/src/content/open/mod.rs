@@ -89,6 +89,19 @@ impl Opener {
         }
         let queue = &self.client.pending.queue;
         let place = flags.write.then(|| queue.push_waiting_update(creds.uid, Some(ino)));
+        let opened = self.open_at(creds, ino, flags, place.as_deref()).await;
+        // After `Stale` the kernel would open the file that has taken the name of a refused one.
+        opened.map_err(|error| place.and_then(|place| place.check().err()).unwrap_or(error))
+    }
+
+    /// Opens a file. A writer has a `place` in the queue.
+    async fn open_at(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        flags: OpenFlags,
+        place: Option<&Place>,
+    ) -> Result<Opened> {
         self.client.session.gate().await?;
         // Otherwise the server would demand read permission.
         let is_permitted = !flags.read || flags.execute;
@@ -100,8 +113,8 @@ impl Opener {
             None => self.revalidator.current(creds, ino, is_permitted, data_max(flags)).await?,
         };
         let counted = OpenGuard::new(self, &file, flags)?;
-        if let Some(place) = &place {
-            self.open_to_write(&file, creds, flags, Some(place)).await?;
+        if flags.write {
+            self.open_to_write(&file, creds, flags, place).await?;
         } else if flags.truncate {
             // Linux lets a reader truncate that may write (open(2)).
             self.writer.set_size(creds, ino, None, 0).await?;
@@ -229,14 +242,12 @@ impl Opener {
         flags: OpenFlags,
         snapshot: Option<Arc<View>>,
     ) -> Opened {
-        if let Some(file) = counted.file.as_ref().filter(|_| flags.write) {
-            file.lock().opened_at = Some(self.client.pending.queue.position());
-        }
         let file = counted.keep();
         if file.lock().machine.committable().is_none() {
             self.dispatcher.keep_promise(&file);
         }
-        let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), snapshot);
+        let origin = self.client.pending.queue.origin(creds.uid, None);
+        let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), origin, snapshot);
         let (fh, handle) = self.files.handles.add(handle);
         self.files.wakeups.opened.wake();
         self.passthrough.decide(fh, &handle)

@@ -201,7 +201,7 @@ impl Rig {
         client.session.run(events as Weak<dyn Events>).unwrap();
         client.session.gate().await.unwrap();
         content.sender.open_journal(&content.cache).unwrap();
-        content.rescuer.recover().unwrap();
+        content.rescuer.recover(&Default::default()).unwrap();
         Rig { fake, content, client, _dir: dir }
     }
 

@@ -23,6 +23,7 @@ use crate::content::remote::Remote;
 use crate::content::services::Services;
 use crate::content::space::{CacheSpace, JOURNAL_ROOM};
 use crate::content::version::VersionTracker;
+use crate::pending::queue::Place;
 use dfs_core::inode_state::Effect;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::open_mode::OpenKind;
@@ -124,7 +125,7 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
-        let handle = self.files.writable_handle(fh)?;
+        let handle = self.files.writeback_handle(fh)?;
         let written = self.write_at(&handle, At::Pages(off), data, kill_suid).await?;
         let closed = handle.file.lock().closed;
         if closed {
@@ -239,18 +240,20 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<()> {
-        let file = &handle.file;
-        let place = self.client.pending.queue.push_waiting_update(handle.creds.uid, Some(file.ino));
+        let (file, queue) = (&handle.file, &self.client.pending.queue);
+        // The stores in a page have already succeeded, so they are kept even if they are fenced.
+        let is_page = matches!(at, At::Pages(_));
+        let place = (!is_page).then(|| queue.push_waiting_update(handle.creds.uid, Some(file.ino)));
         self.throttle(file).await?;
         self.space.make_room(data.len() as u64).await?;
         let lease_request = LeaseRequest::for_handle(handle);
         let mut squeezed = false;
         loop {
-            self.leases.lease(file, &lease_request).await?;
+            self.leases.acquire(file, &lease_request).await?;
             if lease_request.append {
                 self.leases.update_append_flag(file, &lease_request).await?;
             }
-            handle.usable(true).and(place.check())?;
+            handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
             let staged = match at {
                 At::End => {
                     let _gate = file.gate.write().await;
@@ -259,12 +262,17 @@ impl Writer {
                 }
                 At::Offset(off) | At::Pages(off) => {
                     let _gate = file.gate.read().await;
-                    self.stage(file, off, data, WorkingFile::write, kill_suid)
+                    let staged = self.stage(file, off, data, WorkingFile::write, kill_suid);
+                    // They may have been made at any time since the open.
+                    if is_page && let Some(fenced) = queue.fenced_since(handle.origin) {
+                        file.lock().origin = fenced;
+                    }
+                    staged
                 }
             };
             match staged {
                 Ok(Some(start)) => {
-                    if !matches!(at, At::Pages(_)) {
+                    if !is_page {
                         self.forget_wrong_pages(handle, start).await;
                     }
                     return Ok(());

@@ -15,6 +15,7 @@ use crate::content::file::File;
 use crate::content::file::handle::{Handle, Table};
 use crate::content::file::pages::{PageStates, Pages};
 use crate::content::file::view::View;
+use crate::pending::queue::lost_lock;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
@@ -217,8 +218,18 @@ impl FileTable {
         self.lock().released.contains(&fence)
     }
 
-    /// The handle, if it may write.
+    /// The handle, if it may write. One that was opened under a lost lock may not.
     pub(crate) fn writable_handle(&self, fh: u64) -> Result<Arc<Handle>> {
+        let handle = self.writeback_handle(fh)?;
+        if self.client.pending.queue.is_fenced(handle.origin) {
+            Err(lost_lock())
+        } else {
+            Ok(handle)
+        }
+    }
+
+    /// The handle, if mapped pages may be written back through it.
+    pub(crate) fn writeback_handle(&self, fh: u64) -> Result<Arc<Handle>> {
         let handle = self.handles.get(fh)?;
         if !handle.flags.write {
             return Err(FsError::new(Code::BadHandle, "not open for writing"));

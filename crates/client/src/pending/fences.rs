@@ -1,0 +1,129 @@
+//! Cancels the changes that programs made before a refusal, but that reach the queue after it:
+//! buffered data, and system calls that were waiting (`docs/internals/design/delegated-directories.md`).
+//!
+//! The lock on the fences is taken after that of the queue or of a file, and before the journal's.
+
+use super::journal::{Record, Slot};
+use super::queue::{CANCELLED, Queue, lost_lock};
+use dfs_core::change_queue::{ChangeKind, Fences};
+use dfs_core::{Code, FsError, Result};
+use std::collections::BTreeMap;
+use std::sync::{MutexGuard, PoisonError};
+
+tokio::task_local! {
+    static CURRENT: CallStart;
+}
+
+/// The moment at which a program began a system call. If the server refuses an earlier change
+/// between that moment and a change of the call, that change can be cancelled.
+#[derive(Clone, Copy, Debug)]
+pub struct CallStart(pub(crate) u64);
+
+impl CallStart {
+    /// Runs a request of this system call.
+    pub fn scope<F: Future>(self, request: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, request)
+    }
+
+    /// The same for a request that does not wait.
+    pub fn enter<T>(self, request: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(self, request)
+    }
+}
+
+/// The user who made a change, and the [position](Queue::position) of the queue at that time. The
+/// changes of an earlier daemon have position 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Origin {
+    pub(crate) uid: u32,
+    pub(crate) position: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FenceState {
+    pub(super) all: Fences,
+    /// The journal's record for each user who may still have fenced data in the cache.
+    recorded: BTreeMap<u32, Option<Slot>>,
+}
+
+impl Queue {
+    /// Whether a change belongs to the work under a lost lock.
+    pub(crate) fn is_fenced(&self, Origin { uid, position }: Origin) -> bool {
+        self.fences().all.cancels(uid, ChangeKind::Update, position)
+    }
+
+    /// Fails with `Io` if a change that was made at `position`, or by the current call, is
+    /// cancelled.
+    pub(crate) fn admit(&self, uid: u32, kind: ChangeKind, position: Option<u64>) -> Result<()> {
+        let fences = &self.fences().all;
+        let mut positions = position.into_iter().chain(call_position());
+        match positions.find(|at| fences.cancels(uid, kind, *at)) {
+            None => Ok(()),
+            Some(at) if fences.cancels(uid, ChangeKind::Update, at) => Err(lost_lock()),
+            Some(_) => Err(FsError::new(Code::Io, CANCELLED)),
+        }
+    }
+
+    /// The origin of data that the current call adds to `earlier` unsaved data. A fenced part
+    /// fences the whole.
+    pub(crate) fn origin(&self, uid: u32, earlier: Option<Origin>) -> Origin {
+        let mut fences = self.fences();
+        let call = call_position().map(|position| Origin { uid, position });
+        let is_fenced =
+            |own: &Origin| fences.all.cancels(own.uid, ChangeKind::Update, own.position);
+        let Some(fenced) = earlier.into_iter().chain(call).find(is_fenced) else {
+            return Origin { uid, position: self.position() };
+        };
+        self.record_fence(&mut fences, fenced.uid);
+        fenced
+    }
+
+    /// A fenced origin, if the user has lost a lock since `start`.
+    pub(crate) fn fenced_since(&self, start: Origin) -> Option<Origin> {
+        let mut fences = self.fences();
+        let position = fences.all.lost_lock_since(start.uid, start.position)?;
+        self.record_fence(&mut fences, start.uid);
+        Some(Origin { position, ..start })
+    }
+
+    /// Fences everything that an earlier daemon has left of a user's work. `slot` holds the record
+    /// of that fence, if it has one. Call it before programs use the client.
+    pub(crate) fn fence_recovered_work(&self, uid: u32, slot: Option<Slot>) {
+        let mut fences = self.fences();
+        fences.all.add_lost_lock(uid, 0..self.advance());
+        match slot {
+            Some(_) => self.journal.clear(fences.recorded.insert(uid, slot).flatten()),
+            None => self.record_fence(&mut fences, uid),
+        }
+    }
+
+    /// Makes the next daemon fence the user's unsaved data.
+    pub(super) fn record_fence(&self, fences: &mut FenceState, uid: u32) {
+        let slot = fences.recorded.entry(uid).or_default();
+        if slot.is_none() {
+            self.journal.write(slot, Record::of_fence(uid));
+        }
+    }
+
+    /// Removes the records of fences from the journal, unless they `are_needed`. Returns whether any
+    /// remain.
+    pub(crate) fn retire_fences(&self, are_needed: impl FnOnce() -> bool) -> bool {
+        // Data that is fenced during the check gets a new record.
+        let recorded = std::mem::take(&mut self.fences().recorded);
+        let are_needed = !recorded.is_empty() && are_needed();
+        let mut fences = self.fences();
+        for (uid, slot) in recorded {
+            let unneeded = if are_needed { fences.recorded.insert(uid, slot) } else { Some(slot) };
+            self.journal.clear(unneeded.flatten());
+        }
+        !fences.recorded.is_empty()
+    }
+
+    pub(super) fn fences(&self) -> MutexGuard<'_, FenceState> {
+        self.fences.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn call_position() -> Option<u64> {
+    CURRENT.try_with(|start| start.0).ok()
+}
