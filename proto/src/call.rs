@@ -2,6 +2,7 @@
 
 use crate::v1::*;
 use crate::{fail, status};
+use dfs_core::extent;
 use dfs_core::{Code, FsError, Result};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -82,6 +83,35 @@ pub fn refusal_of_change(reply: &one_answer::Reply) -> Option<FsError> {
         _ => None,
     };
     refusal.map(fail::from_wire)
+}
+
+/// A request that gets the stored reply of a commit. It names no grant, so the server refuses it if
+/// the commit has not been executed.
+pub fn probe_of_commit(request: one_call::Request) -> Option<one_call::Request> {
+    let one_call::Request::Commit(CommitReq { caller, ino, .. }) = request else { return None };
+    Some(one_call::Request::Commit(CommitReq { caller, ino, ..CommitReq::default() }))
+}
+
+/// The content of the version that a commit creates, if it is small and the request has all of it.
+pub fn content_of_commit(request: &one_call::Request) -> Option<Vec<u8>> {
+    let one_call::Request::Commit(commit) = request else { return None };
+    let is_whole = commit.grant != 0 && !commit.attrs_only && commit.min_size == 0;
+    if !is_whole || commit.size > dfs_core::limits::INLINE_MAX {
+        return None;
+    }
+    let mut content = vec![0; commit.size as usize];
+    for extent in &commit.extents {
+        let extent::Extent { range, source } = crate::convert::extent_from(extent.clone()).ok()?;
+        let part = content.get_mut(range.start as usize..range.end as usize)?;
+        match source {
+            extent::Source::Inline(bytes) if bytes.len() == part.len() => {
+                part.copy_from_slice(&bytes)
+            }
+            extent::Source::Hole => {}
+            _ => return None,
+        }
+    }
+    Some(content)
 }
 
 macro_rules! requests {

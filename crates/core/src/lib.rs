@@ -43,6 +43,7 @@ pub mod planted;
 pub mod quota;
 pub mod range;
 pub mod refcount;
+pub mod refusals;
 pub mod seq;
 pub mod session;
 pub mod size;

@@ -179,3 +179,20 @@ fn regression_open_new_file_survives_a_crash_of_both_and_a_missed_grace_period()
         assert_eq!(fs::read(b.at("d/new")).unwrap(), b"written");
     });
 }
+
+#[test]
+fn regression_delivered_file_is_not_recovered_after_another_client_has_removed_it() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let (server, mut a, b) = w.two_mounts_with_short_sessions();
+        acknowledge(&server, &a, |dir| fs::write(dir.join("job"), b"delivered"));
+        a.daemon().stop();
+        server.process().resume();
+        assert_eq!(fs::read(b.at("d/job")).unwrap(), b"delivered");
+        fs::remove_file(b.at("d/job")).unwrap();
+        a.kill();
+        a.again();
+        assert_eq!(recovered(&a), [""; 0]);
+        assert!(!b.at("d/job").exists());
+    });
+}

@@ -5,7 +5,7 @@ use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::table::Wakeups;
-use crate::pending::replay::OwnVersions;
+use crate::pending::replay::OwnCommits;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
 use dfs_core::inode_state::{Effect, HeldLease};
 use dfs_core::{Ino, Result};
@@ -64,14 +64,14 @@ impl Content {
     ///
     /// Errors: those of the cache's file system.
     pub fn start(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
-        Content::start_after_replay(client, cache, &OwnVersions::new())
+        Content::start_after_replay(client, cache, &OwnCommits::new())
     }
 
-    /// As [`start`](Self::start), if the earlier daemon has committed `versions`.
+    /// As [`start`](Self::start), if the earlier daemon has made `commits`.
     pub(crate) fn start_after_replay(
         client: &Arc<Client>,
         cache: Arc<Cache>,
-        versions: &OwnVersions,
+        commits: &OwnCommits,
     ) -> Result<Arc<Content>> {
         let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN)?;
         for work in cache.take_unusable() {
@@ -88,7 +88,7 @@ impl Content {
                 tracing::warn!(%error, "cannot recreate the operation journal");
             }
         });
-        content.rescuer.recover(versions)?;
+        content.rescuer.recover(commits)?;
         client.runtime.spawn(run_background(
             content.me.clone(),
             content.cache.full(),

@@ -95,7 +95,7 @@ impl Record {
         Record { uid, ..Record::default() }
     }
 
-    /// Whether its request is a [`probe`].
+    /// Whether its request comes from [`dfs_proto::call::probe_of_commit`].
     pub(crate) fn is_probe(&self) -> bool {
         matches!(self.request(), Some(one_call::Request::Commit(commit)) if commit.grant == 0)
     }
@@ -127,13 +127,6 @@ impl Record {
             names: self.names.iter().filter_map(|name| Name::new(name).ok()).collect(),
         }
     }
-}
-
-/// A request that gets the stored reply of a commit. It names no grant, so the server refuses it if
-/// the commit has not been executed.
-pub(super) fn probe(request: one_call::Request) -> Option<one_call::Request> {
-    let one_call::Request::Commit(CommitReq { caller, ino, .. }) = request else { return None };
-    Some(one_call::Request::Commit(CommitReq { caller, ino, ..CommitReq::default() }))
 }
 
 /// The position of a record. Dropping it leaves the record to the next daemon.

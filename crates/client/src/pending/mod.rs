@@ -12,7 +12,6 @@
 //! | [`queue`] | the changes in flight: their order, and those that a refusal cancels |
 //! | [`fences`] | past refusals, for changes that reach the queue later |
 //! | [`journal`] | all of these on disk; [`replay`] completes them after a crash |
-//! | [`refused`] | errors of undone changes, for the next `fsync` |
 //! | [`unflushed`] | acknowledged changes that may not survive a power loss of the server |
 //!
 //! Namespace changes other than file creation enter through `client/early.rs`.
@@ -22,18 +21,18 @@ pub(crate) mod creates;
 pub(crate) mod fences;
 pub(crate) mod journal;
 pub(crate) mod queue;
-pub(crate) mod refused;
 pub(crate) mod replay;
 pub(crate) mod unflushed;
 
-use std::sync::Arc;
+use dfs_core::refusals::Refusals;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// All state about changes that the server has not confirmed or flushed.
 pub(crate) struct Pending {
     pub(crate) creates: creates::Creates,
     pub(crate) queue: Arc<queue::Queue>,
-    pub(crate) refusals: refused::Refusals,
+    refusals: Mutex<Refusals>,
     pub(crate) unflushed: unflushed::Unflushed,
     /// The mount has the option `sync` or `dirsync`.
     is_synchronous: AtomicBool,
@@ -45,7 +44,7 @@ impl Default for Pending {
         Pending {
             creates: creates::Creates::new(&queue),
             queue,
-            refusals: refused::Refusals::default(),
+            refusals: Mutex::default(),
             unflushed: unflushed::Unflushed::default(),
             is_synchronous: AtomicBool::new(false),
         }
@@ -53,6 +52,11 @@ impl Default for Pending {
 }
 
 impl Pending {
+    /// The errors of undone changes, for the next `fsync`.
+    pub(crate) fn refusals(&self) -> MutexGuard<'_, Refusals> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Whether every change waits until the server has made it durable.
     pub(crate) fn is_synchronous(&self) -> bool {
         self.is_synchronous.load(Ordering::Relaxed)

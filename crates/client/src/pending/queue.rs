@@ -5,11 +5,12 @@
 
 use super::creates::PendingCreate;
 use super::fences::FenceState;
-use super::journal::{self, Journal, Slot, probe};
+use super::journal::{self, Journal, Slot};
 use crate::transport::Sent;
 use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order, Record, Stage};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::call::probe_of_commit;
 use dfs_proto::v1::{Caller, one_call};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -230,7 +231,7 @@ impl Place {
                 Some(_) => false,
                 None if entry.is_journaled => request().is_some_and(write),
                 None if entry.sending.is_probed => {
-                    request().and_then(probe).is_some_and(&mut write)
+                    request().and_then(probe_of_commit).is_some_and(&mut write)
                 }
                 None => true,
             }

@@ -13,7 +13,7 @@ use crate::transport::Channels;
 use dfs_core::change_queue::Change;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino, Result};
-use dfs_proto::call::{refusal_of_change, session_of_change};
+use dfs_proto::call::{content_of_commit, refusal_of_change, session_of_change};
 use dfs_proto::v1::{CommitRep, one_answer, one_call};
 use dfs_proto::{convert, status};
 use std::collections::HashMap;
@@ -25,23 +25,30 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 /// Delay before a request is sent again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// For each inode, the last version that the earlier daemon committed without learning of it.
-pub(crate) type OwnVersions = HashMap<Ino, u64>;
+/// A commit of the earlier daemon that the server has executed.
+pub(crate) struct OwnCommit {
+    pub(crate) version: u64,
+    /// The whole content, if the request has it.
+    pub(crate) content: Option<Vec<u8>>,
+}
+
+/// The last such commit of each inode.
+pub(crate) type OwnCommits = HashMap<Ino, OwnCommit>;
 
 /// Completes the earlier daemon's requests. Its deferred creates and fences stay in the journal.
 ///
 /// Errors: those of establishing a session, and `Unavailable` after a timeout. The records stay.
-pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<OwnVersions> {
+pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<OwnCommits> {
     let journal = Journal::default();
     let (requests, creates): (Vec<_>, Vec<_>) =
         journal.open(cache)?.into_iter().partition(|(_, record)| record.number != 0);
     let first = requests.first().filter(|_| !planted(Fault::JournalNotReplayed));
-    let Some((_, first)) = first else { return Ok(OwnVersions::new()) };
+    let Some((_, first)) = first else { return Ok(OwnCommits::new()) };
     let verifier = first.verifier[..].try_into().unwrap_or_default();
     let mount = MountId { uuid: cache.uuid(), verifier };
     let text = "the server does not complete the changes of the previous mount";
     let refusals = timeout(TIMEOUT, send_all(config, &mount, &requests)).await;
-    let (refusals, versions) = refusals.map_err(|_| FsError::new(Code::Unavailable, text))??;
+    let (refusals, commits) = refusals.map_err(|_| FsError::new(Code::Unavailable, text))??;
     for (change, refusal) in requests.iter().map(|(_, record)| record.change()).zip(&refusals) {
         if refusal.as_ref().is_some_and(|error| change.loses_lock(error.code))
             && !journal.write(&mut None, Record::of_fence(change.uid))
@@ -58,7 +65,7 @@ pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<OwnVersions
     }
     // The last one first: after another crash, a refusal must still precede what it cancels.
     requests.into_iter().rev().for_each(|(slot, _)| journal.clear(Some(slot)));
-    Ok(versions)
+    Ok(commits)
 }
 
 /// Updates the record of a deferred create whose request was repeated.
@@ -82,12 +89,12 @@ async fn send_all(
     config: &Config,
     mount: &MountId,
     requests: &[(Slot, Record)],
-) -> Result<(Vec<Option<FsError>>, OwnVersions)> {
+) -> Result<(Vec<Option<FsError>>, OwnCommits)> {
     let channels = Channels::new(&config.server)?;
     let file_system = requests.first().map_or(0, |(_, record)| record.file_system);
     let session = resume(config, mount, file_system).await?;
-    let versions = OwnVersions::new();
-    let mut sender = Sender { config, mount, file_system, channels, session, versions };
+    let commits = OwnCommits::new();
+    let mut sender = Sender { config, mount, file_system, channels, session, commits };
     let (mut refused, mut refusals) = (Vec::<(Change, FsError)>::new(), Vec::new());
     for (_, record) in requests {
         let change = record.change();
@@ -107,7 +114,7 @@ async fn send_all(
         count = requests.len() - refused.len(),
         "completed changes of the previous daemon"
     );
-    Ok((refusals, sender.versions))
+    Ok((refusals, sender.commits))
 }
 
 /// Sends requests in the earlier daemon's session.
@@ -118,7 +125,7 @@ struct Sender<'a> {
     channels: Channels,
     /// `None` if that session has ended.
     session: Option<Resumed>,
-    versions: OwnVersions,
+    commits: OwnCommits,
 }
 
 impl Sender<'_> {
@@ -147,11 +154,13 @@ impl Sender<'_> {
     async fn attempt(&mut self, request: one_call::Request) -> Option<FsError> {
         let unsupported = FsError::new(Code::NotSupported, "the server has no call stream");
         let Some(stream) = self.channels.stream() else { return Some(unsupported) };
+        let content = content_of_commit(&request);
         match stream.call(request).await {
             Ok(Some(one_answer::Reply::Commit(CommitRep {
                 attr: Some(attr), fail: None, ..
             }))) => {
-                self.versions.insert(Ino(attr.ino), attr.content_ver);
+                self.commits
+                    .insert(Ino(attr.ino), OwnCommit { version: attr.content_ver, content });
                 None
             }
             Ok(Some(reply)) => refusal_of_change(&reply),

@@ -79,10 +79,10 @@ impl Vfs {
         runtime: Handle,
     ) -> Result<Vfs> {
         let cache = Arc::new(Cache::open(&config.cache_dir, config.cache_bytes)?);
-        let versions = Box::pin(replay(&config, &cache)).await?;
+        let commits = Box::pin(replay(&config, &cache)).await?;
         let mount = MountId { uuid: cache.uuid(), verifier: cache.verifier() };
         let client = Client::connect(config, mount, kernel, runtime).await?;
-        let content = Content::start_after_replay(&client, cache, &versions)?;
+        let content = Content::start_after_replay(&client, cache, &commits)?;
         client.run()?;
         let started = Vfs::over(Arc::clone(&client), content).await;
         if started.is_err() {

@@ -228,6 +228,8 @@ impl Committer {
                 self.committed(file, &job, attr, extents).await;
             }
             file.lock().leaving = false;
+            file.lock().is_sending = false;
+            file.changed.notify_waiters();
             match sent {
                 Ok(_) => match job.rest {
                     Some(rest) => from = rest,
@@ -350,6 +352,7 @@ impl Committer {
             // The RPC layer replaces the value at each attempt.
             sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),
         };
+        file.lock().is_sending = true;
         let first = self.sender.send_commit(file, request.clone(), purpose).await;
         let reply = match first {
             Err(e) if e.code == Code::StaleVersion => {

@@ -4,7 +4,7 @@
 //! Unsaved bytes leave the cache only after the server or the recovery area has them.
 
 use super::{CORRUPT, Committer};
-use crate::cache::{Cache, Unsaved};
+use crate::cache::{Cache, Unsaved, WorkingFile};
 use crate::client::Client;
 use crate::config::RdwrLease;
 use crate::content::commit::sender::CommitSender;
@@ -18,7 +18,7 @@ use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
 use crate::pending::fences::Origin;
 use crate::pending::queue::lost_lock;
-use crate::pending::replay::OwnVersions;
+use crate::pending::replay::{OwnCommit, OwnCommits};
 use crate::recovered::{Meta, RecoveryArea};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
@@ -74,11 +74,18 @@ impl Rescuer {
     /// Recovers the unsaved work of an earlier daemon, before any file is opened. In the
     /// background, each file is committed if its base is still current, and otherwise moved to the
     /// recovery area. Writers of such a file wait for that.
-    pub(crate) fn recover(self: &Arc<Self>, versions: &OwnVersions) -> Result<()> {
+    pub(crate) fn recover(self: &Arc<Self>, commits: &OwnCommits) -> Result<()> {
         self.cache.recover_mapped()?;
         let mut found = Vec::new();
         for work in self.cache.unsaved()? {
             let Some(working) = self.cache.get(work.header.ino)? else { continue };
+            if let Some(OwnCommit { version, content: Some(data) }) = commits.get(&work.header.ino)
+                && is_saved_as(&working, data)
+            {
+                // Other clients may have changed or removed the file since.
+                working.abandon(*version, data.len() as u64)?;
+                continue;
+            }
             let file = Arc::new(File::new(working, Some(work.header.owner.fence)));
             file.lock().origin = Origin { uid: work.header.owner.uid, position: 0 };
             self.files.insert(Arc::clone(&file));
@@ -86,7 +93,8 @@ impl Rescuer {
         }
         // Only now, because the first task sends the creates of all files.
         for (file, work) in found {
-            let (rescuer, own) = (self.dispatcher.retain(self), versions.get(&file.ino).copied());
+            let (rescuer, own) =
+                (self.dispatcher.retain(self), commits.get(&file.ino).map(|own| own.version));
             self.client.runtime.spawn(async move { rescuer.recover_one(&file, &work, own).await });
         }
         Ok(())
@@ -133,12 +141,19 @@ impl Rescuer {
     /// A refusal moves the bytes to the recovery area.
     pub(crate) async fn rescue(&self, file: &Arc<File>, fence: Fence) {
         loop {
-            if !file.lock().machine.in_transit() {
-                return;
-            }
+            // A commit in flight may have saved the work before the lease was lost.
+            file.wait_until(|state| !state.is_sending).await;
             let base_ver = file.view().working.version();
             let (base_ver, uid) = {
-                let state = file.lock();
+                let mut state = file.lock();
+                if !state.machine.in_transit() {
+                    return;
+                }
+                if !state.has_work() {
+                    state.lock_lost_at = state.machine.is_locked().then_some(base_ver);
+                    self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+                    return self.dispatcher.dispatch(file, Effect::Advance);
+                }
                 (base_ver.max(state.own_version), state.origin.uid)
             };
             match self.remote.request_rescue(file.ino, base_ver, fence).await {
@@ -227,20 +242,15 @@ impl Rescuer {
     /// commit succeeded and its reply was lost.
     async fn saved_as(&self, file: &File) -> Option<Target> {
         let working = Arc::clone(&file.view().working);
-        let work = working.dirty_snapshot().ok()?;
-        if !working.has_work() || working.is_corrupt() || work.size > u64::from(REPLY_DATA_MAX) {
+        if !working.has_work() || working.size() > u64::from(REPLY_DATA_MAX) {
             return None;
         }
         let wanted =
             ContentRequest { have_ver: 0, data_max: REPLY_DATA_MAX, from: 0, opened: true };
         let newest = self.remote.get_content(&system(), file.ino, wanted).await.ok()?;
-        let data = newest.data.unwrap_or_default();
-        let same = |range: &Range| {
-            let there = data.get(range.start as usize..range.end as usize);
-            there.is_some() && there == working.read_dirty(&[*range]).ok().as_deref()
-        };
-        let Attr { content_ver: ver, size, .. } = newest.attr;
-        (size == work.size && work.ranges.iter().all(same)).then_some(Target { ver, size })
+        let (data, Attr { content_ver: ver, size, .. }) =
+            (newest.data.unwrap_or_default(), newest.attr);
+        (size == data.len() as u64 && is_saved_as(&working, &data)).then_some(Target { ver, size })
     }
 
     async fn newest(&self, file: &File) -> Target {
@@ -268,6 +278,22 @@ impl Rescuer {
     fn conflicts(&self) -> MutexGuard<'_, HashMap<Ino, String>> {
         self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether a version with this content has all unsaved changes of a file.
+fn is_saved_as(working: &WorkingFile, content: &[u8]) -> bool {
+    let Ok(work) = working.dirty_snapshot() else { return false };
+    if working.is_corrupt() || work.size != content.len() as u64 {
+        return false;
+    }
+    let mut changed = content[..work.min_size.min(work.size) as usize].to_vec();
+    changed.resize(content.len(), 0);
+    let apply = |range: &Range| {
+        let bytes = working.read_dirty(&[*range]).ok()?;
+        changed.get_mut(range.start as usize..range.end as usize)?.copy_from_slice(&bytes);
+        Some(())
+    };
+    work.ranges.iter().map(apply).all(|applied| applied.is_some()) && changed == content
 }
 
 /// Whether the error is a definitive refusal by the server.

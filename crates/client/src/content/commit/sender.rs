@@ -370,7 +370,7 @@ impl CommitSender {
         }
         let PendingCreate { reserved, dir, name, .. } = create;
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
-        self.client.pending.refusals.add(&[*dir], &error);
+        self.client.pending.refusals().add(&[*dir], &error);
         if let Some(file) = file {
             file.lock().loss_reason = refusal_reason(&error).into();
             let is_empty_and_closed = {

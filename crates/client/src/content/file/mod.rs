@@ -145,6 +145,8 @@ pub(crate) struct State {
     pub(crate) committing: bool,
     /// The closes that may return when their request is sent, and whose reply is outstanding.
     pub(crate) closing: u32,
+    /// The outcome of a commit request is not known yet.
+    pub(crate) is_sending: bool,
     /// The final commit, which releases the lease, is in flight.
     pub(crate) leaving: bool,
 }
@@ -210,6 +212,7 @@ impl File {
                 batch: None,
                 committing: false,
                 closing: 0,
+                is_sending: false,
                 leaving: false,
             }),
         }

@@ -271,7 +271,8 @@ impl Opener {
             self.client.flush().await?;
         }
         let ino = self.files.handles.get(fh)?.file.ino;
-        self.client.pending.refusals.report(ino, fh, self.files.handles.newest())
+        let newest = self.files.handles.newest();
+        self.client.pending.refusals().report(ino, fh, newest)
     }
 
     /// Implements [`Content::size`](crate::content::Content::size).

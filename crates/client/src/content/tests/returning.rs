@@ -198,3 +198,19 @@ fn regression_open_during_a_rescue_reads_the_newer_version() {
         assert!(rig.content.conflict_of(Ino(7)).is_some(), "the unsaved bytes are kept");
     });
 }
+
+#[test]
+fn regression_commit_in_flight_decides_before_a_lost_lease_counts_as_a_conflict() {
+    run(async {
+        let (rig, fh) = Rig::written().await;
+        let (fence, content) = (rig.fake.lock().files[&7].held.unwrap(), Arc::clone(&rig.content));
+        rig.fake.lock().slow_commits = true;
+        let sync = tokio::spawn(async move { content.fsync(fh).await });
+        rig.until("it is executed", |rig| !rig.fake.lock().commits.is_empty()).await;
+        rig.fake.lock().put(7, NEWER);
+        ContentHooks::revoked(&*rig.content, v1::Revoked { grant: fence, fence, ino: 7 });
+        rig.answer_during(sync).await.unwrap().unwrap();
+        assert_eq!(rig.content.conflict_of(Ino(7)), None);
+        rig.content.write(fh, 0, b"T", false).await.unwrap();
+    });
+}
