@@ -26,7 +26,9 @@ pub fn opendir(call: Call<'_>, reply: ReplyOpen) {
     let positions =
         if task_status::is_32_bit(call.tid) { Positions::Small } else { Positions::Lasting };
     let work = async move { vfs.opendir(&creds.for_mount_point(ino).await?, ino, positions).await };
-    call.serve(reply, work, |reply, (fh, open)| {
+    let times = call.driver.relative_times.clone();
+    call.serve(reply, work, move |reply, (fh, open)| {
+        times.opened(ino);
         let flags = match open {
             DirOpen::Plain => FopenFlags::empty(),
             DirOpen::Fill => FopenFlags::FOPEN_CACHE_DIR,
@@ -133,6 +135,7 @@ fn is_dot(item: &Listed) -> bool {
 
 pub fn releasedir(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
     let vfs = call.vfs();
+    call.driver.relative_times.released(call.ino);
     let work = async move {
         vfs.releasedir(fh);
         Ok(())

@@ -28,8 +28,9 @@ impl OpenReply for ReplyOpen {
 pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
     let (vfs, ino, flags) = (call.vfs(), call.ino, flags::open(bits));
     let (answering, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
-    let locks = call.driver.lock_owners.clone();
+    let (locks, times) = (call.driver.lock_owners.clone(), call.driver.relative_times.clone());
     let send_reply = move |reply, mut opened: Opened| {
+        times.opened(ino);
         opened.flush |= locks.need_flush(ino);
         passthrough::send_reply(&answering, &backings, op, ino, reply, &opened);
     };
@@ -57,6 +58,7 @@ pub fn release(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
     let (vfs, ino) = (call.vfs(), call.ino);
     let owners = call.driver.lock_owners.released(ino, fh);
     call.driver.backings.released(fh);
+    call.driver.relative_times.released(ino);
     let mut released = Ok(());
     let now = || {
         released = vfs.release(fh);

@@ -19,6 +19,7 @@ mod locks;
 mod names;
 mod open_retries;
 mod passthrough;
+mod relative_times;
 mod system_calls;
 mod xattr;
 
@@ -47,6 +48,7 @@ pub struct Driver {
     recent_inodes: Arc<RecentInodes>,
     lock_owners: Arc<locks::Owners>,
     open_retries: Arc<open_retries::OpenRetries>,
+    relative_times: Arc<relative_times::RelativeTimes>,
     system_calls: Arc<system_calls::SystemCalls>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
@@ -116,6 +118,7 @@ impl Driver {
             recent_inodes,
             lock_owners,
             open_retries,
+            relative_times: Arc::default(),
             system_calls: Arc::default(),
             backings,
             waits,
@@ -148,6 +151,7 @@ impl Driver {
         let ino = self.numbers.from_kernel(ino);
         let turn = self.busy_poll.request_read(request.pid(), op);
         crate::metrics::count_request(op);
+        self.relative_times.touch(ino);
         let tid = request.pid();
         let start =
             self.system_calls.continued_by(tid, op).unwrap_or_else(|| self.vfs.call_start());

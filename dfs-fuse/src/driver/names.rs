@@ -36,8 +36,17 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
         None => vfs.lookup_now(creds.now()?, dir, name.as_bytes()),
     };
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
-    let name = name.as_bytes().to_vec();
-    let work = async move { vfs.lookup(&creds.anywhere().await?, dir, &name).await };
+    let (name, times) = (name.as_bytes().to_vec(), call.driver.relative_times.clone());
+    let work = async move {
+        let creds = creds.anywhere().await?;
+        let absolute = times.resolve(dir, &name, vfs.client().session.server_time());
+        let found = vfs.lookup(&creds, dir, absolute.as_ref().unwrap_or(&name)).await;
+        if absolute.is_some() {
+            let root = if let Ok(Found::Entry(root)) = &found { Some(root.attr.ino) } else { None };
+            times.found(dir, name, root);
+        }
+        found
+    };
     call.serve_remote(reply, work, send_reply);
 }
 

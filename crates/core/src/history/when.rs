@@ -1,12 +1,14 @@
 //! Times as people type them.
 
+use super::retention::DAY;
 use crate::time::Timestamp;
 use time::{Date, Month, Time};
 
 /// The accepted forms, for messages.
-pub const FORMS: &str = "such as '10m ago', '2026-01-31 10:00' or 2026-01-31T10:00:00Z";
+pub const FORMS: &str = "such as '10m ago', 15:30, 'yesterday 17:00' or '2026-01-31 10:00'";
 
-/// Parses a time relative to `now`, a date with an optional time and zone, or seconds since 1970.
+/// Parses a time relative to `now`, a day with an optional time and zone, a time of today, or
+/// seconds since 1970.
 /// `from_local` converts a time without a zone, given as if it were UTC.
 pub fn parse(text: &str, now: Timestamp, from_local: impl Fn(i64) -> i64) -> Option<Timestamp> {
     let text = text.trim().to_ascii_lowercase();
@@ -21,14 +23,60 @@ pub fn parse(text: &str, now: Timestamp, from_local: impl Fn(i64) -> i64) -> Opt
     if let Some(seconds) = number(&text, 9..=11) {
         return Some(Timestamp { seconds, nanos: 0 });
     }
-    let (date, rest) = text.split_at_checked("YYYY-MM-DD".len())?;
-    let (clock, offset) = split_zone(rest)?;
+    let (day, rest) = split_day(&text)?;
+    let (clock, offset) = split_zone(&rest)?;
     let (time, nanos) = match clock.trim_end() {
         "" => (Time::MIDNIGHT, 0),
         clock => time_of(clock.strip_prefix([' ', 't', '_'])?)?,
     };
-    let naive = date_of(date)?.with_time(time).as_utc().unix_timestamp();
-    Some(Timestamp { seconds: offset.map_or_else(|| from_local(naive), |by| naive - by), nanos })
+    let to_utc = |naive| offset.map_or_else(|| from_local(naive), |by| naive - by);
+    let midnight = match day {
+        Day::Date(date) => date.midnight().as_utc().unix_timestamp(),
+        Day::Before(days) => {
+            let candidates = [1, 0, -1].map(|next| (now.seconds.div_euclid(DAY) + next) * DAY);
+            candidates.into_iter().find(|start| to_utc(*start) <= now.seconds)? - days * DAY
+        }
+    };
+    let second = (time - Time::MIDNIGHT).whole_seconds();
+    Some(Timestamp { seconds: to_utc(midnight + second), nanos })
+}
+
+/// The time of a name such as `@10m ago` in `.snapshots`, if that depends on `now`.
+pub fn of_relative_name(name: &[u8], now: Timestamp) -> Option<Timestamp> {
+    let text = std::str::from_utf8(name.strip_prefix(b"@")?).ok()?;
+    let time_at = |now| parse(text, now, |utc| utc);
+    let days_later = Timestamp { seconds: now.seconds + 2 * DAY, ..now };
+    time_at(now).filter(|time| Some(*time) != time_at(days_later))
+}
+
+/// Splits a path at its first relative time: the `.snapshots` directory, the name, and the rest.
+pub fn split_relative(path: &[u8], now: Timestamp) -> Option<(Vec<u8>, &[u8], Vec<u8>)> {
+    let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
+    let is_it = |pair: &[&[u8]]| {
+        pair[0] == super::SNAPSHOTS_DIR.as_bytes() && of_relative_name(pair[1], now).is_some()
+    };
+    let at = names.windows(2).position(is_it)? + 1;
+    Some((names[..at].join(&b'/'), names[at], names[at + 1..].join(&b'/')))
+}
+
+enum Day {
+    Date(Date),
+    /// So many days before today.
+    Before(i64),
+}
+
+/// Splits off the day. The rest starts with a separator if it has a time.
+fn split_day(text: &str) -> Option<(Day, String)> {
+    for (word, days) in [("today", 0), ("yesterday", 1)] {
+        if let Some(rest) = text.strip_prefix(word) {
+            return Some((Day::Before(days), rest.to_owned()));
+        }
+    }
+    if text.find(':').is_some_and(|at| at <= "HH".len()) {
+        return Some((Day::Before(0), format!(" {text}")));
+    }
+    let (date, rest) = text.split_at_checked("YYYY-MM-DD".len())?;
+    Some((Day::Date(date_of(date)?), rest.to_owned()))
 }
 
 fn number(text: &str, digits: std::ops::RangeInclusive<usize>) -> Option<i64> {
@@ -95,7 +143,9 @@ mod tests {
             (&["2026-01-31 11:00", "2026-01-31 10:00 UTC", "2026-01-31T05:30:00-04:30"], 0),
             (&["10m ago", "10M AGO", "10 minutes ago", "-10m", "600s ago"], 600),
             (&["1h30m ago", "1 hour 30 min ago", "2026-01-31 9:30"], 5400),
-            (&["2026-01-31"], 11 * 3600),
+            (&["2026-01-31", "today", "0:00"], 11 * 3600),
+            (&["10:30", "today 10:30", "09:30 UTC", "23:30-10:00"], 1800),
+            (&["yesterday 17:00", "Yesterday 16:00Z"], 18 * 3600),
             (&["yesterday", "1 day ago"], 86_400),
         ] {
             for text in texts {
@@ -109,7 +159,17 @@ mod tests {
     #[test]
     fn ambiguous_or_impossible_times_are_refused() {
         let dates = ["2026-02-30", "2026-01-31 24:00", "2026-01-31 10", "31.01.2026", "2026-1-31"];
-        let ages = ["", "ago", "10m", "10 ago", "1 5s ago", "99999999999999999999s ago", "2026"];
+        let ages = [
+            "",
+            "ago",
+            "24:00",
+            "today 10",
+            "10m",
+            "10 ago",
+            "1 5s ago",
+            "99999999999999999999s ago",
+            "2026",
+        ];
         for wrong in dates.iter().chain(&ages).chain(&["2026-01-31 10:00+25:00", "2026-01-3\u{e9}"])
         {
             assert_eq!(parsed(wrong), None, "{wrong}");
