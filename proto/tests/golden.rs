@@ -46,7 +46,7 @@ fn reencode(name: &str, bytes: &[u8]) -> Vec<u8> {
         };
     }
     generated! {
-        ConfigureHistoryReq FileVersion HistoryStatusRep HistoryStatusReq PurgeRep PurgeReq RestoreRep RestoreReq
+        ConfigureHistoryReq FileVersion HistoryStatusRep HistoryStatusReq PurgeRep PurgeReq RestoreRep RestoreReq RetainedByUser
         ScheduleInfo ScheduleReq SnapshotInfo SnapshotReq SnapshotsRep TrashEntry TrashRep TrashReq VersionsRep VersionsReq
         EntryUsage QuotaInfo QuotasRep QuotasReq SetQuotaReq UsageRep UsageReq
         BreakLocksRep BreakLocksReq

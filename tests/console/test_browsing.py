@@ -128,3 +128,12 @@ def test_previews_never_run_contents(site: Site, console: Console) -> None:
         console.press("Escape")
     console.follow("pixel.gif")
     expect(console.dialog.locator("img")).to_have_js_property("naturalWidth", 1)
+
+
+def test_preview_of_a_symbolic_link_names_its_target(site: Site, console: Console) -> None:
+    site.start()
+    link = b'{"changes": [{"do": "symlink", "path": "link", "target": "elsewhere"}]}'
+    site.request("POST", "transactions", link)
+    console.page.goto(site.url)
+    console.follow("link")
+    expect(console.dialog).to_contain_text("A symbolic link to “elsewhere”")

@@ -114,6 +114,18 @@ def test_directory_round_trip(site: Site, console: Console, tmp_path: Path) -> N
     assert unzip(archive).keys() == files.keys() - {"a"}
 
 
+def test_hundreds_of_selected_files_are_one_archive(site: Site, console: Console) -> None:
+    files = {f"holiday photo number {n:03}.jpg": b"%d" % n for n in range(400)}
+    site.start_with(files)
+    console.page.goto(site.url)
+    first = next(iter(files))
+    console.select(first)
+    console.press("Control+a")
+    console.page.get_by_label(f"Select {first}", exact=True).uncheck()
+    del files[first]
+    assert unzip(console.download("Download")[1]) == files
+
+
 def test_drop_includes_empty_directories(site: Site, console: Console, tmp_path: Path) -> None:
     local = write_tree(tmp_path / "local", {"tree/file": b"1", "single": b"2"})
     (local / "tree/empty").mkdir()

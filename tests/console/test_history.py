@@ -119,3 +119,19 @@ def test_history_is_not_offered_if_disabled(site: Site, console: Console) -> Non
     console.click("Delete file")
     expect(console.dialog).to_contain_text("cannot be undone")
     expect(console.page.get_by_text("Snapshots")).to_have_count(0)
+
+
+def test_trash_buttons_act_on_their_own_row(site: Site, console: Console) -> None:
+    site.start()
+    for data in [b"1", b"22", b"333"]:
+        site.write("report", data)
+        site.request("DELETE", "files/report")
+    console.page.goto(site.url)
+    console.follow("Trash")
+    console.click("Delete permanently", console.row("2 B"))
+    console.submit("Delete permanently")
+    expect(console.row("/report")).to_have_count(2)
+    console.click("Restore", console.row("1 B"))
+    console.submit("Restore")
+    console.expect_text("Restored “/report”")
+    assert site.read("report") == b"1"

@@ -5,6 +5,7 @@ import itertools
 import os
 import random
 import re
+import signal
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,16 @@ def test_single_server_and_its_outage(site: Site, console: Console) -> None:
     site.server.kill()
     expect(console.card("Health")).to_contain_text("unreachable")
     expect(console.card("Free space")).to_contain_text("no data")
+
+
+def test_frozen_server_does_not_pass_the_checks(site: Site, console: Console) -> None:
+    site.start()
+    console.page.clock.install()
+    console.page.goto(f"{site.url}#server")
+    expect(console.card("Health")).to_contain_text("All checks pass")
+    site.server.send_signal(signal.SIGSTOP)
+    console.page.clock.fast_forward(10_000)
+    expect(console.card("Health")).to_contain_text("does not respond")
 
 
 def test_killed_store_is_shown_with_a_remedy(site: Site, console: Console) -> None:

@@ -313,7 +313,7 @@ fn page(
         }
     };
     let place = options.http_public_url.as_ref().map_or(place, ToString::to_string);
-    tracing::info!("`dfs-server token` prints the link to the page at {place}/");
+    tracing::info!("`dfs-server token --admin` prints a link to the console at {place}/");
     security.note_page(&place)?;
     Ok(encrypted)
 }

@@ -34,13 +34,28 @@ pub struct Command {
 #[derive(Clone, Debug, PartialEq)]
 enum Action {
     Secure,
-    Invite { name: String, rights: Rights, days: u32, address: Option<String> },
-    Expect { name: String, rights: Rights },
+    Invite {
+        name: String,
+        rights: Rights,
+        days: u32,
+        address: Option<String>,
+        home: Option<String>,
+    },
+    Expect {
+        name: String,
+        rights: Rights,
+    },
     Join(Invitation),
     Clients,
     Token,
-    UserToken { name: Option<String>, rights: Rights, days: u32 },
-    Revoke { name: String },
+    UserToken {
+        name: Option<String>,
+        rights: Rights,
+        days: u32,
+    },
+    Revoke {
+        name: String,
+    },
 }
 
 impl Command {
@@ -53,8 +68,12 @@ impl Command {
     pub fn run(&self) -> Result<String> {
         match &self.act {
             Action::Secure => secure(&self.data),
-            Action::Invite { name, rights, days, address } => {
+            Action::Invite { name, rights, days, address, home } => {
                 let folder = self.folder()?;
+                if let Some(home) = home {
+                    check(rights)?;
+                    owner::make_home(&folder, home, &machine::user(&rights.user)?)?;
+                }
                 let pin = Pin::of(CertificateAuthority::open(&folder)?.certificate());
                 let address = address.clone().or_else(|| recorded(&folder, ADDRESS));
                 let address = address.unwrap_or_else(|| format!("{}:7440", machine::host()));
@@ -251,7 +270,7 @@ mod tests {
             (&["invite", "a", "--certified", "--path=", "--data", "/d"], "--path is empty"),
             (&["token", "--as", "", "--data", "/d"], "--as is empty"),
             (&["token", "--path", "/a", "--data", "/d"], "add --as USER"),
-            (&["token", "--as", "a", "--admin", "--data", "/d"], "unexpected argument '--admin'"),
+            (&["invite", "a", "--home", "/a", "--data", "/d"], "--as"),
             (&["clients", "a", "--data", "/d"], "unexpected argument"),
             (&["revoke", "a", "--admin", "--data", "/d"], "unexpected argument '--admin'"),
         ] {

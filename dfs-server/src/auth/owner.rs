@@ -6,10 +6,12 @@
 use super::authority::{self, CertificateAuthority, Kind};
 use super::{AuthenticatedMember, Security, channel, seconds};
 use crate::storage::datadir;
-use dfs_core::access::{AccessScope, TrustLevel};
+use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
+use dfs_proto::v1::change::What;
 use dfs_proto::v1::paths_client::PathsClient;
+use dfs_proto::v1::transactions_client::TransactionsClient;
 use dfs_proto::v1::{self, Rights};
 use dfs_tls::{Connector, Identity, IdentityDir, Key, Pin, SERVER_NAME};
 use std::net::SocketAddr;
@@ -17,6 +19,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
+use tonic::transport::Channel;
 
 /// The owner's name in logs and listings. No member can have it.
 pub const NAME: &str = "@owner";
@@ -80,25 +83,68 @@ async fn announce(listener: UnixListener, announcement: Vec<u8>) {
     }
 }
 
-/// Asks the running server whether a path is a directory. Must not be called inside a runtime.
-pub fn is_directory(folder: &Path, path: &[u8]) -> Result<bool> {
+/// Runs `work` with a connection to the running server. Must not be called inside a runtime.
+fn as_owner<T>(folder: &Path, work: impl AsyncFnOnce(Channel) -> Result<T>) -> Result<T> {
     let never_started = || FsError::new(Code::Unavailable, "the server has not been started");
     let address =
         std::fs::read_to_string(folder.join(LOCAL_ADDRESS)).map_err(|_| never_started())?;
     let identity = IdentityDir::new(folder.join(IDENTITY)).find()?.ok_or_else(never_started)?;
-    let request = v1::StatReq {
-        user: Some(v1::User { client: "dfs-server invite".into(), ..v1::User::default() }),
-        place: Some(v1::Place { at: Some(v1::place::At::RawPath(path.to_vec().into())) }),
-    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let found =
-        runtime.map_err(|e| crate::storage::disk::failed("start a runtime", &e))?.block_on(async {
-            let channel = channel::once(&address, &Connector::of(&identity)?).await?;
-            answer(REPLY_WAIT, PathsClient::new(channel).stat(request)).await
-        });
-    match found.map(|reply| reply.node.and_then(|node| node.attr)) {
-        Ok(attr) => Ok(attr.is_some_and(|attr| attr.kind() == v1::Kind::Directory)),
-        Err(error) if matches!(error.code, Code::NotFound | Code::NotDirectory) => Ok(false),
+    let runtime = runtime.map_err(|e| crate::storage::disk::failed("start a runtime", &e))?;
+    runtime
+        .block_on(async { work(channel::once(&address, &Connector::of(&identity)?).await?).await })
+}
+
+fn root() -> Option<v1::User> {
+    Some(v1::User { client: "dfs-server invite".into(), ..v1::User::default() })
+}
+
+fn place(path: &[u8]) -> Option<v1::Place> {
+    Some(v1::Place { at: Some(v1::place::At::RawPath(path.to_vec().into())) })
+}
+
+async fn stat(server: Channel, path: &[u8]) -> Result<Option<v1::Attr>> {
+    let request = v1::StatReq { user: root(), place: place(path) };
+    match answer(REPLY_WAIT, PathsClient::new(server).stat(request)).await {
+        Ok(reply) => Ok(reply.node.and_then(|node| node.attr)),
+        Err(error) if matches!(error.code, Code::NotFound | Code::NotDirectory) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Asks the running server whether a path is a directory. Must not be called inside a runtime.
+pub fn is_directory(folder: &Path, path: &[u8]) -> Result<bool> {
+    let found = as_owner(folder, async |server| stat(server, path).await)?;
+    Ok(found.is_some_and(|attr| attr.kind() == v1::Kind::Directory))
+}
+
+/// Has the running server create a private directory of a user, unless the user owns it already.
+/// Must not be called inside a runtime.
+pub(super) fn make_home(folder: &Path, path: &str, user: &Credentials) -> Result<()> {
+    let made = as_owner(folder, async |server| {
+        match stat(server.clone(), path.as_bytes()).await? {
+            Some(found) if found.kind() == v1::Kind::Directory && found.uid == user.uid => {
+                return Ok(());
+            }
+            Some(_) => {
+                let text = "it exists and is not a directory of that user; see `dfs chown`";
+                return Err(FsError::new(Code::Exists, text));
+            }
+            None => {}
+        }
+        let above = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
+        let (above, mode) = (place(above.as_bytes()), Some(0o755));
+        let parents = v1::MakeDirReq { user: root(), place: above, mode, parents: true };
+        answer(REPLY_WAIT, PathsClient::new(server.clone()).make_dir(parents)).await?;
+        let owner = v1::SetAttr { uid: Some(user.uid), gid: Some(user.gid), ..Default::default() };
+        let changes = [What::MakeDir(0o700), What::Set(owner)]
+            .map(|what| v1::Change { place: place(path.as_bytes()), what: Some(what) })
+            .into();
+        let request = v1::TransactReq { user: root(), changes, end: true, ..Default::default() };
+        let mut transactions = TransactionsClient::new(server);
+        answer(REPLY_WAIT, transactions.transact(tokio_stream::once(request))).await.map(drop)
+    });
+    made.map_err(|error| {
+        FsError::new(error.code, format!("cannot create '{path}': {}", error.message))
+    })
 }

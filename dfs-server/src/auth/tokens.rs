@@ -79,6 +79,6 @@ impl Security {
         }
         let (speaker, reach) = self.reach(&member.rights)?;
         let who = speaker.admit(machine::user(&member.rights.user)?, reach);
-        Ok(HttpUser { name: member.name, who, admin: false })
+        Ok(HttpUser { name: member.name, who, admin: member.rights.admin })
     }
 }

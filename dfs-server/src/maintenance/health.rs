@@ -23,7 +23,7 @@ const QUOTA_WARNING: u64 = 90;
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
 const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] =
-    &[stores, maintenance, placement, data, replicas, collection, quotas];
+    &[stores, maintenance, placement, data, replicas, collection, quotas, snapshots];
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -129,6 +129,19 @@ fn quotas(context: &Context<'_>) -> Option<HealthCheck> {
         hint: "see `dfs quota list`".into(),
         ..passed("quotas", found)
     })
+}
+
+/// Warns of users whose snapshots retain more than their quota.
+fn snapshots(context: &Context<'_>) -> Option<HealthCheck> {
+    let over = context.server.timeline.last_retained().into_iter().filter(|it| it.exceeds_quota());
+    let users = Vec::from_iter(over.map(|its| its.uid.to_string()));
+    let (effect, hint) = match context.server.catalog.settings().ok()?.limits_snapshots {
+        true => (", and no further ones are taken", "see `dfs history`, and delete snapshots"),
+        false => ("", "see `dfs history`; delete snapshots, or set `--snapshot-limit on`"),
+    };
+    let found = format!("those of user {} retain more than the quota{effect}", users.join(", "));
+    let check = HealthCheck { warning: true, hint: hint.into(), ..passed("snapshots", found) };
+    (!users.is_empty()).then_some(check)
 }
 
 fn stores(context: &Context<'_>) -> Option<HealthCheck> {

@@ -2,21 +2,23 @@
 //!
 //! Only the committer changes them, after each commit and before the next.
 
+pub use super::eras::POINT_INTERVAL;
+
+use super::eras::Eras;
 use super::resolve;
+use crate::clock::Clock;
+use crate::storage::metadata::past::is_past;
 use crate::storage::metadata::records::{
-    self, Point, Scan, Schedule, Settings, Snapshot, Stored, Table, Totals, View,
+    self, Era, Point, Scan, Schedule, Settings, Snapshot, Stored, Table, Totals, View,
 };
-use crate::storage::metadata::{Batch, Read};
+use crate::storage::metadata::{Batch, Inode, Read};
 use dfs_core::attr::Attr;
 use dfs_core::quota::{Account, Enforcement, Limits, Usage};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, RwLock, RwLockReadGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
-
-/// Nanoseconds for which changes are saved under one automatic point.
-pub const POINT_INTERVAL: i64 = 1_000_000_000;
 
 /// The tables and their locks.
 #[derive(Debug, Default)]
@@ -28,6 +30,10 @@ pub struct Catalog {
     pub(crate) editing: tokio::sync::Mutex<()>,
     /// Notified when a record has been committed.
     pub(crate) changed: Notify,
+    /// The steady time at which the monotonic clock was 0.
+    steady_origin: OnceLock<i64>,
+    /// The bytes that running uploads add to accounts.
+    charges: Mutex<BTreeMap<Account, i64>>,
 }
 
 /// The limits of an account, and its usage.
@@ -60,6 +66,9 @@ pub struct Tables {
     pub totals: Totals,
     /// The tree has not changed after this time.
     pub last_change: i64,
+    pub(super) eras: Eras,
+    /// The number of changes of past rows since the start.
+    pub(super) past_changes: u64,
     /// The points that are retained snapshots.
     snapshot_ids: BTreeSet<u64>,
     /// The accounts that are near a limit.
@@ -93,11 +102,24 @@ impl Tables {
 
     /// Whether the tree has changed since the latest automatic point.
     pub fn is_dirty(&self) -> bool {
-        self.automatic().next_back().is_none_or(|(_, point)| point.since < self.last_change)
+        self.automatic().next_back().is_none_or(|(_, point)| point.since != self.last_change)
+    }
+
+    /// The steady time at which the state of a point began.
+    pub(super) fn steady_since(&self, (id, point): (u64, &Point)) -> i64 {
+        self.eras.steady_change(id, point.since)
+    }
+
+    /// The earliest wall time that automatic history shows.
+    pub(crate) fn oldest(&self) -> i64 {
+        let changes = self.automatic().map(|(_, point)| point.since).chain([self.last_change]);
+        changes.map(|change| self.eras.current_since(change)).min().unwrap_or(self.last_change)
     }
 
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        if Table::Usage.has(key) || Table::Quota.has(key) {
+        if is_past(key) {
+            self.past_changes += 1;
+        } else if Table::Usage.has(key) || Table::Quota.has(key) {
             self.set_account(key, value)?;
         } else if Table::Totals.has(key) {
             self.totals = decoded(value)?.unwrap_or_default();
@@ -105,6 +127,8 @@ impl Tables {
             self.settings = decoded(value)?;
         } else if Table::ViewCount.has(key) {
             self.view_count = decoded(value)?.unwrap_or_default();
+        } else if Table::Era.has(key) {
+            replace(&mut self.eras.0, records::number_in(key, 0)?, decoded(value)?);
         } else if Table::Schedule.has(key) {
             replace(&mut self.schedules, Ino(records::number_in(key, 0)?), decoded(value)?);
         } else if Table::Point.has(key) {
@@ -194,6 +218,24 @@ impl Catalog {
         self.tables.read().expect("no panic under this lock")
     }
 
+    /// The time that counts for the age of history. It continues from the last recorded one at the
+    /// first call.
+    pub(super) fn steady(&self, clock: &dyn Clock) -> i64 {
+        let running = clock.now().since(BootTime::default()).as_nanos() as i64;
+        let origin = || {
+            let tables = self.tables();
+            tables.eras.reached(tables.last_change) - running
+        };
+        self.steady_origin.get_or_init(origin) + running
+    }
+
+    /// The wall time to record for a change now, and the era that begins with it, if any.
+    pub(super) fn time_of_change(&self, clock: &dyn Clock) -> (i64, Option<Era>) {
+        let (now, tables) = ((self.steady(clock), records::nanos(clock.wall())), self.tables());
+        let oldest = tables.points.values().next().map_or(i64::MIN, |point| point.since);
+        tables.eras.time_of_change(now, (oldest, tables.last_change))
+    }
+
     /// The settings. Fails with `NotSupported` until history is enabled.
     pub fn settings(&self) -> Result<Settings> {
         let text =
@@ -252,18 +294,68 @@ impl Catalog {
         if bytes <= 0 || self.tables().quotas.is_empty() {
             return Ok(());
         }
-        for account in accounts_of(view, file.parent, file.uid, file.gid)? {
-            let Some(Quota { limits, usage }) = self.tables().quotas.get(&account).copied() else {
-                continue;
-            };
-            if !limits.admit(
-                usage,
-                usage.plus(Usage { bytes, ..Usage::default() }),
-                Enforcement::Exact,
-            ) {
-                return Err(exceeded(account));
-            }
+        let accounts = accounts_of(view, file.parent, file.uid, file.gid)?;
+        self.admit(&accounts, |_, _| bytes)
+    }
+
+    fn admit(&self, accounts: &[Account], growth: impl Fn(&Account, i64) -> i64) -> Result<()> {
+        let tables = self.tables();
+        let refuses = |account: &&Account| {
+            tables.quotas.get(account).is_some_and(|Quota { limits, usage }| {
+                let grown = Usage {
+                    bytes: usage.bytes.saturating_add(growth(account, usage.bytes)),
+                    ..*usage
+                };
+                !limits.admit(*usage, grown, Enforcement::Exact)
+            })
+        };
+        accounts.iter().find(refuses).map_or(Ok(()), |account| Err(exceeded(*account)))
+    }
+
+    /// The most data that a file can have within its quotas, if any limits its bytes.
+    pub(crate) fn file_bytes_max(&self, view: &dyn Read, ino: Ino) -> Result<Option<u64>> {
+        let row = if self.tables().quotas.is_empty() { None } else { view.inode(ino)? };
+        let Some(Inode { attr, .. }) = row else { return Ok(None) };
+        let (accounts, tables) =
+            (accounts_of(view, attr.parent, attr.uid, attr.gid)?, self.tables());
+        let quotas = accounts.iter().filter_map(|account| tables.quotas.get(account));
+        let room =
+            |quota: &Quota| Some(quota.limits.bytes?.saturating_sub_signed(quota.usage.bytes));
+        let blocks = quotas.filter_map(room).min().map(|room| room / 512 + attr.blocks);
+        Ok(blocks.map(|blocks| blocks.saturating_mul(512)))
+    }
+
+    /// Adds the bytes of an upload to accounts. Fails with `QuotaExceeded` unless they fit, together
+    /// with those of the other uploads. With `may_replace_all`, the present files do not count.
+    pub(super) fn charge(
+        &self,
+        accounts: &[Account],
+        bytes: i64,
+        may_replace_all: bool,
+    ) -> Result<()> {
+        let mut charges = self.charges();
+        self.admit(accounts, |account, used| {
+            let charged = bytes.saturating_add(*charges.get(account).unwrap_or(&0));
+            if may_replace_all { charged - used } else { charged }
+        })?;
+        for account in accounts {
+            let charged = charges.entry(*account).or_default();
+            *charged = charged.saturating_add(bytes);
         }
         Ok(())
+    }
+
+    /// Undoes a [`charge`](Self::charge).
+    pub(super) fn discharge(&self, accounts: &[Account], bytes: i64) {
+        let mut charges = self.charges();
+        for account in accounts {
+            if let Some(rest @ 1..) = charges.remove(account).map(|charged| charged - bytes) {
+                charges.insert(*account, rest);
+            }
+        }
+    }
+
+    fn charges(&self) -> MutexGuard<'_, BTreeMap<Account, i64>> {
+        self.charges.lock().expect("no panic under this lock")
     }
 }

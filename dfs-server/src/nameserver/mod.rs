@@ -24,6 +24,7 @@ pub(crate) mod coherence;
 pub mod committer;
 mod compat;
 pub(crate) mod data;
+mod eras;
 #[cfg(test)]
 mod fixture;
 pub mod locks;

@@ -78,6 +78,8 @@ impl NameServer {
         let has_lookups = store.number(RECORDS_LOOKUPS)?.is_some();
         let (position, counted) = first_commit(&*store, leader_epoch, &seq, now, settings.root)?;
         let catalog = Arc::new(Catalog::load(&*store, now)?);
+        // From here on, history ages.
+        catalog.steady(&*clock);
         let setup = Setup {
             numbers: Numbers::load(&*store, now)?,
             store: Arc::new(Viewed::new(store, catalog.clone())),
@@ -206,13 +208,20 @@ fn first_commit(
 ) -> Result<(Position, bool)> {
     let mut batch = Batch::default();
     let is_new = store.inodes()? == 0;
-    if store.inode(Ino::ROOT)?.is_none() {
-        batch.inodes.insert(Ino::ROOT, Some(super::op::root(root, now)));
+    match store.inode(Ino::ROOT)? {
+        None => drop(batch.inodes.insert(Ino::ROOT, Some(super::op::root(root, now)))),
+        Some(row) if ![(0, 0), (row.attr.uid, row.attr.gid)].contains(&(root.uid, root.gid)) => {
+            tracing::warn!(
+                "--root-owner has no effect on an existing file system: use `dfs chown`"
+            );
+        }
+        Some(_) => {}
     }
     // Any other writer since the last start has raised the epoch without keeping the counts.
     let counted = is_new || store.number(COUNTED_EPOCH)? == Some(u64::from(epoch) - 1);
     batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
     batch.numbers.insert(RECORDS_LOOKUPS.into(), 1);
+    super::timeline::trash_index::begin(store, epoch, &mut batch)?;
     let first = seq.lock().expect("no panic under this lock").next();
     let position = history::begin((now.as_nanos() as u64).max(1), first, &mut batch);
     store.commit(epoch, first, &batch, Durability::Strict)?;

@@ -24,7 +24,11 @@ impl NameServer {
             available_bytes: space.available,
             inodes: self.store.inodes()?,
             free_inodes: None,
+            file_bytes_max: None,
         };
+        if let Some(bytes_max) = self.catalog.file_bytes_max(&*self.store, ino)? {
+            totals.file_bytes_max = self.access.reaches(caller, ino).ok().map(|()| bytes_max);
+        }
         let quotas = self.quotas_over(caller, ino)?;
         let tightest = |of: fn(&Quota) -> (Option<u64>, i64)| {
             let limited = quotas

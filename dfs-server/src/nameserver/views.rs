@@ -10,7 +10,7 @@ use crate::storage::metadata::records::View;
 use crate::storage::metadata::{
     Batch, Dentry, Durability, Inode, MetaStore, Read, Record, Recovered, Reference, Row, Stripe,
 };
-use dfs_core::access::{ACL_ACCESS, EXEC};
+use dfs_core::access::{ACL_ACCESS, Acl, EXEC};
 use dfs_core::attr::Kind;
 use dfs_core::extent::ObjectName;
 use dfs_core::history::view::{Numbered, in_view, is_old, numbered, snapshots_dir};
@@ -44,11 +44,20 @@ fn translated(view: u64, ino: Ino) -> Result<Ino> {
     in_view(view, ino).ok_or_else(|| FsError::new(Code::NotSupported, text()))
 }
 
+/// The numbers that the inodes of old trees have in the store.
+fn live_numbers(inos: &[Ino]) -> Vec<Ino> {
+    let live =
+        |ino: &Ino| if let Numbered::Old(_, ino) = numbered(*ino) { Some(ino) } else { None };
+    inos.iter().filter_map(live).collect()
+}
+
 /// Fails with `AccessDenied` unless, at a point, the caller could search `dir` and all directories
 /// between it and the caller's root.
 pub fn demand_old_path(cx: &Context<'_>, at: &At<'_>, dir: Ino) -> Result<()> {
     for dir in resolve::lineage(at, dir)? {
-        if !resolve::permits(cx, at, &resolve::attr(at, dir)?, EXEC)? {
+        if !resolve::permits(cx, at, &resolve::attr(at, dir)?, EXEC)?
+            || !resolve::permits_now(cx, at.store, dir, EXEC)?
+        {
             break;
         }
         if dir == cx.who.reach.root {
@@ -65,6 +74,26 @@ pub fn demand_old_dir(cx: &Context<'_>, at: &At<'_>, dir: Ino) -> Result<()> {
         true => Ok(()),
         false => demand_old_path(cx, at, resolve::attr(at, dir)?.parent),
     }
+}
+
+/// Who may use a directory: its owner, its group, its permissions and its ACL.
+pub(super) type DirAccess = (u32, u32, u32, Option<Acl>);
+
+/// The access to a live or an old directory; `None` for any other inode.
+pub(super) fn dir_access(store: &dyn Read, ino: Ino) -> Result<Option<DirAccess>> {
+    let dir = store.inode(ino)?.map(|row| row.attr);
+    let Some(dir) = dir.filter(|attr| attr.kind == Kind::Directory && attr.nlink > 0) else {
+        return Ok(None);
+    };
+    Ok(Some((dir.uid, dir.gid, dir.mode & 0o555, resolve::acl(store, &dir)?)))
+}
+
+/// Whether the live directory may refuse users that this old one admits. A client's kernel knows
+/// only the old permissions, so it must not cache the names.
+pub(super) fn has_other_access_now(store: &dyn Read, ino: Ino) -> Result<bool> {
+    let Numbered::Old(_, live) = numbered(ino) else { return Ok(false) };
+    let Some(now) = dir_access(store, live)? else { return Ok(false) };
+    Ok(dir_access(store, ino)? != Some(now))
 }
 
 /// Applies [`demand_old_dir`] to the view of an inode, if it is in one.
@@ -170,10 +199,12 @@ impl Read for Viewed {
     }
 
     fn inode_batch(&self, inos: &[Ino]) -> Result<Vec<Option<Inode>>> {
-        match inos.iter().any(|ino| is_old(*ino)) {
-            true => inos.iter().map(|ino| self.inode(*ino)).collect(),
-            false => self.store.inode_batch(inos),
+        if !inos.iter().any(|ino| is_old(*ino)) {
+            return self.store.inode_batch(inos);
         }
+        // One read brings the live rows into the cache.
+        self.store.inode_batch(&live_numbers(inos))?;
+        inos.iter().map(|ino| self.inode(*ino)).collect()
     }
 
     /// The entries of a `.snapshots` depend on the caller, so they are not found here.
@@ -241,10 +272,12 @@ impl MetaStore for Viewed {
 
     fn first_stripes(&self, inos: &[Ino]) -> Result<Vec<Option<Stripe>>> {
         let first = |ino: &Ino| Ok(self.stripes(*ino, 0, 0)?.pop().map(|(_, stripe)| stripe));
-        match inos.iter().any(|ino| is_old(*ino)) {
-            true => inos.iter().map(first).collect(),
-            false => self.store.first_stripes(inos),
+        if !inos.iter().any(|ino| is_old(*ino)) {
+            return self.store.first_stripes(inos);
         }
+        // One read brings the live rows into the cache.
+        self.store.first_stripes(&live_numbers(inos))?;
+        inos.iter().map(first).collect()
     }
 
     forward! {
@@ -259,6 +292,7 @@ impl MetaStore for Viewed {
         fn rows_about(inos: &[Ino]) -> Result<Batch>;
         fn note_unused(first: Ino, count: u32) -> ();
         fn index_names() -> Result<()>;
+        fn shrink(at_least: u64) -> Result<()>;
         fn each_object(each: &mut dyn FnMut(ObjectName)) -> Result<()>;
         fn counts(names: &[ObjectName]) -> Result<Vec<Option<RefCount>>>;
         fn garbage(after: Option<ObjectName>, limit: usize) -> Result<Vec<(ObjectName, RefCount)>>;

@@ -4,7 +4,7 @@ use super::{Paths, Place, User};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op;
 use crate::nameserver::session::ephemeral::EphemeralSession;
-use dfs_core::attr::{Attr, Kind, NewMode, SetAttr};
+use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -73,7 +73,7 @@ impl Paths {
         name: &Name,
         mode: u32,
     ) -> Result<Attr> {
-        let mode = NewMode { mode, umask: 0 };
+        let mode = op::new_mode(mode);
         let mkdir = op::Mkdir { dir, name: name.clone(), mode, made: None };
         self.change(session, Mutation::new(mkdir)).await
     }

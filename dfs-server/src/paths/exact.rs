@@ -4,7 +4,7 @@ use super::{Paths, Place, Precondition, User, not_found};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{self, Exactly, XattrMode};
 use crate::nameserver::replies::{REREADS, busy};
-use dfs_core::access::{EXEC, READ, WRITE};
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, EXEC, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::identity::Identity;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -94,22 +94,38 @@ impl Paths {
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.
     pub async fn user_xattrs(&self, user: &User, place: &Place) -> Result<Xattrs> {
+        self.shown_xattrs(user, place, false).await
+    }
+
+    /// Like [`user_xattrs`](Paths::user_xattrs), and `with_acls` also the ACLs.
+    pub(crate) async fn shown_xattrs(
+        &self,
+        user: &User,
+        place: &Place,
+        with_acls: bool,
+    ) -> Result<Xattrs> {
         let result = async {
             let session = self.session(user)?;
             let ino = self.find(&session, place).await?.ino;
-            self.xattrs_of(&session, ino).await
+            self.xattrs_of(&session, ino, with_acls).await
         }
         .await;
         self.explain(user, &[place], result).await
     }
 
-    async fn xattrs_of(&self, session: &super::EphemeralSession, ino: Ino) -> Result<Xattrs> {
+    async fn xattrs_of(
+        &self,
+        session: &super::EphemeralSession,
+        ino: Ino,
+        with_acls: bool,
+    ) -> Result<Xattrs> {
         let found = session.retry(|caller| async move {
             self.server.reader.access(&caller, ino, READ)?;
             self.server.reader.extended_attributes(&caller, ino).await
         });
         let ((_, all), _) = found.await?;
-        Ok(all.into_iter().filter(|(name, _)| name.starts_with(USER)).collect())
+        let is_acl = |name: &[u8]| with_acls && [ACL_ACCESS, ACL_DEFAULT].contains(&name);
+        Ok(all.into_iter().filter(|(name, _)| name.starts_with(USER) || is_acl(name)).collect())
     }
 
     /// Replaces all `user.*` attributes of a file or directory, one at a time. Errors: `Invalid`
@@ -127,7 +143,7 @@ impl Paths {
             }
             let session = self.session(user)?;
             let mut attr = self.find(&session, place).await?;
-            let (ino, old) = (attr.ino, self.xattrs_of(&session, attr.ino).await?);
+            let (ino, old) = (attr.ino, self.xattrs_of(&session, attr.ino, false).await?);
             // Remove first, to free space for the new attributes.
             for (name, _) in &old {
                 if !wanted.iter().any(|(other, _)| other == name) {

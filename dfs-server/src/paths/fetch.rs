@@ -3,15 +3,22 @@
 use super::{Paths, Piece, Place, User};
 use crate::nameserver::data::content::{ContentRequest, HeldObjects};
 use crate::nameserver::replies::{REREADS, busy};
+use crate::nameserver::resolve;
 use crate::nameserver::session::ephemeral::EphemeralSession;
+use dfs_core::access::READ;
 use dfs_core::attr::Attr;
 use dfs_core::extent::{Extent, ObjectName, Source, plan};
 use dfs_core::file_lock::Token;
 use dfs_core::limits::CHUNK;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
+use std::sync::Mutex;
+use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
+/// The interval between the permission checks of a download.
+pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of pieces queued for the network.
 const QUEUE: usize = 4;
 /// Maximum number of extents in a page, not counting holes.
@@ -40,9 +47,15 @@ pub(super) struct Version {
 pub struct HeldVersion {
     pub(super) version: Version,
     session: EphemeralSession,
+    /// When the permissions were last checked.
+    checked: Mutex<Instant>,
 }
 
 impl HeldVersion {
+    fn new(version: Version, session: EphemeralSession) -> HeldVersion {
+        HeldVersion { version, session, checked: Mutex::new(Instant::now()) }
+    }
+
     /// Its attributes.
     pub fn attr(&self) -> &Attr {
         &self.version.attr
@@ -82,10 +95,32 @@ impl Paths {
             let session = self.session(user)?;
             let attr = self.find(&session, place).await?;
             let version = self.version(&session, attr, |_| Range::ALL).await?;
-            Ok(HeldVersion { version, session })
+            Ok(HeldVersion::new(version, session))
         }
         .await;
         self.explain(user, &[place], result).await
+    }
+
+    /// Fails with `AccessDenied` if the caller has lost the permission to read the file of a running
+    /// download. A file that was removed or replaced stays readable.
+    pub(crate) async fn recheck(&self, held: &HeldVersion) -> Result<()> {
+        {
+            let mut checked = held.checked.lock().expect("no panic under this lock");
+            if checked.elapsed() < RECHECK_EVERY {
+                return Ok(());
+            }
+            *checked = Instant::now();
+        }
+        let (caller, ino) = (held.session.caller(), held.attr().ino);
+        let checked = async {
+            self.server.reader.access(&caller, ino, READ)?;
+            let attr = resolve::attr(&*self.server.store, ino)?;
+            self.server.access.demand_path(&caller, &attr).await
+        };
+        match Box::pin(checked).await {
+            Err(error) if error.code == Code::AccessDenied => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Reads a held version from `off` to its end.
@@ -121,19 +156,19 @@ impl Paths {
         };
         let version = self.version(&session, attr, part).await?;
         let lock = lock.map(|lock| (lock, user.clone()));
-        Ok(self.spawn_sender(HeldVersion { version, session }, lock))
+        Ok(self.spawn_sender(HeldVersion::new(version, session), lock))
     }
 
     fn spawn_sender(&self, held: HeldVersion, lock: Option<(Token, User)>) -> Fetched {
-        let (HeldVersion { version, session }, paths) = (held, self.clone());
-        let (attr, (send, pieces)) = (version.attr.clone(), mpsc::channel(QUEUE));
+        let (attr, (send, pieces), paths) =
+            (held.attr().clone(), mpsc::channel(QUEUE), self.clone());
         // The task ends at the end of the file or when the receiver is dropped.
         tokio::spawn(async move {
-            if let Err(error) = paths.send(&version, &send, lock).await {
+            if let Err(error) = paths.send(&held, &send, lock).await {
                 // The receiver may be gone.
                 let _ = send.send(Err(error)).await;
             }
-            drop((version.held, session));
+            drop((held.version.held, held.session));
         });
         Fetched { attr, pieces }
     }
@@ -219,11 +254,11 @@ impl Paths {
     /// Sends the range, with holes between the extents, until the receiver is dropped.
     async fn send(
         &self,
-        version: &Version,
+        held: &HeldVersion,
         to: &mpsc::Sender<Result<Piece>>,
         lock: Option<(Token, User)>,
     ) -> Result<()> {
-        for extent in plan(&version.extents, version.range) {
+        for extent in plan(&held.version.extents, held.version.range) {
             let len = extent.range.len();
             let pieces = match extent.source {
                 Source::Hole => vec![Piece::Hole(len)],
@@ -234,6 +269,10 @@ impl Paths {
                 Source::Object(name, off) => self.part_of_object(name, off, len).await?,
             };
             for piece in pieces {
+                // The holder of a lock has the file open.
+                if lock.is_none() {
+                    self.recheck(held).await?;
+                }
                 if to.send(Ok(piece)).await.is_err() {
                     return Ok(());
                 }

@@ -28,6 +28,7 @@ mod watch;
 
 pub use digests::Digests;
 pub use exact::{Seen, Xattrs};
+pub(crate) use fetch::RECHECK_EVERY;
 pub use fetch::{Fetched, HeldVersion};
 pub use fetched::{Callback, Known};
 pub use history::{Listed, Purged, RestoreSource, Restored, Trashed, Version};
@@ -48,6 +49,7 @@ pub use crate::nameserver::resolve::Place;
 pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
 
 use crate::nameserver::NameServer;
+use crate::nameserver::op::UMASKED;
 use crate::nameserver::resolve::no_directory;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::access::Credentials;
@@ -74,6 +76,12 @@ pub type Precondition<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
 pub const FILE_MODE: u32 = 0o644;
 /// The default mode of new directories.
 pub const DIR_MODE: u32 = 0o755;
+/// The same modes, except that a default ACL takes their place.
+pub(crate) const ANY_FILE_MODE: u32 = UMASKED | 0o666;
+pub(crate) const ANY_DIR_MODE: u32 = UMASKED | 0o777;
+
+/// Changes in one transaction of a restore.
+const RESTORE_STEP: usize = 5000;
 
 /// The path API of a name server.
 #[derive(Clone)]
@@ -85,6 +93,8 @@ pub struct Paths {
     name_queries: Arc<Semaphore>,
     /// The caller is the server itself.
     own: bool,
+    /// Changes in one transaction of a restore.
+    restore_step: usize,
 }
 
 impl Paths {
@@ -92,12 +102,20 @@ impl Paths {
     pub fn new(server: Arc<NameServer>) -> Paths {
         let locks = Arc::new(Locks::new(server.leader_epoch));
         let name_queries = Arc::new(Semaphore::new(errors::NAME_QUERIES_MAX));
-        Paths { server, locks, digest_cache: Arc::default(), name_queries, own: false }
+        let digest_cache = Arc::default();
+        Paths { server, locks, digest_cache, name_queries, own: false, restore_step: RESTORE_STEP }
     }
 
     /// The path API for the server's own use, without root squash.
     pub fn own(server: Arc<NameServer>) -> Paths {
         Paths { own: true, ..Paths::new(server) }
+    }
+
+    /// Splits restores into transactions of so many changes, so that tests can interrupt small ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_restore_step(self, restore_step: usize) -> Paths {
+        Paths { restore_step, ..self }
     }
 
     /// The underlying name server.

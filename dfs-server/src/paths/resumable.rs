@@ -64,7 +64,7 @@ impl Paths {
             let rest = current.as_ref().map_or(&[][..], |current| &current.extents);
             let extents: Arc<[Extent]> = followed_by(old, resumed, rest).into();
             let len = current.as_ref().map_or(0, |it| it.attr.size).max(resumed).min(size);
-            let mut stream = self.server.writer.upload(&session, target.lease.grant().ino);
+            let mut stream = self.upload_to(&session, &target);
             stream.set_base(len, extents.clone());
             let digests = Digests::new(self, extents, len, block).for_reuse();
             let received = tokio::select! {

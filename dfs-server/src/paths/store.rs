@@ -1,17 +1,19 @@
 //! Writes a whole file: the data is uploaded first and then committed atomically.
 
-use super::{Paths, Piece, Place, Precondition, User};
+use super::{Paths, Piece, Place, Precondition, User, not_found};
+use crate::nameserver::data::charge::Charge;
 use crate::nameserver::data::guards::LeaseGuard;
 use crate::nameserver::data::stream::{UploadStream, Uploaded};
 use crate::nameserver::data::write::FileChange;
-use crate::nameserver::op::{Commit, MakeFile};
+use crate::nameserver::op::{Commit, MakeFile, new_mode, target_changed};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use dfs_core::access::{EXEC, Privilege, WRITE};
-use dfs_core::attr::{Attr, Kind, NewMode, SetAttr, SetTime};
+use dfs_core::attr::{Attr, Kind, S_ISGID, SetAttr, SetTime};
 use dfs_core::extent::Extent;
 use dfs_core::file_lock::Token;
 use dfs_core::name::Name;
+use dfs_core::quota::Usage;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::link::Link;
@@ -40,6 +42,11 @@ pub trait Source: Send {
     fn link(&self) -> Link {
         Link::default()
     }
+
+    /// The number of bytes, if it is known and there are no holes.
+    fn expected_len(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The client of an upload, which may also write objects itself.
@@ -51,6 +58,9 @@ pub trait Feeder: Send {
 
 impl<S: Source> Feeder for S {
     async fn feed(&mut self, stream: &mut UploadStream<'_>) -> Result<bool> {
+        if let Some(len) = self.expected_len().filter(|_| stream.end() == 0) {
+            stream.expect(len)?;
+        }
         let link = self.link();
         let Some(piece) = receive(&link, self.next()).await?? else { return Ok(false) };
         stream.take(piece).await.map(|()| true)
@@ -63,6 +73,10 @@ pub(super) struct Target<'a> {
     base_ver: u64,
     /// The directory and name, if the file is new.
     pub(super) new: Option<(Ino, Name)>,
+    /// The path that must still lead to it at the commit.
+    path: Option<Place>,
+    /// The directory, owner and group that its data is charged to, and its present usage.
+    account: ((Ino, u32, u32), Usage),
 }
 
 impl Paths {
@@ -97,11 +111,15 @@ impl Paths {
             if let Some(precondition) = precondition {
                 precondition(self.present(session, place, &target).await?.as_ref())?;
             }
-            let mut stream = self.server.writer.upload(session, target.lease.grant().ino);
+            let mut stream = self.upload_to(session, &target);
             while source.feed(&mut stream).await? {
                 how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
             }
-            self.commit(session, target, how, stream.finish().await?).await
+            let uploaded = stream.finish().await?;
+            if let Some(precondition) = precondition {
+                precondition(self.present(session, place, &target).await?.as_ref())?;
+            }
+            self.commit(session, target, how, uploaded).await
         }
         .await;
         self.explain(user, &[place], result).await
@@ -126,6 +144,18 @@ impl Paths {
         self.explain(user, &[place], result).await
     }
 
+    /// Starts to receive the data of a file, which its quotas limit.
+    pub(super) fn upload_to<'a>(
+        &'a self,
+        session: &'a EphemeralSession,
+        target: &Target<'_>,
+    ) -> UploadStream<'a> {
+        let mut stream = self.server.writer.upload(session, target.lease.grant().ino);
+        let (of, present) = target.account;
+        stream.charge_to(Charge::new(&self.server.catalog, of, present));
+        stream
+    }
+
     pub(super) async fn target<'a>(
         &'a self,
         (session, user): (&'a EphemeralSession, &User),
@@ -136,7 +166,7 @@ impl Paths {
             Place::File(_) => (None, Some(self.find(session, place).await?)),
             Place::Path(_) => {
                 let (dir, name, found) = self.entry(session, place).await?;
-                (Some((dir.ino, name)), found)
+                (Some((dir, name)), found)
             }
         };
         let wrong = |text: String| Err(FsError::new(Code::StaleVersion, text));
@@ -147,7 +177,8 @@ impl Paths {
             if how.lock.is_some() {
                 return Err(FsError::new(Code::Invalid, "the lock belongs to another file"));
             }
-            return self.new_file(session, dir).await;
+            let (dir, name) = dir.ok_or_else(not_found)?;
+            return self.new_file(session, (&dir, name), place, how).await;
         };
         let writer = &self.server.writer;
         let lease = match how.lock {
@@ -156,16 +187,19 @@ impl Paths {
             }
             None => writer.lease(session, found.ino).await?,
         };
-        let version = self.reread(session, found.ino).await?.content_ver;
-        let by_name = matches!(place, Place::Path(_));
+        let found = self.reread(session, found.ino).await?;
+        let (version, by_name) = (found.content_ver, matches!(place, Place::Path(_)));
         if how.if_version.is_some_and(|wanted| wanted != version || (wanted == 0 && by_name)) {
             return wrong(format!("the file has version {version}"));
         }
-        Ok(Target { lease, base_ver: version, new: None })
+        // The holder of a lock has the file open.
+        let path = (by_name && how.lock.is_none()).then(|| place.clone());
+        let account = ((found.parent, found.uid, found.gid), Usage::of(&found));
+        Ok(Target { lease, base_ver: version, new: None, path, account })
     }
 
     /// What a store is about to replace. Fails with `StaleVersion` if another file has taken the
-    /// name during the wait for the lease.
+    /// name since it was looked up.
     async fn present(
         &self,
         session: &EphemeralSession,
@@ -178,21 +212,39 @@ impl Paths {
         match self.find(session, place).await {
             Ok(attr) if attr.ino == target.lease.grant().ino => Ok(Some(attr)),
             Err(error) if error.code != Code::NotFound => Err(error),
-            _ => Err(FsError::new(Code::StaleVersion, "the file was replaced or removed")),
+            _ => Err(target_changed()),
         }
     }
 
     async fn new_file<'a>(
         &'a self,
         session: &'a EphemeralSession,
-        place: Option<(Ino, Name)>,
+        (dir, name): (&Attr, Name),
+        place: &Place,
+        how: StoreOptions,
     ) -> Result<Target<'a>> {
-        if let Some((dir, _)) = &place {
-            // Check now, so that a denial does not come after the whole upload.
-            self.server.reader.access(&session.caller(), *dir, WRITE | EXEC)?;
-        }
+        let caller = session.caller();
+        // Check now, so that a denial does not come after the whole upload.
+        self.server.reader.access(&caller, dir.ino, WRITE | EXEC)?;
         let lease = self.server.writer.lease_new_file(session).await?;
-        Ok(Target { lease, base_ver: 0, new: place })
+        let gid = if dir.mode & S_ISGID == 0 { caller.who.gid } else { dir.gid };
+        let of = (dir.ino, how.set.uid.unwrap_or(caller.who.uid), how.set.gid.unwrap_or(gid));
+        let (new, path) = (Some((dir.ino, name)), Some(place.clone()));
+        Ok(Target { lease, base_ver: 0, new, path, account: (of, Usage::default()) })
+    }
+
+    /// Fails with `StaleVersion` unless the path of an upload still leads to its file, or to the
+    /// directory of a new one. The lookups also make other clients send their pending changes.
+    async fn check_path(&self, session: &EphemeralSession, target: &Target<'_>) -> Result<()> {
+        let Some(place @ Place::Path(names)) = &target.path else { return Ok(()) };
+        let (path, wanted) = match &target.new {
+            Some((dir, _)) => (place.split()?.1, *dir),
+            None => (&names[..], target.lease.grant().ino),
+        };
+        match self.look(session, path).await? {
+            Some(found) if found.ino == wanted => Ok(()),
+            _ => Err(target_changed()),
+        }
     }
 
     pub(super) async fn commit(
@@ -202,7 +254,8 @@ impl Paths {
         how: StoreOptions,
         uploaded: Uploaded<'_>,
     ) -> Result<Attr> {
-        let (Target { lease, base_ver, new }, who) = (target, session.caller().who);
+        Box::pin(self.check_path(session, &target)).await?;
+        let (Target { lease, base_ver, new, path, .. }, who) = (target, session.caller().who);
         let set = SetAttr {
             mtime: how.mtime.map(SetTime::To),
             drop_suid: !who.may(Privilege::SetId),
@@ -226,7 +279,7 @@ impl Paths {
                     who,
                     dir,
                     name,
-                    mode: NewMode { mode: how.mode, umask: 0 },
+                    mode: new_mode(how.mode),
                     at: self.server.clock.wall(),
                     changed_at: None,
                     commit,
@@ -234,7 +287,7 @@ impl Paths {
                 FileChange::Create { make: Box::new(make), left_over: false }
             }
         };
-        let stored = self.server.writer.store(lease, uploaded.guard, change).await?;
+        let stored = self.server.writer.store(lease, uploaded.guard, change, path.as_ref()).await?;
         debug_assert_eq!(stored.kind, Kind::File);
         Ok(stored)
     }

@@ -1,21 +1,29 @@
 //! Atomic changes to many files. Their data is uploaded before the commit.
 
 use super::{Paths, Piece, Place, User};
+use crate::nameserver::NameServer;
+use crate::nameserver::data::charge::Charge;
 use crate::nameserver::data::guards::UploadGuard;
 use crate::nameserver::data::stream::{UploadStream, Uploaded};
 use crate::nameserver::data::write::TransactionError;
+use crate::nameserver::old_paths::Location;
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
+use crate::nameserver::resolve::Context;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
+use dfs_core::access::Credentials;
+use dfs_core::attr::S_ISGID;
 use dfs_core::extent::{self, Extent, Source};
 use dfs_core::limits::{
     INLINE_MAX, STRIPE_UNIT, TXN_COMPONENT_COST, TXN_INLINE_MAX, TXN_NAMES_MAX, TXN_PARTS,
 };
+use dfs_core::quota::Usage;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::Link;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// One element of a transaction's request stream.
 #[derive(Clone)]
@@ -131,8 +139,24 @@ impl Paths {
     }
 }
 
+/// The quotas that a file at `place` would be charged to. `None` if the caller cannot reach it now,
+/// which an earlier change of the transaction may alter.
+fn charge_at(server: &NameServer, who: &Credentials, place: &Place) -> Option<Charge> {
+    let (cx, store) = (Context { who, cookie_key: &server.cookie_key() }, &*server.store);
+    if let Ok(Some(old)) = place.find(&cx, store) {
+        return Some(Charge::new(&server.catalog, (old.parent, old.uid, old.gid), Usage::of(&old)));
+    }
+    let dir = Location::of_path(&cx, store, place.split().ok()?.1).ok()?.dirs.pop()?;
+    let gid = if dir.mode & S_ISGID == 0 { who.gid } else { dir.gid };
+    Some(Charge::new(&server.catalog, (dir.ino, who.uid, gid), Usage::default()))
+}
+
 /// The parts received so far.
 struct Gathered<'a> {
+    server: &'a Arc<NameServer>,
+    who: Credentials,
+    /// Those of the files in `upload`.
+    charges: Vec<Charge>,
     conditions: Vec<Condition>,
     changes: Vec<Change>,
     budget: Budget,
@@ -161,6 +185,9 @@ impl<'a> Gathered<'a> {
         let ino = paths.server.writer.lease_new_file(session).await?.keep().ino;
         let upload = paths.server.writer.upload(session, ino);
         Ok(Gathered {
+            server: &paths.server,
+            who: session.caller().who,
+            charges: Vec::new(),
             conditions: Vec::new(),
             changes: Vec::new(),
             budget: Budget::default(),
@@ -176,9 +203,15 @@ impl<'a> Gathered<'a> {
         match part {
             Part::Condition(condition) => self.conditions.push(condition),
             Part::Change(change) => {
-                if let Change::Store { content: Content { size: size @ 1.., .. }, .. } = change {
+                if let Change::Store {
+                    content: Content { size: size @ 1.., .. }, ref place, ..
+                } = change
+                {
                     let is_small = size <= INLINE_MAX && self.inline + size <= TXN_INLINE_MAX;
                     self.inline += if is_small { size } else { 0 };
+                    if !is_small && !self.server.catalog.tables().quotas.is_empty() {
+                        self.charge(place.clone(), size).await?;
+                    }
                     let small = is_small.then(BytesMut::new);
                     let change = self.changes.len();
                     self.due.push_back(Due { change, missing: size, small });
@@ -191,6 +224,17 @@ impl<'a> Gathered<'a> {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Charges a file before its data arrives. Fails with `QuotaExceeded`.
+    async fn charge(&mut self, place: Place, size: u64) -> Result<()> {
+        let who = self.who.clone();
+        let charged = self.server.blocking(move |server| {
+            let charge = charge_at(server, &who, &place);
+            charge.map(|charge| charge.in_transaction(&*server.store, size)).transpose()
+        });
+        self.charges.extend(charged.await?);
         Ok(())
     }
 

@@ -64,7 +64,8 @@ fn user_attributes_are_replaced_as_a_whole() {
                 value: value.as_bytes().to_vec().into(),
             };
             let xattrs = xattrs.iter().map(xattr).collect();
-            let request = UserXattrsReq { user: root(), place: at("f"), replace, xattrs };
+            let request =
+                UserXattrsReq { user: root(), place: at("f"), replace, xattrs, with_acls: false };
             let reply = program.paths.user_xattrs(request).await.unwrap().into_inner();
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let found = reply.into_result().map_err(|error| error.code)?.xattrs.into_iter();

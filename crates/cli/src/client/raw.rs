@@ -126,6 +126,11 @@ impl Client {
         self.set_at(path.place(), SetAttr { mode: Some(mode), ..SetAttr::default() }).await
     }
 
+    /// Changes attributes of an inode, even if it has been renamed.
+    pub async fn set_attrs(&self, attr: &Attr, set: SetAttr) -> Result<()> {
+        self.set_at(place_of(attr), set).await
+    }
+
     /// Changes the owner and group.
     pub async fn change_owner(&self, attr: &Attr, (uid, gid): (u32, u32)) -> Result<()> {
         let set = SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
@@ -146,7 +151,19 @@ impl Client {
             place: Some(place),
             replace: replace.is_some(),
             xattrs: replace.unwrap_or_default().iter().map(xattr).collect(),
+            with_acls: false,
         };
+        self.ask_xattrs(request).await
+    }
+
+    /// Returns the user extended attributes and the ACLs of a file, by name. An earlier release
+    /// leaves out the ACLs.
+    pub async fn xattrs_and_acls(&self, path: &TreePath) -> Result<Xattrs> {
+        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        self.ask_xattrs(UserXattrsReq { user, place, with_acls: true, ..Default::default() }).await
+    }
+
+    async fn ask_xattrs(&self, request: UserXattrsReq) -> Result<Xattrs> {
         let reply = self.call(|mut paths| {
             let request = request.clone();
             async move { paths.user_xattrs(request).await }

@@ -20,6 +20,12 @@ impl Content {
         }
     }
 
+    /// Commits a file that is about to replace another, if the server may have no room for its data.
+    pub(crate) async fn save_if_cramped(&self, ino: Ino) -> Result<()> {
+        let is_cramped = self.files.find(ino).is_some_and(|file| file.lock().is_cramped());
+        if is_cramped { self.save(ino).await } else { Ok(()) }
+    }
+
     /// Commits all unsaved work. Tries every file, and returns the first error.
     pub(crate) async fn save_all(&self) -> Result<()> {
         let mut saved = Ok(());

@@ -135,6 +135,7 @@ impl LeaseManager {
             return Err(FsError::new(Code::Io, text));
         }
         let version = update.attr.content_ver;
+        file.lock().bytes_max = update.bytes_max;
         self.versions.adopt(file, update).await?;
         {
             let mut state = file.lock();

@@ -32,6 +32,8 @@ pub(crate) struct Update {
     pub(crate) data: Option<Bytes>,
     /// Lower versions were created by earlier runs of the server that replied.
     pub(crate) first_version: u64,
+    /// `Grant.file_bytes_max`, in the reply to a lease request.
+    pub(crate) bytes_max: Option<u64>,
 }
 
 /// The options of a `GetContent` request.
@@ -87,7 +89,7 @@ impl Update {
             attr = kept;
         }
         let data = reply.data.or_else(|| whole(attr.size, page.as_ref()?));
-        Ok(Update { attr, page, data, first_version })
+        Ok(Update { attr, page, data, first_version, bytes_max: None })
     }
 }
 
@@ -201,7 +203,8 @@ impl Remote {
     ) -> Result<(HeldLease, Update)> {
         let grant = reply.grant.ok_or_else(|| missing("a grant"))?;
         let content = reply.content.ok_or_else(|| missing("content"))?;
-        Ok((held(&grant), self.learn(context, content, 0)?))
+        let update = self.learn(context, content, 0)?;
+        Ok((held(&grant), Update { bytes_max: grant.file_bytes_max, ..update }))
     }
 
     fn request_context(&self) -> RequestContext {

@@ -6,6 +6,7 @@ use crate::content::commit::Committer;
 use crate::content::file::table::FileTable;
 use crate::content::services::Services;
 use crate::content::version::cache_full;
+use crate::interrupt;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
@@ -69,6 +70,13 @@ impl CacheSpace {
                 match self.committer.commit(&file).await {
                     Ok(()) => committed = true,
                     Err(e) if e.code == Code::Interrupted => return Err(e),
+                    // One user's refused data must not keep the others from writing.
+                    Err(e) if e.code == Code::QuotaExceeded && !committed => {
+                        let reason = format!("the cache was full, and {e}");
+                        Box::pin(self.committer.give_up(&file, reason.into())).await;
+                        interrupt::wait(file.wait_until(|state| !state.moving_to_recovery)).await?;
+                        committed = true;
+                    }
                     // The bytes stay unsaved, and their own handles report the error.
                     Err(e) => {
                         let text = format!(
@@ -84,6 +92,6 @@ impl CacheSpace {
                 break;
             }
         }
-        Err(refused)
+        if evict(&self.cache)?.ok { Ok(()) } else { Err(refused) }
     }
 }

@@ -9,8 +9,8 @@
 #[cfg(test)]
 mod tests;
 
-use super::fences::Origin;
 use super::journal::{Record, Slot};
+use super::queue::fences::Origin;
 use super::queue::{Place, Queue, Sending};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{NewMode, SetAttr};
@@ -60,7 +60,7 @@ pub(crate) struct PendingCreate {
     /// A request has carried it.
     was_sent: AtomicBool,
     /// Its record in the journal.
-    slot: Mutex<Option<Slot>>,
+    slot: Arc<Mutex<Option<Slot>>>,
     /// Mode and owner changes since the create.
     changed: Mutex<SetAttr>,
     /// Held while the create is sent. True once it is confirmed or abandoned.
@@ -99,7 +99,7 @@ impl PendingCreate {
         Origin { uid: self.creds.uid, position: self.position }
     }
 
-    pub(super) fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
+    fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
         self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -300,7 +300,7 @@ impl Creates {
         let stage = if is_retry { Stage::Applied } else { Stage::Acknowledged };
         let is_fenced = |at: &u64| self.queue.is_fenced(Origin { uid: change.uid, position: *at });
         let made_at = sending.made_at.filter(is_fenced).or(Some(file.position));
-        let sending = Sending { made_at, create: Some(Arc::clone(file)), ..sending };
+        let sending = Sending { made_at, create: Some(Arc::clone(&file.slot)), ..sending };
         let place =
             self.queue.push(change.with_names(file.dir, [file.name.clone()]), stage, sending);
         file.was_sent.store(true, Ordering::Relaxed);

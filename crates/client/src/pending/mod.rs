@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`creates`] | deferred creates |
 //! | [`queue`] | the changes in flight: their order, and those that a refusal cancels |
-//! | [`fences`] | past refusals, for changes that reach the queue later |
+//! | [`queue::fences`] | past refusals, for changes that reach the queue later |
 //! | [`journal`] | all of these on disk; [`replay`] completes them after a crash |
 //! | [`unflushed`] | acknowledged changes that may not survive a power loss of the server |
 //!
@@ -18,7 +18,6 @@
 
 pub(crate) mod compat;
 pub(crate) mod creates;
-pub(crate) mod fences;
 pub(crate) mod journal;
 pub(crate) mod queue;
 pub(crate) mod replay;

@@ -32,7 +32,7 @@ mod write;
 mod xattr;
 mod xattr_effect;
 
-pub use crate::pending::fences::CallStart;
+pub use crate::pending::queue::fences::CallStart;
 pub use crate::rpc::Requester;
 pub use crate::types::*;
 

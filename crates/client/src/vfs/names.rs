@@ -4,7 +4,7 @@ use super::{Entry, Found, Vfs};
 use crate::metadata::Target;
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::history::SNAPSHOTS_DIR;
+use dfs_core::history::{SNAPSHOTS_DIR, view::is_old};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
@@ -65,7 +65,9 @@ impl Vfs {
     /// error.
     fn entry_or_error(&self, dir: Ino, name: &Name, error: FsError) -> Result<Found> {
         let says_nothing = matches!(error.code, Code::AccessDenied | Code::NotPermitted | Code::Io);
-        match self.client.metadata.reported_name(dir, name).filter(|_| says_nothing) {
+        // In an old tree, the kernel's own check knows only the permissions of that time.
+        match self.client.metadata.reported_name(dir, name).filter(|_| says_nothing && !is_old(dir))
+        {
             Some(attr) => Ok(Found::Entry(Entry { attr, ttl: Duration::ZERO })),
             None => Err(error),
         }

@@ -59,7 +59,10 @@ impl Vfs {
             }
             true => {
                 let grant = reply.grant.as_ref().map(held);
-                self.content.opener.open_created(creds, &attr, grant, flags).await?
+                let opened = self.content.opener.open_created(creds, &attr, grant, flags).await?;
+                let bytes_max = reply.grant.and_then(|grant| grant.file_bytes_max);
+                self.content.files.handles.get(opened.fh)?.file.lock().bytes_max = bytes_max;
+                opened
             }
             false => {
                 check_kind(attr.ino, attr.kind)?;

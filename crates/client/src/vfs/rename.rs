@@ -60,6 +60,9 @@ impl Vfs {
                 return Ok(());
             }
         }
+        if let Some(ino) = moved.filter(|_| victim.is_some()) {
+            Box::pin(self.content.save_if_cramped(ino)).await?;
+        }
         let mut touched = Key::touched_by(dir, &name);
         touched.extend(Key::touched_by(dir2, &name2));
         touched.extend(victim.into_iter().chain(moved).map(Key::Attr));

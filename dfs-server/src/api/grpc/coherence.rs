@@ -3,7 +3,7 @@
 use super::{Services, attr_of, mark, mark_of, name_of};
 use crate::nameserver::data::content::{ContentRequest, Found};
 use crate::nameserver::data::write::{FileChange, MountCommit, TokenCommit};
-use crate::nameserver::locks::leases::{self, grant_to, guard};
+use crate::nameserver::locks::leases::{self, guard};
 use crate::nameserver::locks::record::{self, held_to};
 use crate::nameserver::locks::request::LeaseRequest;
 use crate::nameserver::mutation::Applied;
@@ -107,7 +107,7 @@ impl Services {
             self.server.files.acquire_with_content(&caller, request, wanted).await?;
         Ok(AcquireRep {
             fail: None,
-            grant: Some(grant_to(&grant, self.server.clock.now())),
+            grant: Some(self.server.leases.for_writer(&grant)),
             content: Some(self.content_for(caller.sid, found)),
         })
     }

@@ -3,6 +3,7 @@
 use super::paths::place_from;
 use super::{NOBODY, Services};
 use crate::nameserver::old_paths::joined;
+use crate::nameserver::timeline::Retained;
 use crate::paths::{Listed, RestoreSource, Trashed};
 use crate::storage::metadata::records::{self, Point, Schedule};
 use dfs_core::quota::Account;
@@ -36,6 +37,10 @@ fn schedule_info(Listed { path, record, .. }: Listed<Schedule>) -> ScheduleInfo 
     let [hourly, daily, weekly, monthly] =
         [0, 1, 2, 3].map(|n| record.counts.get(n).copied().unwrap_or(0));
     ScheduleInfo { path: path.into(), hourly, daily, weekly, monthly }
+}
+
+fn retained_by_user(Retained { uid, bytes, quota }: Retained) -> RetainedByUser {
+    RetainedByUser { uid, bytes, quota_bytes: quota }
 }
 
 fn trash_entry(Trashed { entry, bytes, entries }: Trashed) -> TrashEntry {
@@ -77,7 +82,7 @@ impl Services {
         let live = records::usage(&*server.store, Account::Directory(Ino::ROOT))?;
         let (budget_bytes, tables) = (server.timeline.budget()?, server.catalog.tables());
         let bytes = |bytes: i64| bytes.max(0).cast_unsigned();
-        let oldest = tables.automatic().next().map_or(tables.last_change, |(_, point)| point.since);
+        let oldest = tables.oldest();
         Ok(HistoryStatusRep {
             fail: None,
             enabled: true,
@@ -91,7 +96,21 @@ impl Services {
             history_bytes: bytes(tables.totals.automatic),
             snapshot_bytes: bytes(tables.totals.snapshots),
             trash_bytes: bytes(tables.totals.trash),
+            limit_snapshots: settings.limits_snapshots,
+            retained: Vec::new(),
         })
+    }
+
+    async fn history_status_for(&self, req: HistoryStatusReq) -> Result<HistoryStatusRep> {
+        let mut status = self.history_status()?;
+        if req.by_user && status.enabled {
+            let is_admin = self.is_admin(&req.user);
+            let caller = self.user(req.user).who.uid;
+            let all = self.server.timeline.retained().await?.into_iter();
+            let shown = all.filter(|its| is_admin || its.uid == caller);
+            status.retained = shown.map(retained_by_user).collect();
+        }
+        Ok(status)
     }
 
     async fn configure_history(&self, req: ConfigureHistoryReq) -> Result<HistoryStatusRep> {
@@ -107,6 +126,7 @@ impl Services {
             settings.browsable = req.browsable.unwrap_or(settings.browsable);
             settings.budget = req.budget_bytes.unwrap_or(settings.budget);
             settings.trash_days = req.trash_days.unwrap_or(settings.trash_days);
+            settings.limits_snapshots = req.limit_snapshots.unwrap_or(settings.limits_snapshots);
         });
         configured.await?;
         self.history_status()
@@ -136,8 +156,8 @@ impl Services {
 
 #[tonic::async_trait]
 impl History for Services {
-    async fn status(&self, _: Request<HistoryStatusReq>) -> Answer<HistoryStatusRep> {
-        self.answer("history.status", NOBODY, async { self.history_status() }).await
+    async fn status(&self, req: Request<HistoryStatusReq>) -> Answer<HistoryStatusRep> {
+        self.answer("history.status", NOBODY, self.history_status_for(req.into_inner())).await
     }
 
     async fn configure(&self, req: Request<ConfigureHistoryReq>) -> Answer<HistoryStatusRep> {

@@ -5,7 +5,7 @@ mod transfers;
 use super::{NOBODY, Services, attr_of};
 use crate::auth::Peer;
 use crate::nameserver::session::traffic::Counts;
-use crate::paths::{self, DIR_MODE, FILE_MODE, Fetched, Filter, Piece};
+use crate::paths::{self, ANY_DIR_MODE, ANY_FILE_MODE, Fetched, Filter, Piece};
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::file_lock::Token;
@@ -54,7 +54,7 @@ fn store_options(
     let header = header.ok_or_else(missing)?;
     let place = place_from(header.place)?;
     let how = paths::StoreOptions {
-        mode: header.mode.unwrap_or(FILE_MODE),
+        mode: header.mode.unwrap_or(ANY_FILE_MODE),
         mtime: header.mtime.map(|at| time_from(Some(at))).transpose()?,
         if_version: header.if_version,
         lock: lock_from(&header.lock)?,
@@ -329,7 +329,7 @@ impl Paths for Services {
         self.answer("paths.make_dir", NOBODY, async {
             let req = req.into_inner();
             let (user, place) = (self.user(req.user), place_from(req.place)?);
-            let mode = req.mode.unwrap_or(DIR_MODE);
+            let mode = req.mode.unwrap_or(ANY_DIR_MODE);
             let made = Box::pin(self.paths.make_dir(&user, &place, mode, req.parents)).await?;
             Ok(node_rep(&place, made))
         })
@@ -419,7 +419,7 @@ impl Paths for Services {
                 let given = req.xattrs.into_iter().map(|x| (x.name.into(), x.value.into()));
                 Box::pin(self.paths.set_user_xattrs(&user, &place, given.collect())).await?;
             }
-            let found = self.paths.user_xattrs(&user, &place).await?.into_iter();
+            let found = self.paths.shown_xattrs(&user, &place, req.with_acls).await?.into_iter();
             let xattr = |(name, value): (Vec<u8>, Vec<u8>)| Xattr {
                 name: name.into(),
                 value: value.into(),

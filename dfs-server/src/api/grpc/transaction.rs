@@ -4,7 +4,7 @@ use super::paths::place_from;
 use super::{NOBODY, Services};
 use crate::auth::Peer;
 use crate::nameserver::op::{self, Expected};
-use crate::paths::{self, FILE_MODE, Part};
+use crate::paths::{self, ANY_FILE_MODE, Part};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::{set_attr_from, time_from, time_to};
 use dfs_proto::link::Link;
@@ -40,7 +40,7 @@ fn change_from(change: Change) -> Result<op::Change> {
     Ok(match change.what {
         Some(What::Store(new)) => op::Change::Store {
             place,
-            mode: new.mode.unwrap_or(FILE_MODE),
+            mode: new.mode.unwrap_or(ANY_FILE_MODE),
             content: op::Content {
                 size: new.size,
                 extents: Vec::new(),

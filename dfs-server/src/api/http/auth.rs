@@ -48,7 +48,7 @@ pub async fn admit(http: &Http, routes: &Router<Http>, request: Request, next: N
     let linked = linked.filter(|_| request.uri().path() == "/");
     let sent = cookie::token(request.headers());
     let Some(token) = linked.or(sent).map(Arc::<str>::from) else {
-        let text = "a token is required: `dfs-server token` prints the link to open";
+        let text = "a token is required: `dfs-server token --admin` prints a link to open";
         return challenge(security, &request, text);
     };
     let user = match security.is_token(&token) {
@@ -164,7 +164,7 @@ fn each_route_is_public_or_restricted_to_operators() {
             "files/" | "ids/" | "fetch/" | "store/" | "names" | "names/" | "stat/" | "list/"
             | "directories/" | "move" | "transactions" | "changes" | "changes/" | "locks/"
             | "auth" | "status" | "openapi.json" | "auth/session" | "versions/" | "trash/"
-            | "snapshots/" | "restore" | "usage/" | "quotas" | "archive/" => true,
+            | "snapshots/" | "restore" | "usage/" | "quotas" | "archive/" | "selections" => true,
             // The handler admits only administrators.
             "quotas/" => true,
             "sessions" | "leases" | "locks" | "auth/members" | "auth/members/" | "stores"

@@ -69,7 +69,7 @@ pub async fn explain_denial(http: &Http, response: Response) -> Response {
     };
     let user = http.paths.user_name(http.user.who.uid).await;
     let token = match http.security {
-        Some(_) => "use a user's token (`dfs-server token --as USER`), ",
+        Some(_) => "use a link from `dfs-server token --admin` or `dfs-server token --as USER`, ",
         None => "",
     };
     let text = format!(

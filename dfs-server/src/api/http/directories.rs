@@ -5,7 +5,7 @@ use super::answer::{Answer, Refusal, json_of, json_with};
 use super::conditions::{Preconditions, etag};
 use super::document::document;
 use super::url::{self, At, Query};
-use crate::paths::{DIR_MODE, Filter, Step};
+use crate::paths::{ANY_DIR_MODE, Filter, Step};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -112,7 +112,7 @@ pub async fn make(
             found => preconditions.check(Some(&found?))?,
         }
     }
-    let made = Box::pin(http.paths.make_dir(&http.user, &place, DIR_MODE, parents)).await?;
+    let made = Box::pin(http.paths.make_dir(&http.user, &place, ANY_DIR_MODE, parents)).await?;
     Ok(json_with(StatusCode::CREATED, &node(&place.path(), Some(&made))))
 }
 

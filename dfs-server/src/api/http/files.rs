@@ -4,11 +4,11 @@ use super::Http;
 use super::answer::{Answer, Refusal};
 use super::conditions::{Preconditions, Validators, Verdict, part};
 use super::url::{At, Query};
-use super::{locks, sessions};
+use super::{auth, locks, sessions};
 use crate::api::log_refusal;
 use crate::nameserver::session::traffic::Counts;
-use crate::paths::{self, FILE_MODE, Fetched, Piece, Place, Precondition, StoreOptions};
-use axum::body::{Body, BodyDataStream};
+use crate::paths::{self, ANY_FILE_MODE, Fetched, Piece, Place, Precondition, StoreOptions};
+use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -16,17 +16,19 @@ use bytes::Bytes;
 use dfs_core::attr::Attr;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError};
-use futures_util::stream::{StreamExt, unfold};
+use futures_util::stream::{BoxStream, StreamExt, unfold};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// How long the body of a rejected upload is drained.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The refusal of a longer body does not wait until it is drained.
+const DRAINED_FIRST_MAX: u64 = 64 << 20;
 /// The buffer from which holes are sent.
 pub static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 /// File extensions that a browser may display inline because they cannot contain scripts.
@@ -81,7 +83,7 @@ pub async fn read(
         _ => {
             let part = format!("bytes {}-{}/{}", range.start, range.end.max(1) - 1, attr.size);
             let part = (status == StatusCode::PARTIAL_CONTENT).then_some(part);
-            let body = body(pieces, http.server.traffic.program(&user.client));
+            let body = body(checked(&http, pieces), http.server.traffic.program(&user.client));
             (content(status, &place, range.len(), body), part)
         }
     };
@@ -130,11 +132,25 @@ fn content(status: StatusCode, place: &Place, len: u64, body: Body) -> Response 
     (status, headers, body).into_response()
 }
 
+/// The pieces, until the token of the request is revoked.
+fn checked(http: &Http, pieces: mpsc::Receiver<dfs_core::Result<Piece>>) -> Pieces {
+    let state = (pieces, http.clone(), Instant::now());
+    Box::pin(unfold(state, async |(mut pieces, http, mut checked)| {
+        let mut piece = pieces.recv().await?;
+        if checked.elapsed() >= paths::RECHECK_EVERY {
+            (piece, checked) = (auth::recheck(&http).await.and(piece), Instant::now());
+        }
+        Some((piece, (pieces, http, checked)))
+    }))
+}
+
+type Pieces = BoxStream<'static, dfs_core::Result<Piece>>;
+
 /// Streams the pieces. An error truncates the body, which then falls short of `Content-Length`.
-fn body(pieces: mpsc::Receiver<dfs_core::Result<Piece>>, counts: Arc<Counts>) -> Body {
+fn body(pieces: Pieces, counts: Arc<Counts>) -> Body {
     Body::from_stream(unfold((pieces, counts, 0), async |(mut pieces, counts, hole)| {
         let piece = match hole {
-            0 => pieces.recv().await?,
+            0 => pieces.next().await?,
             hole => Ok(Piece::Hole(hole)),
         };
         Some(match piece {
@@ -161,6 +177,9 @@ struct Incoming {
     sent: bool,
     /// The counters of the client, once the request has named it.
     counts: Arc<Counts>,
+    /// Its `Content-Length`.
+    len: Option<u64>,
+    http: Http,
 }
 
 impl Incoming {
@@ -183,7 +202,14 @@ impl paths::Source for Incoming {
         self.sent = true;
         let bytes = self.stream.next().await.transpose().map_err(cut)?;
         self.counts.written(bytes.as_ref().map_or(0, Bytes::len) as u64);
+        if bytes.is_none() {
+            auth::recheck(&self.http).await?;
+        }
         Ok(bytes.map(|bytes| Piece::Data(bytes, None)))
+    }
+
+    fn expected_len(&self) -> Option<u64> {
+        self.len
     }
 }
 
@@ -196,10 +222,15 @@ pub async fn write(
     body: Body,
 ) -> Answer {
     let sent = !headers.contains_key(header::EXPECT);
-    let mut source = Incoming { stream: body.into_data_stream(), sent, counts: Arc::default() };
+    let (len, stream) = (body.size_hint().exact(), body.into_data_stream());
+    let mut source = Incoming { stream, sent, counts: Arc::default(), len, http: http.clone() };
     let answer = Box::pin(store(&http, &place, query, &headers, &mut source)).await;
-    if answer.is_err() {
-        source.discard().await;
+    match answer {
+        Ok(_) => {}
+        Err(_) if len.is_some_and(|len| len > DRAINED_FIRST_MAX) => {
+            drop(tokio::spawn(source.discard()))
+        }
+        Err(_) => source.discard().await,
     }
     answer
 }
@@ -218,8 +249,11 @@ async fn store(
     }
     let is_new = matches!(place, Place::Path(_))
         && http.paths.stat(&http.user, place).await.is_err_and(|e| e.code == Code::NotFound);
-    let how =
-        StoreOptions { mode: FILE_MODE, lock: locks::token(headers)?, ..StoreOptions::default() };
+    let how = StoreOptions {
+        mode: ANY_FILE_MODE,
+        lock: locks::token(headers)?,
+        ..StoreOptions::default()
+    };
     let preconditions = Preconditions::of(&Method::PUT, headers);
     let check = |current: Option<&Attr>| preconditions.check(current);
     let check = (!preconditions.is_empty()).then_some(&check as Precondition<'_>);

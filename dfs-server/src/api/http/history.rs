@@ -48,6 +48,7 @@ pub async fn trash(State(http): State<Http>, At(place): At, query: Query) -> Ans
 
 fn trash_entry(Trashed { entry, bytes, entries }: Trashed) -> Value {
     let fields = json!({
+        "id": entry.id.to_string(),
         "kind": entry.removal.inode_kind().name(),
         "time": time(entry.removal.time),
         "remover": entry.removal.remover,
@@ -57,10 +58,15 @@ fn trash_entry(Trashed { entry, bytes, entries }: Trashed) -> Value {
     node_with(&joined(&entry.path), fields)
 }
 
-/// Deletes the entries of the trash at and below a path.
+fn entry_id(text: &str) -> Answer<u64> {
+    text.parse().map_err(|_| Refusal::invalid("'id' must be that of an entry of the trash"))
+}
+
+/// Deletes the entries of the trash at and below a path, or one of them.
 pub async fn purge(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    query.only(&[])?;
-    let done = Box::pin(http.paths.purge_trash(&http.user, &place)).await?;
+    let query = query.only(&["id"])?;
+    let id = query.all("id").next().is_some().then(|| entry_id(query.text("id")?)).transpose()?;
+    let done = Box::pin(http.paths.purge_entry(&http.user, &place, id)).await?;
     Ok(json_of(&json!({ "purged": done.purged })))
 }
 
@@ -115,16 +121,20 @@ struct Restore {
     snapshot: Option<String>,
     #[serde(default)]
     trash: bool,
+    /// With `trash`, the entry.
+    id: Option<String>,
 }
 
 /// Restores a path from a version, a snapshot or the trash. A disconnect does not stop it.
 pub async fn restore(State(http): State<Http>, query: Query, body: Body) -> Answer {
     query.only(&[])?;
-    let Restore { path, to, version, snapshot, trash } = document(body, DOCUMENT_MAX).await?;
+    let Restore { path, to, version, snapshot, trash, id } = document(body, DOCUMENT_MAX).await?;
+    let entry = id.as_deref().map(entry_id).transpose()?;
     let source = match (version, snapshot, trash) {
+        (_, _, false) if entry.is_some() => return Err(Refusal::invalid("'id' needs 'trash'")),
         (Some(id), None, false) => RestoreSource::Version(id),
         (None, Some(name), false) => RestoreSource::Snapshot(name),
-        (None, None, true) => RestoreSource::Trash,
+        (None, None, true) => entry.map_or(RestoreSource::Trash, RestoreSource::TrashEntry),
         _ => return Err(Refusal::invalid("give exactly one of 'version', 'snapshot' and 'trash'")),
     };
     let places = (url::place(&path)?, to.as_deref().map(url::place).transpose()?);

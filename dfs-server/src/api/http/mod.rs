@@ -84,6 +84,7 @@ pub struct Http {
     token: Option<Arc<str>>,
     transactions: Arc<transactions::Memory>,
     archives: archive::Slots,
+    selections: archive::Selections,
 }
 
 impl Http {
@@ -114,6 +115,7 @@ impl Http {
             token: None,
             transactions: Arc::default(),
             archives: archive::Slots::default(),
+            selections: archive::Selections::default(),
         }
     }
 
@@ -201,6 +203,7 @@ pub fn all_routes() -> impl Iterator<Item = (&'static str, MethodRouter<Http>)> 
         ("/v1/quotas", get(quotas::list)),
         ("/v1/quotas/{*path}", put(quotas::set)),
         ("/v1/archive/{*path}", get(archive::download)),
+        ("/v1/selections", post(archive::select)),
     ])
 }
 

@@ -25,10 +25,13 @@ pub enum Arguments {
         #[command(flatten)]
         data: Data,
     },
-    /// Print a URL with the administrator's HTTP token, or with a new token for one user
+    /// Print a link to the console, with a new HTTP token for an administrator or a user
     Token {
-        /// The name of a user's token [default: a random one]
+        /// The name of a new token [default: a random one]
         name: Option<String>,
+        /// Allow the administrative routes, and act as root unless --as is given
+        #[arg(long)]
+        admin: bool,
         /// The limits of a user's token.
         #[command(flatten)]
         scope: Scope,
@@ -77,6 +80,9 @@ pub struct Invite {
     name: String,
     #[command(flatten)]
     scope: Scope,
+    /// With --as: also create this private directory for the user, on the running server
+    #[arg(long, value_name = "/DIR", requires = "user", conflicts_with = "certified")]
+    home: Option<String>,
     /// The client is a host that acts on behalf of its users, with root squashed (default)
     #[arg(long)]
     host: bool,
@@ -117,7 +123,7 @@ impl Arguments {
             Arguments::Join { invitation, data } => {
                 (Action::Join(invitation.parse().map_err(|error: FsError| error.message)?), data)
             }
-            Arguments::Token { name, scope, data } => (token(name, &scope)?, data),
+            Arguments::Token { name, admin, scope, data } => (token(name, admin, &scope)?, data),
             Arguments::Clients(data) => (Action::Clients, data),
             Arguments::Revoke { name, data } => (Action::Revoke { name }, data),
         };
@@ -144,7 +150,8 @@ impl Invite {
         let Invite { host, root, admin, store, certified, .. } = *self;
         let (rights, days) = self.scope.validate()?;
         let (name, address) = (self.name.clone(), non_empty("--address", &self.address)?);
-        let rights = Rights { root, admin, store, ..rights };
+        let (rights, home) =
+            (Rights { root, admin, store, ..rights }, non_empty("--home", &self.home)?);
         let conflict = match certified {
             _ if !rights.user.is_empty() && (host || root) => {
                 "--as is for a user, --host and --root are for a machine: choose one"
@@ -154,19 +161,23 @@ impl Invite {
             }
             true if store => "a file store joins with an invitation: leave out --certified",
             true => return Ok(Action::Expect { name, rights }),
-            false => return Ok(Action::Invite { name, rights, days, address }),
+            false => return Ok(Action::Invite { name, rights, days, address, home }),
         };
         Err(conflict.into())
     }
 }
 
-fn token(name: Option<String>, scope: &Scope) -> Result<Action, String> {
-    let (rights, days) = scope.validate()?;
+fn token(name: Option<String>, admin: bool, scope: &Scope) -> Result<Action, String> {
+    let (mut rights, days) = scope.validate()?;
+    rights.admin = admin;
+    if admin && rights.user.is_empty() {
+        rights.user = "root".into();
+    }
     if !rights.user.is_empty() {
         return Ok(Action::UserToken { name, rights, days });
     }
     match name.is_some() || days > 0 || rights != Rights::default() {
-        true => Err("only a user's token has a name or limits: add --as USER".into()),
+        true => Err("only a new token has a name or limits: add --as USER or --admin".into()),
         false => Ok(Action::Token),
     }
 }

@@ -252,7 +252,7 @@ impl Cluster {
         let if_version = (!is_requested).then(|| present.map_or(0, |attr| attr.content_ver));
         let how = StoreOptions { mode: FILE_MODE, if_version, ..StoreOptions::default() };
         let extents = objects_of(&path, copy.born, copy.len).map(extent_of).collect();
-        match self.paths.adopt(&user, &place, how, (copy.len, extents)).await {
+        match Box::pin(self.paths.adopt(&user, &place, how, (copy.len, extents))).await {
             // Another client has changed the path meanwhile.
             Err(error) if matches!(error.code, Code::Exists | Code::NotFound) => {
                 Err(FsError::new(Code::Retry(SOON), error.message))

@@ -5,7 +5,9 @@ use crate::nameserver::mutation::{GrantedPromises, Signal};
 use crate::nameserver::replies::stopping;
 use crate::nameserver::resolve::lineage;
 use crate::nameserver::state::{NOBODY, State};
+use crate::storage::metadata::records::{Point, View};
 use dfs_core::callback::{self, Hold, IntentKey, Key, MutationId};
+use dfs_core::history::view::in_view;
 use dfs_core::{Code, FsError, Ino, Result, Seq, SessionId, limits};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -101,6 +103,32 @@ impl Coherence {
         acked.await.map_err(|_| stopping())?;
         running.committed(Vec::new(), false);
         Ok(())
+    }
+
+    /// Invalidates the names of `dirs` and the attributes of `files` in the views of the points that
+    /// are `affected`. Nothing else ever changes an old tree.
+    pub(crate) async fn invalidate_in_views(
+        &self,
+        (dirs, files): (&[Ino], &[Ino]),
+        is_affected: impl Fn(&Point) -> bool,
+    ) -> Result<()> {
+        let (mut intents, mut items) = (Vec::new(), Vec::new());
+        {
+            let tables = self.state.catalog.tables();
+            let is_meant = |view: &View| tables.points.get(&view.point).is_some_and(&is_affected);
+            for (number, _) in tables.views.iter().filter(|(_, view)| is_meant(view)) {
+                let old = |ino: &Ino| in_view(*number, *ino);
+                for dir in dirs.iter().filter_map(old) {
+                    intents.push((IntentKey::Dir(dir), Hold::Exclusive));
+                    items.push(callback::Item::DirAll { dir });
+                }
+                for ino in files.iter().filter_map(old) {
+                    intents.push((IntentKey::Attr(ino), Hold::Exclusive));
+                    items.push(callback::Item::Attr { ino });
+                }
+            }
+        }
+        if items.is_empty() { Ok(()) } else { self.invalidate(NOBODY, intents, items).await }
     }
 
     /// Recalls all delegations, so that their pending changes arrive. Fails with `Grace`

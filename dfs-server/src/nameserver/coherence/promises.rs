@@ -2,6 +2,7 @@
 
 use super::Coherence;
 use crate::nameserver::Caller;
+use crate::nameserver::views::has_other_access_now;
 use dfs_core::callback::Key;
 use dfs_core::history::view::is_snapshots_dir;
 use dfs_core::name::Name;
@@ -44,6 +45,8 @@ impl Coherence {
 
     /// Promises a key. The result is in `names`, whatever the kind of key.
     pub fn promise(&self, caller: &Caller, key: Key, name: Option<&Name>) -> Promised {
+        let is_hidden = matches!(key, Key::Dir(dir)
+            if has_other_access_now(&*self.state.store, dir).unwrap_or(true));
         let now = self.state.clock.now();
         let mut machines = self.state.lock();
         let delegated = machines.hub.delegated_from(caller.sid, key);
@@ -53,7 +56,7 @@ impl Coherence {
         // Nor would any announce a new snapshot.
         let (Key::Attr(ino) | Key::Dir(ino)) = key;
         let may_promise = !machines.sessions.in_grace() && !is_extended && !is_snapshots_dir(ino);
-        let names = may_promise && machines.hub.promise(now, caller.sid, key, name);
+        let names = may_promise && !is_hidden && machines.hub.promise(now, caller.sid, key, name);
         let appended =
             matches!(key, Key::Attr(ino) if machines.grants.is_appended(caller.sid, ino));
         Promised { as_of: machines.as_of(), attr: false, names, appended, delegated }

@@ -136,7 +136,8 @@ impl Capture {
             !point.dropped && point.snapshot.is_none() && point.automatic == tables.is_automatic()
         };
         if let Some((&id, point)) = tables.points.last_key_value().filter(is_open) {
-            let is_due = point.automatic && sources.now - point.taken >= POINT_INTERVAL;
+            let is_due =
+                point.automatic && !(0..POINT_INTERVAL).contains(&(sources.now - point.taken));
             if id == self.committed.point && !is_due && self.committed.rows.len() < SAVED_MAX {
                 return (id, point.clone());
             }

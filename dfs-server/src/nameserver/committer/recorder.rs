@@ -8,9 +8,8 @@ use super::diff::{Diff, linked};
 use super::homes::Homes;
 use super::{Edit, Setup};
 use crate::nameserver::resolve::lineage;
-use crate::storage::metadata::records::{self, Removal, Stored, Table, Totals};
+use crate::storage::metadata::records::{self, Era, Removal, Stored, Table, Totals};
 use crate::storage::metadata::{Batch, Overlay, Read};
-use dfs_core::attr::Kind;
 use dfs_core::quota::{Account, Enforcement, Usage};
 use dfs_core::{Ino, Result};
 
@@ -28,20 +27,22 @@ pub(super) struct Recorder {
     first_new: Ino,
     /// Its time.
     now: i64,
+    /// The era that begins with it, and its first ID.
+    era: Option<(u64, Era)>,
 }
 
 impl Recorder {
     pub fn new() -> Recorder {
         let (capture, totals) = Default::default();
         let (accounts, homes) = (Accounts::new(), Homes::new());
-        Recorder { accounts, homes, capture, totals, first_new: Ino(0), now: 0 }
+        Recorder { accounts, homes, capture, totals, first_new: Ino(0), now: 0, era: None }
     }
 
     /// Begins a batch.
     pub fn begin(&mut self, setup: &Setup) {
         (self.totals, self.first_new) = (Totals::default(), setup.numbers.next_ino());
-        // Times increase even if the clock is set back.
-        self.now = records::nanos(setup.clock.wall()).max(setup.catalog.tables().last_change + 1);
+        let (now, era) = setup.catalog.time_of_change(&*setup.clock);
+        (self.now, self.era) = (now, era.map(|era| (setup.numbers.next_version(), era)));
     }
 
     /// Adds to the `rows` of one operation what follows from them. `batch` has the earlier
@@ -60,18 +61,20 @@ impl Recorder {
         let trees =
             Trees { store: &*store, before, after: &Overlay { store: before, batch: rows } };
         self.accounts.count(trees, &diff, (&setup.catalog, rule))?;
+        let is_capturing = setup.catalog.tables().is_capturing();
         for entry in diff.removed.iter().filter(|entry| !diff.added.contains_key(&entry.ino)) {
             let account = Account::Directory(entry.ino);
-            if entry.kind == Kind::Directory && setup.catalog.tables().quotas.contains_key(&account)
-            {
+            if let Some(quota) = setup.catalog.tables().quotas.get(&account) {
                 rows.records.insert(Table::Quota.key_of(account), None);
+                let limits = records::store_limits(quota.limits).filter(|_| is_capturing);
+                rows.records.insert(Table::RemovedQuota.key(&[entry.ino.0]), limits);
             }
         }
         if setup.catalog.tables().is_automatic() {
             for removal in self.removals(before, &diff, uid)? {
                 let id = setup.numbers.new_version(rows);
                 self.totals.trash = self.totals.trash.wrapping_add(removal.cost());
-                rows.records.insert(Table::RemovalOf.key(&[removal.ino, id]), Some(Vec::new()));
+                rows.records.extend(removal.index_keys(id).map(|key| (key, Some(Vec::new()))));
                 rows.records.insert(Table::Removal.key(&[id]), Some(removal.to_bytes()));
             }
         }
@@ -143,6 +146,12 @@ impl Recorder {
         if change != Totals::default() {
             let totals = setup.catalog.tables().totals.plus(change);
             batch.records.insert(Table::Totals.key(&[]), Some(totals.to_bytes()));
+        }
+        let is_dated = !batch.records.is_empty() || capture::is_visible(batch);
+        let has_history = setup.catalog.tables().settings.is_some()
+            || batch.records.contains_key(&Table::Settings.key(&[]));
+        if let Some((id, era)) = self.era.filter(|_| is_dated && has_history) {
+            batch.records.insert(Table::Era.key(&[id]), Some(era.to_bytes()));
         }
         Ok(())
     }

@@ -4,9 +4,11 @@
 
 use super::content::HeldObjects;
 use crate::nameserver::resolve::Place;
+use crate::nameserver::state::Expendable;
 use crate::timers::timers;
 use dfs_core::Ino;
 use dfs_core::extent::Extent;
+use futures_util::future::BoxFuture;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -112,6 +114,13 @@ impl InterruptedUploads {
     /// Releases all data, to free space.
     pub fn clear(&self) {
         lock(&self.retained).clear();
+    }
+}
+
+impl Expendable for InterruptedUploads {
+    fn give_way(&self, _: u64) -> BoxFuture<'_, bool> {
+        self.clear();
+        Box::pin(std::future::ready(false))
     }
 }
 

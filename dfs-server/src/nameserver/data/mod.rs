@@ -7,6 +7,7 @@
 //! extents. `compact` later rewrites fragmented stripes. A reader gets the extents of exactly one
 //! version from `content`. The garbage collector asks `references` what holds an object.
 
+pub(crate) mod charge;
 pub(crate) mod compact;
 pub(crate) mod content;
 pub(crate) mod guards;

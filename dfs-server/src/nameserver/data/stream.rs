@@ -1,5 +1,6 @@
 //! Turns the data that the server receives for a client into objects and extents.
 
+use super::charge::Charge;
 use super::guards::UploadGuard;
 use super::uploads::UploadManager;
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -51,6 +52,7 @@ pub struct UploadStream<'a> {
     /// The length and the extents of the data that [`keep`](Self::keep) refers to.
     base: (u64, Arc<[Extent]>),
     has_kept: bool,
+    charge: Option<Charge>,
 }
 
 impl<'a> UploadStream<'a> {
@@ -72,7 +74,33 @@ impl<'a> UploadStream<'a> {
             writing: None,
             base: (0, Arc::default()),
             has_kept: false,
+            charge: None,
         }
+    }
+
+    /// Charges the stored data to quotas from now on. Further data may fail with `QuotaExceeded`.
+    pub(crate) fn charge_to(&mut self, charge: Charge) {
+        self.charge = Some(charge);
+    }
+
+    /// Announces `len` bytes without holes. Fails with `FileTooBig`, `QuotaExceeded` or `NoSpace` if
+    /// they cannot be stored.
+    pub(crate) fn expect(&mut self, len: u64) -> Result<()> {
+        self.check_size(len)?;
+        // While no file store is known, the capacity is 0.
+        let exceeds = |total| (1..len).contains(&total);
+        if len > INLINE_MAX && self.state.objects.space().is_ok_and(|space| exceeds(space.total)) {
+            return Err(FsError::new(Code::NoSpace, format!("{len} bytes exceed the capacity")));
+        }
+        self.charge.as_mut().map_or(Ok(()), |charge| charge.reserve(&*self.state.store, len))
+    }
+
+    fn add_extent(&mut self, extent: Extent) -> Result<()> {
+        if let Some(charge) = &mut self.charge {
+            charge.grow(&*self.state.store, extent.range.len())?;
+        }
+        self.extents.push(extent);
+        Ok(())
     }
 
     /// Sets the data that may be kept. The caller holds its objects until the session has ended.
@@ -100,7 +128,7 @@ impl<'a> UploadStream<'a> {
                     let buffered = self.segmenter.flush();
                     self.write(buffered).await?;
                     self.segmenter.skip(extent.range.len());
-                    self.extents.push(extent);
+                    self.add_extent(extent)?;
                 }
             }
         }
@@ -225,7 +253,7 @@ impl<'a> UploadStream<'a> {
         };
         let count = self.extents.len() as u32;
         let name = self.uploads.object_name(self.ino, born, count, range.start)?;
-        self.extents.push(Extent { range, source: extent::Source::Object(name, 0) });
+        self.add_extent(Extent { range, source: extent::Source::Object(name, 0) })?;
         Ok(name)
     }
 
@@ -257,6 +285,8 @@ impl<'a> UploadStream<'a> {
             self.extents.push(Extent { range, source: extent::Source::Inline(bytes) });
         }
         self.written().await?;
+        // The commit follows and is exact. Until the stream is dropped, the data would count twice.
+        self.charge = None;
         Ok(Uploaded { size, extents: std::mem::take(&mut self.extents), guard: self.guard.take() })
     }
 }

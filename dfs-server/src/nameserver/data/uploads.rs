@@ -5,11 +5,11 @@ use super::interrupted::InterruptedUploads;
 use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Guard;
-use crate::nameserver::state::State;
+use crate::nameserver::state::{Expendable, State};
 use dfs_core::extent::ObjectName;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// A write collects garbage first if it would leave less space than this.
@@ -24,7 +24,9 @@ pub struct UploadManager {
 
 impl UploadManager {
     pub(in crate::nameserver) fn new(state: &Arc<State>) -> UploadManager {
-        UploadManager { state: state.clone(), interrupted: Arc::default() }
+        let interrupted = Arc::<InterruptedUploads>::default();
+        state.resumable.get_or_init(|| Arc::downgrade(&interrupted) as Weak<dyn Expendable>);
+        UploadManager { state: state.clone(), interrupted }
     }
 
     /// Reserves a version number for objects that a commit will name.
@@ -149,10 +151,7 @@ impl UploadManager {
     pub async fn make_room(&self, bytes: u64) {
         let needed = bytes.saturating_add(HEADROOM);
         let has_room = || self.state.objects.local().room().map_or(true, |room| room >= needed);
-        if !has_room() {
-            self.interrupted.clear();
-            self.state.reclaim_until(has_room).await;
-        }
+        self.state.reclaim_until(has_room).await;
     }
 
     /// Ends an upload of any session.

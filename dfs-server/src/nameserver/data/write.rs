@@ -21,9 +21,10 @@ use crate::nameserver::namespace::mutate::Mutator;
 use crate::nameserver::namespace::preallocation::PreallocatedRange;
 use crate::nameserver::namespace::reads::Reader;
 use crate::nameserver::op::{
-    CloneRange, Commit, MakeFile, Transaction, Truncate, Write, WriteExtents,
+    AtPath, CloneRange, Commit, MakeFile, Transaction, Truncate, Write, WriteExtents,
 };
 use crate::nameserver::replies::busy;
+use crate::nameserver::resolve::Place;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
 use bytes::Bytes;
@@ -188,7 +189,7 @@ impl Writer {
             return Ok((stored, false));
         }
         let ranges = change.ranges();
-        let applied = self.apply(caller.clone(), grant, change).await?;
+        let applied = self.apply(caller.clone(), grant, change, None).await?;
         self.end_upload(caller.sid, Some(upload));
         self.compactor.note_written(grant.ino, ranges);
         if release {
@@ -239,16 +240,19 @@ impl Writer {
         }
     }
 
-    /// Commits the content of a whole file in the session of its lease.
+    /// Commits the content of a whole file in the session of its lease. An existing file must still
+    /// be at `place`, if that is given.
     pub async fn store(
         &self,
         lease: LeaseGuard<'_>,
         upload: Option<UploadGuard<'_>>,
         change: FileChange,
+        place: Option<&Place>,
     ) -> Result<Attr> {
         let (session, grant) = (lease.session(), lease.grant());
         let upload = upload.map(UploadGuard::begin_commit);
-        let applied = session.retry(|caller| self.apply(caller, grant, change.clone())).await?;
+        let applied =
+            session.retry(|caller| self.apply(caller, grant, change.clone(), place)).await?;
         self.end_upload(session.caller().sid, upload);
         self.compactor.note_written(grant.ino, change.ranges());
         drop(lease);
@@ -413,10 +417,20 @@ impl Writer {
         Err(busy("lease"))
     }
 
-    async fn apply(&self, caller: Caller, grant: Guard, change: FileChange) -> Result<Applied> {
+    async fn apply(
+        &self,
+        caller: Caller,
+        grant: Guard,
+        change: FileChange,
+        place: Option<&Place>,
+    ) -> Result<Applied> {
         match change {
             FileChange::Update(commit) => {
-                let mutation = Mutation { guards: vec![grant], ..Mutation::new(commit) };
+                let mutation = match place.cloned() {
+                    Some(place) => Mutation::new(AtPath { commit, place }),
+                    None => Mutation::new(commit),
+                };
+                let mutation = Mutation { guards: vec![grant], ..mutation };
                 self.mutator.mutate(caller, mutation).await
             }
             FileChange::Create { make, left_over } => {

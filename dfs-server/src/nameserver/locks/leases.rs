@@ -286,11 +286,18 @@ impl Leases {
         Err(FsError::new(Code::Fenced, format!("inode {ino} was committed or locked meanwhile")))
     }
 
+    /// A grant with the size that quotas leave its file. That is only a hint; the commit decides.
+    pub(crate) fn for_writer(&self, grant: &Grant) -> v1::Grant {
+        let bytes_max = self.state.catalog.file_bytes_max(&*self.state.store, grant.ino);
+        let file_bytes_max = bytes_max.unwrap_or_default();
+        v1::Grant { file_bytes_max, ..grant_to(grant, self.state.clock.now()) }
+    }
+
     /// The lease on a file that the caller just created; `None` if another session got it first.
     pub async fn lease_of_new(&self, caller: &Caller, ino: Ino) -> Result<Option<v1::Grant>> {
         let request = LeaseRequest::for_new_file(ino);
         match self.acquire(caller, request).await {
-            Ok(granted) => Ok(Some(grant_to(&granted, self.state.clock.now()))),
+            Ok(granted) => Ok(Some(self.for_writer(&granted))),
             Err(error) if error.code == Code::WouldBlock && !planted(Fault::NewFileRefused) => {
                 Ok(None)
             }
@@ -318,5 +325,6 @@ pub fn grant_to(grant: &Grant, now: BootTime) -> v1::Grant {
         range: Some(range_to(grant.range)),
         write: grant.mode == Mode::Write,
         token: grant.token,
+        file_bytes_max: None,
     }
 }

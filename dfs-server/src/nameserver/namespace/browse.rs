@@ -40,7 +40,7 @@ pub async fn point_at(state: &State, text: &[u8]) -> Result<(u64, Point)> {
     let time = records::nanos(time);
     let is_present = || {
         let tables = state.catalog.tables();
-        tables.is_dirty() && tables.last_change <= time
+        tables.is_dirty() && tables.eras.current_since(tables.last_change) <= time
     };
     if is_present() {
         let _editing = state.catalog.editing.lock().await;
@@ -48,12 +48,11 @@ pub async fn point_at(state: &State, text: &[u8]) -> Result<(u64, Point)> {
             state.edit(Edit::Point(None)).await?;
         }
     }
-    let found = state
-        .catalog
-        .tables()
-        .automatic()
-        .rfind(|(_, point)| point.since <= time)
-        .map(|(id, _)| id);
+    let found = {
+        let tables = state.catalog.tables();
+        let shows = |(_, point): &(u64, &Point)| tables.eras.current_since(point.since) <= time;
+        tables.automatic().rfind(shows).map(|(id, _)| id)
+    };
     let found = found.and_then(|id| Some((id, state.catalog.use_point(id)?)));
     found.ok_or_else(|| not_found(format!("history does not reach back to '{text}'")))
 }

@@ -20,6 +20,7 @@ use crate::nameserver::resolve::objects_of;
 use crate::nameserver::state::recall_pause::RecallPause;
 use crate::nameserver::state::replay::Arrival;
 use crate::nameserver::state::{NOBODY, State};
+use crate::nameserver::views::{DirAccess, dir_access};
 use crate::storage::metadata::BeforeCommit;
 use dfs_core::callback::{self, Hold, IntentKey, Key};
 use dfs_core::history::view::is_old;
@@ -214,7 +215,34 @@ impl Mutator {
         }
         late_changes::record(state, sid, &intents, mutation.drawn.map(|(ino, _)| ino));
         let rule = self.quota_rule(caller, mutation, &intents)?;
-        self.apply(caller, (mutation, rule), running, items).await.map(Some)
+        let before = self.access_in_views(&items)?;
+        let applied = self.apply(caller, (mutation, rule), running, items).await?;
+        if !before.is_empty() {
+            Box::pin(self.hide_past(before)).await?;
+        }
+        Ok(Some(applied))
+    }
+
+    /// The directories whose attributes are about to change, if clients may cache their past.
+    fn access_in_views(&self, items: &[callback::Item]) -> Result<Vec<(Ino, DirAccess)>> {
+        let mut found = Vec::new();
+        if !self.state.catalog.tables().views.is_empty() {
+            for item in items {
+                let callback::Item::Attr { ino } = *item else { continue };
+                found.extend(dir_access(&*self.state.store, ino)?.map(|access| (ino, access)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Makes clients ask again for the old names of those directories whose access has changed.
+    async fn hide_past(&self, before: Vec<(Ino, DirAccess)>) -> Result<()> {
+        let has_changed = |(dir, then): &(Ino, DirAccess)| {
+            !dir_access(&*self.state.store, *dir)
+                .is_ok_and(|now| now.is_none_or(|now| now == *then))
+        };
+        let dirs = Vec::from_iter(before.into_iter().filter(has_changed).map(|(dir, _)| dir));
+        self.coherence.invalidate_in_views((&dirs, &[]), |_| true).await
     }
 
     /// The intents of a mutation, if the caller may use all of their inodes.

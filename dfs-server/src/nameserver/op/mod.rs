@@ -4,6 +4,7 @@
 //! the intents, runs `check`, invalidates the items that `check` returns, and runs `effect` in the
 //! next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
+mod at_path;
 mod attributes;
 mod backdated;
 mod break_locks;
@@ -44,6 +45,7 @@ mod unnamed;
 mod write;
 mod xattr;
 
+pub(crate) use at_path::{AtPath, target_changed};
 pub use backdated::Backdated;
 pub use break_locks::BreakLocks;
 pub use clone::CloneRange;
@@ -83,11 +85,20 @@ pub use {
 
 use crate::nameserver::resolve::Context;
 use crate::storage::metadata::{Batch, Overlay, Read};
-use dfs_core::attr::{Attr, Kind};
+use dfs_core::attr::{Attr, Kind, NewMode};
 use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::quota::Enforcement;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
+
+/// Marks the mode of a new inode that its creator has not chosen. As with a mount, a default ACL
+/// decides, and the usual umask applies without one.
+pub(crate) const UMASKED: u32 = 1 << 31;
+
+/// The mode of a new inode for a caller without a umask.
+pub(crate) fn new_mode(mode: u32) -> NewMode {
+    NewMode { mode: mode & !UMASKED, umask: if mode & UMASKED == 0 { 0 } else { 0o022 } }
+}
 
 /// The attributes after an operation. Stored as its reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -30,6 +30,7 @@ use dfs_core::access::{
     self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, EXEC, Openers, READ, WRITE,
 };
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
@@ -106,7 +107,22 @@ pub fn permits(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Res
     // The ACL does not affect privileged users or the owner.
     let listed = !access::overrides(cx.who, attr, mask) && cx.who.uid != attr.uid;
     let acl = if listed { acl(view, attr)? } else { None };
-    Ok(access::permits(cx.who, attr, acl.as_ref(), mask))
+    let is_permitted = access::permits(cx.who, attr, acl.as_ref(), mask);
+    match numbered(attr.ino) {
+        Numbered::Old(_, live) if is_permitted && attr.kind == Kind::Directory => {
+            permits_now(cx, view, live, mask & !WRITE)
+        }
+        _ => Ok(is_permitted),
+    }
+}
+
+/// Whether a directory, if it still exists, grants `mask`. Its past is hidden otherwise.
+pub(crate) fn permits_now(cx: &Context<'_>, live: &dyn Read, dir: Ino, mask: u32) -> Result<bool> {
+    if searches_all(cx) {
+        return Ok(true);
+    }
+    let now = live.inode(dir)?.filter(|row| row.attr.nlink > 0 && row.attr.uid != cx.who.uid);
+    now.map_or(Ok(true), |row| permits(cx, live, &row.attr, mask))
 }
 
 /// `AccessDenied` unless the caller has all of `mask` on the inode.

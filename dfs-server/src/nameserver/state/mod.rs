@@ -89,6 +89,8 @@ pub struct State {
     pub catalog: Arc<Catalog>,
     /// What frees space when collecting garbage is not enough.
     pub expendable: OnceLock<Weak<dyn Expendable>>,
+    /// What gives way before that: the data of uploads that may be resumed.
+    pub(super) resumable: OnceLock<Weak<dyn Expendable>>,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
     locked_time: Spent,
@@ -122,6 +124,7 @@ impl State {
             activity,
             catalog,
             expendable: OnceLock::new(),
+            resumable: OnceLock::new(),
             machines,
             locked_time: Spent::default(),
             journal: Mutex::default(),
@@ -271,10 +274,7 @@ impl State {
         let (began, mut step) = (Instant::now(), GIVE_WAY_FIRST);
         while !has_room() {
             let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
-            // Orphans that were settled before are in the committer's queue.
-            if self.flush().await.is_ok() {
-                self.activity.reclaim_space().await;
-            }
+            self.reclaim_unused().await;
             if let Some(history) = self.expendable.get().and_then(Weak::upgrade)
                 && !has_room()
                 && step < GIVE_WAY_MAX
@@ -287,6 +287,26 @@ impl State {
                 return;
             }
             sleep(ORPHAN_POLL).await;
+        }
+    }
+
+    /// Frees the space that no file and no history needs.
+    pub(super) async fn reclaim_unused(&self) {
+        if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
+            uploads.give_way(u64::MAX).await;
+        }
+        // Orphans that were settled before are in the committer's queue.
+        if self.flush().await.is_ok() {
+            self.activity.reclaim_space().await;
+            self.shrink_metadata(GIVE_WAY_FIRST).await;
+        }
+    }
+
+    /// Returns the free space of the metadata store to the disk, if that is `at_least` so many bytes.
+    pub(super) async fn shrink_metadata(&self, at_least: u64) {
+        let Some(state) = self.me.upgrade() else { return };
+        if let Err(error) = state.read(move |state| state.store.shrink(at_least)).await {
+            tracing::warn!(%error, "cannot return the free space of the metadata store");
         }
     }
 

@@ -2,11 +2,14 @@
 //! (`docs/internals/design/history.md`). The committer records history, and `views` reads it.
 
 mod prune;
+mod retained;
 mod retention;
 mod snapshots;
 pub(crate) mod trash;
+pub(super) mod trash_index;
 
 pub use prune::{Keep, each_stripe_of_snapshots};
+pub(crate) use retained::Retained;
 pub use snapshots::SnapshotKind;
 
 use super::coherence::Coherence;
@@ -20,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// The least time between two rounds of maintenance.
@@ -27,7 +31,13 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// The most time between them.
 const IDLE: Duration = Duration::from_secs(60);
 /// The settings of a new file system.
-const DEFAULTS: Settings = Settings { automatic: true, browsable: true, budget: 0, trash_days: 7 };
+const DEFAULTS: Settings = Settings {
+    automatic: true,
+    browsable: true,
+    budget: 0,
+    trash_days: 7,
+    limits_snapshots: false,
+};
 
 /// The keeper of history.
 pub struct Timeline {
@@ -38,6 +48,8 @@ pub struct Timeline {
     used: Mutex<BTreeMap<u64, BootTime>>,
     /// The largest capacity since the start. File stores that are down do not lower the budget.
     capacity: AtomicU64,
+    /// What snapshots retained at the last count.
+    count: Mutex<retained::Count>,
 }
 
 impl Timeline {
@@ -48,6 +60,7 @@ impl Timeline {
             started: state.clock.now(),
             used: Mutex::default(),
             capacity: AtomicU64::new(0),
+            count: Mutex::default(),
         });
         state.expendable.get_or_init(|| Arc::downgrade(&timeline) as Weak<dyn Expendable>);
         timeline
@@ -108,6 +121,7 @@ impl Timeline {
     pub async fn maintain(&self) -> Result<()> {
         self.state.store.check_available()?;
         self.state.catalog.settings()?;
+        self.save_progress().await?;
         self.thin().await?;
         self.expire().await?;
         self.prune().await?;
@@ -117,6 +131,7 @@ impl Timeline {
 
     /// Maintains history until the server is dropped.
     pub async fn run(self: Arc<Self>) {
+        let mut counting = JoinSet::new();
         loop {
             let changed = self.state.catalog.changed.notified();
             let has_timers = {
@@ -130,6 +145,10 @@ impl Timeline {
                 false => changed.await,
             }
             sleep(PAUSE).await;
+            counting.try_join_next();
+            if counting.is_empty() && !self.state.catalog.tables().quotas.is_empty() {
+                counting.spawn(self.clone().count_and_pause());
+            }
             if let Err(error) = Box::pin(self.maintain()).await
                 && !matches!(error.code, Code::Grace(_) | Code::Retry(_))
             {

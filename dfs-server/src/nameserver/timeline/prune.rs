@@ -2,7 +2,7 @@
 //! needs it, or is deleted.
 
 use crate::nameserver::catalog::Catalog;
-use crate::nameserver::resolve::lineage;
+use crate::nameserver::resolve::{all_entries, lineage};
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value, is_stripe};
 use crate::storage::metadata::records::{self, Point, Scan, Table, Totals, end_of};
 use crate::storage::metadata::{Batch, Overlay, Read, Stripe};
@@ -10,10 +10,12 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Past rows in one commit, which other changes wait for.
 const PAGE: usize = 256;
+/// Bytes of moved rows that end a commit. It must fit on a disk that is nearly full.
+const MOVED_MAX: usize = 128 << 10;
 
 /// Which points keep the rows of a purged file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,22 +26,16 @@ pub enum Keep {
     Nothing,
 }
 
+/// Whether a point is a snapshot that a user has taken or scheduled.
+pub(super) fn is_named(point: &Point) -> bool {
+    point.snapshot.as_ref().is_some_and(|snapshot| snapshot.expires == 0)
+}
+
 /// Calls `each` for the past stripes that snapshots retain. Checks leave the rest of history out,
 /// so that removing a corrupt file ends its report.
 pub fn each_stripe_of_snapshots(store: &dyn Read, mut each: impl FnMut(Ino, Stripe)) -> Result<()> {
     let catalog = Catalog::load(store, Timestamp::default())?;
-    if catalog.tables().snapshots().next().is_none() {
-        return Ok(());
-    }
-    let mut plan = Plan { spares_only_snapshots: true, ..Plan::new(store, &catalog) };
-    let mut previous: Option<(RowKey, u64)> = None;
-    Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec()).each(store, |key, value| {
-        if !is_stripe(&key) {
-            return Ok(());
-        }
-        let row = PastRow::decode(&key, &value)?;
-        let earlier = previous.replace((row.key.clone(), row.point));
-        let after = earlier.filter(|(key, _)| *key == row.key).map_or(0, |(_, point)| point);
+    Plan::each_past_row((store, &catalog), is_stripe, |plan, row, after| {
         let is_retained = plan.points.get(&row.point).is_some_and(|its| plan.needs_rows(its))
             || plan.target(&row)?.is_some_and(|id| id > after);
         if let (true, Some(Value::Stripe(extents))) = (is_retained, row.value) {
@@ -55,19 +51,59 @@ pub(super) struct Plan<'a> {
     points: BTreeMap<u64, Point>,
     pub batch: Batch,
     pub totals: Totals,
+    /// The bytes of the rows that the batch moves.
+    moved: usize,
     /// The ancestors of directories at points.
     lineages: HashMap<(u64, Ino), Vec<Ino>>,
     /// The attributes of the inode at hand, by the last point that they apply to.
     attrs: (Ino, BTreeMap<u64, Option<Attr>>),
     /// Automatic points count as dropped.
     spares_only_snapshots: bool,
+    /// The files that are being purged. Snapshots before restores then count as dropped too.
+    pub purged: BTreeSet<Ino>,
+    /// By point, those of them that are in its snapshot.
+    members: HashMap<u64, BTreeSet<Ino>>,
 }
 
 impl<'a> Plan<'a> {
     pub fn new(store: &'a dyn Read, catalog: &Catalog) -> Plan<'a> {
-        let (batch, totals, lineages) = Default::default();
+        let (batch, totals, lineages, purged, members) = Default::default();
         let (points, attrs) = (catalog.tables().points.clone(), (Ino(0), BTreeMap::new()));
-        Plan { store, points, batch, totals, lineages, attrs, spares_only_snapshots: false }
+        Plan {
+            store,
+            points,
+            batch,
+            totals,
+            moved: 0,
+            lineages,
+            attrs,
+            spares_only_snapshots: false,
+            purged,
+            members,
+        }
+    }
+
+    /// If there are snapshots, calls `each` for the past rows whose key `is_wanted`. A row applies
+    /// to the points up to its own that follow the third argument.
+    pub fn each_past_row(
+        (store, catalog): (&'a dyn Read, &Catalog),
+        is_wanted: fn(&[u8]) -> bool,
+        mut each: impl FnMut(&mut Plan<'a>, PastRow, u64) -> Result<()>,
+    ) -> Result<()> {
+        if catalog.tables().snapshots().next().is_none() {
+            return Ok(());
+        }
+        let mut plan = Plan { spares_only_snapshots: true, ..Plan::new(store, catalog) };
+        let mut previous: Option<(RowKey, u64)> = None;
+        Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec()).each(store, |key, value| {
+            if !is_wanted(&key) {
+                return Ok(());
+            }
+            let row = PastRow::decode(&key, &value)?;
+            let earlier = previous.replace((row.key.clone(), row.point));
+            let after = earlier.filter(|(key, _)| *key == row.key).map_or(0, |(_, point)| point);
+            each(&mut plan, row, after)
+        })
     }
 
     /// Plans a page of the pending work. The batch stays empty if there is none.
@@ -78,6 +114,9 @@ impl<'a> Plan<'a> {
         for (key, _) in released {
             plan.release(Ino(records::number_in(&key, 0)?))?;
             plan.batch.records.insert(key, None);
+            if plan.moved >= MOVED_MAX {
+                return Ok(plan);
+            }
         }
         let dropped = plan.points.iter().filter(|(_, point)| point.dropped).map(|(id, _)| *id);
         let mut room = PAGE;
@@ -88,6 +127,9 @@ impl<'a> Plan<'a> {
                 match records::get(store, &key)? {
                     Some(value) => plan.settle(PastRow::decode(&key, &value)?)?,
                     None => drop(plan.batch.records.insert(index_key.clone(), None)),
+                }
+                if plan.moved >= MOVED_MAX {
+                    return Ok(plan);
                 }
             }
             if page.len() < room {
@@ -117,49 +159,59 @@ impl<'a> Plan<'a> {
 
     /// Settles the final rows of an inode, unless it exists or is in the trash.
     fn release(&mut self, ino: Ino) -> Result<()> {
-        let is_in_trash =
-            !Scan::new(Table::RemovalOf.key(&[ino.0])).page(self.store, 1)?.is_empty();
-        if is_in_trash || self.store.inode(ino)?.is_some() {
-            return Ok(());
+        if self.is_in_trash(ino)? || self.store.inode(ino)?.is_some() {
+            return self.forget_quota(ino);
         }
         let rows = self.rows_of(RowKey::prefix_of(ino), |point| point == FINAL)?;
         rows.into_iter().try_for_each(|row| self.settle(row))
     }
 
-    /// Deletes the past rows of a file that has no name, except for what `keep` retains.
-    pub fn purge(&mut self, ino: Ino, keep: Keep) -> Result<()> {
+    /// Deletes the past rows of a file that has no name, except for what `keep` retains. Returns
+    /// directories that it was in.
+    pub fn purge(&mut self, ino: Ino, keep: Keep) -> Result<Vec<Ino>> {
         self.spares_only_snapshots = true;
         self.load_attrs(ino)?;
+        let dirs = self.attrs.1.values().flatten().map(|attr| attr.parent).collect();
         let rows = self.rows_of(RowKey::prefix_of(ino), |_| true)?;
         if keep == Keep::Nothing {
             rows.iter().for_each(|row| self.delete(row));
-            return Ok(());
+            return Ok(dirs);
         }
         // Without their own rows, earlier points would show the file as a later snapshot has it.
         let latest = self.latest_snapshot_of(ino)?.unwrap_or(0);
         for row in rows.into_iter().filter(|row| row.point > latest) {
             self.settle(row)?;
         }
-        Ok(())
+        Ok(dirs)
     }
 
-    /// The latest snapshot that retains the file whose attributes are loaded.
+    /// The latest snapshot that retains a file.
     fn latest_snapshot_of(&mut self, ino: Ino) -> Result<Option<u64>> {
         let snapshots = self.points.iter().rev().filter(|(_, its)| self.needs_rows(its));
-        let older = snapshots.filter(|(_, its)| ino.0 < its.next_ino);
-        for (id, scope) in Vec::from_iter(older.map(|(id, its)| (*id, its.scope()))) {
-            let attr = self.attrs.1.range(id..).next().and_then(|(_, attr)| attr.clone());
-            if let Some(attr) = attr.filter(|attr| attr.nlink > 0)
-                && self.is_retained_by((id, scope), &attr, &RowKey::Inode(ino))?
-            {
+        for id in Vec::from_iter(snapshots.map(|(id, _)| *id)) {
+            if self.has_file(id, ino)? {
                 return Ok(Some(id));
             }
         }
         Ok(None)
     }
 
+    /// Whether a snapshot retains a file.
+    pub fn has_file(&mut self, id: u64, ino: Ino) -> Result<bool> {
+        let point = self.points.get(&id).filter(|point| ino.0 < point.next_ino);
+        let Some(scope) = point.map(Point::scope) else { return Ok(false) };
+        self.load_attrs(ino)?;
+        let attr = self.attrs.1.range(id..).next().and_then(|(_, attr)| attr.clone());
+        let Some(attr) = attr.filter(|attr| attr.nlink > 0) else { return Ok(false) };
+        self.is_retained_by((id, scope), &attr, &RowKey::Inode(ino))
+    }
+
     fn needs_rows(&self, point: &Point) -> bool {
-        point.is_retained() && (point.snapshot.is_some() || !self.spares_only_snapshots)
+        let is_spared = match self.purged.is_empty() {
+            true => point.snapshot.is_some(),
+            false => is_named(point),
+        };
+        point.is_retained() && (is_spared || !self.spares_only_snapshots)
     }
 
     fn delete(&mut self, row: &PastRow) {
@@ -174,16 +226,38 @@ impl<'a> Plan<'a> {
     fn settle(&mut self, row: PastRow) -> Result<()> {
         let target = self.target(&row)?;
         self.delete(&row);
-        let Some(id) = target else { return Ok(()) };
+        let Some(id) = target else {
+            let is_dir =
+                matches!(&row.value, Some(Value::Inode(it)) if it.attr.kind == Kind::Directory);
+            return if is_dir { self.forget_quota(row.key.ino()) } else { Ok(()) };
+        };
         // An earlier past row already applies to that point.
         if !self.view().records(&row.key.at(id), &row.key.at(row.point), 1)?.is_empty() {
             return Ok(());
         }
         let moved = PastRow { point: id, ..row };
         self.totals.add_row(&self.points[&id], moved.bytes.cast_signed());
-        self.batch.records.insert(moved.key.at(id), Some(moved.encode()));
+        let value = moved.encode();
+        self.moved += value.len();
+        self.batch.records.insert(moved.key.at(id), Some(value));
         self.batch.records.insert(moved.key.index_key(id), Some(Vec::new()));
         Ok(())
+    }
+
+    /// Deletes the limits of a removed directory, if it has any and nothing can restore it.
+    fn forget_quota(&mut self, dir: Ino) -> Result<()> {
+        let key = Table::RemovedQuota.key(&[dir.0]);
+        if records::get(self.store, &key)?.is_some()
+            && !self.is_in_trash(dir)?
+            && self.rows_of(RowKey::Inode(dir).prefix(), |_| true)?.is_empty()
+        {
+            self.batch.records.insert(key, None);
+        }
+        Ok(())
+    }
+
+    fn is_in_trash(&self, ino: Ino) -> Result<bool> {
+        Ok(!Scan::new(Table::RemovalOf.key(&[ino.0])).page(self.store, 1)?.is_empty())
     }
 
     fn load_attrs(&mut self, ino: Ino) -> Result<()> {
@@ -242,14 +316,32 @@ impl<'a> Plan<'a> {
         attr: &Attr,
         key: &RowKey,
     ) -> Result<bool> {
-        // The other names of a file are not known.
-        if attr.ino == scope || attr.kind != Kind::Directory && attr.nlink > 1 {
+        if attr.ino == scope {
             return Ok(true);
+        }
+        if attr.kind != Kind::Directory && attr.nlink > 1 {
+            // Finding its other names takes a scan, which only a purge is worth.
+            let is_sure = scope == Ino::ROOT || !self.purged.contains(&attr.ino);
+            return Ok(is_sure || self.members((id, scope))?.contains(&attr.ino));
         }
         // The permissions of the ancestors decide who may read the snapshot.
         let is_above =
             !matches!(key, RowKey::Name(..)) && self.lineage(id, scope)?.contains(&attr.ino);
         Ok(is_above || self.lineage(id, attr.parent)?.contains(&scope))
+    }
+
+    fn members(&mut self, (point, scope): (u64, Ino)) -> Result<&BTreeSet<Ino>> {
+        if !self.members.contains_key(&point) {
+            let (mut dirs, mut found) = (vec![scope], BTreeSet::new());
+            while let Some(dir) = dirs.pop() {
+                for entry in all_entries(&At { store: self.store, point }, dir)? {
+                    dirs.extend((entry.kind == Kind::Directory).then_some(entry.ino));
+                    found.extend(self.purged.get(&entry.ino));
+                }
+            }
+            self.members.insert(point, found);
+        }
+        Ok(&self.members[&point])
     }
 
     fn lineage(&mut self, point: u64, dir: Ino) -> Result<&[Ino]> {

@@ -4,8 +4,9 @@ use super::prune::Plan;
 use super::{Timeline, trash};
 use crate::nameserver::catalog::Tables;
 use crate::nameserver::committer::Edit;
+use crate::nameserver::eras::{PROGRESS, TOLERANCE};
 use crate::storage::metadata::Batch;
-use crate::storage::metadata::records::{self, Point, Removal, Scan, Stored, Table, Totals};
+use crate::storage::metadata::records::{self, Era, Point, Removal, Scan, Stored, Table, Totals};
 use dfs_core::history::retention::{self, BUDGET_GRACE, DAY};
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
@@ -15,6 +16,10 @@ use std::time::Duration;
 const SECOND: i64 = 1_000_000_000;
 /// A point that was read is not thinned for this long. After a start, that holds for all views.
 const IN_USE: Duration = Duration::from_secs(600);
+/// Nanoseconds between two records of the steady time.
+const PROGRESS_EVERY: i64 = 3600 * SECOND;
+/// While the disk has room, the metadata store keeps fewer free bytes than this for itself.
+const METADATA_SLACK: u64 = 64 << 20;
 /// Entries of the trash in one commit.
 const PAGE: usize = 256;
 
@@ -30,8 +35,29 @@ pub(super) fn drop_points(tables: &Tables, ids: impl Iterator<Item = u64>, batch
 }
 
 impl Timeline {
+    /// The steady time. All times in this module are steady ones.
     fn now(&self) -> i64 {
-        records::nanos(self.state.clock.wall())
+        self.state.catalog.steady(&*self.state.clock)
+    }
+
+    /// Saves the steady time while history waits to expire, so that a restart loses little of it,
+    /// and after a step of the clock.
+    pub(super) async fn save_progress(&self) -> Result<()> {
+        let (now, is_stepped) =
+            (self.now(), self.state.catalog.time_of_change(&*self.state.clock).1);
+        let is_due = {
+            let tables = self.state.catalog.tables();
+            let expires = tables.automatic().nth(1).is_some()
+                || tables.totals.trash != 0
+                || tables.snapshots().any(|(.., its)| its.expires != 0);
+            expires && now - tables.eras.reached(tables.last_change) >= PROGRESS_EVERY
+        };
+        let mut batch = Batch::default();
+        if is_due || is_stepped.is_some() {
+            let progress = Era { began: now, ..Era::default() };
+            batch.records.insert(Table::Era.key(&[PROGRESS]), Some(progress.to_bytes()));
+        }
+        self.write(batch, Totals::default()).await
     }
 
     fn totals(&self) -> Totals {
@@ -91,18 +117,26 @@ impl Timeline {
     /// Drops the points that are too old for their spacing, and those that only collected rows.
     pub(super) async fn thin(&self) -> Result<()> {
         let (now, in_use) = (self.now(), self.in_use());
-        if now - self.state.catalog.tables().last_change > IN_USE.as_secs().cast_signed() * SECOND {
+        let last_change = {
+            let tables = self.state.catalog.tables();
+            tables.eras.steady_change(u64::MAX, tables.last_change)
+        };
+        if now - last_change > IN_USE.as_secs().cast_signed() * SECOND {
             self.seal().await?;
         }
         self.drop_where(|tables| {
-            let is_thinned = |((id, point), (_, next)): ((u64, &Point), (u64, &Point))| {
-                let [since, until, now] = [point.since, next.since, now].map(records::time);
+            let is_thinned = |(own @ (id, _), next): ((u64, &Point), (u64, &Point))| {
+                let (since, until) = (tables.steady_since(own), tables.steady_since(next));
+                // Across eras, the times of close points can be out of order.
+                let until = if own.1.since == next.1.since { until } else { until.max(since + 1) };
+                let [since, until, now] = [since, until, now].map(records::time);
                 (!retention::is_retained(since, until, now) && !in_use.contains(&id)).then_some(id)
             };
             let thinned = tables.automatic().zip(tables.automatic().skip(1)).filter_map(is_thinned);
-            let has_ended = |(_, point): &(&u64, &Point)| {
+            let has_ended = |(id, point): &(&u64, &Point)| {
                 let expires = point.snapshot.as_ref().map_or(0, |snapshot| snapshot.expires);
-                !point.dropped && (!point.is_retained() || (1..now).contains(&expires))
+                let has_expired = expires != 0 && tables.eras.steady(**id, expires) < now;
+                !point.dropped && (!point.is_retained() || has_expired)
             };
             thinned.chain(tables.points.iter().filter(has_ended).map(|(id, _)| *id)).collect()
         })
@@ -121,12 +155,12 @@ impl Timeline {
             self.state.read(|state| Scan::new(Table::Removal.key(&[])).page(&*state.store, PAGE));
         let (mut batch, mut totals) = Default::default();
         for (key, value) in page.await? {
-            let removal = Removal::from_bytes(&value)?;
-            if removal.time >= before || bytes <= 0 {
+            let (id, removal) = (records::number_in(&key, 0)?, Removal::from_bytes(&value)?);
+            if self.state.catalog.tables().eras.steady(id, removal.time) >= before || bytes <= 0 {
                 break;
             }
             bytes -= removal.cost();
-            trash::forget(records::number_in(&key, 0)?, &removal, (&mut batch, &mut totals));
+            trash::forget(id, &removal, (&mut batch, &mut totals));
         }
         let is_any = !Batch::is_empty(&batch);
         self.write(batch, totals).await.map(|()| is_any)
@@ -162,8 +196,10 @@ impl Timeline {
     async fn drop_oldest(&self, before: i64) -> Result<bool> {
         self.drop_where(|tables| {
             let mut points = tables.automatic();
-            let oldest =
-                points.next().zip(points.next()).filter(|(_, (_, next))| next.since < before);
+            let oldest = points
+                .next()
+                .zip(points.next())
+                .filter(|(_, next)| tables.steady_since(*next) < before);
             Vec::from_iter(oldest.map(|((id, _), _)| id))
         })
         .await
@@ -179,7 +215,10 @@ impl Timeline {
             || (self.totals().automatic + self.totals().trash).saturating_sub_unsigned(budget);
         while is_known && excess() > 0 {
             // The older of the two goes first.
-            let oldest = self.state.catalog.tables().automatic().nth(1).map(|(_, next)| next.since);
+            let oldest = {
+                let tables = self.state.catalog.tables();
+                tables.automatic().nth(1).map(|next| tables.steady_since(next))
+            };
             let trash_before = oldest.map_or(before, |ended| ended.min(before));
             if !self.shrink_trash(trash_before, excess()).await?
                 && !self.drop_oldest(before).await?
@@ -188,12 +227,16 @@ impl Timeline {
             }
             self.prune().await?;
         }
+        self.state.shrink_metadata(METADATA_SLACK).await;
         if self.lacking()? == 0 || self.expendable() <= 0 {
             return Ok(());
         }
-        // Garbage may already cover what is lacking.
-        self.state.activity.reclaim_space().await;
-        self.free(self.lacking()?).await.map(drop)
+        // That may already cover what is lacking.
+        self.state.reclaim_unused().await;
+        if self.free(self.lacking()?).await? {
+            self.state.reclaim_unused().await;
+        }
+        Ok(())
     }
 
     /// The bytes by which the space for writes is below the headroom.
@@ -221,7 +264,7 @@ impl Timeline {
         if self.totals().automatic > 0 {
             self.seal().await?;
         }
-        let (began, undo) = (self.now(), |tables: &Tables| {
+        let (began, undo) = (self.now() + TOLERANCE, |tables: &Tables| {
             Vec::from_iter(tables.snapshots().find(|(.., its)| its.expires != 0).map(|(id, ..)| id))
         });
         while self.expendable() > target

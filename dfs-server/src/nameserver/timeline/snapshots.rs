@@ -3,13 +3,14 @@
 use super::Timeline;
 use crate::nameserver::catalog::Tables;
 use crate::nameserver::committer::Edit;
-use crate::nameserver::old_paths::{Location, snapshots_named};
+use crate::nameserver::old_paths::{Location, joined};
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::records::{self, Schedule, Snapshot, Stored, Table, Totals};
 use dfs_core::history::retention::{DAY, Period};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
+use std::collections::HashMap;
 
 /// Snapshots that a user other than an administrator can have or schedule.
 const PER_USER_MAX: usize = 256;
@@ -49,12 +50,38 @@ fn planned(schedule: &Schedule) -> i64 {
     schedule.counts.iter().map(|count| i64::from(*count)).sum()
 }
 
+/// The schedules whose directory lacks a current snapshot, or has too many.
+fn due_schedules(tables: &Tables, now: Timestamp) -> Vec<Schedule> {
+    let names = Period::ALL.map(|period| period.snapshot_name(now));
+    // For each directory and period: whether the current snapshot exists, and how many there are.
+    let mut found = HashMap::<u64, [(bool, u32); 4]>::new();
+    for (.., snapshot) in tables.snapshots().filter(|(.., its)| its.scheduled) {
+        if let Some(at) = Period::ALL.iter().position(|its| snapshot.name.starts_with(its.label()))
+        {
+            let (is_current, count) = &mut found.entry(snapshot.anchor.dir).or_default()[at];
+            (*is_current, *count) = (*is_current || snapshot.name == names[at], *count + 1);
+        }
+    }
+    let is_due = |schedule: &&Schedule| {
+        let found = found.get(&schedule.anchor.dir).copied().unwrap_or_default();
+        let mut periods = schedule.counts.iter().zip(found).filter(|(wanted, _)| **wanted > 0);
+        periods.any(|(wanted, (is_current, count))| !is_current || count > *wanted)
+    };
+    tables.schedules.values().filter(is_due).cloned().collect()
+}
+
 impl Timeline {
     /// The snapshots of exactly this location, oldest first.
     pub fn snapshots_of(&self, location: &Location) -> Result<Vec<(u64, Snapshot)>> {
-        let (all, mut own) = (snapshots_named(&self.state.catalog.tables(), None), Vec::new());
-        for (id, snapshot) in all.into_iter().filter_map(|(id, point)| Some((id, point.snapshot?)))
-        {
+        let (dir, path) = (location.dir().map(|dir| dir.ino.0), joined(&location.names));
+        let candidates: Vec<_> = {
+            let tables = self.state.catalog.tables();
+            let is_here = |its: &Snapshot| Some(its.anchor.dir) == dir || its.anchor.path == path;
+            let here = tables.snapshots().filter(|(.., its)| is_here(its));
+            here.map(|(id, _, its)| (id, its.clone())).collect()
+        };
+        let mut own = Vec::new();
+        for (id, snapshot) in candidates {
             if location.has(&*self.state.store, &snapshot.anchor)? {
                 own.push((id, snapshot));
             }
@@ -75,6 +102,10 @@ impl Timeline {
         let anchor = location.anchor(&*state.store, &state.cookie_key)?;
         if !planted(Fault::SnapshotWithoutRecall) {
             self.coherence.recall_below(Ino(anchor.dir)).await?;
+        }
+        if kind == SnapshotKind::Limited && state.catalog.settings()?.limits_snapshots {
+            self.retained().await?;
+            self.check_retained(creator)?;
         }
         let editing = state.catalog.editing.lock().await;
         if self.snapshots_of(location)?.iter().any(|(_, other)| other.name == name) {
@@ -156,9 +187,9 @@ impl Timeline {
 
     /// Takes the snapshots that are due, and deletes those that they replace.
     pub(super) async fn follow_schedules(&self) -> Result<()> {
-        let schedules: Vec<_> = self.state.catalog.tables().schedules.values().cloned().collect();
+        let due = due_schedules(&self.state.catalog.tables(), self.state.clock.wall());
         let mut result = Ok(());
-        for schedule in schedules {
+        for schedule in due {
             result = result.and(self.follow(schedule).await);
         }
         result
@@ -166,6 +197,10 @@ impl Timeline {
 
     async fn follow(&self, schedule: Schedule) -> Result<()> {
         let Schedule { anchor, creator, counts, protected } = schedule;
+        if !protected && self.check_retained(creator).is_err() {
+            // `dfs health` reports it.
+            return Ok(());
+        }
         let found = self.state.read(move |state| {
             let location = Location::of_anchor(&*state.store, &state.cookie_key, &anchor)?;
             let is_there = location.dir().is_some() && location.has(&*state.store, &anchor)?;

@@ -1,14 +1,15 @@
 //! Reads the trash by path, and removes entries from it.
 
 use super::Timeline;
-use super::prune::{Keep, Plan};
+use super::prune::{Keep, Plan, is_named};
+use super::trash_index::{Index, removal};
 use crate::nameserver::old_paths::live_dir;
 use crate::nameserver::resolve::{self, Context};
-use crate::storage::metadata::past::{At, FINAL};
-use crate::storage::metadata::records::{self, Removal, Scan, Stored, Table, Totals};
-use crate::storage::metadata::{Batch, Read};
+use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
+use crate::storage::metadata::records::{self, Point, Removal, Scan, Stored, Table, Totals};
+use crate::storage::metadata::{Batch, COOKIES_PER_HASH, Dentry, Read, cookie_base};
 use dfs_core::access::{EXEC, Privilege};
-use dfs_core::attr::Kind;
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::PATH_COMPONENTS;
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result};
@@ -89,23 +90,17 @@ impl Dirs<'_> {
     }
 }
 
-fn removal(store: &dyn Read, id: u64) -> Result<Option<Removal>> {
-    records::get(store, &Table::Removal.key(&[id]))?
-        .map(|value| Removal::from_bytes(&value))
-        .transpose()
-}
-
-/// The entries that the caller may see whose path `is_wanted`, oldest first: those that it owned or
-/// removed, below its root and behind directories that it may search. Scans the whole trash.
+/// The entries that the caller may see at, above or below `path` whose own path `is_wanted`, oldest
+/// first: those that it owned or removed, below its root and behind directories that it may search.
 pub fn entries(
     cx: &Context<'_>,
     store: &dyn Read,
+    path: &[Name],
     is_wanted: impl Fn(&[Name]) -> bool,
 ) -> Result<Vec<Entry>> {
     let mut dirs = Dirs { cx, store, paths: HashMap::new(), names: HashMap::new() };
     let (who, mut found) = (cx.who, Vec::new());
-    Scan::new(Table::Removal.key(&[])).each(store, |key, value| {
-        let mut removal = Removal::from_bytes(&value)?;
+    let mut add = |id, mut removal: Removal| {
         let is_own =
             who.may(Privilege::Override) || [removal.owner, removal.remover].contains(&who.uid);
         // Its directory may have been elsewhere at the time.
@@ -116,18 +111,75 @@ pub fn entries(
         {
             let path = [&above[..], &[Name::new(&removal.name)?]].concat();
             if is_wanted(&path) {
-                found.push(Entry { id: records::number_in(&key, 0)?, path, removal });
+                found.push(Entry { id, path, removal });
             }
         }
         Ok(())
-    })?;
+    };
+    match Index::open(store)?.near(cx, path)? {
+        Some(near) => near.into_iter().try_for_each(|(id, removal)| add(id, removal))?,
+        None => Scan::new(Table::Removal.key(&[])).each(store, |key, value| {
+            add(records::number_in(&key, 0)?, Removal::from_bytes(&value)?)
+        })?,
+    }
+    Ok(found)
+}
+
+/// The files that have had one of these paths at a retained point, with their attributes then. A
+/// restore makes a new inode, so the past of a file can belong to several.
+pub(crate) fn former_files(
+    cx: &Context<'_>,
+    store: &dyn Read,
+    paths: &[Vec<Name>],
+) -> Result<Vec<Attr>> {
+    let mut dirs = HashMap::from([(&[][..], BTreeSet::from([cx.who.reach.root]))]);
+    let mut files = Vec::new();
+    for path in paths {
+        for depth in 1..=path.len() {
+            if depth < path.len() && dirs.contains_key(&path[..depth]) {
+                continue;
+            }
+            let (mut found, name) = (BTreeSet::new(), &path[depth - 1]);
+            for dir in &dirs[&path[..depth - 1]] {
+                let live = resolve::entry(cx.cookie_key, store, *dir, name)?.map(|it| (FINAL, it));
+                for (point, entry) in past_entries(cx, store, *dir, name)?.into_iter().chain(live) {
+                    if entry.kind == Kind::Directory {
+                        found.insert(entry.ino);
+                    } else if depth == path.len() {
+                        files.extend(At { store, point }.inode(entry.ino)?.map(|row| row.attr));
+                    }
+                }
+            }
+            dirs.insert(&path[..depth], found);
+        }
+    }
+    Ok(files)
+}
+
+/// The past rows of a name, with their points.
+fn past_entries(
+    cx: &Context<'_>,
+    store: &dyn Read,
+    dir: Ino,
+    name: &Name,
+) -> Result<Vec<(u64, Dentry)>> {
+    let base = cookie_base(cx.cookie_key, name);
+    let [from, to] = [base, base + COOKIES_PER_HASH].map(|at| RowKey::Name(dir, at).prefix());
+    let mut found = Vec::new();
+    for (key, value) in store.records(&from, &to, u16::MAX.into())? {
+        if let PastRow { point, value: Some(Value::Name(entry)), .. } =
+            PastRow::decode(&key, &value)?
+        {
+            found.extend((entry.name == *name).then_some((point, entry)));
+        }
+    }
     Ok(found)
 }
 
 /// Adds the removal of an entry to a batch.
 pub(super) fn forget(id: u64, removal: &Removal, (batch, totals): (&mut Batch, &mut Totals)) {
     batch.records.insert(Table::Removal.key(&[id]), None);
-    batch.records.insert(Table::RemovalOf.key(&[removal.ino, id]), None);
+    batch.records.extend(removal.index_keys(id).map(|key| (key, None)));
     batch.records.insert(Table::Released.key(&[removal.ino, id]), Some(Vec::new()));
     totals.trash = totals.trash.wrapping_sub(removal.cost());
 }
@@ -148,17 +200,16 @@ fn forget_all(
 
 /// Those of these entries that no other entry needs, oldest first.
 fn unneeded(store: &dyn Read, ids: &BTreeSet<u64>) -> Result<Vec<u64>> {
-    let (mut needed, mut found) = (BTreeSet::new(), Vec::new());
+    let (index, mut found) = (Index::open(store)?, BTreeSet::new());
     // A directory is removed after its contents.
-    Scan::new(Table::Removal.key(&[])).each(store, |key, value| {
-        let (id, removal) = (records::number_in(&key, 0)?, Removal::from_bytes(&value)?);
-        match ids.contains(&id) && !needed.contains(&removal.ino) {
-            true => found.push(id),
-            false => drop(needed.insert(removal.dir)),
+    for (id, removal) in index.read(ids)? {
+        if removal.inode_kind() != Kind::Directory
+            || index.entries_in(Ino(removal.ino), None)?.keys().all(|id| found.contains(id))
+        {
+            found.insert(id);
         }
-        Ok(())
-    })?;
-    Ok(found)
+    }
+    Ok(Vec::from_iter(found))
 }
 
 impl Timeline {
@@ -182,31 +233,29 @@ impl Timeline {
     /// file that is still in the trash is spared.
     pub async fn purge(&self, files: Vec<Ino>, keep: Keep) -> Result<()> {
         for files in files.chunks(PAGE).map(<[Ino]>::to_vec) {
-            let _editing = self.state.catalog.editing.lock().await;
+            let (editing, page) = (self.state.catalog.editing.lock().await, files.clone());
             let planned = self.state.read(move |state| {
-                let (store, mut ids) = (&*state.store, Vec::new());
+                let (store, mut ids, mut dirs) = (&*state.store, Vec::new(), BTreeSet::new());
                 let mut plan = Plan::new(store, &state.catalog);
-                for ino in files {
+                plan.purged.extend(&page);
+                for ino in page {
                     let markers = Scan::new(Table::RemovalOf.key(&[ino.0]))
                         .page(store, usize::from(u16::MAX))?;
                     let is_linked = store.inode(ino)?.is_some_and(|row| row.attr.nlink > 0);
                     if !is_linked && (keep == Keep::Nothing || markers.is_empty()) {
-                        plan.purge(ino, keep)?;
+                        dirs.extend(plan.purge(ino, keep)?);
                         ids.extend(markers.iter().map(|(key, _)| records::number_in(key, 1)));
                     }
                 }
                 let ids: Vec<u64> = ids.into_iter().collect::<Result<_>>()?;
                 forget_all(store, &ids, (&mut plan.batch, &mut plan.totals))?;
-                // Clients cache old listings without end. New views get new numbers.
-                let tables = state.catalog.tables();
-                let ended = tables.views.iter().filter(|_| keep == Keep::Nothing);
-                plan.batch
-                    .records
-                    .extend(ended.map(|(number, _)| (Table::View.key(&[*number]), None)));
-                Ok((plan.batch, plan.totals))
+                Ok((plan.batch, plan.totals, Vec::from_iter(dirs)))
             });
-            let (batch, totals) = planned.await?;
+            let (batch, totals, dirs) = planned.await?;
             self.write(batch, totals).await?;
+            drop(editing);
+            let is_affected = |point: &Point| keep == Keep::Nothing || !is_named(point);
+            self.coherence.invalidate_in_views((&dirs, &files), is_affected).await?;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Chooses the entries of the trash that make up the latest deletion of a path.
 
-use crate::nameserver::resolve::{self, Context, Place};
+use super::compare::Trees;
+use crate::nameserver::resolve::{Context, Place};
 use crate::nameserver::timeline::trash::Entry;
 use crate::storage::metadata::past::{At, FINAL};
 use crate::storage::metadata::{Read, records};
@@ -19,6 +20,8 @@ type ByPath = BTreeMap<Vec<Name>, Entry>;
 pub(super) struct Choice {
     /// The entries, by path.
     pub entries: ByPath,
+    /// By ID, the inodes that an interrupted restore has made from entries.
+    pub copies: BTreeMap<u64, Ino>,
     /// The paths of a removed tree that other files have now.
     pub taken: Vec<Vec<Name>>,
     /// The number of paths that belong to other deletions.
@@ -41,20 +44,26 @@ pub(super) fn choose(
     path: &[Name],
     is_moved: bool,
 ) -> Result<Choice> {
-    // A file on the way counts as a missing directory.
-    let live_kind = |path: &[Name]| match resolve::lookup_path(cx, store, cx.who.reach.root, path) {
-        Err(error) if error.code == Code::NotDirectory => Ok(None),
-        found => found.map(|attr| attr.map(|attr| attr.kind)),
-    };
+    let trees = Trees::new(cx, store, FINAL);
     let dirs = entries.iter().filter(|entry| is_dir(entry));
     let removed_dirs: BTreeSet<u64> = dirs.clone().map(|entry| entry.removal.ino).collect();
     let dirs: ByPath = dirs.map(|entry| (entry.path.clone(), entry.clone())).collect();
-    let (mut missing, mut taken) = (Vec::new(), Vec::new());
+    let (mut missing, mut taken, mut copies) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut all = Vec::new();
     for entry in entries.into_iter().filter(|entry| entry.path.starts_with(path)) {
-        match if is_moved { None } else { live_kind(&entry.path)? } {
-            Some(kind) => taken.push((entry, kind)),
-            None => missing.push(entry),
+        let live = if is_moved { None } else { trees.at_path(&entry.path)? };
+        let Some(live) = live else {
+            all.push(entry.clone());
+            missing.push(entry);
+            continue;
+        };
+        if let Some(old) = trees.old.inode(Ino(entry.removal.ino))?
+            && trees.is_copy(&old.attr, &live)?
+        {
+            copies.insert(entry.id, live.ino);
+            all.push(entry.clone());
         }
+        taken.push((entry, live.kind));
     }
     if missing.is_empty() {
         let (code, text) = match taken.iter().any(|(entry, _)| entry.path == path) {
@@ -66,22 +75,26 @@ pub(super) fn choose(
         };
         return Err(FsError::new(code, text));
     }
-    let paths = missing.iter().map(|entry| &entry.path).collect::<BTreeSet<_>>().len();
-    let (start, deletion) = latest_deletion(missing, path);
+    let paths = BTreeSet::from_iter(missing.iter().map(|entry| entry.path.clone()));
+    // With its copies, a repeated restore chooses the same deletion as the interrupted one.
+    let (start, deletion) = Some(latest_deletion(all, path))
+        .filter(|(_, its)| its.iter().any(|entry| !copies.contains_key(&entry.id)))
+        .unwrap_or_else(|| latest_deletion(missing, path));
     let chosen = without_temporary_files(store, deletion)?;
     // In a live directory, a name that is taken has usually been replaced on purpose.
     taken.retain(|(entry, kind)| {
         seconds(entry) >= start
+            && !chosen.contains_key(&entry.path)
             && removed_dirs.contains(&entry.removal.dir)
             && !(is_dir(entry) && *kind == Kind::Directory)
     });
     let taken = Vec::from_iter(BTreeSet::from_iter(taken.into_iter().map(|(entry, _)| entry.path)));
-    let left = (paths - chosen.len()) as u64;
+    let left = paths.iter().filter(|path| !chosen.contains_key(*path)).count() as u64;
     let is_present = |dir: &[Name]| match is_moved {
         true => Ok(dir.len() < path.len()),
-        false => Ok(live_kind(dir)? == Some(Kind::Directory)),
+        false => Ok(trees.at_path(dir)?.is_some_and(|live| live.kind == Kind::Directory)),
     };
-    Ok(Choice { entries: add_parents(chosen, &dirs, is_present)?, taken, left })
+    Ok(Choice { entries: add_parents(chosen, &dirs, is_present)?, copies, taken, left })
 }
 
 /// The second at which the latest deletion at or below `path` began, and its entries.

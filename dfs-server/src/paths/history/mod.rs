@@ -1,6 +1,9 @@
 //! Snapshots, versions, the trash and restores, with the checks of the caller's permissions.
 
+mod attributes;
+mod compare;
 mod deletion;
+mod moves;
 mod plan;
 mod restore;
 mod snapshots;

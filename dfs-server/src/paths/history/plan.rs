@@ -1,39 +1,47 @@
 //! Plans the changes that give live paths an old state. They are ordinary changes with the caller's
 //! permissions, and share the stored data.
+//!
+//! Identity decides: an inode that was renamed is renamed back, and content is written only into the
+//! inode that had it. A directory gets its attributes before its entries. Every transaction ends
+//! with the final modes and times, so an interrupted restore exposes nothing and can be repeated.
 
+use super::attributes::Attributes;
+use super::compare::{Trees, extents_of, is_dir};
+use super::moves::{self, Misplaced};
 use crate::nameserver::op::{Change, Content};
-use crate::nameserver::resolve::{self, Context, Place, Xattrs};
-use crate::storage::metadata::past::{At, FINAL};
-use crate::storage::metadata::{Inode, Read};
-use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, EXEC, Privilege, READ, WRITE};
-use dfs_core::attr::{Attr, Kind, SetAttr, SetTime};
-use dfs_core::extent::{self, Extent};
-use dfs_core::limits::STRIPE_UNIT;
+use crate::nameserver::resolve::{self, Context, Place};
+use crate::storage::metadata::past::FINAL;
+use crate::storage::metadata::{Read, records};
+use dfs_core::access::{Privilege, WRITE};
+use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::name::Name;
-use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::{BTreeMap, HashMap};
+use dfs_core::quota::Limits;
+use dfs_core::{Ino, Result};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// Changes in one transaction.
-const CHANGES_MAX: usize = 5000;
 /// Bytes of extents and attributes in one transaction.
 const BYTES_MAX: u64 = 32 << 20;
 /// The estimated memory of an extent.
 const EXTENT_BYTES: u64 = 64;
-const SET_UID: u32 = 0o4000;
-const SET_GID: u32 = 0o2000;
 const OWNER_ALL: u32 = 0o700;
 
 /// Something to do at a path.
 pub(super) enum Task {
+    /// The first task for an `old` inode with all below it. The path has the `live` one, if any.
+    Start { old: Ino, live: Option<Ino> },
     /// Makes the `live` inode, if any, like the `old` one, if any, with all below it.
     Mirror { old: Option<Ino>, live: Option<Ino> },
-    /// Creates an old inode, but nothing below it.
-    Create(Ino),
-    /// Gives a directory its old attributes, after the changes in it.
-    Finish { old: Ino, live: Option<Ino>, planned_before: u64 },
-    /// Removes a directory that is empty by now.
-    Remove,
+    /// Creates an inode that was removed from `dir`, but nothing below it. An interrupted restore
+    /// may have made a `copy`.
+    Create { old: Ino, dir: Ino, copy: Option<Ino> },
+    /// Ends the changes in a directory.
+    Finish,
+    /// Removes a directory unless something in it was skipped, and `then` restores an old inode.
+    Remove { skipped_before: usize, then: Option<Ino> },
+    /// Moves an inode into the holding directory.
+    Hold(Ino),
+    /// Removes the holding directory.
+    EndHolding,
 }
 
 /// The counts of a restore.
@@ -45,103 +53,147 @@ pub(super) struct Counts {
 }
 
 /// The rest of a restore.
+#[derive(Default)]
 pub(super) struct Plan {
     /// The point that is restored.
     pub point: u64,
     /// The last one is next.
     pub tasks: Vec<(Vec<Name>, Task)>,
     pub counts: Counts,
+    /// The directories that take the place of removed ones with quotas.
+    pub quotas: Vec<(Vec<Name>, Limits)>,
+    /// The user has named another place for the result.
+    is_copy: bool,
     /// Where files with several names were restored first.
     links: HashMap<Ino, Vec<Name>>,
     /// The old inodes that live files stand for, where either has several names.
     kept: HashMap<Ino, Ino>,
+    /// The caller's directories whose entries are being restored, outermost first.
+    open: Vec<OpenDir>,
+    /// Renamed inodes wait here until their old name is free, because renames can form cycles.
+    holding: Vec<Name>,
+    held: HashSet<Ino>,
+    /// By live directory, the names that are in the store but count as gone.
+    vacated: HashMap<Ino, HashSet<Name>>,
+    spared: HashSet<Ino>,
+    /// The results of [`Trees::hides_as_much`].
+    hidden: HashMap<Ino, bool>,
+}
+
+struct OpenDir {
+    path: Vec<Name>,
+    /// Its final mode and times.
+    last: SetAttr,
+    /// The mode that lets the caller work in it, if the final one does not.
+    working_mode: Option<u32>,
+    /// It needs `last` even if no entry is restored or removed.
+    is_changed: bool,
+    /// It existed with other attributes.
+    differed: bool,
+    planned_before: u64,
 }
 
 /// The planning of one transaction.
 struct Step<'a> {
-    cx: &'a Context<'a>,
-    old: At<'a>,
-    live: &'a dyn Read,
+    trees: Trees<'a>,
     plan: &'a mut Plan,
     changes: Vec<Change>,
     bytes: u64,
 }
 
 impl Plan {
-    pub fn new(point: u64, tasks: Vec<(Vec<Name>, Task)>) -> Plan {
-        Plan {
-            point,
-            tasks,
-            counts: Counts::default(),
-            links: HashMap::new(),
-            kept: HashMap::new(),
-        }
+    pub fn new(point: u64, tasks: Vec<(Vec<Name>, Task)>, is_copy: bool) -> Plan {
+        Plan { point, tasks, is_copy, ..Plan::default() }
     }
 
-    /// The changes of the next transaction; none at the end.
-    pub fn next(&mut self, cx: &Context<'_>, store: &dyn Read) -> Result<Vec<Change>> {
-        let old = At { store, point: self.point };
-        let mut step = Step { cx, old, live: store, plan: self, changes: Vec::new(), bytes: 0 };
-        while step.changes.len() < CHANGES_MAX
+    /// The changes of the next transaction, about `count` at most; none at the end.
+    pub fn next(
+        &mut self,
+        cx: &Context<'_>,
+        store: &dyn Read,
+        count: usize,
+    ) -> Result<Vec<Change>> {
+        let changes = self.open.iter().filter_map(OpenDir::opening).collect();
+        let trees = Trees::new(cx, store, self.point);
+        let mut step = Step { trees, plan: self, changes, bytes: 0 };
+        let limit = step.changes.len() + count;
+        while step.changes.len() < limit
             && step.bytes < BYTES_MAX
             && let Some((path, task)) = step.plan.tasks.pop()
         {
             step.run(path, task)?;
         }
-        Ok(step.changes)
+        let mut changes = step.changes;
+        changes.extend(self.open.iter().rev().map(OpenDir::closing));
+        Ok(changes)
+    }
+
+    fn planned(&self) -> u64 {
+        self.counts.restored + self.counts.removed
+    }
+
+    fn held_path(&self, ino: Ino) -> Result<Place> {
+        Ok(Place::Path(below(&self.holding, Name::new(ino.to_string().as_bytes())?)))
     }
 }
 
-/// All extents of a file. Fails with `Io` if some are missing, and with `Busy` if it has changed.
-fn extents_of(view: &dyn Read, row: &Inode) -> Result<Vec<Extent>> {
-    let Attr { ino, size, content_ver, .. } = row.attr;
-    let stripes = view.stripes(ino, 0, u64::MAX)?;
-    resolve::demand_all_stripes(view, &row.attr, resolve::blocks_of(&stripes))?;
-    if resolve::attr(view, ino)?.content_ver != content_ver {
-        return Err(FsError::new(Code::Busy, "a file changed during the restore: repeat it"));
+impl OpenDir {
+    fn opening(&self) -> Option<Change> {
+        self.working_mode.map(|mode| set_mode(&self.path, mode))
     }
-    let stored: Vec<Extent> = stripes.into_iter().flat_map(|(_, stripe)| stripe).collect();
-    Ok(if size == 0 {
-        Vec::new()
-    } else {
-        extent::share(&stored, Range::new(0, size), 0, STRIPE_UNIT)
-    })
+
+    fn closing(&self) -> Change {
+        Change::Set { place: Place::Path(self.path.clone()), set: self.last }
+    }
+}
+
+fn set_mode(path: &[Name], mode: u32) -> Change {
+    let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+    Change::Set { place: Place::Path(path.to_vec()), set }
+}
+
+fn below(dir: &[Name], name: Name) -> Vec<Name> {
+    [dir, &[name]].concat()
 }
 
 impl Step<'_> {
     fn run(&mut self, path: Vec<Name>, task: Task) -> Result<()> {
-        let live =
-            |ino: Option<Ino>| ino.map(|ino| self.live.inode(ino)).transpose().map(Option::flatten);
+        let trees = self.trees;
+        let live_attr = |ino: Option<Ino>| ino.map_or(Ok(None), |ino| trees.linked(ino));
         match task {
-            Task::Mirror { old, live: ino } => {
-                let live = live(ino)?;
-                self.mirror(path, old.map(|ino| resolve::inode(&self.old, ino)).transpose()?, live)
+            Task::Start { old, live } => {
+                self.start(path, resolve::attr(&trees.old, old)?, live_attr(live)?)
             }
-            Task::Create(old) => match self.old.inode(old)? {
-                Some(old) if old.attr.kind == Kind::Directory || self.may_copy(&old.attr)? => {
-                    self.create(&path, &old)
-                }
-                _ => self.skip(path),
-            },
-            Task::Finish { old, live: ino, planned_before } => {
-                let (live, is_changed) = (live(ino)?, self.planned() != planned_before);
-                let Some(old) = self.old.inode(old)? else { return Ok(()) };
-                let is_different = self.set_attributes(
-                    &path,
-                    &old.attr,
-                    live.as_ref().map(|row| &row.attr),
-                    is_changed,
-                )?;
-                self.plan.counts.restored +=
-                    u64::from(is_different && !is_changed && live.is_some());
+            Task::Mirror { old, live } => {
+                let old = old.map(|ino| resolve::attr(&trees.old, ino)).transpose()?;
+                self.mirror(path, old, live_attr(live)?)
+            }
+            Task::Create { old, dir, copy } => self.undelete(path, (old, dir), live_attr(copy)?),
+            Task::Finish => {
+                let planned = self.plan.planned();
+                let Some(dir) = self.plan.open.pop_if(|dir| dir.path == path) else {
+                    return Ok(());
+                };
+                let has_changes = planned != dir.planned_before;
+                self.changes.extend((has_changes || dir.is_changed).then(|| dir.closing()));
+                self.plan.counts.restored += u64::from(dir.differed && !has_changes);
                 Ok(())
             }
-            Task::Remove => self.remove(path),
+            Task::Remove { skipped_before, then } => {
+                if self.plan.counts.skipped.len() > skipped_before {
+                    return if then.is_some() { self.skip(path) } else { Ok(()) };
+                }
+                self.plan.counts.removed += 1;
+                self.remove(path, then)
+            }
+            Task::Hold(ino) => {
+                let (from, to) = (Place::Path(path), self.plan.held_path(ino)?);
+                self.changes.push(Change::Move { from, to, noreplace: true });
+                Ok(())
+            }
+            Task::EndHolding if self.plan.held.is_empty() => self.remove(path, None),
+            Task::EndHolding => self.skip(path),
         }
-    }
-
-    fn planned(&self) -> u64 {
-        self.plan.counts.restored + self.plan.counts.removed
     }
 
     fn skip(&mut self, path: Vec<Name>) -> Result<()> {
@@ -149,256 +201,285 @@ impl Step<'_> {
         Ok(())
     }
 
-    fn remove(&mut self, path: Vec<Name>) -> Result<()> {
-        self.plan.counts.removed += 1;
-        self.changes.push(Change::Remove { place: Place::Path(path) });
+    /// Removes a name, and `then` restores an old inode under it in the same transaction.
+    fn remove(&mut self, path: Vec<Name>, then: Option<Ino>) -> Result<()> {
+        self.changes.push(Change::Remove { place: Place::Path(path.clone()) });
+        self.run(path, Task::Mirror { old: then, live: None })
+    }
+
+    /// Whether an inode from `old_dir` is as hidden at `path` as it was.
+    fn stays_hidden(&mut self, old_dir: Ino, path: &[Name]) -> Result<bool> {
+        let Some((_, dir)) = path.split_last().filter(|_| !self.plan.is_copy) else {
+            return Ok(true);
+        };
+        if !self.plan.hidden.contains_key(&old_dir) {
+            self.plan.hidden.insert(old_dir, self.trees.hides_as_much(old_dir, dir)?);
+        }
+        Ok(self.plan.hidden[&old_dir])
+    }
+
+    fn start(&mut self, path: Vec<Name>, old: Attr, live: Option<Attr>) -> Result<()> {
+        // A directory that was moved is where its users want it.
+        let is_same_dir = is_dir(&old) && live.as_ref().is_some_and(|live| live.ino == old.ino);
+        if !self.trees.may_copy(&old)? || !is_same_dir && !self.stays_hidden(old.parent, &path)? {
+            return self.skip(path);
+        }
+        let Some(live) = live.clone().filter(|live| is_dir(&old) && is_dir(live)) else {
+            return self.mirror(path, Some(old), live);
+        };
+        if !self.trees.may_enter(Some(&old), &live)? {
+            return self.skip(path);
+        }
+        let moves::Moves { misplaced, spared } = moves::find(self.trees, &old, &live)?;
+        self.plan.spared = spared;
+        if misplaced.is_empty() {
+            return self.enter(path, &old, Some(&live), None);
+        }
+        // No earlier restore has left this name, because that would have changed the version.
+        let name = Name::new(format!(".dfs-restore-{}", live.attr_ver).as_bytes())?;
+        self.plan.holding = below(&path, name.clone());
+        self.plan.vacated.entry(live.ino).or_default().insert(name);
+        for Misplaced { ino, dir, path } in &misplaced {
+            self.plan.held.insert(*ino);
+            self.plan.vacated.entry(*dir).or_default().extend(path.last().cloned());
+        }
+        let holding = self.plan.holding.clone();
+        self.enter(path.clone(), &old, Some(&live), Some((holding.clone(), Task::EndHolding)))?;
+        self.changes.push(Change::MakeDir { place: Place::Path(holding), mode: OWNER_ALL });
+        let hold = |it: Misplaced| ([&path[..], &it.path].concat(), Task::Hold(it.ino));
+        self.plan.tasks.extend(misplaced.into_iter().rev().map(hold));
         Ok(())
     }
 
-    /// Whether the caller may have a copy of an old inode.
-    fn may_copy(&self, old: &Attr) -> Result<bool> {
-        let (who, is_dir) = (self.cx.who, old.kind == Kind::Directory);
-        if matches!(old.kind, Kind::CharDevice | Kind::BlockDevice)
-            && !who.may(Privilege::MakeDevice)
-        {
-            return Ok(false);
+    fn undelete(
+        &mut self,
+        path: Vec<Name>,
+        (old, dir): (Ino, Ino),
+        copy: Option<Attr>,
+    ) -> Result<()> {
+        let old = self.trees.old.inode(old)?.map(|row| row.attr);
+        let Some(old) = old else { return self.skip(path) };
+        match copy {
+            Some(copy) if is_dir(&old) => self.open(&path, &old, Some(&copy)),
+            Some(_) => {
+                self.plan.links.entry(old.ino).or_insert(path);
+                Ok(())
+            }
+            None if !self.stays_hidden(dir, &path)? => self.skip(path),
+            None if is_dir(&old) => self.open(&path, &old, None),
+            None if self.trees.may_copy(&old)? => self.create(&path, &old),
+            None => self.skip(path),
         }
-        // The trash shows the present state of a file that has another name.
-        let is_live = self.old.point == FINAL && old.nlink > 0;
-        if is_live && resolve::demand_path(self.cx, self.live, old).is_err() {
-            return Ok(false);
-        }
-        let mask = if is_dir { READ | EXEC } else { READ };
-        Ok(who.owns(old) || resolve::permits(self.cx, &self.old, old, mask)?)
     }
 
-    fn mirror(&mut self, path: Vec<Name>, old: Option<Inode>, live: Option<Inode>) -> Result<()> {
-        let is_dir = |row: &Inode| row.attr.kind == Kind::Directory;
-        if let Some(old) = &old
-            && !self.may_copy(&old.attr)?
+    fn mirror(&mut self, path: Vec<Name>, old: Option<Attr>, live: Option<Attr>) -> Result<()> {
+        let Some(old) = old else {
+            return live.map_or(Ok(()), |live| self.clear(path, &live, None));
+        };
+        if !self.trees.may_copy(&old)? {
+            return self.skip(path);
+        }
+        let is_held = self.plan.held.contains(&old.ino);
+        match live {
+            Some(live) if is_held || is_dir(&old) != is_dir(&live) => {
+                self.clear(path, &live, Some(&old))
+            }
+            Some(live) if live.ino != old.ino && self.plan.spared.contains(&live.ino) => {
+                self.skip(path)
+            }
+            Some(live) if !is_dir(&old) => self.update(path, &old, &live),
+            Some(live) if !self.trees.may_enter(Some(&old), &live)? => self.skip(path),
+            None if is_held => {
+                let (from, to) = (self.plan.held_path(old.ino)?, Place::Path(path.clone()));
+                self.changes.push(Change::Move { from, to, noreplace: true });
+                self.plan.held.remove(&old.ino);
+                self.plan.counts.restored += 1;
+                let live = self.trees.linked(old.ino)?.ok_or_else(|| resolve::stale(old.ino))?;
+                self.mirror(path, Some(old), Some(live))
+            }
+            None if !is_dir(&old) => self.create(&path, &old),
+            live => self.enter(path, &old, live.as_ref(), None),
+        }
+    }
+
+    /// Removes a live inode with all below it, and `then` restores an old one in its place.
+    fn clear(&mut self, path: Vec<Name>, live: &Attr, then: Option<&Attr>) -> Result<()> {
+        if self.plan.spared.contains(&live.ino)
+            || is_dir(live) && !self.trees.may_enter(None, live)?
         {
             return self.skip(path);
         }
-        match (old, live) {
-            (None, None) => Ok(()),
-            (Some(old), Some(live)) if is_dir(&old) && is_dir(&live) => {
-                self.enter(path, Some(&old.attr), Some(&live.attr))
-            }
-            (Some(old), Some(live)) if !is_dir(&old) && !is_dir(&live) => {
-                self.update(path, &old, &live)
-            }
-            (Some(old), Some(live)) => {
-                let create = Task::Mirror { old: Some(old.attr.ino), live: None };
-                self.plan.tasks.push((path.clone(), create));
-                self.mirror(path, None, Some(live))
-            }
-            (Some(old), None) => {
-                self.create(&path, &old)?;
-                if is_dir(&old) { self.enter(path, Some(&old.attr), None) } else { Ok(()) }
-            }
-            (None, Some(live)) if is_dir(&live) => self.enter(path, None, Some(&live.attr)),
-            (None, Some(_)) => self.remove(path),
+        if !is_dir(live) {
+            self.plan.counts.removed += u64::from(then.is_none_or(is_dir));
+            return self.remove(path, then.map(|old| old.ino));
         }
+        if self.trees.cx.who.owns(live) && self.is_closed(live.mode) {
+            self.changes.push(set_mode(&path, live.mode | OWNER_ALL));
+        }
+        let (skipped_before, then) = (self.plan.counts.skipped.len(), then.map(|old| old.ino));
+        self.plan.tasks.push((path.clone(), Task::Remove { skipped_before, then }));
+        self.add_entries(&path, None, Some(live))
     }
 
-    /// Adds the tasks for the entries of a directory, and for the directory after them.
-    fn enter(&mut self, path: Vec<Name>, old: Option<&Attr>, live: Option<&Attr>) -> Result<()> {
-        let mut entries = BTreeMap::<Name, (Option<Ino>, Option<Ino>)>::new();
-        let mut planned_before = self.planned();
-        if let Some(live) = live {
-            if self.cx.who.owns(live)
-                && !resolve::permits(self.cx, self.live, live, READ | WRITE | EXEC)?
-            {
-                let set = SetAttr { mode: Some(live.mode | OWNER_ALL), ..SetAttr::default() };
-                self.changes.push(Change::Set { place: Place::Path(path.clone()), set });
-                // So that the mode is set again.
-                planned_before = u64::MAX;
-            } else if !resolve::permits(self.cx, self.live, live, READ | EXEC)? {
-                return self.skip(path);
-            }
-            for entry in resolve::all_entries(self.live, live.ino)? {
-                entries.entry(entry.name).or_default().1 = Some(entry.ino);
+    /// Whether the caller cannot work in its own directory with this mode.
+    fn is_closed(&self, mode: u32) -> bool {
+        mode & OWNER_ALL != OWNER_ALL && !self.trees.cx.who.may(Privilege::Override)
+    }
+
+    /// Restores a directory and its entries. The `last` task follows those.
+    fn enter(
+        &mut self,
+        path: Vec<Name>,
+        old: &Attr,
+        live: Option<&Attr>,
+        last: Option<(Vec<Name>, Task)>,
+    ) -> Result<()> {
+        self.open(&path, old, live)?;
+        self.plan.tasks.push((path.clone(), Task::Finish));
+        self.plan.tasks.extend(last);
+        self.add_entries(&path, Some(old), live)
+    }
+
+    /// Creates a directory if it is missing, and gives it its attributes if it is the caller's.
+    fn open(&mut self, path: &[Name], old: &Attr, live: Option<&Attr>) -> Result<()> {
+        if !self.plan.is_copy && live.is_none_or(|live| live.ino != old.ino) {
+            let limits = records::removed_limits(self.trees.live, old.ino)?;
+            self.plan.quotas.extend(limits.map(|limits| (path.to_vec(), limits)));
+        }
+        let place = Place::Path(path.to_vec());
+        match live {
+            Some(live) if !self.trees.cx.who.owns(live) => return Ok(()),
+            Some(_) => {}
+            None => {
+                self.plan.counts.restored += 1;
+                self.changes.push(Change::MakeDir { place: place.clone(), mode: OWNER_ALL });
             }
         }
-        for entry in old
-            .map(|old| resolve::all_entries(&self.old, old.ino))
-            .transpose()?
-            .into_iter()
-            .flatten()
-        {
-            entries.entry(entry.name).or_default().0 = Some(entry.ino);
+        let attributes = Attributes::of(self.trees, old, live)?;
+        if attributes.differ {
+            self.set(&place, &attributes);
         }
-        let finish = |old: &Attr| Task::Finish {
-            old: old.ino,
-            live: live.map(|live| live.ino),
-            planned_before,
+        let closed = attributes.set.mode.filter(|mode| self.is_closed(*mode));
+        let has_lost_names = live.is_some_and(|live| self.plan.vacated.contains_key(&live.ino));
+        let dir = OpenDir {
+            path: path.to_vec(),
+            last: SetAttr { uid: None, gid: None, ..attributes.set },
+            working_mode: closed.map(|mode| mode | OWNER_ALL),
+            is_changed: closed.is_some() || has_lost_names,
+            differed: attributes.differ && live.is_some(),
+            planned_before: self.plan.planned(),
         };
-        self.plan.tasks.push((path.clone(), old.map_or(Task::Remove, finish)));
-        for (name, (old, live)) in entries.into_iter().rev() {
-            self.plan.tasks.push(([&path[..], &[name]].concat(), Task::Mirror { old, live }));
+        self.changes.extend(dir.opening());
+        self.plan.open.push(dir);
+        Ok(())
+    }
+
+    /// Adds a task for each name in either directory.
+    fn add_entries(
+        &mut self,
+        path: &[Name],
+        old: Option<&Attr>,
+        live: Option<&Attr>,
+    ) -> Result<()> {
+        let mut entries = BTreeMap::<Name, (Option<Ino>, Option<Ino>)>::new();
+        if let Some(live) = live {
+            let vacated = self.plan.vacated.get(&live.ino);
+            for entry in resolve::all_entries(self.trees.live, live.ino)? {
+                if !vacated.is_some_and(|names| names.contains(&entry.name)) {
+                    entries.entry(entry.name).or_default().1 = Some(entry.ino);
+                }
+            }
         }
+        if let Some(old) = old {
+            for entry in resolve::all_entries(&self.trees.old, old.ino)? {
+                entries.entry(entry.name).or_default().0 = Some(entry.ino);
+            }
+        }
+        let task = |(name, (old, live))| (below(path, name), Task::Mirror { old, live });
+        self.plan.tasks.extend(entries.into_iter().rev().map(task));
         Ok(())
     }
 
     /// Makes a live inode like an old one. Neither is a directory.
-    fn update(&mut self, path: Vec<Name>, old: &Inode, live: &Inode) -> Result<()> {
-        let shape = |attr: &Attr| (attr.kind, attr.size, attr.rdev, attr.link_target.clone());
-        let is_same_inode = old.attr.ino == live.attr.ino;
-        let is_equal = shape(&old.attr) == shape(&live.attr)
-            && (is_same_inode && old.attr.content_ver == live.attr.content_ver
-                || extents_of(&self.old, old)? == extents_of(self.live, live)?);
-        let is_in_place = old.attr.kind == Kind::File
-            && live.attr.kind == Kind::File
-            && (is_same_inode || live.attr.nlink == 1 && old.attr.nlink <= 1)
-            && resolve::permits(self.cx, self.live, &live.attr, WRITE)?;
-        let has_same_names = match self.plan.kept.get(&live.attr.ino) {
+    fn update(&mut self, path: Vec<Name>, old: &Attr, live: &Attr) -> Result<()> {
+        let Trees { cx, live: view, .. } = self.trees;
+        let has_same_names = match self.plan.kept.get(&live.ino) {
             // It has been restored under another name.
-            Some(other) if *other == old.attr.ino => return Ok(()),
+            Some(other) if *other == old.ino => return Ok(()),
             Some(_) => false,
-            None => !self.plan.links.contains_key(&old.attr.ino),
+            None => !self.plan.links.contains_key(&old.ino),
         };
-        if !has_same_names || !is_equal && !is_in_place {
+        let (is_equal, is_owned) = (self.trees.is_equal(old, live)?, cx.who.owns(live));
+        let attributes = Attributes::of(self.trees, old, Some(live))?;
+        let stays = match old.ino == live.ino {
+            true => is_equal || resolve::permits(cx, view, live, WRITE)?,
+            // An earlier restore has made it.
+            false => {
+                let is_alike = is_equal && !attributes.differ && live.nlink <= old.nlink.max(1);
+                is_alike && self.trees.admits_no_more(old, live)?
+            }
+        };
+        if !has_same_names || !stays {
             self.changes.push(Change::Remove { place: Place::Path(path.clone()) });
             return self.create(&path, old);
         }
+        if !is_equal && !is_owned && !self.trees.admits_no_more(old, live)? {
+            return self.skip(path);
+        }
+        // By number, in case another file takes the name before the commit.
+        let place = Place::File(live.ino);
         if !is_equal {
-            self.store(&path, old)?;
+            self.store(&place, old)?;
         }
-        if old.attr.nlink > 1 || live.attr.nlink > 1 {
-            self.plan.kept.insert(live.attr.ino, old.attr.ino);
-            self.plan.links.entry(old.attr.ino).or_insert_with(|| path.clone());
+        if old.nlink > 1 || live.nlink > 1 {
+            self.plan.kept.insert(live.ino, old.ino);
+            self.plan.links.entry(old.ino).or_insert(path);
         }
-        let is_different = self.set_attributes(&path, &old.attr, Some(&live.attr), !is_equal)?;
-        self.plan.counts.restored += u64::from(is_different || !is_equal);
+        let is_set = is_owned && (attributes.differ || !is_equal);
+        if is_set {
+            self.set(&place, &attributes);
+        }
+        self.plan.counts.restored += u64::from(is_set || !is_equal);
         Ok(())
     }
 
-    fn store(&mut self, path: &[Name], old: &Inode) -> Result<()> {
-        let extents = extents_of(&self.old, old)?;
+    fn set(&mut self, place: &Place, attributes: &Attributes) {
+        self.changes.extend(attributes.changes(place));
+        self.bytes += attributes.bytes();
+    }
+
+    fn store(&mut self, place: &Place, old: &Attr) -> Result<()> {
+        let extents = extents_of(&self.trees.old, old)?;
         self.bytes += extents.iter().map(|extent| EXTENT_BYTES + extent.inline_len()).sum::<u64>();
-        let content = Content { size: old.attr.size, extents, set: SetAttr::default() };
-        self.changes.push(Change::Store {
-            place: Place::Path(path.to_vec()),
-            mode: 0o600,
-            content,
-        });
+        let content = Content { size: old.size, extents, set: SetAttr::default() };
+        self.changes.push(Change::Store { place: place.clone(), mode: 0o600, content });
         Ok(())
     }
 
-    /// Creates a copy of an inode. A directory gets its attributes when it is finished.
-    fn create(&mut self, path: &[Name], old: &Inode) -> Result<()> {
-        let (place, attr) = (Place::Path(path.to_vec()), &old.attr);
+    /// Creates a copy of an inode other than a directory. Fails if the name is taken by then.
+    fn create(&mut self, path: &[Name], old: &Attr) -> Result<()> {
+        let (place, kind) = (Place::Path(path.to_vec()), old.kind);
         self.plan.counts.restored += 1;
-        let is_live = self.old.point == FINAL && attr.nlink > 0 && self.cx.who.owns(attr);
-        let first = self.plan.links.get(&attr.ino).cloned().map(Place::Path);
-        let change = match (attr.kind, first.or(is_live.then_some(Place::File(attr.ino)))) {
-            (Kind::Directory, _) => Change::MakeDir { place, mode: OWNER_ALL },
-            (_, Some(file)) => Change::Link { file, place },
-            (kind, None) => {
-                match kind {
-                    Kind::File => self.store(path, old)?,
-                    Kind::Symlink => self
-                        .changes
-                        .push(Change::MakeLink { place, target: attr.link_target.clone() }),
-                    _ => self.changes.push(Change::MakeNode {
-                        place,
-                        kind,
-                        mode: 0o600,
-                        rdev: attr.rdev,
-                    }),
-                }
-                // In the trash, a file has lost all its names.
-                if attr.nlink != 1 {
-                    self.plan.links.insert(attr.ino, path.to_vec());
-                }
-                return self.set_attributes(path, attr, None, true).map(drop);
+        let is_live = self.plan.point == FINAL && old.nlink > 0 && self.trees.cx.who.owns(old);
+        let first = self.plan.links.get(&old.ino).cloned().map(Place::Path);
+        if let Some(file) = first.or(is_live.then_some(Place::File(old.ino))) {
+            self.changes.push(Change::Link { file, place });
+            return Ok(());
+        }
+        self.changes.push(match kind {
+            Kind::Symlink => {
+                Change::MakeLink { place: place.clone(), target: old.link_target.clone() }
             }
-        };
-        self.changes.push(change);
+            _ => Change::MakeNode { place: place.clone(), kind, mode: 0o600, rdev: old.rdev },
+        });
+        if kind == Kind::File {
+            self.store(&place, old)?;
+        }
+        // In the trash, a file has lost all its names.
+        if old.nlink != 1 {
+            self.plan.links.insert(old.ino, path.to_vec());
+        }
+        self.set(&place, &Attributes::of(self.trees, old, None)?);
         Ok(())
     }
-
-    /// The extended attributes of an inode that the caller may set.
-    fn xattrs(&self, view: &dyn Read, attr: &Attr) -> Result<Xattrs> {
-        let mut all =
-            if attr.has_xattrs { resolve::visible_xattrs(view, attr.ino)? } else { Vec::new() };
-        all.retain(|(name, _)| {
-            self.cx.who.may(Privilege::Admin) || name.starts_with(b"user.") || is_acl(name)
-        });
-        Ok(all)
-    }
-
-    /// The owner, group and mode for an inode that is `live`, or else new. Where the caller cannot
-    /// restore the owner or the group, nobody gains access.
-    fn ownership(&self, old: &Attr, live: Option<&Attr>) -> SetAttr {
-        let who = self.cx.who;
-        let now = live.cloned().unwrap_or(Attr { uid: who.uid, gid: who.gid, ..old.clone() });
-        let uid = Some(old.uid).filter(|uid| access::may_set_owner(who, &now, *uid));
-        let gid = Some(old.gid).filter(|gid| access::may_set_group(who, &now, *gid));
-        let mut mode = old.mode;
-        if uid.is_none() {
-            mode &= !SET_UID;
-        }
-        if gid.is_none() {
-            mode &= !(SET_GID | 0o070) | (mode & 0o007) << 3;
-        }
-        SetAttr {
-            uid,
-            gid,
-            mode: (old.kind != Kind::Symlink).then_some(mode),
-            ..SetAttr::default()
-        }
-    }
-
-    /// Restores the attributes of an inode that the caller owns, if they differ or it `is_changed`.
-    /// Returns whether they differed.
-    fn set_attributes(
-        &mut self,
-        path: &[Name],
-        old: &Attr,
-        live: Option<&Attr>,
-        is_changed: bool,
-    ) -> Result<bool> {
-        if live.is_some_and(|live| !self.cx.who.owns(live)) {
-            return Ok(false);
-        }
-        let (set, wanted) = (self.ownership(old, live), self.xattrs(&self.old, old)?);
-        let present =
-            live.map(|live| self.xattrs(self.live, live)).transpose()?.unwrap_or_default();
-        let is_different = wanted != present
-            || live.is_none_or(|live| {
-                let now = (live.uid, live.gid, live.mode);
-                let then =
-                    (set.uid.unwrap_or(now.0), set.gid.unwrap_or(now.1), set.mode.unwrap_or(now.2));
-                then != now || live.mtime != old.mtime
-            });
-        if !is_different && !is_changed {
-            return Ok(false);
-        }
-        let place = || Place::Path(path.to_vec());
-        let xattr =
-            |name: &[u8], value| Change::SetXattr { place: place(), name: name.to_vec(), value };
-        let stale =
-            present.iter().filter(|(name, _)| wanted.iter().all(|(other, _)| other != name));
-        // A change of the owner removes file capabilities, and the mode may forbid the others.
-        let (early, late): (Vec<_>, Vec<_>) =
-            wanted.iter().partition(|(name, _)| name.starts_with(b"user."));
-        if let Some(live) = live.filter(|live| wanted != present && live.mode & 0o200 == 0) {
-            let set = SetAttr { mode: Some(live.mode | 0o200), ..SetAttr::default() };
-            self.changes.push(Change::Set { place: place(), set });
-        }
-        self.changes.extend(stale.map(|(name, _)| xattr(name, None)));
-        let early = early.into_iter().filter(|xattr| !present.contains(xattr));
-        self.changes.extend(early.map(|(name, value)| xattr(name, Some(value.clone()))));
-        let (atime, mtime) = (Some(SetTime::To(old.atime)), Some(SetTime::To(old.mtime)));
-        self.changes.push(Change::Set { place: place(), set: SetAttr { atime, mtime, ..set } });
-        let late = late.into_iter().filter(|(name, _)| set.gid.is_some() || name != ACL_ACCESS);
-        self.changes.extend(late.map(|(name, value)| xattr(name, Some(value.clone()))));
-        self.bytes += wanted.iter().map(|(_, value)| value.len() as u64).sum::<u64>();
-        Ok(is_different)
-    }
-}
-
-fn is_acl(name: &[u8]) -> bool {
-    name == ACL_ACCESS || name == ACL_DEFAULT
 }

@@ -2,6 +2,7 @@
 
 use super::deletion::{Choice, choose};
 use super::plan::{Counts, Plan, Task};
+use super::trash::select;
 use super::{Request, names_of};
 use crate::nameserver::old_paths::{joined, snapshots_named};
 use crate::nameserver::op::{Change, Transaction};
@@ -12,6 +13,7 @@ use crate::storage::metadata::past::{At, FINAL};
 use dfs_core::attr::Kind;
 use dfs_core::extent::Source as Stored;
 use dfs_core::name::Name;
+use dfs_core::quota::Account;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::BTreeSet;
 
@@ -24,6 +26,8 @@ pub enum Source {
     Version(String),
     /// What the latest deletion removed.
     Trash,
+    /// The entry of the trash with this ID.
+    TrashEntry(u64),
 }
 
 /// The result of a restore.
@@ -84,7 +88,8 @@ impl Paths {
                 to => to.map(names_of).transpose()?,
             };
             match source {
-                Source::Trash => self.undelete(&request, to).await,
+                Source::Trash => self.undelete(&request, to, None).await,
+                Source::TrashEntry(id) => self.undelete(&request, to, Some(id)).await,
                 Source::Snapshot(name) => {
                     let old = self.in_snapshot(&request, name).await?;
                     self.mirror(&request, old, to).await
@@ -134,8 +139,9 @@ impl Paths {
             None if request.path.is_empty() => request.location.dir().cloned(),
             None => self.entry(&request.session, &Place::Path(request.path.clone())).await?.2,
         };
-        let task = Task::Mirror { old: Some(old), live: live.as_ref().map(|live| live.ino) };
-        let plan = Plan::new(point, vec![(to.unwrap_or(&request.path).to_vec(), task)]);
+        let task = Task::Start { old, live: live.as_ref().map(|live| live.ino) };
+        let plan =
+            Plan::new(point, vec![(to.unwrap_or(&request.path).to_vec(), task)], to.is_some());
         let (counts, undo_snapshot) = self.execute(request, plan, live.is_some()).await?;
         if undo_snapshot.is_some() {
             // Not earlier, as the source may be one of them.
@@ -171,10 +177,10 @@ impl Paths {
         mut plan: Plan,
         overwrites: bool,
     ) -> Result<(Counts, Option<String>)> {
-        let mut undo = None;
+        let (mut undo, count) = (None, self.restore_step);
         while !plan.tasks.is_empty() {
             let next = self.read_as(&request.who, move |cx, server| {
-                plan.next(cx, &*server.store).map(|changes| (plan, changes))
+                plan.next(cx, &*server.store, count).map(|changes| (plan, changes))
             });
             let changes;
             (plan, changes) = next.await?;
@@ -189,6 +195,15 @@ impl Paths {
                 Some(name) => self.interrupted(error, &name, is_first).await,
                 None => error,
             });
+        }
+        for (path, limits) in plan.quotas {
+            let Some(dir) = self.look(&request.session, &path).await? else { continue };
+            let account = Account::Directory(dir.ino);
+            if dir.kind == Kind::Directory
+                && !self.server.catalog.tables().quotas.contains_key(&account)
+            {
+                request.session.retry(|_| self.server.set_limits(account, limits)).await?;
+            }
         }
         Ok((plan.counts, undo))
     }
@@ -229,6 +244,11 @@ impl Paths {
         if !is_stored || point != FINAL && self.server.catalog.use_point(point).is_none() {
             return Err(not_found("the state to restore is no longer retained"));
         }
+        for place in changes.iter().flat_map(Change::places).collect::<Vec<_>>() {
+            if let Place::File(ino) = place {
+                self.server.access.prepare_path_check(&request.session.caller(), *ino).await?;
+            }
+        }
         let recent = self.server.coherence.recent.clone();
         let (conditions, changes, leased) = ([].into(), changes.into(), BTreeSet::new());
         let transaction = Transaction { conditions, changes, leased, recent };
@@ -236,33 +256,40 @@ impl Paths {
         committed.map(drop).map_err(|failed| failed.error)
     }
 
-    /// Restores what the latest deletion removed at or below the path. It overwrites nothing.
-    async fn undelete(&self, request: &Request, to: Option<&[Name]>) -> Result<Restored> {
+    /// Restores what the latest deletion removed at or below the path, or the entry `id`. It
+    /// overwrites nothing.
+    async fn undelete(
+        &self,
+        request: &Request,
+        to: Option<&[Name]>,
+        id: Option<u64>,
+    ) -> Result<Restored> {
         let is_related =
             |its: &[Name], path: &[Name]| its.starts_with(path) || path.starts_with(its);
-        let (entries, path) = (self.trash_where(request, is_related).await?, request.path.clone());
+        let (mut entries, path) =
+            (self.trash_where(request, is_related).await?, request.path.clone());
+        id.map_or(Ok(()), |id| select(&mut entries, &path, id))?;
         let is_moved = to.is_some();
         let chosen = self.read_as(&request.who, move |cx, server| {
             choose((cx, &*server.store), entries, &path, is_moved)
         });
-        let Choice { entries: chosen, taken, left } = chosen.await?;
+        let Choice { entries: chosen, copies, taken, left } = chosen.await?;
         let target = |path: &[Name]| {
             to.map_or(path.to_vec(), |to| [to, &path[request.path.len()..]].concat())
         };
-        let dirs = chosen.iter().filter(|(_, entry)| entry.removal.inode_kind() == Kind::Directory);
-        let finish = |entry: &Entry| Task::Finish {
-            old: Ino(entry.removal.ino),
-            live: None,
-            planned_before: 0,
-        };
-        let mut tasks: Vec<_> = dirs.map(|(path, entry)| (target(path), finish(entry))).collect();
-        tasks.extend(
-            chosen
-                .iter()
-                .rev()
-                .map(|(path, entry)| (target(path), Task::Create(Ino(entry.removal.ino)))),
-        );
-        let (mut counts, _) = self.execute(request, Plan::new(FINAL, tasks), false).await?;
+        let (mut tasks, mut open) = (Vec::new(), Vec::<&[Name]>::new());
+        for (path, Entry { id, removal, .. }) in &chosen {
+            while let Some(dir) = open.pop_if(|dir| !path.starts_with(dir)) {
+                tasks.push((target(dir), Task::Finish));
+            }
+            let (old, dir, copy) = (Ino(removal.ino), Ino(removal.dir), copies.get(id).copied());
+            tasks.push((target(path), Task::Create { old, dir, copy }));
+            open.extend((removal.inode_kind() == Kind::Directory).then_some(&path[..]));
+        }
+        tasks.extend(open.into_iter().rev().map(|dir| (target(dir), Task::Finish)));
+        tasks.reverse();
+        let (mut counts, _) =
+            self.execute(request, Plan::new(FINAL, tasks, is_moved), false).await?;
         let skipped: BTreeSet<_> = counts.skipped.iter().collect();
         let done = chosen.iter().filter(|(path, _)| !skipped.contains(&target(path)));
         self.server.timeline.forget(done.map(|(_, entry)| entry.id).collect()).await?;

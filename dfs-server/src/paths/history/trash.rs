@@ -51,6 +51,23 @@ fn summarize(entries: Vec<Entry>, recursive: bool) -> Vec<Trashed> {
     shown
 }
 
+/// Leaves the entry with this ID at `path`, those that were inside it, and those above it.
+pub(super) fn select(entries: &mut Vec<Entry>, path: &[Name], id: u64) -> Result<()> {
+    if !entries.iter().any(|entry| entry.id == id && entry.path == path) {
+        return Err(FsError::new(Code::NotFound, "this entry is no longer in your trash"));
+    }
+    let (mut dirs, mut selected) = (BTreeSet::new(), BTreeSet::new());
+    // A directory is removed after its contents.
+    for entry in entries.iter().rev() {
+        if entry.id == id || dirs.contains(&entry.removal.dir) {
+            dirs.insert(entry.removal.ino);
+            selected.insert(entry.id);
+        }
+    }
+    entries.retain(|entry| selected.contains(&entry.id) || !entry.path.starts_with(path));
+    Ok(())
+}
+
 impl Paths {
     /// The entries that the caller may see whose path `is_wanted`.
     pub(super) async fn trash_where(
@@ -61,7 +78,7 @@ impl Paths {
         self.settle(request).await?;
         let path = request.path.clone();
         self.read_as(&request.who, move |cx, server| {
-            trash::entries(cx, &*server.store, |its| is_wanted(its, &path))
+            trash::entries(cx, &*server.store, &path, |its| is_wanted(its, &path))
         })
         .await
     }
@@ -77,14 +94,30 @@ impl Paths {
 
     /// Deletes the caller's files at or below a path from the trash and from automatic history.
     pub async fn purge_trash(&self, user: &User, place: &Place) -> Result<Purged> {
+        self.purge_entry(user, place, None).await
+    }
+
+    /// Like [`purge_trash`](Paths::purge_trash), for only the entry `id` if that is given.
+    pub(crate) async fn purge_entry(
+        &self,
+        user: &User,
+        place: &Place,
+        id: Option<u64>,
+    ) -> Result<Purged> {
         let result = async {
             let request = self.request(user, place).await?;
             request.may_change()?;
             let (who, mut own) =
                 (&request.who, self.trash_where(&request, <[Name]>::starts_with).await?);
-            own.retain(|entry| entry.removal.owner == who.uid || who.may(Privilege::Override));
+            id.map_or(Ok(()), |id| select(&mut own, &request.path, id))?;
+            let is_own = |owner| owner == who.uid || who.may(Privilege::Override);
+            own.retain(|entry| is_own(entry.removal.owner));
             let files = own.iter().filter(|entry| entry.removal.inode_kind() != Kind::Directory);
-            let files: BTreeSet<Ino> = files.map(|entry| Ino(entry.removal.ino)).collect();
+            let (mut files, paths): (BTreeSet<Ino>, Vec<_>) =
+                files.map(|entry| (Ino(entry.removal.ino), entry.path.clone())).unzip();
+            let former = self
+                .read_as(who, move |cx, server| trash::former_files(cx, &*server.store, &paths));
+            files.extend(former.await?.iter().filter(|file| is_own(file.uid)).map(|file| file.ino));
             let purged =
                 self.server.timeline.forget(own.iter().map(|entry| entry.id).collect()).await?;
             self.server.timeline.purge(files.into_iter().collect(), Keep::Snapshots).await?;

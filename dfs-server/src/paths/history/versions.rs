@@ -54,7 +54,7 @@ pub(super) fn versions(
             old => add(old?, id, &source),
         }
     }
-    for entry in trash::entries(cx, store, |its| its == path)? {
+    for entry in trash::entries(cx, store, path, |its| its == path)? {
         let last = At { store, point: FINAL }.inode(Ino(entry.removal.ino))?;
         // A file that has another name may have changed since.
         add(last.map(|row| row.attr).filter(|attr| attr.nlink == 0), FINAL, "trash");

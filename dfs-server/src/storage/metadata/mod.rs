@@ -164,6 +164,11 @@ pub trait MetaStore: Read + Send + Sync {
     fn index_names(&self) -> Result<()> {
         Ok(())
     }
+    /// Returns the space of deleted rows to the local disk, if that is `at_least` so many bytes.
+    fn shrink(&self, at_least: u64) -> Result<()> {
+        let _ = at_least;
+        Ok(())
+    }
     /// Calls `each` for every object that a present or past stripe refers to, in one read snapshot.
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()>;
     /// The reference counts of these objects, in the same order.

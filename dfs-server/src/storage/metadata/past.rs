@@ -5,6 +5,7 @@
 //! the two reads.
 
 pub use super::codec::past::{FINAL, PastRow, RowKey, Value, is_stripe, objects};
+pub(crate) use super::codec::past::{PAST_KEYS, is_past};
 
 use super::records::end_of;
 use super::{Dentry, Inode, Read, Stripe};

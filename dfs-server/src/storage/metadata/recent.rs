@@ -5,16 +5,22 @@
 //! starts, and caches the new ones on success. A row that is read while a commit changes it may be
 //! stale and is not cached.
 
+mod cache;
+mod gaps;
+
+use super::past::{PAST_KEYS, is_past};
 use super::rows::{COOKIES_PER_HASH, Dentry, Inode, Record, Row, Stripe};
 use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
+use cache::Cache;
 use dfs_core::attr::Kind;
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::limits::INLINE_MAX;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, OpId, Result, Seq, SessionId};
+use gaps::Gaps;
 use lru::LruCache;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::Hash;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
@@ -29,9 +35,6 @@ const STRIPE_BYTES_MIN: usize = 8 << 10;
 
 /// Maximum number of name hashes for fully known directories, which are evicted in LRU order.
 const WHOLE_NAMES: usize = 1024 * 1024;
-
-/// Keys share this many records of their last change. A collision only costs a store read.
-const SLOTS: usize = 4096;
 
 /// A store with its recently used rows in memory.
 pub struct Recent<S> {
@@ -56,6 +59,7 @@ struct Rows {
     before_commit: HashMap<Ino, Inode>,
     /// The known values of `names` that the running commit changes, as they will be after it.
     new_names: BTreeMap<(Ino, u64), Vec<Dentry>>,
+    gaps: Gaps,
     /// The number of commits that have ended, which is one less than that of a running commit.
     ended: u64,
 }
@@ -80,6 +84,7 @@ impl<S> Recent<S> {
             allocated: LruCache::unbounded(),
             before_commit: HashMap::new(),
             new_names: BTreeMap::new(),
+            gaps: Gaps::default(),
             ended: 0,
         };
         // `new` would allocate the whole table.
@@ -155,6 +160,7 @@ impl Rows {
     /// Starts a commit of `batch` by evicting the rows that it changes.
     fn begin(&mut self, batch: &Batch) {
         let commit = self.ended + 1;
+        self.gaps.evict(batch, commit);
         for ino in batch.inodes.keys() {
             self.note_written(*ino, |written| written.inode = true);
             let row = self.inodes.evict(ino, commit).flatten();
@@ -249,59 +255,6 @@ impl Rows {
     }
 }
 
-/// The cached rows of one table, bounded by their total weight.
-struct Cache<K, V> {
-    rows: LruCache<K, V>,
-    weigh: fn(&V) -> usize,
-    weight: usize,
-    weight_max: usize,
-    /// For each slot, the number of the last commit that began to change one of its keys.
-    changed: Vec<u64>,
-}
-
-impl<K: Eq + Hash, V> Cache<K, V> {
-    fn new(weight_max: usize, weigh: fn(&V) -> usize) -> Cache<K, V> {
-        Cache { rows: LruCache::unbounded(), weigh, weight: 0, weight_max, changed: vec![0; SLOTS] }
-    }
-
-    fn get(&mut self, key: &K) -> Option<&V> {
-        self.rows.get(key)
-    }
-
-    /// Removes a row that commit number `commit` is about to change.
-    fn evict(&mut self, key: &K, commit: u64) -> Option<V> {
-        self.changed[slot(key)] = commit;
-        let old = self.rows.pop(key);
-        self.weight -= old.as_ref().map_or(0, self.weigh);
-        old
-    }
-
-    /// Caches the current value of a row.
-    fn put(&mut self, key: K, value: V) {
-        self.weight += (self.weigh)(&value);
-        self.weight -= self.rows.put(key, value).as_ref().map_or(0, self.weigh);
-        while self.weight > self.weight_max
-            && let Some((_, oldest)) = self.rows.pop_lru()
-        {
-            self.weight -= (self.weigh)(&oldest);
-        }
-    }
-
-    /// Caches the result of a read that began when `ended` commits had ended, unless a later commit
-    /// may have changed the row.
-    fn put_read(&mut self, key: K, value: V, ended: u64) {
-        if self.changed[slot(&key)] <= ended {
-            self.put(key, value);
-        }
-    }
-}
-
-fn slot(key: &impl Hash) -> usize {
-    let mut hasher = DefaultHasher::new();
-    key.hash(&mut hasher);
-    hasher.finish() as usize % SLOTS
-}
-
 /// Whether a stripe is small enough to cache.
 fn is_small(stripe: &Stripe) -> bool {
     stripe.iter().map(Extent::inline_len).sum::<u64>() <= INLINE_MAX
@@ -384,7 +337,24 @@ impl<S: MetaStore> Read for Recent<S> {
     }
 
     fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
-        self.store.records(from, to, limit)
+        if !is_past(from) || to > PAST_KEYS.end {
+            return self.store.records(from, to, limit);
+        }
+        let (known, ended) = {
+            let rows = self.rows();
+            (rows.gaps.get(from, to, limit), rows.ended)
+        };
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        // The next row can be a corrupt one of another inode.
+        let Some(Ok(mut next)) = (limit == 1).then(|| self.store.records(from, PAST_KEYS.end, 1))
+        else {
+            return self.store.records(from, to, limit);
+        };
+        self.rows().gaps.put(from, next.first(), ended);
+        next.retain(|(key, _)| &key[..] < to);
+        Ok(next)
     }
 }
 
@@ -431,6 +401,10 @@ impl<S: MetaStore> MetaStore for Recent<S> {
         for ino in first.0..first.0 + u64::from(count) {
             rows.allocated.put(Ino(ino), Written::default());
         }
+    }
+
+    fn shrink(&self, at_least: u64) -> Result<()> {
+        self.store.shrink(at_least)
     }
 
     fn index_names(&self) -> Result<()> {

@@ -2,6 +2,7 @@
 //! (`docs/internals/formats.md`). A key is one byte for its [`Table`], followed by big-endian
 //! numbers. The keys of [past rows](super::past) start with `h` and `i`.
 
+pub(crate) use super::codec::records::Era;
 pub use super::codec::records::{
     Anchor, Point, Removal, Schedule, Settings, Snapshot, Stored, Totals, View,
 };
@@ -25,6 +26,8 @@ pub const OVERHEAD: u64 = 256;
 pub enum Table {
     /// The one [`Settings`].
     Settings = b'C',
+    /// The eras of the clock by their first ID.
+    Era = b'E',
     /// The number of views that were ever created.
     ViewCount = b'N',
     /// [`Point`]s by ID.
@@ -37,10 +40,14 @@ pub enum Table {
     View = b'V',
     /// The one [`Totals`].
     Totals = b'Z',
+    /// The IDs of the [`Removal`]s in each directory, by the hash of their names.
+    RemovalIn = b'd',
     /// Inodes whose final rows the trash may no longer need, each with a unique number.
     Released = b'f',
     /// The IDs of the [`Removal`]s of each inode.
     RemovalOf = b'k',
+    /// The [`Limits`] that removed directories had, by inode.
+    RemovedQuota = b'q',
     /// [`Removal`]s by ID, in the order in which they happened.
     Removal = b't',
     /// [`Usage`] by account; missing if it is zero.
@@ -106,6 +113,11 @@ impl Scan {
     /// Starts at the first such record.
     pub fn new(prefix: Vec<u8>) -> Scan {
         Scan { to: end_of(&prefix), from: prefix }
+    }
+
+    /// Reads the records from one key up to another.
+    pub(crate) fn between(from: Vec<u8>, to: Vec<u8>) -> Scan {
+        Scan { from, to }
     }
 
     /// Reads all records.
@@ -185,6 +197,11 @@ pub fn load_limits(value: &[u8]) -> Result<Limits> {
     StoredLimits::from_bytes(value).map(|StoredLimits { bytes, inodes }| Limits { bytes, inodes })
 }
 
+/// The limits that a directory had when it was removed, if any.
+pub(crate) fn removed_limits(store: &dyn Read, dir: Ino) -> Result<Option<Limits>> {
+    get(store, &Table::RemovedQuota.key(&[dir.0]))?.map(|value| load_limits(&value)).transpose()
+}
+
 impl Point {
     /// Whether the tree, or a part of it, can be read at this point.
     pub fn is_retained(&self) -> bool {
@@ -225,6 +242,17 @@ impl Removal {
     /// The kind of its inode.
     pub fn inode_kind(&self) -> Kind {
         KINDS.get(self.kind as usize).copied().unwrap_or(Kind::File)
+    }
+
+    /// The number that stands for a name in [`Table::RemovalIn`].
+    pub(crate) fn hash_of(name: &[u8]) -> u64 {
+        crc32c::crc32c(name).into()
+    }
+
+    /// The keys that index the removal with this ID.
+    pub(crate) fn index_keys(&self, id: u64) -> [Vec<u8>; 2] {
+        let by_name = Table::RemovalIn.key(&[self.dir, Removal::hash_of(&self.name), id]);
+        [Table::RemovalOf.key(&[self.ino, id]), by_name]
     }
 
     /// What it adds to [`Totals::trash`].

@@ -3,9 +3,12 @@
 mod model;
 mod permissions;
 mod site;
+mod users_model;
 
 use crate::harness::run;
 use dfs_core::Code;
+use dfs_core::attr::SetAttr;
+use dfs_core::quota::Account;
 use dfs_server::paths::RestoreSource;
 use dfs_server::storage::metadata::records::Scan;
 use site::{DAY, HOUR, Site, place, user};
@@ -169,5 +172,90 @@ fn purge_does_not_show_the_later_content_of_a_snapshot_at_earlier_times() {
         assert_eq!(site.program.get(".snapshots/s/f", None).await.unwrap(), b"taken");
         assert_eq!(site.program.get(&times[0], None).await.unwrap(), b"first");
         assert_eq!(site.program.get(&times[2], None).await.unwrap_err().code, Code::NotFound);
+    });
+}
+
+#[test]
+fn steps_of_the_clock_neither_expire_nor_misdate_history() {
+    run(async {
+        let mut site = Site::new().await;
+        site.program.put("removed", b"kept").await;
+        site.program.delete("removed", false).await.unwrap();
+        site.set_clock_error(400 * DAY as i64);
+        site.program.put("f", b"ahead").await;
+        site.maintain().await;
+        site.set_clock_error(0);
+        let mut times = Vec::new();
+        for data in [b"1", b"2", b"3"] {
+            site.wait(2);
+            site.program.put("f", data).await;
+            times.push((site.wait(2), data));
+        }
+        site = site.restart().await;
+        site.maintain().await;
+        for (time, data) in times {
+            assert_eq!(
+                site.program.get(&format!(".snapshots/@{time}/f"), None).await.unwrap(),
+                data
+            );
+        }
+        site.restore(("removed", None), RestoreSource::Trash).await.unwrap();
+        site.set_clock_error(400 * DAY as i64);
+        site.program.delete("f", false).await.unwrap();
+        site.set_clock_error(0);
+        site.wait(8 * DAY);
+        site.maintain().await;
+        assert_eq!(site.server().catalog.tables().totals.trash, 0, "its date is in the future");
+    });
+}
+
+#[test]
+fn limit_on_snapshots_counts_only_their_own_data_and_admits_a_restore() {
+    run(async {
+        let site = Site::new().await;
+        let (root, home) = (user(0), place("home"));
+        site.paths.make_dir(&root, &home, 0o755, false).await.unwrap();
+        site.paths.set(&root, &home, SetAttr { uid: Some(1), ..SetAttr::default() }).await.unwrap();
+        let quota = site.paths.set_quota(&root, Account::User(1), |it| it.bytes = Some(500_000));
+        quota.await.unwrap();
+        site.server()
+            .timeline
+            .configure(|settings| settings.limits_snapshots = true)
+            .await
+            .unwrap();
+        let take = async |name| site.paths.create_snapshot((&user(1), false), &home, name).await;
+        for (name, byte) in [("a", 1), ("b", 2), ("c", 3)] {
+            site.write(0, "outside", &vec![byte; 900_000]).await.unwrap();
+            site.write(1, "home/f", &vec![byte; 200_000]).await.unwrap();
+            take(name).await.unwrap();
+        }
+        take("unchanged").await.unwrap();
+        site.paths.remove(&root, &place("home/f"), false).await.unwrap();
+        assert_eq!(take("d").await.unwrap_err().code, Code::QuotaExceeded);
+        site.snapshot("home", "of-the-administrator").await.unwrap();
+        let source = RestoreSource::Snapshot("a".into());
+        let restored = site.paths.restore(&user(1), (&home, None), source).await.unwrap();
+        assert!(restored.undo_snapshot.is_some());
+        site.paths.delete_snapshot((&user(1), false), &home, "b").await.unwrap();
+        take("d").await.unwrap();
+    });
+}
+
+#[test]
+fn removed_directory_returns_with_its_quota_until_history_ends() {
+    run(async {
+        let (site, root, dir) = (Site::new().await, user(0), place("d"));
+        let account =
+            Account::Directory(site.paths.make_dir(&root, &dir, 0o755, false).await.unwrap().ino);
+        site.paths.set_quota(&root, account, |it| it.inodes = Some(7)).await.unwrap();
+        site.paths.remove(&root, &dir, false).await.unwrap();
+        site.restore(("d", None), RestoreSource::Trash).await.unwrap();
+        let [(_, path, quota)] = &site.paths.quotas(&root, true).await.unwrap()[..] else {
+            panic!()
+        };
+        assert_eq!((&path[..], quota.limits.inodes), (&b"d"[..], Some(7)));
+        site.server().timeline.configure(|settings| settings.automatic = false).await.unwrap();
+        site.maintain().await;
+        assert_eq!(Scan::new(b"q".into()).page(&*site.server().store, 1).unwrap(), []);
     });
 }

@@ -28,7 +28,7 @@ struct Model {
 }
 
 #[track_caller]
-fn assert_same(found: &Tree, expected: &Tree) {
+pub fn assert_same(found: &Tree, expected: &Tree) {
     for path in found.keys().chain(expected.keys()) {
         assert_eq!(found.get(path), expected.get(path), "{path}");
     }
@@ -212,7 +212,7 @@ impl Model {
         self.site.maintain().await;
         assert_eq!(server.catalog.tables().totals, Totals::default());
         let left = Scan::all().page(&*server.store, 100_000).unwrap();
-        let left: Vec<_> = left.iter().filter(|(key, _)| !b"CNZu".contains(&key[0])).collect();
+        let left: Vec<_> = left.iter().filter(|(key, _)| !b"CENZu".contains(&key[0])).collect();
         assert!(left.is_empty(), "{left:?}");
         assert_eq!(server.timeline.recount().await.unwrap(), 0);
     }

@@ -9,10 +9,12 @@ use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Result};
 use dfs_server::clock::Clock;
 use dfs_server::nameserver::NameServer;
-use dfs_server::paths::{Filter, Paths, Piece, Place, RestoreSource, Restored, User};
+use dfs_server::paths::{
+    Filter, Paths, Piece, Place, RestoreSource, Restored, Source, StoreOptions, User,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -23,17 +25,31 @@ pub const DAY: u64 = 24 * HOUR;
 /// 2027-01-04T00:00:00Z, a Monday.
 const START: i64 = 1_799_020_800;
 
-/// Seconds since [`START`].
 #[derive(Default)]
-struct Manual(AtomicU64);
+struct Manual {
+    /// Seconds since [`START`].
+    elapsed: AtomicU64,
+    /// Seconds by which the wall clock is wrong.
+    error: AtomicI64,
+}
 
 impl Clock for Manual {
     fn now(&self) -> BootTime {
-        BootTime(Duration::from_secs(self.0.load(Ordering::Relaxed)))
+        BootTime(Duration::from_secs(self.elapsed.load(Ordering::Relaxed)))
     }
 
     fn wall(&self) -> Timestamp {
-        Timestamp { seconds: START + self.0.load(Ordering::Relaxed) as i64, nanos: 0 }
+        let elapsed = self.elapsed.load(Ordering::Relaxed) as i64;
+        Timestamp { seconds: START + elapsed + self.error.load(Ordering::Relaxed), nanos: 0 }
+    }
+}
+
+/// The data of an upload.
+struct Data(Option<Vec<u8>>);
+
+impl Source for Data {
+    async fn next(&mut self) -> Result<Option<Piece>> {
+        Ok(self.0.take().map(|data| Piece::Data(data.into(), None)))
     }
 }
 
@@ -86,9 +102,16 @@ impl Site {
 
     /// Stops the server and starts another one on its data.
     pub async fn restart(self) -> Site {
-        self.server().finish();
+        let store = self.server().store.clone();
         self.running.kill().await;
         drop((self.program, self.paths));
+        // Its last tasks may still commit, and no lock keeps two servers of one process apart.
+        let began = std::time::Instant::now();
+        while Arc::strong_count(&store) > 1 {
+            assert!(began.elapsed() < Duration::from_secs(30), "the server is still in use");
+            tokio::task::yield_now().await;
+        }
+        drop(store);
         Site::open(self.dir, self.clock).await
     }
 
@@ -98,8 +121,19 @@ impl Site {
 
     /// Advances the clock, and returns the time.
     pub fn wait(&self, seconds: u64) -> Timestamp {
-        self.clock.0.fetch_add(seconds, Ordering::Relaxed);
+        self.clock.elapsed.fetch_add(seconds, Ordering::Relaxed);
         self.clock.wall()
+    }
+
+    /// Sets the wall clock so many seconds ahead of the true time.
+    pub fn set_clock_error(&self, seconds: i64) {
+        self.clock.error.store(seconds, Ordering::Relaxed);
+    }
+
+    /// Writes a file as a user.
+    pub async fn write(&self, uid: u32, path: &str, data: &[u8]) -> Result<Attr> {
+        let how = StoreOptions { mode: 0o644, ..StoreOptions::default() };
+        self.paths.store(&user(uid), &place(path), how, &mut Data(Some(data.into()))).await
     }
 
     pub async fn maintain(&self) {
@@ -141,12 +175,9 @@ impl Site {
         for (name, attr) in self.list(dir).await? {
             let (at, mut data) = (place(&format!("{dir}/{name}")), attr.link_target.clone());
             if attr.kind == Kind::File && attr.size > 0 {
-                data = self.read(&at).await?;
+                data = self.read(0, &at).await?;
             }
-            let xattrs = match attr.has_xattrs {
-                true => self.paths.user_xattrs(&user(0), &at).await?,
-                false => Vec::new(),
-            };
+            let xattrs = self.server().store.xattrs(attr.ino)?;
             let (access, content) =
                 ((attr.mode, attr.uid, attr.gid), (data.len(), crc32c::crc32c(&data)));
             tree.insert(name, Node { kind: attr.kind, access, mtime: attr.mtime, content, xattrs });
@@ -154,8 +185,10 @@ impl Site {
         Ok(tree)
     }
 
-    async fn read(&self, file: &Place) -> Result<Vec<u8>> {
-        let mut fetched = self.paths.fetch(&user(0), file, |attr| Range::new(0, attr.size)).await?;
+    /// Reads a file as a user.
+    pub async fn read(&self, uid: u32, file: &Place) -> Result<Vec<u8>> {
+        let mut fetched =
+            self.paths.fetch(&user(uid), file, |attr| Range::new(0, attr.size)).await?;
         let mut all = Vec::new();
         while let Some(piece) = fetched.pieces.recv().await {
             match piece? {

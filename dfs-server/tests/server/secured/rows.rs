@@ -296,7 +296,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
             let changes = vec![Change { place: file, what }];
             ask!(all, TransactReq { user, changes, end: true })
         }
-        "History.Status" => ask!(no, HistoryStatusReq { user }),
+        "History.Status" => ask!(no, HistoryStatusReq { user, by_user: true }),
         "History.Configure" => ask!(all, ConfigureHistoryReq { user, automatic: Some(false) }),
         "History.CreateSnapshot" => {
             ask!(all, SnapshotReq { user, place: place("mine"), name: "new".into() })

@@ -104,3 +104,32 @@ fn certificate_for_https_passes_strict_verification() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     });
 }
+
+#[test]
+fn link_of_an_administrator_writes_files_and_administers_until_it_is_revoked() {
+    run(async {
+        let site = Site::start().await;
+        let admin = Bearer::of(&site, &["console", "--admin"]);
+        assert_eq!(admin.status("PUT /v1/files/first", "text").await, 201);
+        assert_eq!(admin.status("GET /v1/auth/members", "").await, 200);
+        assert_eq!(Bearer::of(&site, &[]).status("PUT /v1/files/other", "text").await, 403);
+        site.revoke("console");
+        assert_eq!(admin.status("GET /v1/auth/members", "").await, 401);
+    });
+}
+
+#[test]
+fn invitation_creates_a_home_directory_and_takes_over_none() {
+    run(async {
+        let site = Site::start().await;
+        let invite = |user| site.command(&["invite", user, "--as", user, "--home", "/home/d"]);
+        for _ in 0..2 {
+            assert!(invite("daemon").stdout.starts_with(b"dfs-invite:"));
+        }
+        let refused = invite("bin");
+        assert!(!refused.status.success() && refused.stdout.is_empty());
+        let user = Bearer::of(&site, &["--as", "daemon"]);
+        assert_eq!(user.status("PUT /v1/files/home/d/f", "text").await, 201);
+        assert!(user.ask("GET /v1/stat/home/d", "").await.contains("\"mode\":\"0700\""));
+    });
+}

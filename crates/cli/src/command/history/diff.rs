@@ -4,6 +4,7 @@ use crate::client::{Client, Filter, Piece};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::output::{Output, Table};
 use crate::path::TreePath;
+use crate::xattrs::Xattrs;
 use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind};
 use serde_json::json;
@@ -25,6 +26,13 @@ async fn digest(client: &Client, file: &TreePath) -> Result<u64> {
     }
 }
 
+async fn xattrs(client: &Client, path: &TreePath) -> Result<Xattrs> {
+    let mut all =
+        client.xattrs_and_acls(path).await.map_err(|error| Failure::of_server(path, &error))?;
+    all.sort();
+    Ok(all)
+}
+
 async fn is_modified(
     client: &Client,
     files: [TreePath; 2],
@@ -36,12 +44,22 @@ async fn is_modified(
     if access(old) != access(new) || old.kind != Kind::Directory && shape(old) != shape(new) {
         return Ok(true);
     }
+    // Every change of an extended attribute or an ACL sets the `ctime`.
+    if old.has_xattrs != new.has_xattrs
+        || old.has_xattrs
+            && old.ctime != new.ctime
+            && xattrs(client, &files[0]).await? != xattrs(client, &files[1]).await?
+    {
+        return Ok(true);
+    }
+    if old.kind == Kind::File && old.mtime != new.mtime {
+        return Ok(true);
+    }
     if old.kind != Kind::File || old.content_ver == new.content_ver {
         return Ok(false);
     }
     // A restore gives the same data a new version, with the old time.
-    Ok(old.mtime != new.mtime
-        || digest(client, &files[0]).await? != digest(client, &files[1]).await?)
+    Ok(digest(client, &files[0]).await? != digest(client, &files[1]).await?)
 }
 
 /// Prints the differences between two `trees`, as paths below `dir`.

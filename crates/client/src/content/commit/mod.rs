@@ -190,6 +190,10 @@ impl Committer {
                 committer.give_up_if_hopeless(&its, e).await;
                 let mut state = its.lock();
                 state.failures += 1;
+                if e.code == Code::QuotaExceeded {
+                    // The next write that extends the file asks the server.
+                    state.bytes_max = Some(0);
+                }
                 state.failure = Some(e.clone());
             }
             result
@@ -406,24 +410,14 @@ impl Committer {
         self.dispatcher.step_locked(file, &mut state, Event::Committed { clean });
     }
 
-    /// After a failed commit: moves corrupt or cancelled work to the recovery area, and releases the
-    /// lease.
+    /// After a failed commit: gives up corrupt or cancelled work.
     async fn give_up_if_hopeless(&self, file: &Arc<File>, error: &FsError) {
         let reason = match file.view().working.is_corrupt() {
             true => CORRUPT.into(),
             false if is_cancellation(error) => error.message.clone().into(),
             false => return,
         };
-        let held = {
-            let mut state = file.lock();
-            let Some(held) = state.machine.committable() else { return };
-            state.loss_reason = reason;
-            // The rescue that this asks for is skipped.
-            state.machine.step(self.client.clock.now(), Event::Revoked(held.fence));
-            self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
-            held
-        };
-        self.remote.release_grant(file.ino, held.grant, held.fence).await;
+        self.give_up(file, reason).await;
     }
 }
 

@@ -5,9 +5,10 @@
 
 use super::{CommitPurpose, Committer};
 use crate::content::file::File;
-use dfs_core::Result;
 use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::planted::{Fault, planted};
+use dfs_core::{Code, Result};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,11 @@ impl Committer {
             match self.commit_for_return(file).await {
                 Ok(true) => break,
                 Ok(false) => {}
+                Err(error) if error.code == Code::QuotaExceeded => {
+                    // The data stays unsaved, and is rescued unless the next holder changes the file.
+                    self.remote.release_grant(file.ino, held.grant, held.fence).await;
+                    return self.dispatcher.step(file, Event::Revoked(held.fence));
+                }
                 Err(error) => {
                     // Retries until it succeeds or the server revokes the lease.
                     tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot commit under a recall");
@@ -56,6 +62,20 @@ impl Committer {
                 batch.iter().for_each(|(file, _)| committer.returned(file));
             });
         }
+    }
+
+    /// Moves the unsaved work to the recovery area, and releases the lease.
+    pub(crate) async fn give_up(&self, file: &Arc<File>, reason: Cow<'static, str>) {
+        let held = {
+            let mut state = file.lock();
+            let Some(held) = state.machine.committable() else { return };
+            state.loss_reason = reason;
+            // The rescue that this asks for is skipped.
+            state.machine.step(self.client.clock.now(), Event::Revoked(held.fence));
+            self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+            held
+        };
+        self.remote.release_grant(file.ino, held.grant, held.fence).await;
     }
 
     /// The lease, if no write, commit or create must precede its release.

@@ -16,7 +16,7 @@ use crate::content::kernel::PageCache;
 use crate::content::lease::LeaseManager;
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
-use crate::pending::fences::Origin;
+use crate::pending::queue::fences::Origin;
 use crate::pending::queue::lost_lock;
 use crate::pending::replay::{OwnCommit, OwnCommits};
 use crate::recovered::{Meta, RecoveryArea};

@@ -4,7 +4,7 @@ use super::view::View;
 use crate::cache::Reservation;
 use crate::content::file::File;
 use crate::content::file::pages::Pages;
-use crate::pending::fences::Origin;
+use crate::pending::queue::fences::Origin;
 use crate::types::OpenFlags;
 use dfs_core::access::Credentials;
 use dfs_core::open_mode::{Mode, OpenKind};

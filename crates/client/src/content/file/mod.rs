@@ -11,7 +11,7 @@ use crate::cache::WorkingFile;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::pages::Pages;
 use crate::content::file::view::{View, base_size};
-use crate::pending::fences::Origin;
+use crate::pending::queue::fences::Origin;
 use batch::Batch;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::early_upload::EarlyUploads;
@@ -111,6 +111,8 @@ pub(crate) struct State {
     pub(crate) refreshing: bool,
     /// An earlier commit may or may not have happened.
     pub(crate) unsure: bool,
+    /// The most data that quotas left the file when the server last said so.
+    pub(crate) bytes_max: Option<u64>,
     /// It was logged that the server has no space for the unsaved work.
     pub(crate) logged_no_space: bool,
     /// Number of moves of unsaved bytes to the recovery area. Handles opened earlier fail.
@@ -195,6 +197,7 @@ impl File {
                 unlinked: false,
                 refreshing: false,
                 unsure: false,
+                bytes_max: None,
                 logged_no_space: false,
                 losses: 0,
                 last_loss: 0,
@@ -300,6 +303,11 @@ impl State {
     /// Whether a commit has anything to do.
     pub(crate) fn has_work(&self) -> bool {
         self.machine.is_dirty()
+    }
+
+    /// Whether the server may have no room for the unsaved work.
+    pub(crate) fn is_cramped(&self) -> bool {
+        self.failure.is_some() || self.bytes_max.is_some()
     }
 
     /// Commits an appended file more often (PROTOCOL 4.6, "tail -f").

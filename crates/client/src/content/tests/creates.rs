@@ -260,14 +260,8 @@ fn regression_open_that_races_with_the_create_shares_its_lease() {
         });
         let fence = fence.await;
         // The server gives a client the grant that it has already.
-        let grant = v1::Grant {
-            id: fence,
-            fence,
-            min_hold_ms: 5000,
-            range: None,
-            write: true,
-            token: false,
-        };
+        let grant =
+            v1::Grant { id: fence, fence, min_hold_ms: 5000, write: true, ..v1::Grant::default() };
         let (attr, held) = (rig.fake.lock().attr(7), crate::content::held(&grant));
         let first =
             rig.content.opener.open_created(&root(), &attr, Some(held), flags("a")).await.unwrap();

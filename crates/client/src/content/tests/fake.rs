@@ -186,7 +186,7 @@ impl Store {
         let n = self.number();
         self.files.get_mut(&ino).unwrap().held = Some(n);
         let min_hold_ms = if self.late_grants { 0 } else { 5000 };
-        Grant { id: n, fence: n, min_hold_ms, range: None, write: true, token: false }
+        Grant { id: n, fence: n, min_hold_ms, write: true, ..Grant::default() }
     }
 
     fn acquire(&mut self, r: &AcquireReq) -> Result<AcquireRep> {

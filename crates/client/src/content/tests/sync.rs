@@ -68,7 +68,7 @@ fn older_version_is_adopted_only_after_a_rollback() {
         let newer = file.view().working.version();
         for (first_version, read) in [(0, "newer"), (newer, "newer"), (newer + 1, "older")] {
             let (attr, page, data) = (news.attr.clone(), news.page.clone(), news.data.clone());
-            let update = Update { attr, page, data, first_version };
+            let update = Update { attr, page, data, first_version, bytes_max: None };
             rig.content.internals.versions.adopt(&file, update).await.unwrap();
             let here = rig.content.read(fh, 0, 10).await.unwrap();
             assert_eq!(here, read.as_bytes(), "the server gives versions from {first_version} on");

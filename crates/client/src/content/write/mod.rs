@@ -19,7 +19,7 @@ use crate::content::kernel::PageCache;
 use crate::content::lease::{LeaseManager, LeaseRequest};
 use crate::content::read::Reader;
 use crate::content::read::revalidate::Revalidator;
-use crate::content::remote::Remote;
+use crate::content::remote::{Remote, system};
 use crate::content::services::Services;
 use crate::content::space::{CacheSpace, JOURNAL_ROOM};
 use crate::content::version::VersionTracker;
@@ -29,6 +29,7 @@ use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::open_mode::OpenKind;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::v1;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -169,7 +170,9 @@ impl Writer {
         }
         self.client.session.lease_left()?;
         let len = data.len() as u64;
-        if file.view().working.dirty_bytes() > self.dirty_bound() || !self.cache.has_room(len) {
+        let is_cramped = file.lock().bytes_max.is_some_and(|max| off.saturating_add(len) > max);
+        let is_throttled = file.view().working.dirty_bytes() > self.dirty_bound();
+        if is_cramped || is_throttled || !self.cache.has_room(len) {
             return None;
         }
         let (_shared, _alone);
@@ -253,6 +256,7 @@ impl Writer {
             if lease_request.append {
                 self.leases.update_append_flag(file, &lease_request).await?;
             }
+            self.check_quota(file, at, data.len() as u64).await?;
             handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
             let staged = match at {
                 At::End => {
@@ -284,6 +288,25 @@ impl Writer {
                 }
                 Err(e) => return Err(e),
             }
+        }
+    }
+
+    /// Fails with `QuotaExceeded` if a write would extend the file beyond its quotas. Most programs
+    /// ignore the error of `close`.
+    async fn check_quota(&self, file: &File, at: At, len: u64) -> Result<()> {
+        let working = Arc::clone(&file.view().working);
+        let start = if let At::Offset(off) | At::Pages(off) = at { off } else { working.size() };
+        let end = start.saturating_add(len);
+        if end <= working.size() || file.lock().bytes_max.is_none_or(|max| end <= max) {
+            return Ok(());
+        }
+        let request = v1::StatFsReq { caller: None, ino: file.ino.0 };
+        let bytes_max = Box::pin(self.client.call(&system(), request)).await?.file_bytes_max;
+        file.lock().bytes_max = bytes_max;
+        let stored = Box::pin(self.client.attr(file.ino)).await?.blocks.saturating_mul(512);
+        match bytes_max.is_some_and(|max| end.min(stored + working.dirty_bytes() + len) > max) {
+            true => Err(FsError::new(Code::QuotaExceeded, "the write would exceed a quota")),
+            false => Ok(()),
         }
     }
 

@@ -225,6 +225,7 @@ impl Services {
             replies.send(Ok(DownloadRep { fail: None, node: node.take(), parts }))
         };
         while req.objects_max > 0 {
+            self.paths.recheck(&version).await?;
             reply(self.parts(&version, &req)).await.map_err(disconnected)?;
             match requests.message().await.map_err(|status| to_error(&status))? {
                 Some(more) => req = more,

@@ -4,6 +4,9 @@
 //! cannot read is skipped. Any other failure aborts the body before the archive's index.
 
 mod encoder;
+mod selections;
+
+pub use selections::{Selections, select};
 
 use super::answer::{Answer, Refusal};
 use super::directories::below;
@@ -19,6 +22,8 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::history::view::is_snapshots_dir;
+use dfs_core::history::when;
 use dfs_core::name::Name;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -51,15 +56,21 @@ impl Default for Slots {
 
 /// Checks the request and starts the stream.
 pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    let query = query.only(&["name"])?;
-    let names: BTreeSet<&[u8]> = query.all("name").collect();
-    let (dir, mut selected) = (place.path(), Vec::new());
-    for name in &names {
-        if matches!(*name, b"" | b"." | b"..") || Name::new(name).is_err() {
+    let query = query.only(&["name", "selection"])?;
+    let mut names = BTreeSet::new();
+    for name in query.all("name") {
+        if matches!(name, b"" | b"." | b"..") || Name::new(name).is_err() {
             return Err(Refusal::invalid("name must be the name of an entry of the directory"));
         }
+        names.insert(name.to_vec());
+    }
+    for id in query.all("selection") {
+        names.extend(http.selections.get(id)?);
+    }
+    let (dir, mut selected) = (Box::pin(with_fixed_time(&http, place.path())).await?, Vec::new());
+    for name in &names {
         let attr = Box::pin(http.paths.stat(&http.user, &place_of(&dir, name)?)).await?;
-        selected.push((name.to_vec(), attr));
+        selected.push((name.clone(), attr));
     }
     if names.is_empty() {
         // Reports a missing or unreadable directory while the status can still say so.
@@ -71,9 +82,10 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
         FsError::new(Code::Unavailable, text)
     })?;
     let title = match &selected[..] {
-        [(name, _)] => name,
-        _ => dir.rsplit(|byte| *byte == b'/').next().unwrap_or_default(),
+        [(name, _)] => name.clone(),
+        _ => place.path(),
     };
+    let title = title.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let headers = [
         (header::CONTENT_TYPE, "application/zip".to_owned()),
         (header::CONTENT_DISPOSITION, disposition(title)),
@@ -96,6 +108,16 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
         }
     });
     Ok((headers, Body::from_stream(ReceiverStream::new(body))).into_response())
+}
+
+/// Replaces a relative time in a path, which would lead each file to a later tree.
+async fn with_fixed_time(http: &Http, path: Vec<u8>) -> Result<Vec<u8>> {
+    let now = http.server.clock.wall();
+    let Some((dir, name, rest)) = when::split_relative(&path, now) else { return Ok(path) };
+    let is_history =
+        is_snapshots_dir(http.paths.stat(&http.user, &place_of(&dir, b"")?).await?.ino);
+    let time = when::of_relative_name(name, now).filter(|_| is_history);
+    Ok(time.map_or(path, |time| below(&below(&dir, format!("@{time}").as_bytes()), &rest)))
 }
 
 /// The `Content-Disposition` for `TITLE.zip` (RFC 6266).

@@ -7,8 +7,8 @@ import { messageOf } from "./lib/format.js";
 import { banner, field, withCode } from "./lib/widgets.js";
 
 const HELP =
-  "Ask your administrator for a console link. On the server, `dfs-server token` prints the " +
-  "administrator's link.";
+  "Ask your administrator for a console link. On the server, `dfs-server token --admin` prints " +
+  "an administrator's link.";
 
 /**
  * Has the server store a token in the session cookie.

@@ -56,6 +56,7 @@ export interface Version extends FileNode {
 }
 
 export interface TrashEntry extends Located {
+  id: string;
   kind: string;
   time: string;
   remover: number;
@@ -71,7 +72,7 @@ export interface Snapshot extends Located {
   expires: string | null;
 }
 
-export type RestoreSource = { version: string } | { snapshot: string } | { trash: true };
+export type RestoreSource = { version: string } | { snapshot: string } | { trash: true; id: string };
 
 export interface RestoreResult {
   restored: number;

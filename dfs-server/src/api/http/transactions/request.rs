@@ -6,7 +6,7 @@
 use crate::api::http::answer::{Answer, Refusal};
 use crate::api::http::url;
 use crate::nameserver::op::{Change, Condition, Content, Expected};
-use crate::paths::{Budget, DIR_MODE, FILE_MODE, Part, Place};
+use crate::paths::{ANY_DIR_MODE, ANY_FILE_MODE, Budget, Part, Place};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -172,11 +172,11 @@ impl Action {
                 let size = data.insert(self.take_data(&place)?).len() as u64;
                 let set = SetAttr { mode: self.take_mode()?, ..SetAttr::default() };
                 let content = Content { size, set, ..Content::default() };
-                Change::Store { place, mode: FILE_MODE, content }
+                Change::Store { place, mode: ANY_FILE_MODE, content }
             }
             Verb::Mkdir => Change::MakeDir {
                 place: place(&mut self.path, "path")?,
-                mode: self.take_mode()?.unwrap_or(DIR_MODE),
+                mode: self.take_mode()?.unwrap_or(ANY_DIR_MODE),
             },
             Verb::Symlink => Change::MakeLink {
                 place: place(&mut self.path, "path")?,

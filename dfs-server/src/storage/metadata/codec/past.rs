@@ -21,6 +21,14 @@ const NAME: u8 = 1;
 const XATTR: u8 = 2;
 const STRIPE: u8 = 3;
 
+/// The keys of all past rows.
+pub(crate) const PAST_KEYS: std::ops::Range<&[u8]> = &[PAST]..&[PAST + 1];
+
+/// Whether a key is that of a past row.
+pub(crate) fn is_past(key: &[u8]) -> bool {
+    key.starts_with(PAST_KEYS.start)
+}
+
 /// The point of the rows that an inode had when it was freed. It follows all other points.
 pub const FINAL: u64 = u64::MAX;
 

@@ -38,6 +38,9 @@ pub struct Settings {
     /// Days that removed files stay in the trash.
     #[prost(uint32, tag = "4")]
     pub trash_days: u32,
+    /// A user whose snapshots retain more than the quota can take no further ones.
+    #[prost(bool, tag = "5")]
+    pub limits_snapshots: bool,
 }
 
 /// A moment between two batches.
@@ -130,6 +133,20 @@ pub struct View {
     /// The live directory whose `.snapshots` shows it.
     #[prost(uint64, tag = "3")]
     pub shown_in: u64,
+}
+
+/// A span of IDs within which the wall clock has not stepped and the server has not stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Era {
+    /// The wall time of its start.
+    #[prost(sint64, tag = "1")]
+    pub began: i64,
+    /// The steady time minus the wall time.
+    #[prost(sint64, tag = "2")]
+    pub offset: i64,
+    /// The wall time of the last change before it.
+    #[prost(sint64, tag = "3")]
+    pub previous_change: i64,
 }
 
 /// Estimated bytes that history retains, or a change of them.

@@ -19,6 +19,7 @@
 mod corruption_tests;
 mod format;
 mod recovery;
+mod room;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use recovery::Position;
 pub(super) use recovery::{IS_OPEN, POSITION, loss, salvage};
+use room::Room;
 use segment::Log;
 pub(super) use segment::paths;
 use std::path::Path;
@@ -44,8 +46,6 @@ use std::time::{Duration, Instant};
 const APPLY_WITHIN: Duration = Duration::from_secs(1);
 /// Log size at which rows are applied immediately.
 pub(super) const APPLY_BYTES: u64 = 4 * 1024 * 1024;
-/// Log size at which the next commit waits for the rows to be applied.
-const FULL_BYTES: u64 = 32 * 1024 * 1024;
 /// Delay before retrying after the store rejected the rows.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -57,6 +57,7 @@ pub struct Logged<S: MetaStore + 'static> {
 
 struct Shared<S> {
     store: S,
+    room: Room,
     /// Held while rows are applied to the store.
     applying: Mutex<()>,
     log: Mutex<Log>,
@@ -116,6 +117,7 @@ impl<S: MetaStore + 'static> Logged<S> {
         let state = State { epoch, under_way: None, fresh: Batch::default(), last: Seq(0) };
         let shared = Arc::new(Shared {
             store,
+            room: Room::beside(base),
             applying: Mutex::default(),
             log: Mutex::new(log),
             state: RwLock::new(state),
@@ -206,7 +208,7 @@ impl<S: MetaStore> Shared<S> {
         batch.check()?;
         let (mut log, now, record) = loop {
             let (log, state) = (self.log(), self.seen());
-            if log.len() < FULL_BYTES && state.fresh.takes(batch) {
+            if state.fresh.is_empty() || self.room.has_log(log.len()) && state.fresh.takes(batch) {
                 let record = codec::encode(seq, batch, |of| state.stripe(of));
                 break (log, state.epoch, record);
             }
@@ -218,6 +220,7 @@ impl<S: MetaStore> Shared<S> {
             let text = format!("commit {seq} has leader epoch {epoch}, expected {now}");
             return Err(FsError::new(Code::StaleLeader, text));
         }
+        self.room.check_record(record.len() as u64)?;
         self.open_log(&mut log)?;
         let strict = durability == Durability::Strict;
         log.append(&record, strict).map_err(|error| self.broken_by(error))?;
@@ -422,6 +425,11 @@ impl<S: MetaStore + 'static> MetaStore for Logged<S> {
 
     fn finish(&self) -> Result<()> {
         self.shared.empty()
+    }
+
+    fn shrink(&self, at_least: u64) -> Result<()> {
+        self.shared.apply()?;
+        self.shared.store.shrink(at_least)
     }
 
     fn index_names(&self) -> Result<()> {

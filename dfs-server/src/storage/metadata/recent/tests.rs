@@ -281,13 +281,3 @@ fn first_stripes_are_read_together_and_cached() {
         assert_eq!(recent.rows().stripes.get(&(Ino(5), 0)), Some(&Some(stripe.clone())));
     }
 }
-
-#[test]
-fn cache_drops_the_oldest_rows_beyond_its_weight() {
-    let mut cache = Cache::new(10, |weight: &usize| *weight);
-    for (key, weight) in [(1, 4), (2, 9), (2, 3), (3, 3), (4, 4)] {
-        cache.put(key, weight);
-    }
-    assert_eq!([1, 2, 3, 4].map(|key| cache.get(&key).is_some()), [false, true, true, true]);
-    assert_eq!((cache.evict(&4, 1), cache.weight), (Some(4), 6));
-}

@@ -35,6 +35,7 @@ mod read;
 mod records;
 pub(super) mod salvage;
 pub(super) mod schema;
+mod shrink;
 mod snapshot;
 mod tables;
 #[cfg(test)]

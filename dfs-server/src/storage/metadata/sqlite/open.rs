@@ -15,6 +15,9 @@ use std::sync::atomic::AtomicBool;
 const READERS: usize = 4;
 /// Page cache of the writer. Kept across its own commits.
 const WRITER_CACHE_KIB: i64 = 256 * 1024;
+/// The size to which the log returns after a large transaction or a long read.
+const WAL_KEPT_BYTES: i64 = 16 << 20;
+
 impl SqliteStore {
     /// Opens or creates the database at `path`. The caller holds the data directory lock. Fails
     /// with `NotSupported` (a newer format), `Invalid` (not a dfs database), `NoSpace` or `Io`.
@@ -60,7 +63,12 @@ fn open_log(path: &Path) -> Result<File> {
 }
 
 fn set_up_writer(conn: &Connection) -> rusqlite::Result<()> {
-    conn.pragma_update(None, "wal_autocheckpoint", 1000)?;
+    // A checkpoint can grow the database by the size of the log, which the reserve of a small disk
+    // must cover.
+    let disk = conn.path().and_then(|path| disk::Space::of(Path::new(path)).ok());
+    let pages = disk.map_or(u64::MAX, |disk| disk.total >> 20).clamp(64, 1000);
+    conn.pragma_update(None, "wal_autocheckpoint", pages as i64)?;
+    conn.pragma_update_and_check(None, "journal_size_limit", WAL_KEPT_BYTES, |_| Ok(()))?;
     conn.pragma_update(None, "synchronous", "FULL")?;
     // A corrupt cell pointer must not lead to an old version of a row, whose checksum is valid.
     conn.pragma_update_and_check(None, "secure_delete", "FAST", |_| Ok(()))?;
@@ -126,6 +134,7 @@ fn make(conn: &Connection, path: &Path) -> Result<()> {
         .map_err(|e| FsError::new(Code::Io, format!("cannot draw random numbers: {e}")))?;
     let start_log = || -> rusqlite::Result<String> {
         conn.pragma_update(None, "page_size", 4096)?;
+        conn.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
         conn.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))
     };
     if start_log().map_err(|e| failed("start the log", &e))? != "wal" {

@@ -78,6 +78,10 @@ impl MetaStore for SqliteStore {
         })
     }
 
+    fn shrink(&self, at_least: u64) -> Result<()> {
+        super::shrink::shrink(self, at_least)
+    }
+
     fn index_names(&self) -> Result<()> {
         let failed = |e| failed("index the directory entries", &e);
         let indexes = "SELECT count(*) FROM sqlite_schema WHERE name = 'named'";
@@ -144,7 +148,7 @@ impl MetaStore for SqliteStore {
 
 impl SqliteStore {
     /// Runs `change` in a transaction and commits it; on a failure nothing of it is visible.
-    fn write<T>(
+    pub(super) fn write<T>(
         &self,
         durability: Durability,
         change: impl FnOnce(&Connection) -> Result<T>,

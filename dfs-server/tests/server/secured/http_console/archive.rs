@@ -155,3 +155,28 @@ fn downloads_are_limited_and_an_interrupted_one_has_no_valid_end() {
         assert!(!tail.windows(4).any(|four| four == b"PK\x05\x06"), "there is no index");
     });
 }
+
+#[test]
+fn selection_names_entries_of_several_directories() {
+    run(async {
+        let (_site, operator) = Client::start(&[]).await;
+        let [root, ..] = operator.users().await;
+        let store = |path: &str| json!({"do": "store", "path": path, "text": path});
+        let dir = json!({"do": "mkdir", "path": "home/d"});
+        root.change(json!([dir, store("home/a%20b"), store("home/c"), store("home/d/e")])).await;
+        for wrong in [json!([]), json!([""]), json!(["../x"])] {
+            root.expect(400, "POST /v1/selections", &json!({ "paths": wrong }).to_string()).await;
+        }
+        let mut made =
+            root.expect(200, "POST /v1/selections", r#"{"paths": ["a%20b", "d/e"]}"#).await.json();
+        let line = format!(
+            "GET /v1/archive/home?selection={}",
+            made["selection"].take().as_str().unwrap()
+        );
+        assert_eq!(
+            Vec::from_iter(unpack(&root.expect(200, &line, "").await).into_keys()),
+            ["a b", "d/e"]
+        );
+        root.expect(404, "GET /v1/archive/home?selection=unknown", "").await;
+    });
+}

@@ -61,6 +61,7 @@ fn trash_and_versions_are_hidden_from_other_users_and_outside_the_scope() {
         root.expect(201, "POST /v1/snapshots/home/d?name=private", "").await;
         let trash = user.get("/v1/trash/?recursive=true").await;
         let entry = json!({"path": "/home/d/f", "url_path": "/home/d/f", "kind": "file",
+            "id": trash["entries"][0]["id"].as_str().unwrap(),
             "time": trash["entries"][0]["time"], "remover": 1, "bytes": 512, "entries": 1});
         assert_eq!(trash, json!({"entries": [entry], "omitted": 0}));
 

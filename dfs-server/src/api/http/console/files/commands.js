@@ -5,7 +5,16 @@ import { formDialog } from "../lib/dialogs.js";
 import { h } from "../lib/dom.js";
 import { count, messageOf, number, quoted } from "../lib/format.js";
 import { notify } from "../lib/notices.js";
-import { baseName, child, decode, join, parent, resolve, splitSnapshot } from "../lib/paths.js";
+import {
+  baseName,
+  child,
+  components,
+  decode,
+  join,
+  parent,
+  resolve,
+  splitSnapshot,
+} from "../lib/paths.js";
 import { field, progressBar, textInput } from "../lib/widgets.js";
 import { restoreFromSnapshot } from "./restore.js";
 import { showVersions } from "./versions.js";
@@ -22,9 +31,6 @@ import { showVersions } from "./versions.js";
  * @property {(entries: Entry[]) => boolean} accepts
  * @property {(entries: Entry[]) => unknown} run
  */
-
-/** Proxies commonly refuse request lines of more than 8 KiB. */
-const URL_MAX = 7000;
 
 /** @param {Entry[]} entries */
 const isAny = (entries) => entries.length > 0;
@@ -116,15 +122,14 @@ function download(directory, entries, isEverything) {
   if (isFile(entries)) return save(`v1/files${node.url_path}`, decode(baseName(node.url_path)));
   if (isSingle(entries) && isDirectory) return save(`v1/archive${node.url_path}`);
   if (isEverything) return save(`v1/archive${directory}`);
-  const [base, ...others] = new Set(entries.map((entry) => parent(entry.node.url_path)));
-  const names = entries.map((entry) => `name=${baseName(entry.node.url_path)}`);
-  const url = `v1/archive${base}?${names.join("&")}`;
-  if (others.length === 0 && url.length <= URL_MAX) return save(url);
-  const remedy =
-    others.length > 0
-      ? "Select items of a single directory."
-      : "Select fewer items, or the whole directory.";
-  notify("error", `Cannot download these ${describe(entries)} as one archive`, [remedy]);
+  const depth = components(directory).length;
+  const paths = withoutDescendants(entries).map((entry) =>
+    components(entry.node.url_path).slice(depth).join("/"),
+  );
+  return send("POST", "selections", { paths }).then(
+    ({ selection }) => save(`v1/archive${directory}?selection=${selection}`),
+    (error) => notify("error", `Cannot download ${describe(entries)}`, [messageOf(error)]),
+  );
 }
 
 /**

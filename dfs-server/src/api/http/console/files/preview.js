@@ -49,8 +49,9 @@ export function showPreview(entry, commands) {
  */
 function previewOf(node, signal) {
   const url = `v1/files${node.url_path}`;
-  if (node.kind === "symlink")
+  if (node.kind === "symbolic link")
     return placeholder(`A symbolic link to ${quoted(node.target ?? "")}.`);
+  if (node.kind && node.kind !== "file") return placeholder(`A ${node.kind} has no preview.`);
   if (node.size === 0) return placeholder("This file is empty.");
   if (isImage(node)) {
     // The fragment keeps the browser from reusing its image of an earlier version.

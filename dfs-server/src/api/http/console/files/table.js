@@ -281,6 +281,6 @@ export class FileTable {
 /** @param {Entry} entry */
 function iconOf({ node, isDirectory }) {
   if (isDirectory) return "directory";
-  if (node.kind === "symlink") return "link";
+  if (node.kind === "symbolic link") return "link";
   return isImage(node) ? "image" : "file";
 }

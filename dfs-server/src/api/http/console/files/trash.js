@@ -13,21 +13,21 @@ import { restoreDialog } from "./restore.js";
 
 /** @import { Context, TrashEntry } from "../types.js" */
 
-const RESTORE_EFFECT =
-  "What was last deleted at this path returns to its place. Nothing is overwritten.";
+const RESTORE_EFFECT = "It returns to its place. Nothing is overwritten.";
 
 /** @param {Context} context */
 export function trashView(context) {
   const { directory, identity, signal } = context;
 
   /** @type {(entry: TrashEntry) => HTMLElement} */
-  function actions({ url_path: path }) {
-    const restore = () => restoreDialog(path, { trash: true }, RESTORE_EFFECT).then(list.reload);
+  function actions({ url_path: path, id }) {
+    const restore = () =>
+      restoreDialog(path, { trash: true, id }, RESTORE_EFFECT).then(list.reload);
     return h(
       "div",
       "actions",
       button("Restore", restore, { icon: "restore" }),
-      iconButton("trash", "Delete permanently", () => purge(path).then(list.reload)),
+      iconButton("trash", "Delete permanently", () => purge(path, id).then(list.reload)),
     );
   }
 
@@ -87,16 +87,21 @@ function pathCell({ kind, path }) {
   );
 }
 
-/** @param {string} path */
-function purge(path) {
+/**
+ * @param {string} path
+ * @param {string} [id] The one entry to delete.
+ */
+function purge(path, id) {
+  const subject = id
+    ? `This deleted copy of ${quoted(decode(path))} leaves`
+    : `All your deleted files at or below ${quoted(decode(path))} leave`;
   const effect =
-    `All your deleted files at or below ${quoted(decode(path))} leave the trash and the earlier ` +
-    "states. Only snapshots keep them. This cannot be undone.";
+    `${subject} the trash and the earlier states, except in snapshots. ` + "This cannot be undone.";
   return formDialog({
     title: "Delete permanently?",
     content: [h("p", {}, effect)],
     submit: "Delete permanently",
     danger: true,
-    action: () => send("DELETE", `trash${path}`),
+    action: () => send("DELETE", `trash${path}${id ? `?id=${id}` : ""}`),
   });
 }

@@ -10,6 +10,7 @@ import { banner, card, withCode } from "../lib/widgets.js";
 /** @import { Check } from "../types.js" */
 
 const REFRESH_MS = 10_000;
+const REPLY_TIMEOUT_MS = 10_000;
 const PATHS_MAX = 10;
 
 /**
@@ -18,7 +19,11 @@ const PATHS_MAX = 10;
  */
 export function healthCard(signal, onChecks) {
   async function load() {
-    const checks = await get("health", signal);
+    // A frozen server accepts the connection and never replies.
+    const deadline = AbortSignal.timeout(REPLY_TIMEOUT_MS);
+    const checks = await get("health", AbortSignal.any([signal, deadline])).catch((error) => {
+      throw deadline.aborted ? new Error("The server does not respond.") : error;
+    });
     onChecks(checks);
     return checks;
   }

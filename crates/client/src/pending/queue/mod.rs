@@ -3,8 +3,8 @@
 //!
 //! Lock order: the queue, then the journal, the metadata cache or a file.
 
-use super::creates::PendingCreate;
-use super::fences::FenceState;
+pub(crate) mod fences;
+
 use super::journal::{self, Journal, Slot};
 use crate::transport::Sent;
 use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order, Record, Stage};
@@ -12,18 +12,19 @@ use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::probe_of_commit;
 use dfs_proto::v1::{Caller, one_call};
+use fences::FenceState;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-pub(super) const CANCELLED: &str = "cancelled because the server refused an earlier change";
+const CANCELLED: &str = "cancelled because the server refused an earlier change";
 
 /// The queue of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     entries: Mutex<ChangeQueue<Entry>>,
     last: AtomicU64,
-    pub(super) fences: Mutex<FenceState>,
+    fences: Mutex<FenceState>,
     /// Notified when an entry is answered or leaves.
     changed: Notify,
     pub(crate) journal: Journal,
@@ -45,8 +46,8 @@ pub(crate) struct Sending {
     pub(crate) precondition: (u64, u64),
     /// It is a commit whose caller waits. The next daemon must not repeat it, but needs its outcome.
     pub(crate) is_probed: bool,
-    /// The deferred create that it carries.
-    pub(crate) create: Option<Arc<PendingCreate>>,
+    /// The record of the deferred create that it carries.
+    pub(crate) create: Option<Arc<Mutex<Option<Slot>>>>,
 }
 
 #[derive(Debug)]
@@ -312,7 +313,7 @@ impl Place {
             own.stage = Stage::Answered;
             // First, so that a create without the record of a request has not been executed.
             let confirmed = own.value.sending.create.as_ref().filter(|_| refusal.is_none());
-            journal.clear(confirmed.and_then(|create| create.slot().take()));
+            journal.clear(confirmed.and_then(|create| create.lock().ok()?.take()));
             journal.clear(own.value.slot.take());
         }
         self.queue.changed.notify_waiters();

@@ -3,8 +3,8 @@
 //!
 //! The lock on the fences is taken after that of the queue or of a file, and before the journal's.
 
-use super::journal::{Record, Slot};
-use super::queue::{CANCELLED, Queue, lost_lock};
+use super::{CANCELLED, Queue, lost_lock};
+use crate::pending::journal::{Record, Slot};
 use dfs_core::change_queue::{ChangeKind, Fences};
 use dfs_core::{Code, FsError, Result};
 use std::collections::BTreeMap;

@@ -1,0 +1,63 @@
+//! Charges an upload to the quotas of its file while it grows, so that it cannot fill the disk
+//! before its commit is refused (`docs/internals/design/quotas.md`).
+
+use crate::nameserver::catalog::{Catalog, accounts_of};
+use crate::storage::metadata::Read;
+use dfs_core::quota::{Account, Usage};
+use dfs_core::{Ino, Result};
+use std::sync::Arc;
+
+/// What an upload has stored beyond the file that it replaces. Dropping it ends the charge.
+pub(crate) struct Charge {
+    catalog: Arc<Catalog>,
+    /// The directory, owner and group of the file.
+    of: (Ino, u32, u32),
+    /// Found with the first charge.
+    accounts: Vec<Account>,
+    /// The stored bytes minus those of the replaced file.
+    growth: i64,
+    charged: i64,
+    /// Other changes of its commit may remove any file.
+    is_in_transaction: bool,
+}
+
+impl Charge {
+    /// For a file with this directory, owner and group, which has the `present` usage.
+    pub(crate) fn new(catalog: &Arc<Catalog>, of: (Ino, u32, u32), present: Usage) -> Charge {
+        let (catalog, growth) = (catalog.clone(), -present.bytes);
+        Charge { catalog, of, accounts: Vec::new(), growth, charged: 0, is_in_transaction: false }
+    }
+
+    /// Charges a file of `size` bytes that a transaction stores. Which files that removes is not yet
+    /// known, so this fails with `QuotaExceeded` only if even an empty account would refuse it.
+    pub(crate) fn in_transaction(mut self, store: &dyn Read, size: u64) -> Result<Charge> {
+        self.is_in_transaction = true;
+        self.reserve(store, size).map(|()| self)
+    }
+
+    /// Adds stored bytes. Fails with `QuotaExceeded`.
+    pub(super) fn grow(&mut self, store: &dyn Read, bytes: u64) -> Result<()> {
+        self.growth = self.growth.saturating_add_unsigned(bytes);
+        self.reserve(store, 0)
+    }
+
+    /// Charges `more` bytes before they are stored. Fails with `QuotaExceeded`.
+    pub(super) fn reserve(&mut self, store: &dyn Read, more: u64) -> Result<()> {
+        let lacking = self.growth.saturating_add_unsigned(more) - self.charged;
+        if lacking <= 0 || self.catalog.tables().quotas.is_empty() {
+            return Ok(());
+        }
+        if self.accounts.is_empty() {
+            self.accounts = accounts_of(store, self.of.0, self.of.1, self.of.2)?;
+        }
+        self.catalog.charge(&self.accounts, lacking, self.is_in_transaction)?;
+        self.charged += lacking;
+        Ok(())
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.catalog.discharge(&self.accounts, self.charged);
+    }
+}
