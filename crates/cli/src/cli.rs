@@ -15,6 +15,7 @@ use crate::command::ls::{Find, Ls};
 use crate::command::maintenance::{Fsck, Gc, Scrub};
 use crate::command::manual::Manual;
 use crate::command::names::{Mkdir, Mv, Rm};
+use crate::command::permissions::{Chmod, Chown};
 use crate::command::quota::Quota;
 use crate::command::recovered::Recovered;
 use crate::command::space::Du;
@@ -35,8 +36,9 @@ use clap::{Parser, Subcommand};
 
 const ABOUT: &str = "\
 The server is taken from --server, then $DFS_SERVER, then the mount that contains the current
-directory, and defaults to 127.0.0.1:7440. Remote paths start at the server's root. Inside a mount
-of that server, paths without a leading / are relative to the current directory.
+directory, and defaults to 127.0.0.1:7440. If that fails, your only login is used. Remote paths
+start at the server's root. Inside a mount of that server, paths without a leading / are relative to
+the current directory.
 
 `dfs SOURCE DIR -o OPTIONS` mounts the file system, as called by mount(8): see dfs-fuse --help.";
 
@@ -103,6 +105,10 @@ pub enum Command {
     Rm(Rm),
     /// Create directories
     Mkdir(Mkdir),
+    /// Change the owner or the group of files
+    Chown(Chown),
+    /// Change the permissions of files
+    Chmod(Chmod),
     /// Apply several changes atomically
     #[command(after_help = txn::LINES)]
     Txn(Txn),

@@ -1,5 +1,6 @@
 //! Errors of the command: a one-line message and an optional hint.
 
+use crate::mounts;
 use crate::progress::Progress;
 use crate::text;
 use dfs_core::{Code, FsError, errno};
@@ -75,8 +76,16 @@ impl Failure {
 
     /// Converts a server error, adding a hint for common causes.
     pub fn of_server(subject: impl fmt::Display, error: &FsError) -> Failure {
-        let failure = Failure::new(subject, explain(error));
+        let subject = subject.to_string();
+        let failure = Failure::new(&subject, explain(error));
         match error.code {
+            Code::NotFound if subject.starts_with('/') => {
+                let Some(there) = mounts::source_at(&mounts::table(), Path::new(&subject)) else {
+                    return failure;
+                };
+                let path = crate::text::safe(&there.here);
+                failure.hint(format!("absolute paths are those on the server: try /{path}"))
+            }
             Code::Unavailable => failure.fatal().hint("`dfs health` checks the server"),
             Code::TooOld => failure.fatal().hint("dfs and dfs-server have different versions"),
             Code::NoSpace => {

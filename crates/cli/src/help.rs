@@ -6,6 +6,7 @@ use std::fmt::Write;
 /// Headings and their commands.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Files", &["ls", "find", "stat", "cat", "cp", "mv", "rm", "mkdir", "txn", "du", "df"]),
+    ("Permissions", &["chown", "chmod"]),
     ("Undo", &["trash", "versions", "snapshot", "history"]),
     ("Transfers", &["get", "put", "sync", "watch"]),
     ("This machine", &["login", "status", "why", "cache", "recovered"]),

@@ -6,6 +6,8 @@
 //!
 //! This library exists for the program and the simulator. It is not a stable interface.
 
+mod address;
+mod ask_mount;
 mod backup;
 mod cli;
 mod client;
@@ -31,8 +33,8 @@ use cli::{Cli, Command};
 use client::Client;
 use command::history::{self, snapshot, trash, versions};
 use command::{
-    cache, cat, health, holders, login, ls, maintenance, manual, names, quota, recovered, space,
-    stat, status, stores, top, watch, who_has, why,
+    cache, cat, health, holders, login, ls, maintenance, manual, names, permissions, quota,
+    recovered, space, stat, status, stores, top, watch, who_has, why,
 };
 use failure::{Failure, Result};
 use source::{Hints, Named, Source};
@@ -136,6 +138,13 @@ async fn source(cli: &Cli) -> Result<(Source, Named)> {
             | Command::Txn(Txn { run: Some(_), .. }),
             _,
         ) => source::choose(&hints)?.0,
+        // A sync waits for the server that it has used.
+        (Command::Sync(args), None) if sync::is_known(&source::choose(&hints)?.0, args) => {
+            source::choose(&hints)?.0
+        }
+        (_, None) if hints.mounted.is_none() => {
+            Box::pin(login::default_source(source::choose(&hints)?.0)).await
+        }
         _ => same_tree::confirm(&hints).await?,
     };
     Ok((source, named))
@@ -158,6 +167,8 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result
         Command::Mv(args) => names::mv(&client().await?, here, args).await,
         Command::Rm(args) => names::rm(&client().await?, here, args).await,
         Command::Mkdir(args) => names::mkdir(&client().await?, here, args).await,
+        Command::Chown(args) => permissions::chown(&client().await?, here, args).await,
+        Command::Chmod(args) => permissions::chmod(&client().await?, here, args).await,
         Command::Txn(Txn { run: Some(Run::Inside(view)), .. }) => view.enter(),
         Command::Txn(Txn { run: Some(Run::Run { command }), .. }) => {
             Box::pin(txn::run(command)).await

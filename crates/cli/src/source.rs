@@ -1,18 +1,11 @@
 //! Selects the server, and the directory on it that relative paths start from.
 
+pub use crate::address::{Source, parse};
+
 use crate::failure::{Failure, Result};
 
 /// The default server.
 const THIS_MACHINE: &str = "127.0.0.1:7440";
-
-/// A server and a directory on it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
-    /// `HOST:PORT` or `unix:/path`.
-    pub server: String,
-    /// The base of relative paths, without leading or trailing slashes.
-    pub here: Vec<u8>,
-}
 
 /// What the user has named with `--server` or `DFS_SERVER`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,12 +16,6 @@ pub enum Named {
     Server,
     /// The server, and a directory on it.
     Directory,
-}
-
-/// Parses a mount source, or the value of `--server` or `DFS_SERVER`.
-pub fn parse(text: &str) -> Result<Source, String> {
-    let source = dfs_core::source::parse(text)?;
-    Ok(Source { here: source.path(), server: source.server })
 }
 
 /// The settings that select a source, in order of precedence.

@@ -153,6 +153,16 @@ impl Identities {
         }
     }
 
+    /// The servers with an address for which the user has an identity of their own.
+    pub fn servers(&self) -> Vec<String> {
+        let entries = self.user.iter().filter_map(|dir| dir.read_dir().ok()).flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let is_server = |name: &String| {
+            name_of(name).is_ok_and(|own| own == *name) && matches!(self.find(name), Ok(Some(_)))
+        };
+        names.filter(|name| !name.starts_with(source::ZOOKEEPER)).filter(is_server).collect()
+    }
+
     /// Locks the user's directory for modification, creating it if needed. Blocks until the lock is
     /// free.
     pub fn change(&self) -> Result<IdentitiesLock> {

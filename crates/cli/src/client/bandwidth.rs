@@ -12,16 +12,19 @@ const CREDIT: Duration = Duration::from_millis(50);
 /// The smallest flow control window of HTTP/2 that does not need to be negotiated first.
 const WINDOW_MIN: u64 = 64 << 10;
 
+/// Transfers take turns of at most this many bytes, so that a large batch does not stop the others.
+const TURN: usize = 64 << 10;
+
 /// The bandwidth option of a command.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct Bandwidth {
-    /// Limit file data to this many bytes per second in each direction, such as 500K or 2M
+    /// Limit file data to this many bytes per second in each direction, such as 500K or 2MB/s
     #[arg(long, value_name = "RATE", value_parser = rate)]
     bwlimit: Option<u64>,
 }
 
 fn rate(typed: &str) -> Result<u64, String> {
-    match crate::text::bytes(typed)? {
+    match crate::text::bytes(typed.strip_suffix("/s").unwrap_or(typed))? {
         1..RATE_MIN => Err("the lowest limit is 10K; a number without a unit is in bytes".into()),
         rate => Ok(rate),
     }
@@ -56,17 +59,22 @@ pub struct Pacers {
 pub struct Pacer(Option<(u64, Mutex<Instant>)>);
 
 impl Pacer {
-    /// Waits for the time that these bytes take, after those of earlier calls.
+    /// Waits for the time that these bytes take, taking turns with concurrent calls.
     pub async fn pace(&self, bytes: usize) {
         let Some((rate, used_until)) = &self.0 else { return };
-        let due = {
-            let mut used_until = used_until.lock().unwrap_or_else(PoisonError::into_inner);
-            let idle_since = Instant::now().checked_sub(CREDIT).unwrap_or(*used_until);
-            let time = Duration::from_secs_f64(bytes as f64 / *rate as f64);
-            *used_until = idle_since.max(*used_until) + time;
-            *used_until
-        };
-        sleep_until(due).await;
+        for turn in (0..bytes).step_by(TURN).map(|done| TURN.min(bytes - done)) {
+            let due = {
+                let mut used_until = used_until.lock().unwrap_or_else(PoisonError::into_inner);
+                let idle_since = Instant::now().checked_sub(CREDIT).unwrap_or(*used_until);
+                let time = Duration::from_secs_f64(turn as f64 / *rate as f64);
+                *used_until = idle_since.max(*used_until) + time;
+                *used_until
+            };
+            // A timer is too coarse for each turn of a high rate.
+            if due > Instant::now() {
+                sleep_until(due).await;
+            }
+        }
     }
 }
 
@@ -82,5 +90,16 @@ mod tests {
         let (began, up) = (Instant::now(), &pacers.up);
         tokio::join!(up.pace(100_000), up.pace(200_000), pacers.down.pace(300_000));
         assert_eq!(began.elapsed(), Duration::from_secs(3) - CREDIT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_transfer_waits_for_one_turn_of_a_large_one() {
+        let (pacers, began) = (Bandwidth { bwlimit: Some(TURN as u64) }.pacers(), Instant::now());
+        let small = async {
+            pacers.up.pace(TURN).await;
+            began.elapsed()
+        };
+        let ((), waited) = tokio::join!(biased; pacers.up.pace(100 * TURN), small);
+        assert_eq!(waited, Duration::from_secs(2));
     }
 }

@@ -6,6 +6,7 @@ use crate::path::TreePath;
 use crate::{local, text};
 use dfs_core::history::{SNAPSHOTS_DIR, view, when};
 use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::history_client::HistoryClient;
@@ -88,6 +89,24 @@ impl Client {
             )));
         }
         Ok(format!("@{time}"))
+    }
+
+    /// Replaces a relative time in a path, which would lead each request to a later tree.
+    pub(super) async fn with_fixed_time(&self, path: TreePath) -> Result<TreePath> {
+        let full = path.absolute();
+        let Some((dir, name, rest)) = when::split_relative(&full, Timestamp::default()) else {
+            return Ok(path);
+        };
+        let dir = TreePath::new(b"", &dir);
+        if !self.find(&dir).await?.is_some_and(|dir| view::is_snapshots_dir(dir.attr.ino)) {
+            return Ok(path);
+        }
+        let status = self.history_status(HistoryStatusReq::default()).await;
+        let now = convert::time_from(status.map_err(|e| failure(&e))?.now).unwrap_or_default();
+        let Some(time) = when::of_relative_name(name, now) else { return Ok(path) };
+        let mut fixed = dir.below(format!("@{time}").as_bytes()).below(&rest);
+        fixed.written = path.written;
+        Ok(fixed)
     }
 
     /// Checks that `dir` has an entry `name` in its `.snapshots`, and returns the path of that.

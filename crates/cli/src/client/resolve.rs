@@ -40,6 +40,6 @@ impl Client {
                 Err(error) => return Err(failure(error)),
             }
         }
-        Ok(path)
+        Box::pin(self.with_fixed_time(path)).await
     }
 }

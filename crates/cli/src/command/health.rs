@@ -1,5 +1,6 @@
 //! `dfs health`
 
+use crate::ask_mount::ask_all;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::local;
@@ -56,8 +57,7 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
     let which = (args.path.as_deref(), named);
     let (server, must_answer) = mounts::server_beside(&mounts, server, which);
-    let (replies, mounts) =
-        tokio::join!(query(server), mounts::ask_all(mounts.clone(), MountStatusReq {}));
+    let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
         Ok(replies) => checks(&replies),

@@ -1,12 +1,16 @@
 //! `dfs login`
 
+use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::output::Output;
+use crate::path::TreePath;
+use crate::source::Source;
 use clap::Args;
 use dfs_client::transport;
 use dfs_core::{Code, FsError, source};
-use dfs_tls::{Files, Invitation};
+use dfs_tls::{Files, Identities, Invitation};
+use std::io::Write;
 use std::path::PathBuf;
 
 /// `dfs login`
@@ -62,6 +66,24 @@ pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
         }
     })?;
     known(&server, &name.unwrap_or_default())
+}
+
+/// The `default` source, or if that cannot be used, the server of the user's only login.
+pub async fn default_source(default: Source) -> Source {
+    let Ok([server]) = <[String; 1]>::try_from(Identities::of_caller().servers()) else {
+        return default;
+    };
+    let works = async || {
+        let client = Client::connect(&default.server, "stat").await.ok()?;
+        client.stat(&TreePath::new(b"", b"/")).await.ok()
+    };
+    if server == default.server || Box::pin(works()).await.is_some() {
+        return default;
+    }
+    // There is nowhere to report a failure to write to stderr.
+    let _ =
+        writeln!(std::io::stderr(), "dfs: using {server}, the only server you have logged in to");
+    Source { server, ..default }
 }
 
 fn known(server: &str, name: &str) -> Result<()> {

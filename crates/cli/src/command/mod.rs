@@ -12,6 +12,7 @@ pub mod ls;
 pub mod maintenance;
 pub mod manual;
 pub mod names;
+pub mod permissions;
 pub mod quota;
 pub mod recovered;
 pub mod space;

@@ -2,6 +2,7 @@
 
 mod mount;
 
+use crate::ask_mount::ask_all;
 use crate::client::Client;
 use crate::failure::Result;
 use crate::output::{Align, Output, Table};
@@ -26,8 +27,7 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
     let mounts = mounts::meant(args.path.as_deref(), named);
     let which = (args.path.as_deref(), named);
     let (server, must_answer) = mounts::server_beside(&mounts, server, which);
-    let (replies, mounts) =
-        tokio::join!(query(server), mounts::ask_all(mounts.clone(), MountStatusReq {}));
+    let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
     let replies = match replies {
         Err(_) if !must_answer => None,
         replies => Some(replies),

@@ -11,14 +11,33 @@ use crate::transfer::PIECES_AHEAD;
 use crate::xattrs;
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs};
+use dfs_core::sync::{EntryContent, RemoteState, State, Step, SyncedAttrs};
 use dfs_core::time::Timestamp;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use tokio::sync::mpsc;
+use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc};
+
+/// A larger file needs one of [`Sides::large_transfers`].
+const LARGE: u64 = 1 << 20;
 
 impl Sides {
+    /// The permit for a step, if it copies a large file. Fails if none is free.
+    pub fn slot_for(
+        &self,
+        step: Step,
+        here: Option<&Local>,
+        there: Option<&RemoteState>,
+    ) -> Result<Option<SemaphorePermit<'_>>, TryAcquireError> {
+        let source = match step {
+            Step::Store => here.map(|here| &here.state.thing),
+            Step::Fetch => there.map(|there| &there.state.thing),
+            _ => None,
+        };
+        let is_large = matches!(source, Some(EntryContent::File { size, .. }) if *size > LARGE);
+        is_large.then(|| self.large_transfers.try_acquire()).transpose()
+    }
+
     /// Downloads the server's entry, replacing the local entry `here`.
     pub async fn fetch(
         &self,

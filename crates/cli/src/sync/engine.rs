@@ -14,7 +14,7 @@ use crate::path::split;
 use crate::transfer::joined;
 use dfs_core::BootTime;
 use dfs_core::sync::{Follow, Queue, below};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -70,6 +70,8 @@ pub struct Engine {
     renaming: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Paths that wait until an ancestor is synchronized.
     blocked: BTreeSet<Vec<u8>>,
+    /// Large files that wait for their turn. In the queue they stay in flight.
+    deferred: VecDeque<Vec<u8>>,
     attempts: BTreeMap<Vec<u8>, Attempts>,
     problems: BTreeMap<Vec<u8>, Refusal>,
     /// Refused paths by the time of their next attempt. In the queue they would block others.
@@ -113,6 +115,7 @@ impl Engine {
             deletions,
             renaming: BTreeMap::new(),
             blocked: BTreeSet::new(),
+            deferred: VecDeque::new(),
             attempts: BTreeMap::new(),
             retries: BTreeSet::new(),
             unreadable: BTreeMap::new(),
@@ -212,6 +215,7 @@ impl Engine {
         }
         if self.is_scanned() && self.unreachable_since.is_none() {
             let calm = self.tasks.is_empty()
+                && self.deferred.is_empty()
                 && self.scans.is_empty()
                 && self.queue.next_deadline().is_none_or(|due| due > now + DELETION_LOOKAHEAD);
             for (path, last) in self.deletions.approve(&self.sides, now, calm)? {
@@ -233,8 +237,13 @@ impl Engine {
             due.into_iter().chain(retry).chain([self.deletions.pause()]).min().unwrap_or_default();
         tokio::select! {
             Some(ended) = self.tasks.join_next() => {
-                let mut outcomes = joined(ended).into_iter();
-                outcomes.try_for_each(|(path, outcome)| self.handle_outcome(path, outcome))
+                for (path, outcome) in joined(ended) {
+                    match outcome {
+                        Ok(Outcome::Deferred) => self.deferred.push_back(path),
+                        outcome => self.handle_outcome(path, outcome)?,
+                    }
+                }
+                Ok(())
             }
             Some(ended) = self.scans.join_next() => {
                 let (from, below) = joined(ended);

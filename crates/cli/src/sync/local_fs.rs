@@ -30,6 +30,8 @@ const CASEFOLD: u32 = 0x4000_0000;
 pub struct Root {
     /// Absolute, without symbolic links.
     pub path: PathBuf,
+    /// The work directory, if it is not inside.
+    pub outside_work_dir: Option<PathBuf>,
     dir: File,
     dev: u64,
     ino: u64,
@@ -78,7 +80,7 @@ impl Root {
         let path = path.canonicalize()?;
         let dir = open_dir(&path)?;
         let meta = dir.metadata()?;
-        Ok(Root { path, dev: meta.dev(), ino: meta.ino(), dir })
+        Ok(Root { path, outside_work_dir: None, dev: meta.dev(), ino: meta.ino(), dir })
     }
 
     /// Whether the path still refers to this directory. An unmounted disk leaves an empty one.
@@ -111,11 +113,6 @@ impl Root {
         Ok(Some(disk.f_blocks * disk.f_frsize).filter(|bytes| *bytes > 0))
     }
 
-    /// Makes its own entries durable.
-    pub fn sync(&self) -> io::Result<()> {
-        sync_dir(&self.dir)
-    }
-
     /// Makes all changes on its file system durable, which is cheaper than flushing many files.
     pub fn sync_file_system(&self) -> io::Result<()> {
         Ok(nix::unistd::syncfs(&self.dir)?)
@@ -133,7 +130,14 @@ impl Root {
 
     /// A path in the work directory.
     pub fn work_path(&self, name: &str) -> PathBuf {
-        proc_path(&self.dir, OsStr::new(WORK_DIR)).join(name)
+        let inside = || proc_path(&self.dir, OsStr::new(WORK_DIR));
+        self.outside_work_dir.clone().unwrap_or_else(inside).join(name)
+    }
+
+    /// Whether this process can have its work directory inside.
+    pub fn is_writable(&self) -> bool {
+        let permits = |path: &Path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
+        permits(&self.path) || permits(&self.path.join(WORK_DIR))
     }
 
     /// Opens the directory `path`, or the root if it is empty. Fails with `NotFound`,

@@ -24,6 +24,7 @@ mod ignore;
 mod journal;
 mod local_fs;
 mod log;
+mod new_server;
 mod overlap;
 mod preview;
 mod receive;
@@ -56,7 +57,7 @@ use journal::Journal;
 use report::Answer;
 use start::Start;
 use state_dir::StateDir;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
@@ -140,21 +141,15 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
         check_same_remote(&state_dir, &daemon, source, args, named)?;
         return daemon.answer(answer);
     }
-    if let Some(server) = state_dir.other_server() {
-        let text = format!("was synced with the server {server}, not with {}", source.server);
-        let failure = Failure::new(crate::text::shown(&state_dir.dir), text);
-        if args.answer().is_some() {
-            return Err(failure.hint(format!("add --server {server}")));
-        }
-        state_dir
-            .host
-            .print(&failure.hint("this is a first run, which deletes nothing").text(), true);
+    if !Journal::exists(&state_dir.path) {
+        args.remote.as_deref().map_or(Ok(()), refuse_address)?;
     }
     let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
     let mut interrupt = ended(SignalKind::interrupt())?;
     let mut terminate = ended(SignalKind::terminate())?;
     let interrupted = if is_daemon { Ok(()) } else { Err(Failure::Interrupted) };
     let work = async {
+        Box::pin(new_server::check(&state_dir, source, args, named)).await?;
         match args.dry_run {
             true => Box::pin(dry_run(&state_dir, source, args)).await,
             false => Box::pin(run::synchronize(&state_dir, source, args)).await,
@@ -164,6 +159,22 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
         result = work => result,
         _ = interrupt.recv() => interrupted,
         _ = terminate.recv() => interrupted,
+    }
+}
+
+/// Whether the directory has been synced with this server.
+pub fn is_known(source: &Source, args: &Sync) -> bool {
+    StateDir::of(source, &args.dir).is_ok_and(|state_dir| Journal::exists(&state_dir.path))
+}
+
+/// Refuses a `--remote` that looks like `SERVER:/PATH`.
+fn refuse_address(remote: &OsStr) -> Result<()> {
+    let remote = remote.to_string_lossy();
+    match remote.split_once(":/").filter(|(server, _)| !server.contains('/')) {
+        Some((server, path)) => Err(Failure::usage("--remote takes a path without a server").hint(
+            format!("write --server {server} --remote /{path}, or ./{remote} for that path"),
+        )),
+        None => Ok(()),
     }
 }
 

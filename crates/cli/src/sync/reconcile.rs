@@ -54,10 +54,14 @@ pub struct Reconciler<'a> {
 impl Reconciler<'_> {
     /// Checks the local directory. Fails if it is another one.
     pub fn local(&mut self, mounts: &Submounts) -> Result<()> {
-        let (noted, found) = (self.journal.value(MARK)?, workdir::mark(self.root));
+        let is_same = self.journal.value(ROOT)? == Some(self.root.identity());
+        // A mark outside the directory does not identify it.
+        let found =
+            workdir::mark(self.root).filter(|_| is_same || self.root.outside_work_dir.is_none());
+        let noted = self.journal.value(MARK)?;
         if noted.is_some() && noted == found {
             self.compare_generations()?;
-        } else if found.is_none() && self.journal.value(ROOT)? == Some(self.root.identity()) {
+        } else if found.is_none() && is_same {
             self.after_lost_work_directory()?;
         } else if noted.is_none() || self.confirmed {
             self.journal.forget()?;

@@ -29,6 +29,8 @@ pub const QUIET: Duration = Duration::from_millis(200);
 /// each `GROWING_BYTES_PER_SECOND` of its size, because every upload reads all of it.
 const GROWING_DELAY: Duration = Duration::from_secs(4);
 const GROWING_BYTES_PER_SECOND: u64 = 20 << 20;
+/// Fewer than the engine has steps in flight, so that other changes never wait for large files.
+const LARGE_TRANSFERS_MAX: usize = 6;
 
 /// The two sides and their last synchronized state.
 pub struct Sides {
@@ -50,6 +52,8 @@ pub struct Sides {
     pub log: Log,
     /// Held while modes are temporarily changed.
     pub mode_changes: tokio::sync::Mutex<()>,
+    /// Permits for the transfers of large files.
+    pub large_transfers: tokio::sync::Semaphore,
     journal: Mutex<Journal>,
     retention: Mutex<Retention>,
     baseline: Mutex<Baseline>,
@@ -121,6 +125,7 @@ impl Sides {
             host,
             log,
             mode_changes: tokio::sync::Mutex::default(),
+            large_transfers: tokio::sync::Semaphore::new(LARGE_TRANSFERS_MAX),
             journal: Mutex::new(journal),
             retention: Mutex::new(retention),
             baseline: Mutex::new(baseline),

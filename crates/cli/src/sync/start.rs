@@ -59,8 +59,11 @@ impl<'a> Start<'a> {
         source: &'a Source,
         args: &'a Sync,
     ) -> Result<Start<'a>> {
-        let root = Root::open(&state_dir.dir)
+        let mut root = Root::open(&state_dir.dir)
             .map_err(|error| Failure::of_local(&state_dir.dir, &error))?;
+        let outside = state_dir.path.join(WORK_DIR);
+        let only_uploads = args.direction.map_or(outside.is_dir(), |it| it == Direction::Upload);
+        root.outside_work_dir = (only_uploads && !root.is_writable()).then_some(outside);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         let lock = created.and_then(|()| open_lock(folder)).map_err(|error| {
             let subject = format_args!("cannot create the journal in {}", text::shown(folder));

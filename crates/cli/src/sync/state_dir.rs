@@ -89,11 +89,11 @@ impl StateDir {
         [self.clone()].into_iter().chain(others).find(StateDir::is_running)
     }
 
-    /// The server with which the directory was last synced, unless it was synced with this one.
-    pub fn other_server(&self) -> Option<String> {
-        let others =
-            self.others().into_iter().filter(|(state_dir, _)| Journal::exists(&state_dir.path));
-        others.map(|(_, server)| server).next().filter(|_| !Journal::exists(&self.path))
+    /// The state directory and the server of the last sync, unless there was one with this server.
+    pub fn earlier(&self) -> Option<(StateDir, String)> {
+        let mut others = self.others().into_iter();
+        let other = others.find(|(state_dir, _)| Journal::exists(&state_dir.path));
+        other.filter(|_| !Journal::exists(&self.path))
     }
 
     /// Whether a process syncs it.
@@ -110,8 +110,8 @@ impl StateDir {
             Report::read(&running.as_ref().unwrap_or(self).path)
         else {
             let failure = Failure::new(text::shown(&self.dir), "was never synced with this server");
-            return Err(match self.other_server() {
-                Some(server) => failure.hint(format!("it was synced with --server {server}")),
+            return Err(match self.earlier() {
+                Some((_, server)) => failure.hint(format!("it was synced with --server {server}")),
                 None => failure,
             });
         };

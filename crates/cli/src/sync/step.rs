@@ -44,6 +44,8 @@ pub enum Outcome {
     Copied(Vec<u8>),
     /// The entry was renamed from this path, and the other side must follow.
     Renamed(Vec<u8>, Follow),
+    /// The file is large, and must wait until fewer such files are in transit.
+    Deferred,
 }
 
 /// The context in which a step runs.
@@ -136,6 +138,9 @@ async fn execute(
     if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
         return Ok(Outcome::Restore);
     }
+    let Ok(_slot) = sides.slot_for(step, local.as_ref(), remote.as_ref()) else {
+        return Ok(Outcome::Deferred);
+    };
     match (step, local, remote) {
         (Step::Nothing, Some(local), _) => {
             if let Some(record) = record.filter(|record| record.stamp != local.stamp) {
@@ -148,10 +153,7 @@ async fn execute(
             sides.record_synchronized(path, &local, &remote, remote.state.kept)?;
             Ok(Outcome::Synchronized)
         }
-        (Step::Agree, ..) => {
-            sides.journal().set(path, None)?;
-            Ok(Outcome::Synchronized)
-        }
+        (Step::Agree, ..) => Ok(sides.journal().set(path, None).map(|()| Outcome::Synchronized)?),
         (Step::Keep(kept), Some(local), Some(remote)) => {
             sides.sync_attrs(path, local, remote, record.as_ref(), kept).await
         }
@@ -170,13 +172,15 @@ async fn execute(
             sides.delete_remote(path, local, remote).await
         }
         (Step::DeleteHere | Step::DeleteThere, ..) => {
-            let file =
-                record.is_some_and(|record| record.stored.state.thing != EntryContent::Directory);
-            Ok(Outcome::Remove { here: step == Step::DeleteHere, file })
+            Ok(Outcome::Remove { here: step == Step::DeleteHere, file: was_file(record) })
         }
         (Step::Conflict, Some(local), _) => sides.conflict(path, &local).await,
         _ => Err(StepError::Changed),
     }
+}
+
+fn was_file(record: Option<Record>) -> bool {
+    record.is_some_and(|record| record.stored.state.thing != EntryContent::Directory)
 }
 
 impl Sides {

@@ -121,7 +121,7 @@ fn overwrite(root: &Root, name: &str, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     if old_len == 0 {
         File::open(root.work_path(""))?.sync_all()?;
-        root.sync()?;
+        File::open(root.work_path(".."))?.sync_all()?;
     }
     Ok(())
 }

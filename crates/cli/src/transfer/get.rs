@@ -2,7 +2,7 @@
 
 use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
-use super::partial::{self, set_attrs};
+use super::partial::{Abandoned, set_attrs};
 use super::replace::{PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, mtime, reading};
@@ -28,6 +28,9 @@ use tokio::signal::unix::{SignalKind, signal};
 pub struct Get {
     #[command(flatten)]
     pub bandwidth: Bandwidth,
+    /// Has no effect: directories are always copied with their contents
+    #[arg(short = 'r', short_alias = 'R', long)]
+    pub recursive: bool,
     /// Use the state at this time: '10m ago', '2026-01-31 10:00'
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub at: Option<String>,
@@ -50,6 +53,7 @@ struct Plan {
     links: Vec<Original>,
     errors: ErrorReporter,
     targets: Targets,
+    abandoned: Abandoned,
 }
 
 /// A server entry and its local destination.
@@ -74,9 +78,10 @@ pub async fn run(client: &Client, here: &[u8], args: &Get) -> Result<()> {
 }
 
 async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
-    let (files, streams, up_to_date, dirs, links, targets) = Default::default();
+    let (files, streams, up_to_date, dirs, links, targets, abandoned) = Default::default();
     let errors = ErrorReporter::new();
-    let mut plan = Plan { files, streams, bytes: 0, up_to_date, dirs, links, errors, targets };
+    let mut plan =
+        Plan { files, streams, bytes: 0, up_to_date, dirs, links, errors, targets, abandoned };
     let root = client.root_at(args.at.as_deref()).await?;
     for written in &args.remote {
         let planned =
@@ -222,7 +227,7 @@ impl Plan {
             None => {
                 // A small file is not worth a listing of its directory.
                 if attr.size >= DELTA_MIN {
-                    partial::adopt_abandoned(&to);
+                    self.abandoned.adopt(&to);
                 }
                 self.bytes += attr.size;
                 self.files.push((from, to));

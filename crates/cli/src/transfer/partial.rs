@@ -5,12 +5,17 @@ use super::reading;
 use crate::client::{DELTA_MIN, Piece};
 use dfs_core::sync::SyncedAttrs;
 use dfs_core::time::Timestamp;
-use std::fs::{DirEntry, File, FileTimes, OpenOptions, Permissions};
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs::{File, FileTimes, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
+
+/// The start of the names of temporary files.
+const PREFIX: &str = ".dfs-get-";
 
 /// Sets the mode and modification time of a copy.
 pub fn set_attrs(file: &File, kept: SyncedAttrs) -> io::Result<()> {
@@ -52,7 +57,7 @@ impl PartialFile {
         let end = self.size.saturating_add(data.len() as u64);
         // Small files go without, because a lock costs a round trip on a network file system.
         if end >= DELTA_MIN && !std::mem::replace(&mut self.is_locked, true) {
-            // On a file system without locks, `adopt_abandoned` cannot get one either.
+            // On a file system without locks, `Abandoned` cannot get one either.
             let _ = self.file.try_lock();
         }
         self.file.write_all_at(data, self.size)?;
@@ -72,6 +77,8 @@ impl PartialFile {
         self.file.set_len(self.size)?;
         let given = others.apply_local(&self.file);
         set_attrs(&self.file, kept)?;
+        // After a power loss, the size and the time must not vouch for data that is missing.
+        self.file.sync_all()?;
         std::fs::rename(&self.temporary, target)?;
         given
     }
@@ -87,7 +94,7 @@ impl Drop for PartialFile {
 /// The start of the names of all temporary files of `target`.
 fn prefix(target: &Path) -> String {
     let name = crc32c::crc32c(target.file_name().unwrap_or_default().as_encoded_bytes());
-    format!(".dfs-get-{name:08x}.")
+    format!("{PREFIX}{name:08x}.")
 }
 
 /// The file with the data of an interrupted download of `target`.
@@ -95,24 +102,32 @@ pub fn leftover(target: &Path) -> PathBuf {
     target.with_file_name(prefix(target) + "part")
 }
 
-/// Makes the longest download of `target` that a killed process has left the [`leftover`], and
-/// removes the other large ones. Errors are ignored, because they only cost a longer download.
-pub fn adopt_abandoned(target: &Path) {
-    let (prefix, leftover) = (prefix(target), leftover(target));
-    let entries = target.with_file_name(".").read_dir().into_iter().flatten().flatten();
-    let is_temporary = |entry: &DirEntry| {
-        let name = entry.file_name();
-        let suffix = name.as_encoded_bytes().strip_prefix(prefix.as_bytes());
-        suffix.is_some_and(|suffix| suffix.iter().all(|byte| b"-0123456789".contains(byte)))
-    };
-    let length = |path: &Path| path.symlink_metadata().map_or(0, |status| status.len());
-    for path in entries.filter(is_temporary).map(|entry| entry.path()) {
-        let Ok(file) = reading::open(&path) else { continue };
-        if length(&path) >= DELTA_MIN && file.try_lock_shared().is_ok() {
-            let _ = match length(&path) > length(&leftover) {
-                true => std::fs::rename(&path, &leftover),
-                false => std::fs::remove_file(&path),
-            };
+/// The temporary files in target directories, each of which is listed once.
+#[derive(Default)]
+pub struct Abandoned(HashMap<PathBuf, Vec<OsString>>);
+
+impl Abandoned {
+    /// Makes the longest download of `target` that a killed process has left the [`leftover`], and
+    /// removes the other large ones. Errors are ignored, because they only cost a longer download.
+    pub fn adopt(&mut self, target: &Path) {
+        let names = self.0.entry(target.with_file_name(".")).or_insert_with_key(|dir| {
+            let names = dir.read_dir().into_iter().flatten().flatten().map(|it| it.file_name());
+            names.filter(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes())).collect()
+        });
+        let (prefix, leftover) = (prefix(target), leftover(target));
+        let is_temporary = |name: &&OsString| {
+            let suffix = name.as_encoded_bytes().strip_prefix(prefix.as_bytes());
+            suffix.is_some_and(|suffix| suffix.iter().all(|byte| b"-0123456789".contains(byte)))
+        };
+        let length = |path: &Path| path.symlink_metadata().map_or(0, |status| status.len());
+        for path in names.iter().filter(is_temporary).map(|name| target.with_file_name(name)) {
+            let Ok(file) = reading::open(&path) else { continue };
+            if length(&path) >= DELTA_MIN && file.try_lock_shared().is_ok() {
+                let _ = match length(&path) > length(&leftover) {
+                    true => std::fs::rename(&path, &leftover),
+                    false => std::fs::remove_file(&path),
+                };
+            }
         }
     }
 }
@@ -193,7 +208,7 @@ mod tests {
         for (suffix, extra) in [("1-0", 1), ("2-0", 3), ("3-0", 2), ("mine", 4)] {
             std::fs::write(target.with_file_name(prefix(&target) + suffix), data(extra)).unwrap();
         }
-        adopt_abandoned(&target);
+        Abandoned::default().adopt(&target);
         assert!(std::fs::read(leftover(&target)).unwrap() == data(3));
         assert!(running.temporary.exists());
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);

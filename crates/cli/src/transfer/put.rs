@@ -31,6 +31,9 @@ use tokio::sync::mpsc;
 pub struct Put {
     #[command(flatten)]
     pub bandwidth: Bandwidth,
+    /// Has no effect: directories are always copied with their contents
+    #[arg(short = 'r', short_alias = 'R', long)]
+    pub recursive: bool,
     /// Local files and directories
     #[arg(required = true)]
     pub local: Vec<PathBuf>,

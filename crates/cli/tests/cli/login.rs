@@ -214,3 +214,17 @@ fn certificate_is_renewed_in_time() {
         "a recent certificate is not renewed"
     );
 }
+
+#[test]
+fn only_login_is_used_if_the_default_server_fails() {
+    let server = Secured::new();
+    let laptop = server.invited("laptop", "--host --root");
+    laptop.ok("mkdir only-here");
+    let default = (std::net::Ipv4Addr::LOCALHOST, 7440);
+    // A server that this machine happens to run takes precedence.
+    let is_free = std::net::TcpListener::bind(default).is_ok();
+    dfs_fixtures::require(is_free, "a free default port");
+    let said = run(laptop.dfs("ls").env_remove("DFS_SERVER"));
+    assert_eq!((said.code, said.stdout.as_str()), (0, "only-here\n"));
+    assert!(said.stderr.starts_with(&format!("dfs: using {}", server.address)), "{said:?}");
+}

@@ -3,8 +3,9 @@
 mod selection;
 mod unused;
 
+use crate::ask_mount::ask;
 use crate::failure::{ErrorReporter, Failure, Result};
-use crate::mounts::{self, Mount, ask};
+use crate::mounts::{self, Mount};
 use crate::output::{Align, Output, Table};
 use crate::{row, text};
 use clap::{Args, Subcommand};

@@ -2,9 +2,10 @@
 //! directories, and the mount daemon reports which files are cached.
 
 use super::failure;
+use crate::ask_mount::ask;
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{Failure, Result};
-use crate::mounts::{self, Mount, ask};
+use crate::mounts::{self, Mount};
 use crate::path::{self, TreePath};
 use dfs_core::Ino;
 use dfs_core::attr::Kind;

@@ -7,6 +7,7 @@ pub mod versions;
 
 use crate::client::{Client, history_failure};
 use crate::failure::{ErrorReporter, Failure, Result};
+use crate::local::Names;
 use crate::output::{Align, Output, Table};
 use crate::path::TreePath;
 use crate::{row, text};
@@ -54,6 +55,9 @@ struct Settings {
     /// Whether .snapshots directories can be read
     #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     browsing: Option<bool>,
+    /// Whether a user whose snapshots retain more than the quota is refused further ones
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    snapshot_limit: Option<bool>,
 }
 
 /// The destination of a restore.
@@ -92,18 +96,27 @@ pub async fn run(client: &Client, args: &History) -> Result<()> {
             return Err(Failure::usage("this deletes the trash and all automatic history")
                 .hint("confirm with --yes"));
         }
-        Some(Action::Set(Settings { budget, trash_days, browsing })) => Some(ConfigureHistoryReq {
-            budget_bytes: *budget,
-            trash_days: *trash_days,
-            browsable: *browsing,
+        Some(Action::Set(new)) => Some(ConfigureHistoryReq {
+            budget_bytes: new.budget,
+            trash_days: new.trash_days,
+            browsable: new.browsing,
+            limit_snapshots: new.snapshot_limit,
             ..unchanged
         }),
     };
+    let wants_limit = request.as_ref().and_then(|request| request.limit_snapshots) == Some(true);
     let status = match request {
         Some(request) => client.configure_history(request).await,
-        None => client.history_status(HistoryStatusReq::default()).await,
+        None => client.history_status(HistoryStatusReq { user: None, by_user: true }).await,
     };
+    if wants_limit && status.as_ref().is_ok_and(|status| !status.limit_snapshots) {
+        return Err(Failure::line("the server is too old to limit snapshots").hint("upgrade it"));
+    }
     print(&status.map_err(|error| history_failure(&error))?, args.table)
+}
+
+fn retained_json(its: &v1::RetainedByUser) -> Value {
+    json!({"uid": its.uid, "retained_bytes": its.bytes, "quota_bytes": its.quota_bytes})
 }
 
 fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
@@ -120,6 +133,8 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
             "history_bytes": status.history_bytes,
             "snapshot_bytes": status.snapshot_bytes,
             "trash_bytes": status.trash_bytes,
+            "snapshot_limit": status.limit_snapshots,
+            "snapshot_users": Value::from_iter(status.retained.iter().map(retained_json)),
         }))?;
     } else if !status.enabled {
         out.line(
@@ -129,7 +144,7 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
         let since =
             status.oldest.map(|time| format!(", back to {}", text::second(time_of(Some(time)))));
         let used = text::size(status.history_bytes + status.trash_bytes);
-        let rows = [
+        let mut rows = vec![
             row!["automatic", format!("{}{}", switch(status.automatic), since.unwrap_or_default())],
             row![
                 "trash",
@@ -137,8 +152,15 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
             ],
             row!["budget", format!("{used} of {}", text::size(status.budget_bytes))],
             row!["snapshots", text::size(status.snapshot_bytes)],
-            row!["browsing", switch(status.browsable)],
         ];
+        let mut names = Names::default();
+        for its in &status.retained {
+            let quota = its.quota_bytes.map(|quota| format!(", quota {}", text::size(quota)));
+            let retained = format!("retain {}{}", text::size(its.bytes), quota.unwrap_or_default());
+            rows.push(row![format!("  of {}", names.user(its.uid)), retained]);
+        }
+        rows.push(row!["snapshot limit", switch(status.limit_snapshots)]);
+        rows.push(row!["browsing", switch(status.browsable)]);
         out.table(&[Align::Left; 2], &rows)?;
     }
     out.flush()

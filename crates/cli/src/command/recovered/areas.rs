@@ -1,5 +1,6 @@
 //! The recovery areas of this machine, whether or not their caches are mounted.
 
+use crate::ask_mount::ask_all;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::mounts;
@@ -105,7 +106,7 @@ async fn caches() -> BTreeSet<PathBuf> {
     let entries = std::fs::read_dir(home::caches()).into_iter().flatten().flatten();
     let mut caches: BTreeSet<PathBuf> = entries.map(|entry| entry.path()).collect();
     let mounts = mounts::everywhere();
-    for (_, status) in mounts::ask_all(mounts, MountStatusReq {}).await {
+    for (_, status) in ask_all(mounts, MountStatusReq {}).await {
         caches.extend(status.ok().map(|status| PathBuf::from(OsStr::from_bytes(&status.cache))));
     }
     caches.retain(|cache| cache.join("recovered").is_dir());

@@ -3,6 +3,7 @@
 mod cause;
 mod process;
 
+use crate::ask_mount::ask_all;
 use crate::client::Client;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mounts::{self, Mount};
@@ -67,7 +68,7 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
     }
     let mut errors = ErrorReporter::new();
     let mut blocked = Vec::new();
-    for (mount, answer) in mounts::ask_all(mounts, WaitingReq {}).await {
+    for (mount, answer) in ask_all(mounts, WaitingReq {}).await {
         match answer {
             Ok(waiting) => blocked.extend(of_mount(&mount, waiting, &about).await),
             Err(failure) => errors.add(failure)?,

@@ -15,6 +15,11 @@ const BATCH_MAX: usize = dfs_core::limits::BATCH_FILES;
 impl Engine {
     /// Fills the free slots.
     pub(super) fn dispatch(&mut self, now: BootTime) {
+        let free = CONCURRENCY_MAX.saturating_sub(self.tasks.len());
+        for _ in 0..free.min(self.sides.large_transfers.available_permits()) {
+            let Some(path) = self.deferred.pop_front() else { break };
+            self.start_step(path, false, now);
+        }
         let mut batch = Vec::new();
         while self.tasks.len() < CONCURRENCY_MAX
             && let Some((path, last)) = self.queue.begin(now)

@@ -142,3 +142,27 @@ fn rejection_also_covers_deletions_that_need_no_confirmation() {
     assert_eq!(a.sync("--once --reject").code, 0);
     assert_eq!((a.read("0"), world.ok("cat /0")), ("x".into(), "x".into()));
 }
+
+#[test]
+fn regression_one_start_with_another_file_system_changes_nothing() {
+    let (world, other) = (World::new(), World::new());
+    let a = Dir::new(&world, "a");
+    for name in ["kept", "also kept", "removed"] {
+        a.write(name, "private");
+    }
+    a.once();
+    fs::remove_file(a.at("removed")).unwrap();
+    let said = a.sync(&format!("--once --server unix:{}/s", other.folder.display()));
+    assert!(said.code == 1 && said.stderr.contains("another file system"), "{said:?}");
+    assert_eq!(other.ok("ls /"), "");
+    a.once();
+    assert_eq!(world.ok("ls /"), "also kept\nkept\n");
+}
+
+#[test]
+fn remote_with_a_server_is_refused() {
+    let world = World::new();
+    let said = Dir::new(&world, "a").sync("--once --remote store:/work");
+    assert!(said.code == 2 && said.stderr.contains("--server store --remote /work"), "{said:?}");
+    assert_eq!(world.ok("ls /"), "");
+}

@@ -142,3 +142,22 @@ fn versions_of_one_file_do_not_displace_other_kept_files() {
     let kept = b.sync("--kept").stdout;
     assert_eq!((kept.matches("notes").count(), kept.matches("log").count()), (1, 11), "{kept}");
 }
+
+#[test]
+fn regression_small_change_does_not_wait_for_large_files() {
+    let world = World::new();
+    let mut a = Dir::new(&world, "a");
+    // At this rate, they take most of an hour.
+    for n in 0..12 {
+        fs::write(a.at(&format!("large{n}")), random(4 * MB, n)).unwrap();
+    }
+    a.write("first", "");
+    a.start_with("--bwlimit 20K");
+    until("the sync has begun", || world.ok("ls /") == "first\n");
+    for text in ["", "changed"] {
+        a.write("note", text);
+        until("the note is uploaded", || {
+            world.ok("ls /").contains("note") && world.ok("cat /note") == text
+        });
+    }
+}

@@ -1,12 +1,8 @@
-//! Finds local dfs mounts in the mount table and queries their daemons. Never accesses a mount
-//! point, because the mount or its server may hang.
+//! Finds local dfs mounts in the mount table. Never accesses a mount point, because the mount or its
+//! server may hang.
 
-mod ask;
-
-pub use ask::{ask, ask_all};
-
+use crate::address::{self, Source};
 use crate::path;
-use crate::source::{self, Source};
 use dfs_core::mountinfo::{self, Mounted};
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -37,7 +33,7 @@ impl Mount {
         if mounted.fstype != mountinfo::FSTYPE {
             return None;
         }
-        let source = source::parse(mounted.source.to_str()?).ok()?;
+        let source = address::parse(mounted.source.to_str()?).ok()?;
         let root = mounted.root.strip_prefix("/").ok()?;
         let here = path::join(&source.here, root.as_os_str().as_bytes());
         let uid = mounted.super_options.split(',').find_map(|o| o.strip_prefix("user_id="));

@@ -1,7 +1,7 @@
 //! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`DaemonRequest::within`].
 
-use super::Mount;
 use crate::failure::{Failure, Result};
+use crate::mounts::Mount;
 use crate::text;
 use dfs_core::{Code, FsError, errno};
 use dfs_proto::call::Reply;
