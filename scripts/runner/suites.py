@@ -162,6 +162,7 @@ SUITES = [
     Suite("deny", LONG, "licences and dependency sources", needs_programs=False),
     Suite("api", LONG, "the last release's Rust API is intact", needs_programs=False),
     Suite("secured", LONG, "real mounts with authentication enabled"),
+    Suite("churn", LONG, "50 times the size of a small disk is written and removed"),
     Suite("mistakes", LONG, "the whole matrix of operator mistakes and outages"),
     Suite("upgrade", LONG, "upgrades from the earlier releases"),
     Suite("limits", LONG, "a release server with the most sessions, leases and persistent locks"),

@@ -12,6 +12,7 @@ const LIMIT: Duration = Duration::from_secs(180);
 /// * `same A B`: the trees have equal content and attributes.
 /// * `refused TEXT COMMAND...`: the command fails with a message that contains the text.
 /// * `as UID COMMAND...`: runs the command as another user.
+/// * `eventually COMMAND...`: repeats the command until it succeeds, for at least 30 s.
 /// * `moment`: prints a time that no point of automatic history straddles.
 const FUNCTIONS: &str = r#"
     for mount in mnt-?; do ln -sfn $mount ${mount#mnt-}; done
@@ -28,6 +29,7 @@ const FUNCTIONS: &str = r#"
         test -e dfs || cp "$(command -v dfs)" .
         HOME=$PWD PATH=$PWD:$PATH setpriv --reuid "$id" --regid "$id" --clear-groups "$@"
     }
+    eventually() { for try in $(seq 300); do "$@" && return; sleep 0.1; done; return 1; }
     next_second() { now=$(date +%s); while [ "$(date +%s)" = "$now" ]; do sleep 0.05; done; }
     moment() { next_second; date -u +%FT%TZ; next_second; }
 "#;

@@ -28,9 +28,11 @@ mod permissions;
 mod prefetch;
 mod programs;
 mod quotas;
+mod restores;
 mod secured;
 mod server;
 mod sharing;
+mod space;
 mod strict;
 #[path = "../surface/mod.rs"]
 mod surface;

@@ -78,3 +78,16 @@ fn permissions_of_random_calls_equal_those_of_ext4() {
         w.say(format!("{steps} calls, {done} of them permitted, all as on ext4, 0 stale"));
     });
 }
+
+#[test]
+fn regression_upload_only_sync_needs_no_write_access_to_its_directory() {
+    dfs_tests::world::run(std::time::Duration::from_secs(120), |w| {
+        let script = "
+            mkdir -p source/d state; echo text > source/d/f; chmod 777 state
+            upload() { as 1000 env XDG_STATE_HOME=$PWD/state dfs sync source --once $*; }
+            upload --remote /copy --direction upload; dfs cat /copy/d/f | grep text
+            echo more > source/g; upload; dfs cat /copy/g | grep more
+            test ! -e source/.dfs-sync";
+        crate::history::sh(w, &w.server_builder().args(["--root-mode", "777"]).start(), script);
+    });
+}

@@ -127,3 +127,29 @@ fn four_clients_in_one_quota_lose_no_closed_file() {
         sh(w, &server, "rm -r a/q/*; touch b/q/fits; dfs fsck");
     });
 }
+
+#[test]
+fn regression_write_fails_at_a_full_quota_and_replaces_nothing() {
+    with_mounts(
+        r#"
+        mkdir a/q; echo old > a/q/config; head -c 1046528 random > a/q/filler
+        dfs quota set /q --size 1M
+        refused 'quota exceeded' bash -c 'printf %5000s new > a/q/new && mv a/q/new a/q/config'
+        test "$(cat b/q/config)" = old
+        rm a/q/filler; printf %5000s new > b/q/new; mv b/q/new b/q/config; grep new a/q/config"#,
+    );
+}
+
+#[test]
+fn snapshots_beyond_a_quota_are_shown_and_can_be_limited() {
+    with_mounts(
+        r#"
+        chmod 644 random; mkdir a/home; chown 1000 a/home; dfs quota set /home --size 4M
+        for n in 1 2 3; do as 1000 dfs put random /home/$n; as 1000 dfs snapshot create /home s$n; rm a/home/$n; done
+        as 1000 dfs history | grep 'retain 9.0 MiB, quota 4.0 MiB'
+        test "$(as 1001 dfs history | grep -c retain)" = 0
+        eventually sh -c "dfs health | grep '^warning *snapshots.*user 1000'"
+        dfs history set --snapshot-limit on
+        refused 'retain more than the quota' as 1000 dfs snapshot create /home s4"#,
+    );
+}

@@ -152,3 +152,8 @@ pub const MANY_NAMES_MIB: u64 = 512;
 pub fn links_of_one_file() -> usize {
     pick(800, dfs_core::limits::LINK_MAX as usize)
 }
+
+/// How many times the size of a small disk is written and removed.
+pub fn churned_disks() -> u64 {
+    pick(2, 50)
+}

@@ -1,0 +1,89 @@
+//! History where it meets renames, permissions and programs that are reading it.
+
+use crate::history::sh;
+use dfs_core::access::{Acl, Entry, Tag};
+use dfs_tests::{sys, world};
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(180);
+
+fn with_mounts(script: &'static str) {
+    world::run(LIMIT, move |w| {
+        let (server, _a, _b) = w.two_mounts();
+        sh(w, &server, &format!("chmod 777 a; {script}\ndfs fsck"));
+    });
+}
+
+#[test]
+fn regression_restore_renames_back_and_writes_into_no_other_file() {
+    with_mounts(
+        r#"
+        mkdir -p a/p/dir; echo moved > a/p/dir/f; (umask 77; echo private > a/p/key)
+        inode=$(stat -c %i b/p/dir/f)
+        dfs snapshot create /p s
+        mv a/p/dir a/p/renamed
+        rm a/p/key; echo public > a/public; ln a/public a/p/key
+        dfs snapshot restore /p s
+        test "$(stat -c %i b/p/dir/f)" = "$inode"
+        test "$(cat b/public b/p/key | xargs)" = 'public private'
+        refused 'Permission denied' as 1000 cat b/p/key"#,
+    );
+}
+
+#[test]
+fn regression_purge_hides_its_file_from_mounts_and_spares_other_readers() {
+    with_mounts(
+        r#"
+        mkdir a/d; echo secret > a/d/key; echo other > a/d/other; sync a/d; then=$(moment)
+        rm a/d/key; cd "b/.snapshots/@$then/d"
+        grep secret key; exec 3< other
+        (cd "$0"; dfs trash purge /d/key)
+        refused 'No such file' cat key
+        test "$(ls)" = other; grep other <&3; exec 3<&-; cd "$0""#,
+    );
+}
+
+#[test]
+fn regression_closing_a_directory_hides_its_past() {
+    with_mounts(
+        r#"
+        mkdir a/d; echo text > a/d/f; dfs snapshot create / s
+        as 1000 cat b/.snapshots/s/d/f
+        dfs chmod go-rwx /d
+        refused 'Permission denied' as 1000 cat b/.snapshots/s/d/f
+        refused 'permission denied' as 1000 dfs cat /.snapshots/s/d/f
+        dfs chown -R 1000:1001 /d
+        test "$(stat -c '%u:%g %a' b/d b/d/f | xargs)" = '1000:1001 700 1000:1001 644'
+        as 1000 cat b/.snapshots/s/d/f"#,
+    );
+}
+
+#[test]
+fn regression_relative_time_is_one_tree_while_it_is_in_use() {
+    with_mounts(
+        r#"
+        mkdir a/d; echo old > a/d/f; sync a/d; moment
+        exec 3< 'b/.snapshots/@1s ago/d/f'
+        echo new > a/d/f; sync a/d/f; moment
+        grep old 'b/.snapshots/@1s ago/d/f'; exec 3<&-
+        dfs get -r '/.snapshots/@1s ago/d' copy; grep new copy/f
+        dfs ls --at today / 2>&1 | grep -v 'not a time'"#,
+    );
+}
+
+#[test]
+fn diff_shows_a_change_of_only_the_acl() {
+    world::run(LIMIT, |w| {
+        let (server, a, _b) = w.two_mounts();
+        let grant = |uid| {
+            let tags = [Tag::UserObj, Tag::User(uid), Tag::GroupObj, Tag::Mask, Tag::Other];
+            let acl = Acl::new(tags.map(|tag| Entry { tag, perm: 4 }).into()).unwrap();
+            sys::set_xattr(&a.at("f"), "system.posix_acl_access", &acl.encode()).unwrap();
+        };
+        std::fs::write(a.at("f"), "text").unwrap();
+        grant(1000);
+        sh(w, &server, "dfs snapshot create / s");
+        grant(1001);
+        assert_eq!(sh(w, &server, "dfs snapshot diff / s"), "M /f\n");
+    });
+}
