@@ -38,6 +38,7 @@ pub(crate) mod session;
 mod startup;
 mod state;
 mod statfs;
+mod takeover;
 pub mod timeline;
 pub(crate) mod views;
 

@@ -70,7 +70,7 @@ impl Batches {
         let committed = results.and_then(|results| self.store(&batch, durable).map(|()| results));
         self.recorder.end(&self.setup, committed.is_ok().then_some(&batch));
         if committed.is_ok() {
-            self.setup.numbers.committed();
+            self.setup.numbers.recorded(&batch);
         }
         committed
     }

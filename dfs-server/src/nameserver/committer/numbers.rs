@@ -13,6 +13,8 @@ use dfs_core::{Ino, Result};
 
 /// Numbers reserved per block.
 const BLOCK: u64 = 4096;
+/// Releases up to aa3fa6a did not record a block if the batch that began it failed.
+const UNRECORDED_MAX: u64 = 16 * BLOCK;
 
 /// The two counters.
 #[derive(Debug)]
@@ -84,7 +86,25 @@ impl Numbers {
         }
     }
 
-    /// The last batch is durable: what it recorded need not be recorded again.
+    /// A batch is durable: what it recorded need not be recorded again. A limit that only a failed
+    /// batch had goes into the next batch that uses a number.
+    pub(super) fn recorded(&mut self, batch: &Batch) {
+        for counter in [&mut self.inos, &mut self.versions] {
+            counter.safe = batch.numbers.get(counter.name).copied().unwrap_or(counter.safe);
+        }
+    }
+
+    /// Skips the numbers that an earlier release may have used without recording them.
+    pub(in crate::nameserver) fn skip_unrecorded(view: &dyn Read, batch: &mut Batch) -> Result<()> {
+        for name in [INO_LIMIT, VER_LIMIT] {
+            let limit = view.number(name)?.unwrap_or(Ino::ROOT.0 + 1);
+            batch.numbers.insert(name.into(), limit + UNRECORDED_MAX);
+        }
+        Ok(())
+    }
+
+    /// Takes both limits as durable.
+    #[deprecated = "a limit is durable only if the batch that recorded it was committed"]
     pub fn committed(&mut self) {
         self.inos.safe = self.inos.limit;
         self.versions.safe = self.versions.limit;
@@ -113,10 +133,11 @@ mod tests {
         let mut failed = Batch::default();
         assert_eq!(numbers.new_version(&mut failed), 1);
         assert_eq!(failed.numbers[VER_LIMIT], 1 + BLOCK);
+        numbers.recorded(&Batch::default());
         let mut batch = Batch::default();
         assert_eq!(numbers.new_version(&mut batch), 2);
         assert_eq!(batch.numbers[VER_LIMIT], 1 + BLOCK, "not durable yet, so recorded again");
-        numbers.committed();
+        numbers.recorded(&batch);
         let mut next = Batch::default();
         assert_eq!(numbers.new_version(&mut next), 3);
         assert!(next.is_empty());

@@ -6,7 +6,7 @@ mod retained;
 mod retention;
 mod snapshots;
 pub(crate) mod trash;
-pub(super) mod trash_index;
+mod trash_index;
 
 pub use prune::{Keep, each_stripe_of_snapshots};
 pub(crate) use retained::Retained;

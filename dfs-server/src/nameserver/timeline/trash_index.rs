@@ -2,23 +2,14 @@
 //! read the whole trash.
 
 use crate::nameserver::resolve::{self, Context};
-use crate::storage::metadata::number_names::{TRASH_INDEX_EPOCH, TRASH_INDEX_FROM, VER_LIMIT};
+use crate::storage::metadata::Read;
+use crate::storage::metadata::number_names::TRASH_INDEX_FROM;
 use crate::storage::metadata::records::{self, Removal, Scan, Stored, Table, Totals};
-use crate::storage::metadata::{Batch, Read};
 use dfs_core::attr::Kind;
 use dfs_core::name::Name;
 use dfs_core::quota::Account;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Records a start. If an earlier release has served since the last one, its entries are not indexed.
-pub(in crate::nameserver) fn begin(store: &dyn Read, epoch: u16, batch: &mut Batch) -> Result<()> {
-    if store.number(TRASH_INDEX_EPOCH)? != Some(u64::from(epoch) - 1) {
-        batch.numbers.insert(TRASH_INDEX_FROM.into(), store.number(VER_LIMIT)?.unwrap_or(0));
-    }
-    batch.numbers.insert(TRASH_INDEX_EPOCH.into(), epoch.into());
-    Ok(())
-}
 
 /// The entry with this ID, if it still exists.
 pub(super) fn removal(store: &dyn Read, id: u64) -> Result<Option<Removal>> {
@@ -35,7 +26,7 @@ pub(super) struct Index<'a> {
 
 impl<'a> Index<'a> {
     pub fn open(store: &'a dyn Read) -> Result<Index<'a>> {
-        let first_indexed = store.number(TRASH_INDEX_FROM)?.unwrap_or(u64::MAX);
+        let first_indexed = store.number(TRASH_INDEX_FROM)?.unwrap_or(0);
         let mut missing = BTreeSet::new();
         let older = Scan::between(Table::Removal.key(&[]), Table::Removal.key(&[first_indexed]));
         older.each(store, |key, value| {
@@ -127,20 +118,22 @@ fn directories(entries: &BTreeMap<u64, Removal>) -> impl Iterator<Item = Ino> {
 
 #[test]
 fn entries_that_an_earlier_release_has_written_are_found() {
-    use crate::storage::metadata::{Durability, MemoryStore, MetaStore};
+    use crate::storage::metadata::number_names::VER_LIMIT;
+    use crate::storage::metadata::{Batch, Durability, MemoryStore, MetaStore};
     let store = MemoryStore::new();
     let serve = |id: u64, is_earlier_release: bool| {
         let (epoch, mut batch) = (store.raise_epoch().unwrap(), Batch::default());
         let removal = Removal { dir: 5, name: b"f".into(), ..Removal::default() };
         if !is_earlier_release {
-            begin(&store, epoch, &mut batch).unwrap();
+            crate::nameserver::takeover::record(&store, (epoch, false), &mut batch).unwrap();
             batch.records.extend(removal.index_keys(id).map(|key| (key, Some(Vec::new()))));
         }
         batch.records.insert(Table::Removal.key(&[id]), Some(removal.to_bytes()));
         batch.numbers.insert(VER_LIMIT.into(), id + 1);
         store.commit(epoch, dfs_core::Seq(id), &batch, Durability::Strict).unwrap();
     };
-    for (id, is_earlier_release) in (1..).zip([true, false, true, false, false]) {
+    let all = [1, 2, 3, 4, 5].map(|n| n * 1_000_000);
+    for (id, is_earlier_release) in all.into_iter().zip([true, false, true, false, false]) {
         serve(id, is_earlier_release);
     }
     let index = Index::open(&store).unwrap();
@@ -148,6 +141,6 @@ fn entries_that_an_earlier_release_has_written_are_found() {
         let entries = index.entries_in(Ino(dir), Some(&Name::new(name).unwrap())).unwrap();
         Vec::from_iter(entries.into_keys())
     };
-    assert_eq!([ids(5, b"f"), ids(5, b"g"), ids(6, b"f")], [vec![1, 2, 3, 4, 5], vec![], vec![]]);
+    assert_eq!([ids(5, b"f"), ids(5, b"g"), ids(6, b"f")], [all.to_vec(), vec![], vec![]]);
     assert_eq!(index.missing.len(), 2 * 3, "later entries are not read");
 }

@@ -20,9 +20,9 @@ pub const RECORDS_LOOKUPS: &str = "records_lookups";
 pub const NAMED_EPOCH: &str = "named_epoch";
 /// Replica versions up to this one may have been named without a path record.
 pub const UNRECORDED_VERSIONS: &str = "unrecorded_versions";
-/// The last leader epoch that indexed the trash by directory.
-pub(crate) const TRASH_INDEX_EPOCH: &str = "trash_index_epoch";
-/// Entries of the trash with a lower ID may be missing from that index.
+/// The last leader epoch of a release after aa3fa6a.
+pub(crate) const RECENT_EPOCH: &str = "recent_epoch";
+/// Entries of the trash with a lower ID may be missing from its index by directory.
 pub(crate) const TRASH_INDEX_FROM: &str = "trash_index_from";
 /// When the snapshot of the last complete backup was taken, in seconds since the Unix epoch.
 pub const LAST_BACKUP: &str = "last_backup_s";

@@ -259,3 +259,22 @@ fn removed_directory_returns_with_its_quota_until_history_ends() {
         assert_eq!(Scan::new(b"q".into()).page(&*site.server().store, 1).unwrap(), []);
     });
 }
+
+#[test]
+fn regression_refused_creation_does_not_make_a_restart_reuse_inode_numbers() {
+    run(async {
+        let (site, root) = (Site::new().await, user(0));
+        let limit = async |site: &Site, inodes| {
+            let set = site.paths.set_quota(&root, Account::User(0), |it| it.inodes = Some(inodes));
+            set.await.unwrap();
+        };
+        let make =
+            async |site: &Site, path| site.paths.make_dir(&root, &place(path), 0o755, false).await;
+        limit(&site, 0).await;
+        assert_eq!(make(&site, "refused").await.unwrap_err().code, Code::QuotaExceeded);
+        limit(&site, 9).await;
+        let first = make(&site, "first").await.unwrap().ino;
+        let site = site.restart().await;
+        assert!(make(&site, "second").await.unwrap().ino > first);
+    });
+}

@@ -189,7 +189,9 @@ impl Model {
         }
         if let Some(undo) = undo.filter(|_| first.is_err() || self.random.random()) {
             println!("  undo");
-            self.restore_top(&undo).await.unwrap();
+            self.assert_state(&format!("{TOP}/.snapshots/{undo}"), &before).await;
+            let done = self.restore_top(&undo).await.unwrap();
+            assert!(done.skipped.is_empty(), "{done:?}");
             self.assert_state(TOP, &before).await;
         }
     }
