@@ -5,7 +5,7 @@
 
 use super::catalog::Catalog;
 use super::resolve::{self, Context};
-use crate::storage::metadata::past::At;
+use crate::storage::metadata::past::{At, FINAL};
 use crate::storage::metadata::records::View;
 use crate::storage::metadata::{
     Batch, Dentry, Durability, Inode, MetaStore, Read, Record, Recovered, Reference, Row, Stripe,
@@ -82,7 +82,7 @@ pub(super) type DirAccess = (u32, u32, u32, Option<Acl>);
 /// The access to a live or an old directory; `None` for any other inode.
 pub(super) fn dir_access(store: &dyn Read, ino: Ino) -> Result<Option<DirAccess>> {
     let dir = store.inode(ino)?.map(|row| row.attr);
-    let Some(dir) = dir.filter(|attr| attr.kind == Kind::Directory && attr.nlink > 0) else {
+    let Some(dir) = dir.filter(|attr| attr.kind == Kind::Directory) else {
         return Ok(None);
     };
     Ok(Some((dir.uid, dir.gid, dir.mode & 0o555, resolve::acl(store, &dir)?)))
@@ -92,7 +92,7 @@ pub(super) fn dir_access(store: &dyn Read, ino: Ino) -> Result<Option<DirAccess>
 /// only the old permissions, so it must not cache the names.
 pub(super) fn has_other_access_now(store: &dyn Read, ino: Ino) -> Result<bool> {
     let Numbered::Old(_, live) = numbered(ino) else { return Ok(false) };
-    let Some(now) = dir_access(store, live)? else { return Ok(false) };
+    let Some(now) = dir_access(&At { store, point: FINAL }, live)? else { return Ok(false) };
     Ok(dir_access(store, ino)? != Some(now))
 }
 

@@ -73,6 +73,25 @@ fn changes_usage(changed: &&Changed) -> bool {
     counted(&changed.old).map(charge) != counted(&changed.new).map(charge)
 }
 
+/// The usage that moves because files lose their last name in their home.
+fn new_homes(trees: Trees<'_>, diff: &Diff) -> Result<Deltas> {
+    let mut deltas = Deltas::default();
+    for Changed { old, new } in diff.inodes.values() {
+        if let Some((old, new)) = counted(old).zip(counted(new))
+            && old.parent != new.parent
+            && !diff.added.contains_key(&new.ino)
+        {
+            deltas.add_above(
+                (trees.before, old.parent),
+                &BTreeSet::new(),
+                Usage::of(old).negated(),
+            )?;
+            deltas.add_above((trees.after, new.parent), &BTreeSet::new(), Usage::of(old))?;
+        }
+    }
+    Ok(deltas)
+}
+
 impl Accounts {
     pub fn new() -> Accounts {
         let mut committed = LruCache::unbounded();
@@ -127,11 +146,12 @@ impl Accounts {
                 _ => {}
             }
         }
-        let deltas = self.deltas(trees, diff)?.0.into_iter();
+        let (deltas, exempt) = (self.deltas(trees, diff)?.0.into_iter(), new_homes(trees, diff)?.0);
         for (account, delta) in deltas.filter(|(_, delta)| *delta != Usage::default()) {
             let before = self.usage(trees.store, account)?;
             let quota = catalog.tables().quotas.get(&account).copied();
-            if quota.is_some_and(|quota| !quota.limits.admit(before, before.plus(delta), rule)) {
+            let base = before.plus(exempt.get(&account).copied().unwrap_or_default());
+            if quota.is_some_and(|quota| !quota.limits.admit(base, before.plus(delta), rule)) {
                 return Err(exceeded(account));
             }
             self.pending.insert(account, before.plus(delta));

@@ -24,9 +24,9 @@ impl Homes {
         Homes { links: LruCache::new(LINKS_MAX), is_indexed: false }
     }
 
-    /// Whether the latest hard link of a file was made in `dir`.
-    pub fn was_linked_in(&self, ino: Ino, dir: Ino) -> bool {
-        self.links.peek(&ino).is_some_and(|link| link.dir == dir)
+    /// Whether the latest hard link of a file is another name in the directory of this entry.
+    pub fn was_linked_beside(&self, entry: &Dentry) -> bool {
+        self.links.peek(&entry.ino).is_some_and(|link| link.dir == entry.dir && link != entry)
     }
 
     /// Sets the homes in the `rows` of an operation, and in their `diff`.

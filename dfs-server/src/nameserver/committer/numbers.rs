@@ -88,7 +88,7 @@ impl Numbers {
 
     /// A batch is durable: what it recorded need not be recorded again. A limit that only a failed
     /// batch had goes into the next batch that uses a number.
-    pub(super) fn recorded(&mut self, batch: &Batch) {
+    pub fn recorded(&mut self, batch: &Batch) {
         for counter in [&mut self.inos, &mut self.versions] {
             counter.safe = batch.numbers.get(counter.name).copied().unwrap_or(counter.safe);
         }

@@ -89,7 +89,7 @@ impl Recorder {
             let Some(old) = &changed.old else { continue };
             let is_last = linked(&changed.new).is_none();
             let is_recent = self.now.saturating_sub(records::nanos(old.ctime)) < RENAME_BY_LINK;
-            if !is_last && is_recent && self.homes.was_linked_in(entry.ino, entry.dir) {
+            if !is_last && is_recent && self.homes.was_linked_beside(entry) {
                 continue;
             }
             removals.push(Removal {

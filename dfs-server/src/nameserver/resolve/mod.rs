@@ -25,6 +25,7 @@ pub use place::{Place, no_directory};
 #[doc(hidden)]
 pub use {PERSISTENT_LOCK_XATTR as STANDING, visible_xattrs as given};
 
+use crate::storage::metadata::past::{At, FINAL};
 use crate::storage::metadata::{Inode, Read};
 use dfs_core::access::{
     self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials, EXEC, Openers, READ, WRITE,
@@ -116,13 +117,14 @@ pub fn permits(cx: &Context<'_>, view: &dyn Read, attr: &Attr, mask: u32) -> Res
     }
 }
 
-/// Whether a directory, if it still exists, grants `mask`. Its past is hidden otherwise.
+/// Whether a directory grants `mask` now, or did when it was removed. Its past is hidden otherwise.
 pub(crate) fn permits_now(cx: &Context<'_>, live: &dyn Read, dir: Ino, mask: u32) -> Result<bool> {
     if searches_all(cx) {
         return Ok(true);
     }
-    let now = live.inode(dir)?.filter(|row| row.attr.nlink > 0 && row.attr.uid != cx.who.uid);
-    now.map_or(Ok(true), |row| permits(cx, live, &row.attr, mask))
+    let last = At { store: live, point: FINAL };
+    let now = last.inode(dir)?.filter(|row| row.attr.uid != cx.who.uid);
+    now.map_or(Ok(true), |row| permits(cx, &last, &row.attr, mask))
 }
 
 /// `AccessDenied` unless the caller has all of `mask` on the inode.

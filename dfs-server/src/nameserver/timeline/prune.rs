@@ -2,6 +2,7 @@
 //! needs it, or is deleted.
 
 use crate::nameserver::catalog::Catalog;
+use crate::nameserver::old_paths::live_dir;
 use crate::nameserver::resolve::{all_entries, lineage};
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value, is_stripe};
 use crate::storage::metadata::records::{self, Point, Scan, Table, Totals, end_of};
@@ -29,6 +30,10 @@ pub enum Keep {
 /// Whether a point is a snapshot that a user has taken or scheduled.
 pub(super) fn is_named(point: &Point) -> bool {
     point.snapshot.as_ref().is_some_and(|snapshot| snapshot.expires == 0)
+}
+
+fn is_directory(row: &PastRow) -> bool {
+    matches!(&row.value, Some(Value::Inode(inode)) if inode.attr.kind == Kind::Directory)
 }
 
 /// Calls `each` for the past stripes that snapshots retain. Checks leave the rest of history out,
@@ -157,13 +162,23 @@ impl<'a> Plan<'a> {
         Ok(rows)
     }
 
-    /// Settles the final rows of an inode, unless it exists or is in the trash.
+    /// Settles the final rows of an inode, unless it exists or is in the trash. Those of a directory
+    /// stay as long as its past, which its last permissions protect.
     fn release(&mut self, ino: Ino) -> Result<()> {
-        if self.is_in_trash(ino)? || self.store.inode(ino)?.is_some() {
-            return self.forget_quota(ino);
+        if !Scan::new(Table::RemovalOf.key(&[ino.0])).page(self.store, 1)?.is_empty() {
+            return Ok(());
         }
-        let rows = self.rows_of(RowKey::prefix_of(ino), |point| point == FINAL)?;
-        rows.into_iter().try_for_each(|row| self.settle(row))
+        let rows = self.rows_of(RowKey::prefix_of(ino), |_| true)?;
+        if rows.iter().any(|row| row.point != FINAL && is_directory(row)) {
+            return Ok(());
+        }
+        if rows.iter().all(|row| is_directory(row) || !matches!(row.value, Some(Value::Inode(_)))) {
+            self.batch.records.insert(Table::RemovedQuota.key(&[ino.0]), None);
+        }
+        if self.store.inode(ino)?.is_some() {
+            return Ok(());
+        }
+        rows.into_iter().filter(|row| row.point == FINAL).try_for_each(|row| self.settle(row))
     }
 
     /// Deletes the past rows of a file that has no name, except for what `keep` retains. Returns
@@ -227,9 +242,13 @@ impl<'a> Plan<'a> {
         let target = self.target(&row)?;
         self.delete(&row);
         let Some(id) = target else {
-            let is_dir =
-                matches!(&row.value, Some(Value::Inode(it)) if it.attr.kind == Kind::Directory);
-            return if is_dir { self.forget_quota(row.key.ino()) } else { Ok(()) };
+            let ino = row.key.ino();
+            if row.point != FINAL && is_directory(&row) && live_dir(self.store, ino)?.is_none() {
+                self.batch
+                    .records
+                    .insert(Table::Released.key(&[ino.0, row.point]), Some(Vec::new()));
+            }
+            return Ok(());
         };
         // An earlier past row already applies to that point.
         if !self.view().records(&row.key.at(id), &row.key.at(row.point), 1)?.is_empty() {
@@ -242,22 +261,6 @@ impl<'a> Plan<'a> {
         self.batch.records.insert(moved.key.at(id), Some(value));
         self.batch.records.insert(moved.key.index_key(id), Some(Vec::new()));
         Ok(())
-    }
-
-    /// Deletes the limits of a removed directory, if it has any and nothing can restore it.
-    fn forget_quota(&mut self, dir: Ino) -> Result<()> {
-        let key = Table::RemovedQuota.key(&[dir.0]);
-        if records::get(self.store, &key)?.is_some()
-            && !self.is_in_trash(dir)?
-            && self.rows_of(RowKey::Inode(dir).prefix(), |_| true)?.is_empty()
-        {
-            self.batch.records.insert(key, None);
-        }
-        Ok(())
-    }
-
-    fn is_in_trash(&self, ino: Ino) -> Result<bool> {
-        Ok(!Scan::new(Table::RemovalOf.key(&[ino.0])).page(self.store, 1)?.is_empty())
     }
 
     fn load_attrs(&mut self, ino: Ino) -> Result<()> {

@@ -68,7 +68,10 @@ impl Attributes {
         changes.extend(present.iter().filter(is_stale).map(|(name, _)| xattr(name, None)));
         changes.extend(early.into_iter().filter(|xattr| !present.contains(xattr)).map(put));
         changes.push(set(self.set));
-        changes.extend(late.into_iter().map(put));
+        // An ACL sets the mode too.
+        let mode =
+            (!late.is_empty()).then(|| set(SetAttr { mode: self.set.mode, ..SetAttr::default() }));
+        changes.extend(late.into_iter().map(put).chain(mode));
         changes
     }
 

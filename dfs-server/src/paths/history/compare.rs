@@ -1,11 +1,10 @@
 //! Compares old inodes with live ones for a restore: what the caller may copy, and what would give
 //! other users more access than they had.
 
-use crate::nameserver::old_paths::live_dir;
 use crate::nameserver::resolve::{self, Context};
 use crate::storage::metadata::Read;
 use crate::storage::metadata::past::{At, FINAL};
-use dfs_core::access::{EXEC, Privilege, READ};
+use dfs_core::access::{self, EXEC, Privilege, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::{self, Extent};
 use dfs_core::limits::STRIPE_UNIT;
@@ -72,10 +71,7 @@ impl<'a> Trees<'a> {
             return Ok(false);
         }
         let mask = if is_dir(old) { READ | EXEC } else { READ };
-        if is_dir(old)
-            && let Some(now) = live_dir(self.live, old.ino)?
-            && !(who.owns(&now) || resolve::permits(cx, self.live, &now, mask)?)
-        {
+        if is_dir(old) && !resolve::permits_now(cx, self.live, old.ino, mask)? {
             return Ok(false);
         }
         Ok(who.owns(old) || resolve::permits(cx, &self.old, old, mask)?)
@@ -90,6 +86,34 @@ impl<'a> Trees<'a> {
         let other = old.filter(|old| old.ino != live.ino);
         Ok(resolve::permits(self.cx, self.live, live, READ | EXEC)?
             && other.map_or(Ok(true), |old| self.admits_no_more(old, live))?)
+    }
+
+    /// Whether the caller may add a name to a live directory, or remove that of `entry` and still
+    /// undo that.
+    pub fn may_change_name(&self, dir: Option<&Attr>, entry: Option<&Attr>) -> Result<bool> {
+        let (cx, who) = (self.cx, self.cx.who);
+        if let Some(dir) = dir.filter(|dir| !who.owns(dir))
+            && !(resolve::permits(cx, self.live, dir, WRITE)?
+                && entry.is_none_or(|entry| access::may_remove_entry(who, dir, entry)))
+        {
+            return Ok(false);
+        }
+        let foreign = entry.filter(|entry| !who.owns(entry));
+        foreign.map_or(Ok(true), |entry| resolve::permits(cx, self.live, entry, READ))
+    }
+
+    /// Whether a name of an old file can be a link to its live inode, which has the same state and a
+    /// name outside the directory `top`.
+    pub fn is_shared_outside(&self, old: &Attr, top: Ino) -> Result<bool> {
+        let is_own = |now: &Attr| old.nlink > 1 && self.cx.who.owns(now);
+        let Some(now) = self.linked(old.ino)?.filter(is_own) else { return Ok(false) };
+        let state = |attr: &Attr| (attr.mode, attr.uid, attr.gid, attr.mtime);
+        Ok(state(old) == state(&now)
+            && self.is_equal(old, &now)?
+            && resolve::visible_xattrs(&self.old, old.ino)?
+                == resolve::visible_xattrs(self.live, old.ino)?
+            && !resolve::lineage(self.live, now.parent)?.contains(&top)
+            && resolve::demand_path(self.cx, self.live, &now).is_ok())
     }
 
     /// Whether no further user can search a live directory, or read a live file, who could not do so

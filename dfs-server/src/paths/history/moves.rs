@@ -45,6 +45,7 @@ pub(super) fn find(trees: Trees<'_>, old: &Attr, live: &Attr) -> Result<Moves> {
     let can_move = resolve::permits(trees.cx, trees.live, live, WRITE | EXEC)?;
     let (mut moves, mut dirs) = (Moves::default(), vec![(old.ino, Some(live.ino), true)]);
     while let Some((dir, partner, is_dir_restored)) = dirs.pop() {
+        let live_dir = partner.map(|dir| resolve::attr(trees.live, dir)).transpose()?;
         let present = partner.map(|dir| resolve::all_entries(trees.live, dir)).transpose()?;
         let present: HashMap<_, _> =
             present.into_iter().flatten().map(|entry| (entry.name, entry.ino)).collect();
@@ -56,7 +57,8 @@ pub(super) fn find(trees: Trees<'_>, old: &Attr, live: &Attr) -> Result<Moves> {
             let old = resolve::attr(&trees.old, entry.ino)?;
             let mut is_restored = is_dir_restored && trees.may_copy(&old)?;
             if let Some(now) = trees.linked(old.ino)?.filter(|_| partner != Some(old.ino)) {
-                if !is_restored {
+                let taken = partner.map(|ino| trees.linked(ino)).transpose()?.flatten();
+                if !is_restored || !trees.may_change_name(live_dir.as_ref(), taken.as_ref())? {
                     moves.spared.insert(old.ino);
                 } else if can_move && let Some(found) = survey.locate(&old, &now)? {
                     moves.misplaced.push(found);

@@ -10,6 +10,7 @@ use crate::nameserver::timeline::SnapshotKind;
 use crate::nameserver::timeline::trash::Entry;
 use crate::paths::{Paths, Place, User};
 use crate::storage::metadata::past::{At, FINAL};
+use dfs_core::access::WRITE;
 use dfs_core::attr::Kind;
 use dfs_core::extent::Source as Stored;
 use dfs_core::name::Name;
@@ -92,14 +93,14 @@ impl Paths {
                 Source::TrashEntry(id) => self.undelete(&request, to, Some(id)).await,
                 Source::Snapshot(name) => {
                     let old = self.in_snapshot(&request, name).await?;
-                    self.mirror(&request, old, to).await
+                    self.mirror(&request, old, to, false).await
                 }
                 Source::Version(id) => {
                     let versions = self.versions_of(&request).await?;
                     let missing = || not_found(format!("no version '{id}': see `dfs versions`"));
                     let version =
                         versions.into_iter().rfind(|its| its.id == id).ok_or_else(missing)?;
-                    self.mirror(&request, (version.point, version.attr.ino), to).await
+                    self.mirror(&request, (version.point, version.attr.ino), to, true).await
                 }
             }
         });
@@ -132,6 +133,7 @@ impl Paths {
         request: &Request,
         (point, old): (u64, Ino),
         to: Option<&[Name]>,
+        is_version: bool,
     ) -> Result<Restored> {
         self.settle(request).await?;
         let live = match to {
@@ -140,9 +142,17 @@ impl Paths {
             None => self.entry(&request.session, &Place::Path(request.path.clone())).await?.2,
         };
         let task = Task::Start { old, live: live.as_ref().map(|live| live.ino) };
-        let plan =
+        let mut plan =
             Plan::new(point, vec![(to.unwrap_or(&request.path).to_vec(), task)], to.is_some());
+        plan.keeps_private = is_version;
         let (counts, undo_snapshot) = self.execute(request, plan, live.is_some()).await?;
+        if let Some(dir) = live.filter(|live| live.kind == Kind::Directory)
+            && (counts.restored, counts.removed) == (0, 0)
+            && !counts.skipped.is_empty()
+        {
+            // That is the reason, if the caller may not change the directory at all.
+            self.server.reader.access(&request.session.caller(), dir.ino, WRITE)?;
+        }
         if undo_snapshot.is_some() {
             // Not earlier, as the source may be one of them.
             self.server.timeline.trim_undo_snapshots(request.who.uid).await?;

@@ -2,6 +2,7 @@
 
 mod model;
 mod permissions;
+mod shared_directories;
 mod site;
 mod users_model;
 

@@ -7,7 +7,7 @@ use dfs_core::quota::Account;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, Ino};
 use dfs_proto::v1::CollectReq;
-use dfs_server::paths::RestoreSource;
+use dfs_server::paths::{RestoreSource, Restored};
 use dfs_server::storage::metadata::records::{self, Scan, Totals};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -106,7 +106,11 @@ impl Model {
         println!("restore {name} of {dir}");
         let before = self.site.copy(&dir).await.unwrap();
         let done = self.site.restore((&dir, None), RestoreSource::Snapshot(name.into())).await;
-        let undo = done.unwrap().undo_snapshot;
+        let Restored { undo_snapshot: undo, skipped, .. } = done.unwrap();
+        if skipped == [dir.as_bytes()] {
+            // Its successor is in a directory that admits more users than the old one did.
+            return assert_same(&self.site.copy(&dir).await.unwrap(), &before);
+        }
         assert_same(&self.site.copy(&dir).await.unwrap(), &self.snapshots[name]);
         if let Some(undo) = undo.filter(|_| self.random.random()) {
             self.record().await;

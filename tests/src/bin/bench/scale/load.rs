@@ -107,7 +107,7 @@ impl Loader<'_> {
 
     fn commit(&mut self, batch: &Batch) -> Result<(), Failure> {
         self.store.commit(self.epoch, self.seq.next(), batch, Durability::Relaxed)?;
-        self.numbers.committed();
+        self.numbers.recorded(batch);
         Ok(())
     }
 

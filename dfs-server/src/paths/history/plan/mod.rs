@@ -5,15 +5,16 @@
 //! inode that had it. A directory gets its attributes before its entries. Every transaction ends
 //! with the final modes and times, so an interrupted restore exposes nothing and can be repeated.
 
+mod files;
+
 use super::attributes::Attributes;
-use super::compare::{Trees, extents_of, is_dir};
+use super::compare::{Trees, is_dir};
 use super::moves::{self, Misplaced};
-use crate::nameserver::op::{Change, Content};
+use crate::nameserver::op::Change;
 use crate::nameserver::resolve::{self, Context, Place};
-use crate::storage::metadata::past::FINAL;
 use crate::storage::metadata::{Read, records};
-use dfs_core::access::{Privilege, WRITE};
-use dfs_core::attr::{Attr, Kind, SetAttr};
+use dfs_core::access::Privilege;
+use dfs_core::attr::{Attr, SetAttr};
 use dfs_core::name::Name;
 use dfs_core::quota::Limits;
 use dfs_core::{Ino, Result};
@@ -21,8 +22,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Bytes of extents and attributes in one transaction.
 const BYTES_MAX: u64 = 32 << 20;
-/// The estimated memory of an extent.
-const EXTENT_BYTES: u64 = 64;
 const OWNER_ALL: u32 = 0o700;
 
 /// Something to do at a path.
@@ -78,6 +77,12 @@ pub(super) struct Plan {
     spared: HashSet<Ino>,
     /// The results of [`Trees::hides_as_much`].
     hidden: HashMap<Ino, bool>,
+    /// The live directory that is restored in place.
+    top: Option<Ino>,
+    /// The live directories of other users, by path.
+    foreign: HashMap<Vec<Name>, Attr>,
+    /// A file gets no permissions for others that the live one lacks.
+    pub keeps_private: bool,
 }
 
 struct OpenDir {
@@ -207,6 +212,12 @@ impl Step<'_> {
         self.run(path, Task::Mirror { old: then, live: None })
     }
 
+    /// See [`Trees::may_change_name`].
+    fn may_change_name(&self, path: &[Name], live: Option<&Attr>) -> Result<bool> {
+        let dir = path.split_last().and_then(|(_, dir)| self.plan.foreign.get(dir));
+        self.trees.may_change_name(dir, live)
+    }
+
     /// Whether an inode from `old_dir` is as hidden at `path` as it was.
     fn stays_hidden(&mut self, old_dir: Ino, path: &[Name]) -> Result<bool> {
         let Some((_, dir)) = path.split_last().filter(|_| !self.plan.is_copy) else {
@@ -218,7 +229,10 @@ impl Step<'_> {
         Ok(self.plan.hidden[&old_dir])
     }
 
-    fn start(&mut self, path: Vec<Name>, old: Attr, live: Option<Attr>) -> Result<()> {
+    fn start(&mut self, path: Vec<Name>, mut old: Attr, live: Option<Attr>) -> Result<()> {
+        if let Some(live) = live.as_ref().filter(|_| self.plan.keeps_private) {
+            old.mode &= live.mode | !0o077;
+        }
         // A directory that was moved is where its users want it.
         let is_same_dir = is_dir(&old) && live.as_ref().is_some_and(|live| live.ino == old.ino);
         if !self.trees.may_copy(&old)? || !is_same_dir && !self.stays_hidden(old.parent, &path)? {
@@ -231,7 +245,7 @@ impl Step<'_> {
             return self.skip(path);
         }
         let moves::Moves { misplaced, spared } = moves::find(self.trees, &old, &live)?;
-        self.plan.spared = spared;
+        (self.plan.spared, self.plan.top) = (spared, Some(live.ino));
         if misplaced.is_empty() {
             return self.enter(path, &old, Some(&live), None);
         }
@@ -289,6 +303,7 @@ impl Step<'_> {
             }
             Some(live) if !is_dir(&old) => self.update(path, &old, &live),
             Some(live) if !self.trees.may_enter(Some(&old), &live)? => self.skip(path),
+            None if !self.may_change_name(&path, None)? => self.skip(path),
             None if is_held => {
                 let (from, to) = (self.plan.held_path(old.ino)?, Place::Path(path.clone()));
                 self.changes.push(Change::Move { from, to, noreplace: true });
@@ -305,6 +320,7 @@ impl Step<'_> {
     /// Removes a live inode with all below it, and `then` restores an old one in its place.
     fn clear(&mut self, path: Vec<Name>, live: &Attr, then: Option<&Attr>) -> Result<()> {
         if self.plan.spared.contains(&live.ino)
+            || !self.may_change_name(&path, Some(live))?
             || is_dir(live) && !self.trees.may_enter(None, live)?
         {
             return self.skip(path);
@@ -383,6 +399,9 @@ impl Step<'_> {
     ) -> Result<()> {
         let mut entries = BTreeMap::<Name, (Option<Ino>, Option<Ino>)>::new();
         if let Some(live) = live {
+            if !self.trees.cx.who.owns(live) {
+                self.plan.foreign.insert(path.to_vec(), live.clone());
+            }
             let vacated = self.plan.vacated.get(&live.ino);
             for entry in resolve::all_entries(self.trees.live, live.ino)? {
                 if !vacated.is_some_and(|names| names.contains(&entry.name)) {
@@ -397,89 +416,6 @@ impl Step<'_> {
         }
         let task = |(name, (old, live))| (below(path, name), Task::Mirror { old, live });
         self.plan.tasks.extend(entries.into_iter().rev().map(task));
-        Ok(())
-    }
-
-    /// Makes a live inode like an old one. Neither is a directory.
-    fn update(&mut self, path: Vec<Name>, old: &Attr, live: &Attr) -> Result<()> {
-        let Trees { cx, live: view, .. } = self.trees;
-        let has_same_names = match self.plan.kept.get(&live.ino) {
-            // It has been restored under another name.
-            Some(other) if *other == old.ino => return Ok(()),
-            Some(_) => false,
-            None => !self.plan.links.contains_key(&old.ino),
-        };
-        let (is_equal, is_owned) = (self.trees.is_equal(old, live)?, cx.who.owns(live));
-        let attributes = Attributes::of(self.trees, old, Some(live))?;
-        let stays = match old.ino == live.ino {
-            true => is_equal || resolve::permits(cx, view, live, WRITE)?,
-            // An earlier restore has made it.
-            false => {
-                let is_alike = is_equal && !attributes.differ && live.nlink <= old.nlink.max(1);
-                is_alike && self.trees.admits_no_more(old, live)?
-            }
-        };
-        if !has_same_names || !stays {
-            self.changes.push(Change::Remove { place: Place::Path(path.clone()) });
-            return self.create(&path, old);
-        }
-        if !is_equal && !is_owned && !self.trees.admits_no_more(old, live)? {
-            return self.skip(path);
-        }
-        // By number, in case another file takes the name before the commit.
-        let place = Place::File(live.ino);
-        if !is_equal {
-            self.store(&place, old)?;
-        }
-        if old.nlink > 1 || live.nlink > 1 {
-            self.plan.kept.insert(live.ino, old.ino);
-            self.plan.links.entry(old.ino).or_insert(path);
-        }
-        let is_set = is_owned && (attributes.differ || !is_equal);
-        if is_set {
-            self.set(&place, &attributes);
-        }
-        self.plan.counts.restored += u64::from(is_set || !is_equal);
-        Ok(())
-    }
-
-    fn set(&mut self, place: &Place, attributes: &Attributes) {
-        self.changes.extend(attributes.changes(place));
-        self.bytes += attributes.bytes();
-    }
-
-    fn store(&mut self, place: &Place, old: &Attr) -> Result<()> {
-        let extents = extents_of(&self.trees.old, old)?;
-        self.bytes += extents.iter().map(|extent| EXTENT_BYTES + extent.inline_len()).sum::<u64>();
-        let content = Content { size: old.size, extents, set: SetAttr::default() };
-        self.changes.push(Change::Store { place: place.clone(), mode: 0o600, content });
-        Ok(())
-    }
-
-    /// Creates a copy of an inode other than a directory. Fails if the name is taken by then.
-    fn create(&mut self, path: &[Name], old: &Attr) -> Result<()> {
-        let (place, kind) = (Place::Path(path.to_vec()), old.kind);
-        self.plan.counts.restored += 1;
-        let is_live = self.plan.point == FINAL && old.nlink > 0 && self.trees.cx.who.owns(old);
-        let first = self.plan.links.get(&old.ino).cloned().map(Place::Path);
-        if let Some(file) = first.or(is_live.then_some(Place::File(old.ino))) {
-            self.changes.push(Change::Link { file, place });
-            return Ok(());
-        }
-        self.changes.push(match kind {
-            Kind::Symlink => {
-                Change::MakeLink { place: place.clone(), target: old.link_target.clone() }
-            }
-            _ => Change::MakeNode { place: place.clone(), kind, mode: 0o600, rdev: old.rdev },
-        });
-        if kind == Kind::File {
-            self.store(&place, old)?;
-        }
-        // In the trash, a file has lost all its names.
-        if old.nlink != 1 {
-            self.plan.links.insert(old.ino, path.to_vec());
-        }
-        self.set(&place, &Attributes::of(self.trees, old, None)?);
         Ok(())
     }
 }
