@@ -110,6 +110,11 @@ impl Tables {
         self.eras.steady_change(id, point.since)
     }
 
+    /// The steady time of a wall time in the record with this ID.
+    pub(crate) fn steady(&self, id: u64, wall: i64) -> i64 {
+        self.eras.steady(id, wall)
+    }
+
     /// The earliest wall time that automatic history shows.
     pub(crate) fn oldest(&self) -> i64 {
         let changes = self.automatic().map(|(_, point)| point.since).chain([self.last_change]);

@@ -7,7 +7,7 @@ use super::digests::Digests;
 use super::fetch::Version;
 use super::store::Target;
 use super::{Feeder, Paths, Place, StoreOptions, User};
-use crate::nameserver::data::interrupted::{Destination, Prefix};
+use crate::nameserver::data::interrupted::{Destination, Prefix, Refused};
 use crate::nameserver::data::stream::{UploadStream, Uploaded};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::Attr;
@@ -65,6 +65,9 @@ impl Paths {
             let extents: Arc<[Extent]> = followed_by(old, resumed, rest).into();
             let len = current.as_ref().map_or(0, |it| it.attr.size).max(resumed).min(size);
             let mut stream = self.upload_to(&session, &target);
+            // The client tries again, and must not send the file each time.
+            let (file, refused) = ((size, how.mtime), prefix.as_ref().and_then(|it| it.refused));
+            refused.filter(|it| it.file == file).map_or(Ok(()), |it| stream.expect(it.bytes))?;
             stream.set_base(len, extents.clone());
             let digests = Digests::new(self, extents, len, block).for_reuse();
             let received = tokio::select! {
@@ -78,7 +81,12 @@ impl Paths {
                 {
                     let extents = followed_by(&new, len, old);
                     let (len, _held) = (len.max(resumed), self.hold(&extents));
-                    interrupted.retain(destination, Prefix { len, extents, _held });
+                    interrupted.retain(destination, Prefix { len, extents, _held, refused: None });
+                } else if error.code == Code::QuotaExceeded {
+                    let refused = Some(Refused { file, bytes: stream.charged_bytes() });
+                    let (extents, _held) = (old.to_vec(), self.hold(old));
+                    interrupted
+                        .retain(destination, Prefix { len: resumed, extents, _held, refused });
                 }
                 return Err(error);
             }
@@ -88,9 +96,8 @@ impl Paths {
                 self.verify(&uploaded, (size, block), client.file_digest()).await?;
             }
             let (len, extents) = (uploaded.size, uploaded.extents.clone());
-            let whole = Prefix { len, _held: self.hold(&extents), extents };
+            let whole = Prefix { len, _held: self.hold(&extents), extents, refused: None };
             let committed = self.commit(&session, target, how, uploaded).await;
-            // The client will try again, and need not send the file each time.
             if committed.as_ref().is_err_and(|error| error.code == Code::QuotaExceeded) {
                 interrupted.retain(destination, whole);
             }

@@ -124,14 +124,17 @@ fn gc_removes_the_data_of_an_interrupted_upload() {
 }
 
 #[test]
-fn file_that_a_quota_refuses_is_sent_only_once() {
+fn file_that_a_quota_refuses_is_not_sent_again_until_there_is_room() {
     let world = World::new();
     let link = Link::to(&world);
     fs::write(world.folder.join("a"), random(5 * MB, 1)).unwrap();
     world.ok("quota set / --size 1M");
-    for _ in 0..3 {
+    world.fails(&format!("put a /f {}", link.option));
+    link.assert_below(6 * MB);
+    for _ in 0..2 {
         world.fails(&format!("put a /f {}", link.option));
     }
+    link.assert_below(50_000);
     world.ok("quota set / --size 1G");
     round_trip(&world, &link);
     link.assert_below(6 * MB);

@@ -14,8 +14,10 @@ pub(crate) struct Charge {
     of: (Ino, u32, u32),
     /// Found with the first charge.
     accounts: Vec<Account>,
-    /// The stored bytes minus those of the replaced file.
-    growth: i64,
+    /// The bytes of the replaced file.
+    replaced: i64,
+    /// The stored bytes, including those that were refused.
+    pub(super) received: u64,
     charged: i64,
     /// Other changes of its commit may remove any file.
     is_in_transaction: bool,
@@ -24,8 +26,9 @@ pub(crate) struct Charge {
 impl Charge {
     /// For a file with this directory, owner and group, which has the `present` usage.
     pub(crate) fn new(catalog: &Arc<Catalog>, of: (Ino, u32, u32), present: Usage) -> Charge {
-        let (catalog, growth) = (catalog.clone(), -present.bytes);
-        Charge { catalog, of, accounts: Vec::new(), growth, charged: 0, is_in_transaction: false }
+        let (catalog, replaced) = (catalog.clone(), present.bytes);
+        let (accounts, received, charged, is_in_transaction) = Default::default();
+        Charge { catalog, of, accounts, replaced, received, charged, is_in_transaction }
     }
 
     /// Charges a file of `size` bytes that a transaction stores. Which files that removes is not yet
@@ -37,13 +40,14 @@ impl Charge {
 
     /// Adds stored bytes. Fails with `QuotaExceeded`.
     pub(super) fn grow(&mut self, store: &dyn Read, bytes: u64) -> Result<()> {
-        self.growth = self.growth.saturating_add_unsigned(bytes);
+        self.received = self.received.saturating_add(bytes);
         self.reserve(store, 0)
     }
 
     /// Charges `more` bytes before they are stored. Fails with `QuotaExceeded`.
     pub(super) fn reserve(&mut self, store: &dyn Read, more: u64) -> Result<()> {
-        let lacking = self.growth.saturating_add_unsigned(more) - self.charged;
+        let lacking = (-self.replaced - self.charged)
+            .saturating_add_unsigned(self.received.saturating_add(more));
         if lacking <= 0 || self.catalog.tables().quotas.is_empty() {
             return Ok(());
         }

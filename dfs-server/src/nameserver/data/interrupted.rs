@@ -8,6 +8,7 @@ use crate::nameserver::state::Expendable;
 use crate::timers::timers;
 use dfs_core::Ino;
 use dfs_core::extent::Extent;
+use dfs_core::time::Timestamp;
 use futures_util::future::BoxFuture;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -30,6 +31,17 @@ pub struct Prefix {
     pub len: u64,
     pub extents: Vec<Extent>,
     pub _held: HeldObjects,
+    /// Set if a quota has refused the upload before its end.
+    pub refused: Option<Refused>,
+}
+
+/// An upload that exceeded a quota.
+#[derive(Clone, Copy)]
+pub struct Refused {
+    /// The size and the modification time, which identify the client's file.
+    pub file: (u64, Option<Timestamp>),
+    /// The file has at least this much data.
+    pub bytes: u64,
 }
 
 /// The attempts of one client at one destination.

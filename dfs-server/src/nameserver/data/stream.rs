@@ -95,6 +95,11 @@ impl<'a> UploadStream<'a> {
         self.charge.as_mut().map_or(Ok(()), |charge| charge.reserve(&*self.state.store, len))
     }
 
+    /// The bytes that quotas were asked to admit.
+    pub(crate) fn charged_bytes(&self) -> u64 {
+        self.charge.as_ref().map_or(0, |charge| charge.received)
+    }
+
     fn add_extent(&mut self, extent: Extent) -> Result<()> {
         if let Some(charge) = &mut self.charge {
             charge.grow(&*self.state.store, extent.range.len())?;

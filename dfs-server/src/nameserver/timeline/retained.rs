@@ -173,6 +173,14 @@ impl Timeline {
         tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
     }
 
+    /// Like [`check_retained`](Self::check_retained), after a new count.
+    pub(super) async fn check_retained_now(&self, user: u32) -> Result<()> {
+        if self.state.catalog.settings()?.limits_snapshots {
+            self.retained().await?;
+        }
+        self.check_retained(user)
+    }
+
     /// Fails with `QuotaExceeded` if snapshots are limited, and those of a user retained too much at
     /// the last count.
     pub(super) fn check_retained(&self, user: u32) -> Result<()> {

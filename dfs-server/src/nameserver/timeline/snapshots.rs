@@ -103,9 +103,8 @@ impl Timeline {
         if !planted(Fault::SnapshotWithoutRecall) {
             self.coherence.recall_below(Ino(anchor.dir)).await?;
         }
-        if kind == SnapshotKind::Limited && state.catalog.settings()?.limits_snapshots {
-            self.retained().await?;
-            self.check_retained(creator)?;
+        if kind == SnapshotKind::Limited {
+            self.check_retained_now(creator).await?;
         }
         let editing = state.catalog.editing.lock().await;
         if self.snapshots_of(location)?.iter().any(|(_, other)| other.name == name) {
@@ -150,8 +149,9 @@ impl Timeline {
         self.drop_where(|_| vec![id]).await.map(drop)
     }
 
-    /// Replaces the schedule of a location. Fails with `QuotaExceeded` if the creator is `limited`,
-    /// and as [`Location::anchor`] unless the schedule is empty.
+    /// Replaces the schedule of a location, and takes its first snapshots. Fails with `QuotaExceeded`
+    /// if the creator is `limited`, and as [`take_snapshot`](Self::take_snapshot) unless the schedule
+    /// is empty.
     pub async fn schedule(
         &self,
         location: &Location,
@@ -159,7 +159,10 @@ impl Timeline {
         (creator, is_limited): (u32, bool),
     ) -> Result<()> {
         let (state, mut batch) = (&self.state, Batch::default());
-        let _editing = state.catalog.editing.lock().await;
+        if is_limited && counts != [0; 4] {
+            self.check_retained_now(creator).await?;
+        }
+        let (editing, mut new) = (state.catalog.editing.lock().await, None);
         state.catalog.settings()?;
         let (schedules, mut replaced) = (state.catalog.tables().schedules.clone(), 0);
         for (dir, old) in schedules {
@@ -181,8 +184,12 @@ impl Timeline {
             }
             let value = (counts != [0; 4]).then(|| schedule.to_bytes());
             batch.records.insert(Table::Schedule.key(&[schedule.anchor.dir]), value);
+            new = Some(schedule);
         }
-        self.write(batch, Totals::default()).await
+        self.write(batch, Totals::default()).await?;
+        drop(editing);
+        let Some(new) = new else { return Ok(()) };
+        Box::pin(self.follow(new)).await
     }
 
     /// Takes the snapshots that are due, and deletes those that they replace.
@@ -211,8 +218,12 @@ impl Timeline {
         for (period, count) in Period::ALL.into_iter().zip(counts).filter(|(_, count)| *count > 0) {
             let name = period.snapshot_name(self.state.clock.wall());
             if self.snapshots_of(&location)?.iter().all(|(_, other)| other.name != name) {
-                self.take_snapshot(&location, &name, (creator, SnapshotKind::Scheduled(protected)))
-                    .await?;
+                let by = (creator, SnapshotKind::Scheduled(protected));
+                match self.take_snapshot(&location, &name, by).await {
+                    // Maintenance and the call that sets the schedule can race.
+                    Err(error) if error.code == Code::Exists => {}
+                    taken => taken?,
+                }
             }
             let own = self.snapshots_of(&location)?.into_iter().rev();
             let own = own.filter(|(_, its)| its.scheduled && (protected || !its.protected));

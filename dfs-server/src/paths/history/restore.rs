@@ -281,6 +281,10 @@ impl Paths {
         id.map_or(Ok(()), |id| select(&mut entries, &path, id))?;
         let is_moved = to.is_some();
         let chosen = self.read_as(&request.who, move |cx, server| {
+            for Entry { id, removal, .. } in &mut entries {
+                // A step of the clock must neither join nor split deletions.
+                removal.time = server.catalog.tables().steady(*id, removal.time);
+            }
             choose((cx, &*server.store), entries, &path, is_moved)
         });
         let Choice { entries: chosen, copies, taken, left } = chosen.await?;

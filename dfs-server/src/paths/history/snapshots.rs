@@ -109,7 +109,8 @@ impl Paths {
             let request = self.request(user, place).await?;
             request.may_manage(is_admin)?;
             let by = (request.who.uid, !is_admin);
-            self.server.timeline.schedule(&request.location, counts, by).await
+            let timeline = &self.server.timeline;
+            request.session.retry(|_| timeline.schedule(&request.location, counts, by)).await
         };
         self.explain(user, &[place], result.await).await
     }

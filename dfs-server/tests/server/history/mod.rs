@@ -279,3 +279,27 @@ fn regression_refused_creation_does_not_make_a_restart_reuse_inode_numbers() {
         assert!(make(&site, "second").await.unwrap().ino > first);
     });
 }
+
+#[test]
+fn regression_latest_deletion_is_not_that_with_the_latest_date() {
+    run(async {
+        let site = Site::new().await;
+        for (error, data) in [(HOUR as i64, b"old"), (0, b"new")] {
+            site.set_clock_error(error);
+            site.write(0, "f", data).await.unwrap();
+            site.paths.remove(&user(0), &place("f"), false).await.unwrap();
+            site.wait(8);
+        }
+        site.restore(("f", None), RestoreSource::Trash).await.unwrap();
+        assert_eq!(site.read(0, &place("f")).await.unwrap(), b"new");
+    });
+}
+
+#[test]
+fn regression_schedule_has_its_first_snapshot_when_it_returns() {
+    run(async {
+        let site = Site::new().await;
+        site.paths.schedule((&user(0), true), &place(""), [0, 2, 0, 0]).await.unwrap();
+        assert_eq!(snapshot_names(&site).len(), 1);
+    });
+}

@@ -57,9 +57,12 @@ fn regression_removed_directory_keeps_hiding_its_past() {
 fn regression_restore_skips_what_its_user_cannot_remove_or_bring_back() {
     run(async {
         let site = shared().await;
-        site.write(2, "d/closed", b"open").await.unwrap();
+        for path in ["d/closed", "d/edited"] {
+            site.write(2, path, b"old").await.unwrap();
+        }
         site.snapshot("d", "s").await.unwrap();
         site.make_dir(2, "d/theirs", 0o755).await;
+        site.write(2, "d/edited", b"new").await.unwrap();
         for (uid, path) in [(1, "d/f"), (2, "d/closed"), (2, "d/private"), (2, "d/theirs/g")] {
             site.write(uid, path, b"new").await.unwrap();
         }
@@ -68,7 +71,7 @@ fn regression_restore_skips_what_its_user_cannot_remove_or_bring_back() {
         }
         let source = RestoreSource::Snapshot("s".into());
         let done = site.paths.restore(&user(1), (&place("d"), None), source).await.unwrap();
-        assert_eq!(done.skipped, [&b"d/closed"[..], b"d/private", b"d/theirs/g"]);
+        assert_eq!(done.skipped, [&b"d/closed"[..], b"d/edited", b"d/private", b"d/theirs/g"]);
         assert_eq!(site.read(1, &place("d/f")).await.unwrap(), b"old");
         assert_eq!(site.read(2, &place("d/closed")).await.unwrap(), b"new");
     });

@@ -178,8 +178,10 @@ async fn restore(
         None => None,
     };
     let reason = match source {
-        restore_req::Source::Trash(_) => "skipped: the name is taken, or permission is denied",
-        _ => "skipped: permission denied",
+        restore_req::Source::Trash(_) => {
+            "skipped: the name is taken, permission is denied, or more users could read it there"
+        }
+        _ => "skipped: permission denied, or more users could read it there",
     };
     let (place, source) = (Some(path.place()), Some(source));
     let request = RestoreReq { user: None, place, to: to.as_ref().map(TreePath::place), source };

@@ -35,7 +35,9 @@ impl Step<'_> {
             }
         };
         if !has_same_names || !stays {
-            if !self.may_change_name(&path, Some(live))? {
+            // A copy would take the file from its owner.
+            let is_foreign = old.ino == live.ino && !is_owned;
+            if is_foreign || !self.may_change_name(&path, Some(live))? {
                 return self.skip(path);
             }
             self.changes.push(Change::Remove { place: Place::Path(path.clone()) });
