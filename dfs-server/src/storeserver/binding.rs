@@ -124,12 +124,14 @@ impl FileStore {
     /// Quarantines everything: object names of the next file system can be the same.
     fn abandon_file_system(&self) -> Result<()> {
         tracing::warn!("abandoning the previous file system: all its objects are quarantined");
+        // First, or the scrub would fetch the missing replicas from the former peers.
+        self.clear_index()?;
         for entry in self.objects.list() {
             if let Entry::Object { name, .. } = entry? {
                 self.objects.quarantine(name, super::now_s())?;
             }
         }
-        self.clear_index()
+        Ok(())
     }
 
     fn clear_index(&self) -> Result<()> {

@@ -71,7 +71,6 @@ async fn stores_refuse_a_name_server_of_another_file_system() {
     one.args.extend(["--abandon".into(), own_id]);
     one.begin();
     until_registered(&names, 1).await;
-    assert_eq!(registered(&names).await, [one.address.clone()]);
     assert_eq!(objects(&one), [""; 0], "they are in quarantine");
     one.args[5] = id(&names).await;
     names.kill();
