@@ -87,3 +87,16 @@ fn diff_shows_a_change_of_only_the_acl() {
         assert_eq!(sh(w, &server, "dfs snapshot diff / s"), "M /f\n");
     });
 }
+
+#[test]
+fn regression_restore_does_not_overwrite_an_upload_that_its_undo_lacks() {
+    with_mounts(
+        r#"
+        head -c 1M /dev/urandom > new; echo old > small
+        dfs mkdir /p; dfs put small /p/f; dfs snapshot create /p s; echo edited > small; dfs put small /p/f
+        dfs put --bwlimit 200K new /p/f & upload=$!
+        eventually sh -c 'dfs leases | grep /p/f'
+        said=$(dfs snapshot restore /p s) && $(echo "$said" | sed -n 's/^to undo this: //p')
+        wait $upload; cmp new b/p/f"#,
+    );
+}

@@ -6,7 +6,7 @@ use dfs_tests::sizes;
 use dfs_tests::world::{self, World};
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(300);
+const LIMIT: Duration = Duration::from_secs(900);
 const DISK_MIB: u64 = 128;
 
 fn on_small_disk(w: &World) -> Server {

@@ -55,6 +55,13 @@ impl Replicated for Replicas {
     fn stripes(&self) -> Stripes {
         self.plan.stripes
     }
+
+    fn is_full(&self) -> bool {
+        let mut stores = self.registry().infos();
+        stores.retain(|store| !store.draining);
+        let with_room = stores.iter().filter(|store| store.weight > 0).count();
+        self.are_enough(stores.len()).is_ok() && self.are_enough(with_room).is_err()
+    }
 }
 
 impl Replicas {

@@ -256,6 +256,7 @@ impl<'a> UploadStream<'a> {
                 self.guard.insert(UploadGuard::begin(self.uploads, self.session).await?).version()
             }
         };
+        Box::pin(self.uploads.make_room_at_stores()).await?;
         let count = self.extents.len() as u32;
         let name = self.uploads.object_name(self.ino, born, count, range.start)?;
         self.add_extent(Extent { range, source: extent::Source::Object(name, 0) })?;

@@ -11,7 +11,13 @@ use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
+/// Bytes of history that give way when the file stores are full.
+const FOR_FULL_STORES: u64 = 32 << 20;
+/// The wait for their reports of the freed space, and its interval.
+const STORES_WAIT: Duration = Duration::from_secs(6);
+const STORES_POLL: Duration = Duration::from_millis(250);
 /// A write collects garbage first if it would leave less space than this.
 const HEADROOM: u64 = 1 << 20;
 
@@ -152,6 +158,28 @@ impl UploadManager {
         let needed = bytes.saturating_add(HEADROOM);
         let has_room = || self.state.objects.local().room().map_or(true, |room| room >= needed);
         self.state.reclaim_until(has_room).await;
+    }
+
+    /// Makes history give way if the file stores are full. Fails with `NoSpace` if they stay so.
+    pub(super) async fn make_room_at_stores(&self) -> Result<()> {
+        let (state, began) = (&self.state, Instant::now());
+        if !state.objects.are_stores_full() {
+            return Ok(());
+        }
+        // Only once: the stores report their space too late to tell when it is enough.
+        let history = state.expendable.get().and_then(Weak::upgrade);
+        if let Some(history) = history {
+            history.give_way(FOR_FULL_STORES).await;
+        }
+        while state.objects.are_stores_full() {
+            if began.elapsed() > STORES_WAIT {
+                return Err(FsError::new(Code::NoSpace, "the file stores are full"));
+            }
+            state.reclaim_unused().await;
+            // No event signals the next report of a store.
+            sleep(STORES_POLL).await;
+        }
+        Ok(())
     }
 
     /// Ends an upload of any session.

@@ -161,7 +161,7 @@ impl Timeline {
 impl Expendable for Timeline {
     fn give_way(&self, bytes: u64) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let freed = self.free(bytes).await;
+            let freed = self.free(bytes, true).await;
             freed
                 .inspect_err(|error| tracing::warn!(%error, "cannot free history"))
                 .unwrap_or(false)

@@ -233,7 +233,7 @@ impl Timeline {
         }
         // That may already cover what is lacking.
         self.state.reclaim_unused().await;
-        if self.free(self.lacking()?).await? {
+        if self.free(self.lacking()?, false).await? {
             self.state.reclaim_unused().await;
         }
         Ok(())
@@ -252,9 +252,9 @@ impl Timeline {
         automatic.saturating_add(snapshots).saturating_add(trash)
     }
 
-    /// Gives up about `bytes`: automatic points first, then the trash, then the snapshots that
-    /// precede restores. Returns whether anything was left.
-    pub(super) async fn free(&self, bytes: u64) -> Result<bool> {
+    /// Gives up about `bytes`: automatic points first, then the trash, and `for_a_write` the
+    /// snapshots that precede restores. Returns whether anything was left.
+    pub(super) async fn free(&self, bytes: u64, for_a_write: bool) -> Result<bool> {
         if bytes == 0 || self.state.catalog.tables().settings.is_none() {
             return Ok(false);
         }
@@ -270,7 +270,7 @@ impl Timeline {
         while self.expendable() > target
             && (self.drop_oldest(began).await?
                 || self.shrink_trash(began, self.expendable() - target).await?
-                || self.drop_where(undo).await?)
+                || for_a_write && self.drop_where(undo).await?)
         {
             is_any = true;
             self.prune().await?;

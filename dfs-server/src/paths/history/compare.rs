@@ -24,13 +24,17 @@ pub(super) fn is_dir(attr: &Attr) -> bool {
     attr.kind == Kind::Directory
 }
 
+pub(super) fn changed_meanwhile() -> FsError {
+    FsError::new(Code::Busy, "a file changed during the restore: repeat it")
+}
+
 /// All extents of a file. Fails with `Io` if some are missing, and with `Busy` if it has changed.
 pub(super) fn extents_of(view: &dyn Read, attr: &Attr) -> Result<Vec<Extent>> {
     let Attr { ino, size, content_ver, .. } = *attr;
     let stripes = view.stripes(ino, 0, u64::MAX)?;
     resolve::demand_all_stripes(view, attr, resolve::blocks_of(&stripes))?;
     if resolve::attr(view, ino)?.content_ver != content_ver {
-        return Err(FsError::new(Code::Busy, "a file changed during the restore: repeat it"));
+        return Err(changed_meanwhile());
     }
     let stored: Vec<Extent> = stripes.into_iter().flat_map(|(_, stripe)| stripe).collect();
     Ok(match size {

@@ -1,11 +1,12 @@
 //! Restores a path from a snapshot, a time, a version or the trash.
 
+use super::compare::changed_meanwhile;
 use super::deletion::{Choice, choose};
 use super::plan::{Counts, Plan, Task};
 use super::trash::select;
 use super::{Request, names_of};
 use crate::nameserver::old_paths::{joined, snapshots_named};
-use crate::nameserver::op::{Change, Transaction};
+use crate::nameserver::op::{Change, Condition, Expected, Transaction};
 use crate::nameserver::timeline::SnapshotKind;
 use crate::nameserver::timeline::trash::Entry;
 use crate::paths::{Paths, Place, User};
@@ -198,7 +199,9 @@ impl Paths {
             if is_first {
                 undo = Some(self.take_undo_snapshot(request).await?);
             }
-            let Err(error) = self.commit_restored(request, plan.point, changes).await else {
+            let saved = undo.as_deref().and_then(|name| self.id_of_snapshot(name));
+            let Err(error) = self.commit_restored(request, (plan.point, saved), changes).await
+            else {
                 continue;
             };
             return Err(match undo {
@@ -218,24 +221,31 @@ impl Paths {
         Ok((plan.counts, undo))
     }
 
+    fn id_of_snapshot(&self, name: &str) -> Option<u64> {
+        snapshots_named(&self.server.catalog.tables(), Some(name.as_bytes()))
+            .pop()
+            .map(|(id, _)| id)
+    }
+
     /// Names the snapshot that undoes a partial restore, or deletes it if nothing has changed.
     async fn interrupted(&self, error: FsError, undo: &str, is_first: bool) -> FsError {
         if !is_first || matches!(error.code, Code::Io | Code::Unavailable) {
             let advice = format!("repeat the restore, or undo it with the snapshot '{undo}'");
             return FsError::new(error.code, format!("{}; {advice}", error.message));
         }
-        let taken = snapshots_named(&self.server.catalog.tables(), Some(undo.as_bytes()));
-        for (id, _) in taken {
+        if let Some(id) = self.id_of_snapshot(undo) {
             // Otherwise it expires.
             let _ = self.server.timeline.delete_snapshot(id).await;
         }
         error
     }
 
+    /// Commits changes that restore `point`. They overwrite no data that is newer than the snapshot
+    /// `saved`: points and versions are numbered by one counter.
     async fn commit_restored(
         &self,
         request: &Request,
-        point: u64,
+        (point, saved): (u64, Option<u64>),
         changes: Vec<Change>,
     ) -> Result<()> {
         let stored = changes.iter().filter_map(|change| match change {
@@ -260,10 +270,19 @@ impl Paths {
             }
         }
         let recent = self.server.coherence.recent.clone();
-        let (conditions, changes, leased) = ([].into(), changes.into(), BTreeSet::new());
+        let conditions = changes.iter().filter_map(|change| match change {
+            Change::Store { place: place @ Place::File(_), .. } => {
+                Some(Condition { place: place.clone(), expected: Expected::NotAfter(saved?) })
+            }
+            _ => None,
+        });
+        let (conditions, changes, leased) = (conditions.collect(), changes.into(), BTreeSet::new());
         let transaction = Transaction { conditions, changes, leased, recent };
         let committed = self.server.writer.transact(&request.session, None, transaction).await;
-        committed.map(drop).map_err(|failed| failed.error)
+        committed.map(drop).map_err(|failed| match failed.error.code {
+            Code::TxnConflict(_) => changed_meanwhile(),
+            _ => failed.error,
+        })
     }
 
     /// Restores what the latest deletion removed at or below the path, or the entry `id`. It

@@ -41,6 +41,10 @@ pub trait Replicated: Send + Sync {
     fn space(&self) -> Space;
     /// How files are striped over the stores.
     fn stripes(&self) -> Stripes;
+    /// Whether enough stores are up, but too few of them have reported room for new data.
+    fn is_full(&self) -> bool {
+        false
+    }
 }
 
 /// All objects of the file system. Clones share them.
@@ -72,6 +76,11 @@ impl Objects {
     /// The object directory of this process. In a cluster it has only some objects, or none.
     pub fn local(&self) -> &ObjectStore {
         &self.local
+    }
+
+    /// Whether the file stores are too full for new data.
+    pub(crate) fn are_stores_full(&self) -> bool {
+        self.replicated.as_ref().is_some_and(|stores| stores.is_full())
     }
 
     /// Whether other processes store objects.

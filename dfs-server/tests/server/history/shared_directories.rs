@@ -31,14 +31,14 @@ async fn shared() -> Site {
     let site = Site::new().await;
     site.chmod("", 0o777).await;
     site.make_dir(1, "d", 0o777).await;
-    site.write(1, "d/f", b"old").await.unwrap();
+    Box::pin(site.write(1, "d/f", b"old")).await.unwrap();
     site
 }
 
 #[test]
 fn regression_removed_directory_keeps_hiding_its_past() {
     run(async {
-        let site = shared().await;
+        let site = Box::pin(shared()).await;
         site.snapshot("", "s").await.unwrap();
         site.chmod("d", 0o700).await;
         site.remove("d").await;
@@ -56,7 +56,7 @@ fn regression_removed_directory_keeps_hiding_its_past() {
 #[test]
 fn regression_restore_skips_what_its_user_cannot_remove_or_bring_back() {
     run(async {
-        let site = shared().await;
+        let site = Box::pin(shared()).await;
         for path in ["d/closed", "d/edited"] {
             site.write(2, path, b"old").await.unwrap();
         }
@@ -80,7 +80,7 @@ fn regression_restore_skips_what_its_user_cannot_remove_or_bring_back() {
 #[test]
 fn regression_undo_keeps_a_hard_link_to_a_file_outside() {
     run(async {
-        let site = shared().await;
+        let site = Box::pin(shared()).await;
         site.snapshot("d", "s").await.unwrap();
         let file = site.write(0, "outside", b"text").await.unwrap().ino;
         site.link("outside", "d/g").await;
@@ -95,7 +95,7 @@ fn regression_undo_keeps_a_hard_link_to_a_file_outside() {
 #[test]
 fn regression_name_is_removed_although_its_file_then_exceeds_a_quota() {
     run(async {
-        let site = shared().await;
+        let site = Box::pin(shared()).await;
         let dir = Account::Directory(site.list("").await.unwrap()["d"].ino);
         site.paths.set_quota(&user(0), dir, |it| it.bytes = Some(1000)).await.unwrap();
         site.write(0, "large", &[1; 9000]).await.unwrap();
@@ -108,7 +108,7 @@ fn regression_name_is_removed_although_its_file_then_exceeds_a_quota() {
 #[test]
 fn regression_earlier_version_of_a_private_file_stays_private() {
     run(async {
-        let site = shared().await;
+        let site = Box::pin(shared()).await;
         site.snapshot("d", "s").await.unwrap();
         site.write(1, "d/f", b"new").await.unwrap();
         site.chmod("d/f", 0o600).await;
