@@ -128,10 +128,10 @@ def test_trash_buttons_act_on_their_own_row(site: Site, console: Console) -> Non
         site.request("DELETE", "files/report")
     console.page.goto(site.url)
     console.follow("Trash")
-    console.click("Delete permanently", console.row("2 B"))
+    console.click("Delete permanently", console.row("/report").nth(1))
     console.submit("Delete permanently")
     expect(console.row("/report")).to_have_count(2)
-    console.click("Restore", console.row("1 B"))
+    console.click("Restore", console.row("/report").last)
     console.submit("Restore")
     console.expect_text("Restored “/report”")
     assert site.read("report") == b"1"

@@ -72,7 +72,8 @@ export interface Snapshot extends Located {
   expires: string | null;
 }
 
-export type RestoreSource = { version: string } | { snapshot: string } | { trash: true; id: string };
+export type RestoreSource =
+  { version: string } | { snapshot: string } | { trash: true; id: string };
 
 export interface RestoreResult {
   restored: number;

@@ -254,12 +254,22 @@ export class FileTable {
       this.focus();
     } else if (command) {
       const targets = this.#selected.size > 0 ? this.selection : [entry];
-      if (command.accepts(targets)) command.run(targets);
+      if (command.accepts(targets)) this.#run(command, targets);
     } else if (event.key === " ") this.#toggle(entry);
     else if (event.key === "Enter") this.#options.onOpen(entry);
     else if (event.key === "Escape") this.#setAll(false);
     else return;
     event.preventDefault();
+  }
+
+  /**
+   * A dialog cannot return the focus to a row that was removed while it was open.
+   * @param {Command} command
+   * @param {Entry[]} targets
+   */
+  async #run(command, targets) {
+    await command.run(targets);
+    if (document.activeElement === document.body) this.focus();
   }
 
   /**
