@@ -91,6 +91,8 @@ pub struct State {
     pub expendable: OnceLock<Weak<dyn Expendable>>,
     /// What gives way before that: the data of uploads that may be resumed.
     pub(super) resumable: OnceLock<Weak<dyn Expendable>>,
+    /// Unlinked inodes that could not be freed for lack of space.
+    postponed: Arc<Mutex<Vec<Ino>>>,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
     locked_time: Spent,
@@ -125,6 +127,7 @@ impl State {
             catalog,
             expendable: OnceLock::new(),
             resumable: OnceLock::new(),
+            postponed: Arc::default(),
             machines,
             locked_time: Spent::default(),
             journal: Mutex::default(),
@@ -253,7 +256,8 @@ impl State {
         self.commit_work(Work::Flush).await.map(drop)
     }
 
-    /// Removes an unlinked inode that is no longer open. After a failure, the next start retries.
+    /// Removes an unlinked inode that is no longer open. After a failure for lack of space,
+    /// [`free_postponed`](Self::free_postponed) retries, and after any other the next start.
     pub fn free_orphan(&self, ino: Ino) {
         let work = Work::Op {
             op: Arc::new(FreeOrphan { ino }),
@@ -261,11 +265,22 @@ impl State {
             answer: None,
             rows: Default::default(),
         };
-        self.committer.submit(work, move |done| {
-            if let Err(error) = done {
+        let postponed = self.postponed.clone();
+        self.committer.submit(work, move |done| match done {
+            Ok(_) => {}
+            Err(error) if error.code == Code::NoSpace => {
+                postponed.lock().expect("no panic under this lock").push(ino);
+            }
+            Err(error) => {
                 tracing::error!(inode = %ino, %error, "an unlinked inode could not be freed");
             }
         });
+    }
+
+    /// Frees the inodes whose last rows did not fit into history on a full disk.
+    pub(super) fn free_postponed(&self) {
+        let inos = std::mem::take(&mut *self.postponed.lock().expect("no panic under this lock"));
+        inos.into_iter().for_each(|ino| self.free_orphan(ino));
     }
 
     /// Collects garbage, and then gives up history, until `has_room`. Waits a few seconds at most
@@ -295,6 +310,7 @@ impl State {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
             uploads.give_way(u64::MAX).await;
         }
+        self.free_postponed();
         // Orphans that were settled before are in the committer's queue.
         if self.flush().await.is_ok() {
             self.activity.reclaim_space().await;

@@ -126,6 +126,7 @@ impl Timeline {
         self.expire().await?;
         self.prune().await?;
         self.keep_budget().await?;
+        self.state.free_postponed();
         self.follow_schedules().await
     }
 
