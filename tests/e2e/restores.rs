@@ -31,6 +31,23 @@ fn regression_restore_renames_back_and_writes_into_no_other_file() {
 }
 
 #[test]
+fn regression_download_keeps_the_acl_of_the_local_file_that_it_replaces() {
+    with_mounts(
+        r#"
+        mkdir local; echo one > local/synced; echo one > got; chmod 644 local/synced got
+        # The owner may write, user 1000 has no access, and all others may read.
+        acl=0x0200000001000600ffffffff02000000e803000004000400ffffffff10000400ffffffff20000400ffffffff
+        setfattr -n system.posix_acl_access -v $acl local/synced got
+        dfs sync local --remote /local --once
+        echo two >> a/local/synced
+        dfs sync local --once; dfs get /local/synced got
+        for file in local/synced got; do
+            as 1001 grep two $file; refused 'Permission denied' as 1000 cat $file
+        done"#,
+    );
+}
+
+#[test]
 fn regression_purge_hides_its_file_from_mounts_and_spares_other_readers() {
     with_mounts(
         r#"

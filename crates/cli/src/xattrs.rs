@@ -58,6 +58,24 @@ pub fn add(file: &Path, more: &Xattrs) -> io::Result<()> {
     while_writable(file, || set(file, more))
 }
 
+/// Gives `new` the access ACL of the regular file `old` that it is about to replace, or none if that
+/// has none. Its mode stays, and limits the ACL as after chmod(2).
+pub(crate) fn keep_acl(old: &Path, new: &Path) -> io::Result<()> {
+    const ACL: &str = "system.posix_acl_access";
+    let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|meta| meta.is_file());
+    if !is_file(old) || !is_file(new) {
+        return Ok(());
+    }
+    let acl = |file| Ok::<_, io::Error>(read_matching(file, |name| name == ACL.as_bytes())?.pop());
+    let permissions = new.metadata()?.permissions();
+    match (acl(old)?, acl(new)?) {
+        (None, None) => return Ok(()),
+        (None, Some(_)) => removexattr(new, ACL)?,
+        (Some((_, entries)), _) => setxattr(new, ACL, &entries, XattrFlags::empty())?,
+    }
+    std::fs::set_permissions(new, permissions)
+}
+
 fn while_writable(file: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let permissions = file.metadata()?.permissions();
     if permissions.mode() & 0o200 != 0 {

@@ -34,6 +34,7 @@ impl Sides {
         if location.meta()?.map(|meta| Stamp::of(&meta)) != Some(*expected) {
             return Err(StepError::Changed);
         }
+        crate::xattrs::keep_acl(&location.at(), new)?;
         let held =
             self.begin_replacement(path, expected, Some(Stamp::of(&new.symlink_metadata()?)))?;
         let own = self.root.work_path(&held.name);
