@@ -152,12 +152,9 @@ impl Balance {
         Some(Move { from: address(from), to: address(to) })
     }
 
-    /// The number of failure domains of some accounts. A store without a group is its own domain.
+    /// The number of failure domains of some accounts.
     fn domains<'a>(&self, indexes: impl Iterator<Item = &'a usize>) -> usize {
-        let domain = |index: &usize| {
-            let group = &self.accounts[*index].store.group;
-            (group, group.is_empty().then_some(*index))
-        };
+        let domain = |index: &usize| self.accounts[*index].store.domain();
         indexes.map(domain).collect::<BTreeSet<_>>().len()
     }
 }

@@ -4,18 +4,30 @@
 
 use super::stripes::stripe_index;
 use crate::extent::ObjectName;
+use std::collections::BTreeSet;
 
 /// The properties of a file store that affect placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Store {
     /// `host:port`
     pub address: String,
-    /// The failure domain, such as a machine or rack. Replicas go to distinct domains if possible.
+    /// The failure domain, such as a rack; empty: the host. Replicas go to distinct domains if
+    /// possible.
     pub group: String,
     /// The number of scores that it draws; 0 if it is full.
     pub weight: u32,
     /// Whether it is being drained.
     pub is_leaving: bool,
+}
+
+impl Store {
+    /// Its failure domain.
+    pub(super) fn domain(&self) -> &str {
+        match self.group.as_str() {
+            "" => self.address.rsplit_once(':').map_or(&self.address, |(host, _)| host),
+            group => group,
+        }
+    }
 }
 
 /// The placement key of an object.
@@ -43,38 +55,41 @@ pub fn ranked(stores: &[Store], key: Key) -> Vec<&Store> {
     // Full stores have no score and stay at the end.
     let with_room = drawn.iter().filter(|(number, _)| number.is_some()).count();
     drawn[..with_room].rotate_left(key.rotation % with_room.max(1));
-    let mut groups: Vec<&str> = Vec::new();
-    let (mut ranked, mut rest) = (Vec::new(), Vec::new());
-    for (_, store) in drawn {
-        let is_new = !store.group.is_empty() && !groups.contains(&store.group.as_str());
-        if is_new || store.group.is_empty() {
-            groups.push(&store.group);
-            ranked.push(store);
-        } else {
-            rest.push(store);
-        }
-    }
-    ranked.extend(rest);
+    let (with_room, full) = drawn.split_at(with_room);
+    let mut ranked = spread(with_room.iter().map(|(_, store)| *store));
     // A full store accepts nothing new, but may still hold a replica.
-    ranked.sort_by_key(|store| store.weight == 0);
+    ranked.extend(full.iter().map(|(_, store)| *store));
     ranked
 }
 
-/// The stores that should get a replica of an object that only `holders` have.
+/// The first store of each failure domain, followed by the others.
+pub(super) fn spread<'a>(stores: impl Iterator<Item = &'a Store>) -> Vec<&'a Store> {
+    let mut domains = BTreeSet::new();
+    let (first, others): (Vec<_>, Vec<_>) =
+        stores.partition(|store| domains.insert(Store::domain(store)));
+    [first, others].concat()
+}
+
+/// The stores that should get a replica of an object that only `holders` have: enough for
+/// `replicas` replicas, and for as many failure domains if there are that many.
 pub fn missing<'a>(
     stores: &'a [Store],
     key: Key,
     holders: &[&str],
     replicas: usize,
 ) -> Vec<&'a Store> {
-    let others = ranked(stores, key).into_iter().filter(|store| store.weight > 0);
-    let others = others.filter(|store| !holders.contains(&store.address.as_str()));
-    let group = |address: &str| stores.iter().find(|s| s.address == address).map(|s| &s.group);
-    let taken: Vec<_> = holders.iter().filter_map(|address| group(address)).collect();
-    let mut others: Vec<&Store> = others.collect();
-    others.sort_by_key(|store| !store.group.is_empty() && taken.contains(&&store.group));
-    others.truncate(replicas.saturating_sub(holders.len()));
-    others
+    let is_holder = |store: &&Store| holders.contains(&store.address.as_str());
+    let mut domains: BTreeSet<_> = stores.iter().filter(is_holder).map(Store::domain).collect();
+    // A holder that is not listed counts as a domain of its own.
+    let unlisted = holders.len().saturating_sub(stores.iter().filter(is_holder).count());
+    let lacking_domains = replicas.saturating_sub(domains.len() + unlisted);
+    let others = ranked(stores, key).into_iter().filter(|s| s.weight > 0 && !is_holder(s));
+    let (mut wanted, same): (Vec<_>, Vec<_>) =
+        others.partition(|store| domains.insert(Store::domain(store)));
+    wanted.truncate(lacking_domains);
+    let lacking = replicas.saturating_sub(holders.len() + wanted.len());
+    wanted.extend(same.into_iter().take(lacking));
+    wanted
 }
 
 /// The FNV-1a hash of a string.
@@ -95,7 +110,7 @@ pub(super) fn mixed(number: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::Ino;
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeMap;
 
     fn stores(count: usize) -> Vec<Store> {
         let store = |i| Store {
@@ -151,6 +166,25 @@ mod tests {
         stores.iter_mut().for_each(|store| store.weight = 0);
         assert!(missing(&stores, of(7), &["s0:1"], 3).is_empty(), "all are full");
         assert_eq!(ranked(&stores, of(7)).len(), 6, "full stores are still ranked");
+    }
+
+    #[test]
+    fn regression_replicas_prefer_different_hosts() {
+        let store = |address: &str| {
+            let (address, group) = (address.into(), String::new());
+            Store { address, group, weight: 8, is_leaving: false }
+        };
+        let stores = ["one:1", "one:2", "[::2]:1", "[::2]:2"].map(store);
+        for ino in 0..100 {
+            let chain = ranked(&stores, of(ino));
+            assert_ne!(chain[0].domain(), chain[1].domain());
+        }
+    }
+
+    #[test]
+    fn regression_replicas_in_one_domain_get_one_in_another() {
+        let found = |stores: &[Store]| missing(stores, of(7), &["s0:1", "s1:1"], 2).len();
+        assert_eq!([found(&stores(2)), found(&stores(3)), found(&stores(6))], [0, 1, 1]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Plans the repair of one item from its holders' records: which replicas to create, drop or renew.
 //! The name server runs these rules, or the stores do while there is no leader.
 
-use super::placement::{Key, Store, missing, ranked};
+use super::placement::{Key, Store, missing, ranked, spread};
 use super::record::{Holders, ReplicaRecord, newest};
 use crate::planted::{Fault, planted};
 use std::collections::BTreeSet;
@@ -86,15 +86,15 @@ pub fn repair(
     Repair { orders, moved }
 }
 
-/// The lowest-ranked stores, which may drop surplus replicas. A surplus arises, for example, when a
-/// store returns after its replicas were recreated.
+/// The stores that may drop surplus replicas, which leaves as many failure domains as possible. A
+/// surplus arises, for example, when a store returns after its replicas were recreated.
 pub fn surplus(stores: &[Store], key: Key, holders: &Holders, replicas: usize) -> Vec<String> {
     let newest = newest(holders).filter(|newest| !newest.tombstone);
     let is_good = |store: &&Store| {
         let age = holders.get(&store.address).map(ReplicaRecord::age);
         !store.is_leaving && age.is_some() && age == newest.map(|newest| newest.age())
     };
-    let good = ranked(stores, key).into_iter().filter(is_good);
+    let good = spread(ranked(stores, key).into_iter().filter(is_good)).into_iter();
     good.skip(replicas).map(|store| store.address.clone()).collect()
 }
 
@@ -205,6 +205,19 @@ mod tests {
         let mut all = all;
         all.insert("b".into(), ReplicaRecord { version: 6, tombstone: false, born: 6 });
         assert!(surplus(&stores(&[]), key, &all, 3).is_empty(), "three replicas are superseded");
+    }
+
+    #[test]
+    fn regression_only_replica_of_a_domain_is_never_surplus() {
+        let mut stores = stores(&[]);
+        for (store, group) in stores.iter_mut().zip(["east", "east", "west", "west"]) {
+            store.group = group.into();
+        }
+        for ino in 0..100 {
+            let key = key_of(ObjectName { ino: Ino(ino), born: 1, n: 0 }, 1);
+            let dropped = surplus(&stores, key, &holders([("a", A), ("b", A), ("c", A)]), 2);
+            assert!(dropped == ["a"] || dropped == ["b"], "{dropped:?}");
+        }
     }
 
     #[test]
