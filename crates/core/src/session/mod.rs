@@ -100,7 +100,10 @@ impl SessionTable {
             Some(end) => {
                 // S15: a mutation could collide with what is yet to be reclaimed. Also after `end`
                 // until a step has ended grace, which journals who missed it.
-                let wait = end.since(now).min(self.config.grace_retry);
+                // Most grace periods end early, so the first retries come sooner.
+                let elapsed = self.config.grace_window().saturating_sub(end.since(now));
+                let longest = self.config.grace_retry;
+                let wait = end.since(now).min((elapsed / 4).clamp(longest / 10, longest));
                 Err(FsError::new(
                     Code::Grace(wait),
                     "the name server is waiting for clients to reclaim",

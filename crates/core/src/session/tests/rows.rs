@@ -303,9 +303,11 @@ fn s15_grace_lets_reads_pass_and_holds_mutations() {
     let (new, new_epoch) = b.establish(2, 1);
     for (sid, epoch) in [(old, old_epoch), (new, new_epoch)] {
         assert_eq!(b.table.check_read(sid, epoch, b.now), Ok(()));
-        let wait = Code::Grace(Duration::from_secs(1));
+        let wait = Code::Grace(Duration::from_millis(100));
         assert_eq!(code(b.table.check(sid, epoch, b.now)), Some(wait));
     }
+    let (wait, later) = (Code::Grace(Duration::from_secs(1)), b.now + Duration::from_secs(5));
+    assert_eq!(code(b.table.check(new, new_epoch, later)), Some(wait));
     let near_end = b.now + Duration::from_millis(15_025);
     b.step(Event::Attach { sid: old, epoch: old_epoch });
     b.now = b.now + Duration::from_millis(14_900);
