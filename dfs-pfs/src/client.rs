@@ -46,8 +46,7 @@ impl Client {
         let server = std::env::var("DFS_SERVER")
             .map_err(|_| FsError::new(Code::Invalid, "DFS_SERVER is not set"))?;
         let session = Session::open(&server)?;
-        let known = session.stores()?;
-        if known.stores.len() < known.planned as usize {
+        if !session.reaches_all_stores()? {
             return Err(FsError::new(Code::Unavailable, "a file store is unreachable"));
         }
         Ok(Client { session, open: Mutex::default() })

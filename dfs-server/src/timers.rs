@@ -104,6 +104,16 @@ impl Timers {
         self.store_wait() + Duration::from_secs(1)
     }
 
+    /// The interval between checks of certificates for renewal and expiry: one minute.
+    pub(crate) fn certificates(&self) -> Duration {
+        self.repair * 3
+    }
+
+    /// The interval between checks of a file store's disk: five seconds.
+    pub(crate) fn disk_check(&self) -> Duration {
+        (self.repair / 4).max(Duration::from_secs(1))
+    }
+
     /// The shortest interval between periodic repair passes, and how long membership must be stable
     /// before surplus replicas are dropped: five minutes.
     pub fn full_repair(&self) -> Duration {

@@ -60,6 +60,7 @@ pub fn stores(rep: &StoresRep) -> Value {
             "free_bytes": store.free_bytes,
             "draining": store.draining,
             "state": store_state_in(rep, store),
+            "fault": store.fault,
         })
     };
     let stores: Vec<Value> = rep.stores.iter().map(store).collect();
@@ -105,7 +106,11 @@ pub fn store_state_in(rep: &StoresRep, store: &StoreInfo) -> &'static str {
 
 /// The state of a file store as one word.
 pub fn store_state(store: &StoreInfo) -> &'static str {
+    use crate::v1::StoreCondition::{Failed, ReadOnly, Unresponsive};
     match (store.draining, store.copies, store.weight) {
+        _ if store.condition() == Failed => "failed",
+        (false, ..) if store.condition() == ReadOnly => "read-only",
+        (false, ..) if store.condition() == Unresponsive => "unresponsive",
         (true, 0, _) => "empty",
         (true, ..) => "draining",
         (false, _, 0) => "full",

@@ -18,6 +18,7 @@ mod lock_info;
 pub mod mount;
 pub mod object_file;
 pub mod objects;
+pub mod replication;
 pub mod status;
 
 /// Generated messages and services.

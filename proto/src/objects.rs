@@ -81,6 +81,16 @@ pub async fn read(
     Ok(())
 }
 
+/// Succeeds if a store answers a request. Fails with `Unavailable` or the store's refusal.
+pub async fn probe(store: impl Into<Route>) -> Result<()> {
+    let reply = async { ObjectReader::start(store, ReadObjectReq::default()).await?.next().await };
+    match reply.await {
+        // The empty request names no object.
+        Err(FsError { code: Code::Invalid | Code::NotFound, .. }) | Ok(_) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 /// A read in progress.
 pub struct ObjectReader {
     pieces: crate::bulk::MessageReader<ReadObjectRep>,

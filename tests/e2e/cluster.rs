@@ -6,6 +6,8 @@ mod delegations;
 mod faults;
 mod history;
 mod keyless;
+mod members;
+mod partial;
 mod rebuild;
 mod secured;
 mod services;

@@ -41,6 +41,15 @@ def member(site: Site) -> BasicStore:
 
 
 @pytest.mark.parametrize("report", [add, register])
+def test_file_that_is_reported_without_a_length_is_not_empty(site: Site, report: Report) -> None:
+    store, data = member(site), os.urandom(100_000)
+    until("the name server is ready", lambda: site.allocate("/file"))
+    report(site, store, [store.keep("/file", site.allocate("/file").version, data, len=0)])
+    until("the file appears", lambda: "/file" in site.files())
+    assert ok(site.names.DoRead(pb.DoReadReq(path="/file"))).size == len(data)
+
+
+@pytest.mark.parametrize("report", [add, register])
 def test_reported_path_appears_unless_something_newer_exists(site: Site, report: Report) -> None:
     store, other = member(site), site.basic_store()
     other.keep("/deleted", 31, tombstone=True)

@@ -5,9 +5,10 @@ use crate::{fusectl, shell, wait};
 use dfs_fixtures::{require, require_program};
 use nix::mount::{MntFlags, umount2};
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -67,6 +68,24 @@ impl LoopDisk {
         run("xfs_io", &["-x", "-c", "shutdown"], &[&self.path]);
     }
 
+    /// Makes every write wait, like a hung disk, until the result is dropped.
+    pub fn hang(&self) -> Hung {
+        assert!(fusectl::mounted(&self.path).is_some(), "the image is not mounted");
+        // It thaws the disk when its input closes, also if this process is killed.
+        let script = "fsfreeze -f \"$0\" && echo && read line; fsfreeze -u \"$0\"";
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).arg(&self.path).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut shell = command.process_group(0).spawn().expect("cannot start a shell");
+        shell.stdout.take().unwrap().read_exact(&mut [0]).expect("cannot freeze the disk");
+        Hung(shell)
+    }
+
+    /// Makes every further write below a directory fail. Reads go on working.
+    pub fn reject_writes(&self, below: &Path) {
+        assert!(below.starts_with(&self.path));
+        run("chattr", &["-R", "+i"], &[below]);
+    }
+
     /// Discards all unflushed writes and mounts the file system again, like a power loss.
     /// The processes that use it must have been killed.
     pub fn lose_power(&self) {
@@ -92,6 +111,15 @@ impl LoopDisk {
 
     fn mount(&self) {
         run("mount", &["-o", "loop"], &[&self.image, &self.path]);
+    }
+}
+
+/// See [`LoopDisk::hang`].
+pub struct Hung(Child);
+
+impl Drop for Hung {
+    fn drop(&mut self) {
+        self.0.wait().expect("cannot thaw the disk");
     }
 }
 

@@ -21,6 +21,7 @@ pub mod process;
 pub mod programs;
 pub mod realtime;
 pub mod register;
+pub mod relay;
 pub mod secured;
 pub mod seed;
 pub mod server;

@@ -150,6 +150,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/cluster/table.rs",
             "dfs-server/src/storage/metadata/sqlite/",
             "dfs-server/src/storage/row_counts.rs",
+            "dfs-server/src/storage/tally.rs",
             "dfs-server/src/storeserver/replica_index",
             "dfs-server/src/storeserver/deletions.rs",
             "crates/client/src/cache/index.rs",

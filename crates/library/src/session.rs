@@ -61,6 +61,11 @@ impl Session {
         self.0.run(self.0.vfs().client().rpc.file_stores())
     }
 
+    /// Whether all file stores of the cluster work and answer this client.
+    pub fn reaches_all_stores(&self) -> Result<bool> {
+        self.0.run(Box::pin(self.0.vfs().client().rpc.reaches_all_stores()))
+    }
+
     /// Reads a whole file.
     pub fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
         let attr = self.stat(path)?;

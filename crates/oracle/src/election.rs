@@ -2,8 +2,9 @@
 
 use crate::session::{chroot, connect, failed, request, split};
 use crate::settings::{Access, Settings};
-use crate::{LEADER, MINVER, acl, service_of};
+use crate::{LEADER, MINVER, STANDBY, acl, service_of};
 use dfs_core::Result;
+use std::time::Duration;
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteError};
 
 /// One session with write access. Leadership ends with it, so it is never replaced silently: after
@@ -66,9 +67,63 @@ impl ZooKeeper {
     }
 
     /// Whether this session still leads. Fails with `Unavailable` if that is unknown.
+    ///
+    /// A server that is cut off from the quorum still answers reads, and even `sync`. Only a write
+    /// shows that the quorum knows the session, so one that changes nothing precedes the read.
     pub async fn leads(&self) -> Result<bool> {
-        let found = request("look up the leader", self.client.check_stat(LEADER)).await?.flatten();
+        let mut write = self.client.new_multi_writer();
+        write.add_check_version(LEADER, -1).map_err(|error| failed("check the leader", &error))?;
+        // Both are sent at once, and the requests of a session are executed in order.
+        let (write, read) = (write.commit(), self.client.check_stat(LEADER));
+        let both = async {
+            write.await.map_err(Error::from)?;
+            read.await
+        };
+        let found = request("confirm the leadership", both).await?.flatten();
         Ok(found.is_some_and(|stat| stat.ephemeral_owner == self.client.session_id().0))
+    }
+
+    /// The session timeout that the server has granted, which may differ from the requested one.
+    pub fn session_timeout(&self) -> Duration {
+        self.client.session_timeout()
+    }
+
+    /// Gives up the leadership, so that no standby has to wait for the session to expire.
+    pub async fn resign(&self) -> Result<()> {
+        // Another server could lead in between only after the end of this session, which then
+        // fails the deletion.
+        if self.leads().await? {
+            request("resign", self.client.delete(LEADER, None)).await?;
+        }
+        Ok(())
+    }
+
+    /// Announces, until the end of this session, that a standby is able to take over. Does nothing
+    /// while another one announces that.
+    pub async fn stand_ready(&self) -> Result<()> {
+        if self.standby_session().await?.is_some() {
+            return Ok(());
+        }
+        let mode = CreateMode::Ephemeral.with_acls(Acls::new(&self.acl));
+        request("announce a standby", self.client.create(STANDBY, b"", &mode)).await.map(drop)
+    }
+
+    /// Withdraws this session's announcement, if it has made one.
+    pub async fn stand_down(&self) -> Result<()> {
+        if self.standby_session().await? == Some(self.client.session_id().0) {
+            request("withdraw as a standby", self.client.delete(STANDBY, None)).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether another session has announced that it is able to take over.
+    pub async fn has_ready_standby(&self) -> Result<bool> {
+        Ok(self.standby_session().await?.is_some_and(|id| id != self.client.session_id().0))
+    }
+
+    async fn standby_session(&self) -> Result<Option<i64>> {
+        let found = request("look up a standby", self.client.check_stat(STANDBY)).await?;
+        Ok(found.flatten().map(|stat| stat.ephemeral_owner))
     }
 
     /// The `host:port` of the leader, if there is one.

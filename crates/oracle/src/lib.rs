@@ -2,7 +2,7 @@
 //! servers share.
 //!
 //! The ephemeral node `/leader` exists while a name server leads. Its two lines are the `host:port`
-//! of the service and the host name. The other nodes hold text.
+//! of the service and the host name. `/standby` is ephemeral too. The other nodes hold text.
 //!
 //! Only name servers write ([`ZooKeeper`]). File stores and clients read ([`LeaderLookup`]), create
 //! nothing, and replace their session whenever it fails.
@@ -23,6 +23,8 @@ pub use watch::{Published, Watch};
 
 /// The node that names the leader.
 const LEADER: &str = "/leader";
+/// The ephemeral node of a standby that reaches the database.
+const STANDBY: &str = "/standby";
 /// The node with the minimum replica version. It exists whenever [`LEADER`] does.
 const MINVER: &str = "/minver";
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zookeeper_client::{Client, Error};
 
-/// ZooKeeper ends the session of a leader that was silent for this long.
+/// The requested session timeout: ZooKeeper ends the session of a leader that is silent so long.
 pub const SESSION: Duration = Duration::from_secs(4);
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,6 +8,7 @@
 //! HOST:PORT/chain.pem        the intermediates of the client's certificate, if any
 //! HOST:PORT/client.key       the private key (PKCS #8, DER)
 //! HOST:PORT/client.crt       its certificate (X.509, DER); replaced on renewal
+//! HOST:PORT/servers          the other addresses of a cluster with failover, one per line
 //! HOST:PORT.new/             an incomplete identity; its key is reused if a reply was lost
 //! ```
 
@@ -28,6 +29,7 @@ const OTHER_AUTHORITIES: &str = "authorities.pem";
 const INTERMEDIATES: &str = "chain.pem";
 const KEY: &str = "client.key";
 const CERTIFICATE: &str = "client.crt";
+const SERVERS: &str = "servers";
 const LOCK: &str = ".lock";
 /// The suffix of an incomplete file or directory.
 const NEW: &str = ".new";
@@ -52,6 +54,8 @@ pub struct Identity {
     pub intermediates: Vec<CertificateDer<'static>>,
     /// Additional trusted CAs, from a bundle.
     pub other_authorities: Vec<CertificateDer<'static>>,
+    /// With failover: the cluster's `zookeeper://` address, and `HOST:PORT` of each name server.
+    pub servers: Vec<String>,
 }
 
 impl Identity {
@@ -70,6 +74,7 @@ impl Identity {
             key,
             intermediates,
             other_authorities,
+            servers: Vec::new(),
         }
     }
 
@@ -139,28 +144,37 @@ impl Identities {
     /// The identity for a server, given as `HOST` or `HOST:PORT`. An unreadable identity is an
     /// error, because ignoring it would leave the connection unencrypted.
     pub fn find(&self, server: &str) -> Result<Option<Identity>> {
-        let name = name_of(server)?;
+        name_of(server)?;
         if let Some(own) = &self.user
-            && let Some(identity) = read(&own.join(&name))?
+            && let Some(identity) = read(&directory_for(own, server)?)?
         {
             return Ok(Some(identity));
         }
         let Some(common) = &self.system else { return Ok(None) };
-        match read(&common.join(&name)) {
+        match read(&directory_for(common, server)?) {
             // Only root may use it.
             Err(error) if error.code == Code::AccessDenied => Ok(None),
             found => found,
         }
     }
 
-    /// The servers with an address for which the user has an identity of their own.
+    /// The servers with an address for which the user has an identity of their own. For a cluster
+    /// with failover, that is the list of its name servers.
     pub fn servers(&self) -> Vec<String> {
         let entries = self.user.iter().filter_map(|dir| dir.read_dir().ok()).flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         let is_server = |name: &String| {
             name_of(name).is_ok_and(|own| own == *name) && matches!(self.find(name), Ok(Some(_)))
         };
-        names.filter(|name| !name.starts_with(source::ZOOKEEPER)).filter(is_server).collect()
+        let is_host = |name: &String| !name.starts_with(source::ZOOKEEPER);
+        let with_others = |name: String| {
+            let mut hosts = Vec::from_iter(name.split(',').map(str::to_owned));
+            for other in self.user.iter().flat_map(|dir| servers_in(&dir.join(&name))) {
+                hosts.extend(Some(other).filter(|other| is_host(other) && !hosts.contains(other)));
+            }
+            hosts.join(",")
+        };
+        names.filter(is_host).filter(is_server).map(with_others).collect()
     }
 
     /// Locks the user's directory for modification, creating it if needed. Blocks until the lock is
@@ -195,6 +209,26 @@ fn name_of(server: &str) -> Result<String> {
     }
 }
 
+/// The directory in `dir` with the identity for a server: the one of that name, or else that of a
+/// login to another address of the same cluster.
+fn directory_for(dir: &Path, server: &str) -> Result<PathBuf> {
+    let exact = dir.join(name_of(server)?);
+    if exact.exists() {
+        return Ok(exact);
+    }
+    let server = source::parse(server).map(|source| source.server).unwrap_or_default();
+    let is_wanted = |known: &String| *known == server || server.split(',').any(|one| one == known);
+    let others = dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let complete = others.filter(|other| !other.to_string_lossy().ends_with(NEW));
+    Ok(complete.filter(|other| servers_in(other).iter().any(is_wanted)).min().unwrap_or(exact))
+}
+
+/// The addresses of the cluster that the identity in a directory is for.
+fn servers_in(folder: &Path) -> Vec<String> {
+    let text = fs::read_to_string(folder.join(SERVERS)).unwrap_or_default();
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
 /// An exclusive lock on an identity directory.
 #[derive(Debug)]
 pub struct IdentitiesLock {
@@ -205,7 +239,7 @@ pub struct IdentitiesLock {
 impl IdentitiesLock {
     /// The location of the identity for a server.
     pub fn place(&self, server: &str) -> Result<IdentityDir> {
-        Ok(IdentityDir(self.dir.join(name_of(server)?)))
+        Ok(IdentityDir(directory_for(&self.dir, server)?))
     }
 }
 
@@ -267,6 +301,9 @@ impl IdentityDir {
                 write(&new.join(name), &pem::encode(certificates))?;
             }
         }
+        if !identity.servers.is_empty() || new.join(SERVERS).exists() {
+            write(&new.join(SERVERS), identity.servers.join("\n").as_bytes())?;
+        }
         let there = folder.exists();
         let flags = if there { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
         let placed = renameat_with(CWD, &new, CWD, folder, flags);
@@ -305,7 +342,8 @@ fn read(folder: &Path) -> Result<Option<Identity>> {
     };
     let (intermediates, other_authorities) = (list(INTERMEDIATES)?, list(OTHER_AUTHORITIES)?);
     let authority = file(AUTHORITY)?.into();
-    Ok(Some(Identity { name, authority, certificate, key, intermediates, other_authorities }))
+    let identity = Identity::new(&name, authority, certificate, key);
+    Ok(Some(Identity { intermediates, other_authorities, servers: servers_in(folder), ..identity }))
 }
 
 /// Writes and syncs a file with mode 0600.

@@ -23,10 +23,10 @@ impl fmt::Debug for Secret {
 }
 
 /// An invitation. Its text form, `dfs-invite:HOST:PORT:CODE`, needs no quoting in a shell or in
-/// mount options.
+/// mount options. Several addresses are separated by `+`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
-    /// The server's `HOST:PORT`.
+    /// The server's `HOST:PORT`, or those of several name servers separated by commas.
     pub server: String,
     /// The fingerprint of the server's CA.
     pub pin: Pin,
@@ -37,7 +37,7 @@ pub struct Invitation {
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let code = URL_SAFE_NO_PAD.encode([&self.pin.0[..], &self.secret.0].concat());
-        write!(f, "{SCHEME}{}:{code}", self.server)
+        write!(f, "{SCHEME}{}:{code}", self.server.replace(',', "+"))
     }
 }
 
@@ -59,7 +59,7 @@ impl FromStr for Invitation {
         let (mut pin, mut secret) = ([0; PIN], [0; SECRET]);
         pin.copy_from_slice(&code[..PIN]);
         secret.copy_from_slice(&code[PIN..]);
-        Ok(Invitation { server: server.into(), pin: Pin(pin), secret: Secret(secret) })
+        Ok(Invitation { server: server.replace('+', ","), pin: Pin(pin), secret: Secret(secret) })
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn invitation_is_one_word_and_round_trips() {
-        for server in ["nas:7440", "10.0.0.1:7440", "[::1]:7440"] {
+        for server in ["nas:7440", "10.0.0.1:7440", "[::1]:7440", "one:1,two:7440"] {
             let invitation = Invitation {
                 server: server.into(),
                 pin: Pin([0xfb; PIN]),

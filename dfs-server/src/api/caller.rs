@@ -1,9 +1,13 @@
 //! Connects `auth` with the name server, neither of which imports the other.
 
-use crate::auth::{Peer, SessionOwners, SubtreeResolver};
+use crate::auth::{MemberRows, Peer, SessionOwners, SubtreeResolver};
 use crate::nameserver::{Caller, NameServer};
+use crate::storage::metadata::Batch;
+use crate::storage::metadata::records::{Scan, Table};
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result, SessionId};
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
 
 /// Restricts a stated caller to the peer's credentials, and clears a session of another peer.
 pub fn authorize(peer: &Peer, server: &NameServer, mut caller: Caller) -> Caller {
@@ -21,6 +25,30 @@ impl SubtreeResolver for NameServer {
 
     fn prepare_checks(&self) {
         self.access.index_names();
+    }
+}
+
+impl MemberRows for NameServer {
+    fn member_rows(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let mut rows = Vec::new();
+        Scan::new(Table::Member.key(&[])).each(&*self.store, |key, value| {
+            rows.push((key[1..].to_vec(), value));
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    fn put_member_rows(
+        self: Arc<Self>,
+        rows: Vec<(Vec<u8>, Vec<u8>)>,
+    ) -> BoxFuture<'static, Result<()>> {
+        let record = |(key, value)| ([Table::Member.key(&[]), key].concat(), Some(value));
+        let batch = Batch { records: rows.into_iter().map(record).collect(), ..Batch::default() };
+        Box::pin(async move {
+            self.commit_rows(batch).await?;
+            self.activity.note_members_changed();
+            Ok(())
+        })
     }
 }
 

@@ -74,6 +74,10 @@ pub struct Options {
     pub history: bool,
     /// The root directory of a new file system.
     pub root: RootDir,
+    /// Enable authentication if the file system has none.
+    pub secure: bool,
+    /// The invitation with which this server joins its cluster.
+    pub join: Option<dfs_tls::Invitation>,
     /// Certificates from an external CA.
     pub given: TlsFiles,
     /// The audit log.

@@ -6,6 +6,7 @@ mod advertise;
 mod ballast;
 mod connections;
 mod database;
+mod election;
 mod roles;
 mod signals;
 mod standby;
@@ -15,13 +16,16 @@ pub use connections::grpc;
 
 use advertise::{address, reached};
 use connections::{WorkerPool, bind};
+use election::{Reachability, Term};
 use signals::Signals;
 use standby::Standby;
 
 use crate::api::grpc::{ClusterState, Services};
 use crate::api::http::{self, Encrypted, Http};
 use crate::app::cli::{Cluster, Listen, Options, Role};
-use crate::auth::{Acceptor, Authenticator, Security, TlsFiles, check_directory, requirement};
+use crate::auth::{
+    Acceptor, Authenticator, Security, TlsFiles, check_directory, enrollment, requirement,
+};
 use crate::clock::SystemClock;
 use crate::gc::Collector;
 use crate::maintenance::import;
@@ -39,6 +43,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -50,6 +55,8 @@ const RESERVE_PART: u64 = 20;
 const START_TERM: Duration = Duration::from_secs(60);
 /// A stopping server waits this long for calls to end.
 const DRAIN: Duration = Duration::from_secs(5);
+/// The same if a standby takes over, which then gets the calls that are left.
+const HANDOVER_DRAIN: Duration = Duration::from_millis(100);
 
 /// A name server that is ready to serve.
 struct Started {
@@ -57,10 +64,12 @@ struct Started {
     security: Option<Arc<Security>>,
     sharing: Option<ClusterState>,
     collector: Arc<Collector>,
+    term: Option<Term>,
 }
 
 /// Serves until a stop signal arrives.
 pub fn run(options: &Options) -> Result<()> {
+    let options = &roles::joined(options)?;
     let (runtime, threads) = database::runtime(options)?;
     let mut signals = runtime.block_on(async { Signals::install() })?;
     roles::check(options)?;
@@ -88,7 +97,7 @@ pub fn run(options: &Options) -> Result<()> {
         tracing::info!("stopped");
         return Ok(());
     };
-    let started = started.inspect_err(|error| roles::restart_after_outage(options, error))?;
+    let started = started.inspect_err(|error| election::restart_after_outage(options, error))?;
     let server = started.server.clone();
     runtime.block_on(serve(options, &crew, started, &mut signals))?;
     crew.end();
@@ -108,8 +117,12 @@ async fn start(
     reserve: u64,
 ) -> Result<Started> {
     let standby = Standby::start(options).await?;
-    database::wait_until_available(options, &objects).await?;
-    let leading = roles::lead(options, data, &standby).await?;
+    let reachability = database::wait_until_available(options, &objects).await?;
+    // Only now: a name server that has lost its keys must not replace the CA of its cluster.
+    if options.secure && !data.is_secured()? {
+        enrollment::secure(data)?;
+    }
+    let leading = Box::pin(election::lead(options, data, &standby, &reachability)).await?;
     let settings = Settings {
         durability: options.durability,
         root_squash: options.root_squash,
@@ -127,8 +140,9 @@ async fn start(
     let (cluster, dir) = (options.cluster.clone(), data.clone());
     let checks = admission.clone();
     // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
-    let opened =
-        tokio::task::spawn_blocking(move || open(&cluster, &dir, &checks, objects, settings));
+    let opened = tokio::task::spawn_blocking(move || {
+        open((&cluster, &reachability), &dir, &checks, objects, settings)
+    });
     let server = extend_start(opened).await??;
     tokio::spawn(server.clone().run_timers());
     admission.apply(&server).await?;
@@ -137,18 +151,18 @@ async fn start(
         server.timeline.enable_if_new().await?;
     }
     take_in(options, &server, data).await?;
-    let security = security(options, &server, data)?;
+    let security = security(options, &server, data).await?;
     let sharing =
-        roles::sharing(options, &server, data, security.as_deref(), leading, replicas).await?;
+        roles::sharing(options, &server, data, security.as_deref(), &leading, replicas).await?;
     let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
     let collector = admission.collector(options, &server, cluster).await?;
     standby.end().await;
-    Ok(Started { server, security, sharing, collector })
+    Ok(Started { server, security, sharing, collector, term: leading.term })
 }
 
 /// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
 fn open(
-    cluster: &Cluster,
+    (cluster, reachability): (&Cluster, &Reachability),
     data: &DataDir,
     admission: &Admission,
     objects: Objects,
@@ -156,7 +170,9 @@ fn open(
 ) -> Result<Arc<NameServer>> {
     let store: Arc<dyn MetaStore> = match &cluster.metadata {
         None => Arc::new(metadata::open(&data.meta_db())?),
-        Some(url) => Arc::new(Recent::new(database::open(url, cluster.oracle.is_some())?)),
+        Some(url) => {
+            Arc::new(Recent::new(database::open(url, cluster.oracle.is_some(), reachability)?))
+        }
     };
     moving::check_not_moved(&*store)?;
     requirement::check(&*store, data.path())?;
@@ -207,7 +223,7 @@ async fn record_authentication(server: &NameServer, data: &DataDir) -> Result<()
 }
 
 /// Opens the CA and the member list; `None` if authentication is disabled.
-fn security(
+async fn security(
     options: &Options,
     server: &Arc<NameServer>,
     data: &DataDir,
@@ -223,13 +239,16 @@ fn security(
     }
     let folder = check_directory(data)?;
     let (address, audit) = (address(options), options.audit.clone());
-    Ok(Some(Security::open(server.clone(), &folder, &address, &options.given, audit)?))
+    let security = Security::open(server.clone(), &folder, &address, &options.given, audit)?;
+    let (merging, rows, runtime) = (security.clone(), server.clone(), Handle::current());
+    tokio::task::spawn_blocking(move || merging.store_members_in(rows, runtime)).await??;
+    Ok(Some(security))
 }
 
 async fn serve(
     options: &Options,
     crew: &WorkerPool,
-    Started { server, security, sharing, collector }: Started,
+    Started { server, security, sharing, collector, term }: Started,
     signals: &mut Signals,
 ) -> Result<()> {
     let metrics = Arc::new(Metrics::new().with_collector(collector.clone()));
@@ -279,9 +298,27 @@ async fn serve(
     ballast::adjust(&options.data);
     announce(options, security.is_some());
     until_stopped(&mut tasks, signals).await?;
-    server.sessions.close_streams();
-    drain(stop, tasks).await;
+    shut_down(&server, term, stop, tasks).await;
     Ok(())
+}
+
+/// Ends the service of a name server, and hands the leadership over.
+async fn shut_down(
+    server: &NameServer,
+    term: Option<Term>,
+    stop: watch::Sender<bool>,
+    tasks: JoinSet<Result<()>>,
+) {
+    election::note_stop();
+    let has_successor = match &term {
+        Some(term) => term.has_successor().await,
+        None => false,
+    };
+    server.sessions.close_streams();
+    drain(stop, tasks, if has_successor { HANDOVER_DRAIN } else { DRAIN }).await;
+    if let Some(term) = term {
+        Box::pin(term.end(server)).await;
+    }
 }
 
 /// Logs the address of the console, and returns the TLS settings for a non-loopback address.
@@ -329,12 +366,12 @@ async fn until_stopped(tasks: &mut JoinSet<Result<()>>, signals: &mut Signals) -
     Ok(())
 }
 
-/// Stops accepting calls and waits for those in flight.
-async fn drain(stop: watch::Sender<bool>, mut tasks: JoinSet<Result<()>>) {
+/// Stops accepting calls and waits at most `limit` for those in flight.
+async fn drain(stop: watch::Sender<bool>, mut tasks: JoinSet<Result<()>>, limit: Duration) {
     // Fails only if every task has already ended.
     let _ = stop.send(true);
     let drained = async { while tasks.join_next().await.is_some() {} };
-    if tokio::time::timeout(DRAIN, drained).await.is_err() {
+    if tokio::time::timeout(limit, drained).await.is_err() && limit == DRAIN {
         tracing::warn!("timed out waiting for calls in flight");
     }
 }

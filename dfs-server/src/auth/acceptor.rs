@@ -1,5 +1,6 @@
 //! The connection acceptor: performs the TLS handshake and authenticates the peer.
 
+use super::channel::Wire;
 use super::{Audit, Peer, machine};
 use crate::auth::draining::DrainingStream;
 use dfs_core::access::Credentials;
@@ -55,11 +56,6 @@ pub struct Connection {
     /// Completes when the connection must close; `None` if it never has to.
     leave: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
-
-/// A bidirectional byte stream.
-trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
 
 /// Counts an unauthenticated connection against its address until dropped.
 pub struct UnauthenticatedSlot(Arc<Mutex<HashMap<IpAddr, usize>>>, IpAddr);

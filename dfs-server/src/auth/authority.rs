@@ -96,9 +96,19 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         let certificate = params.self_signed(&key).map_err(failed)?;
-        write(&folder.join(KEY), key.serialized_der())?;
-        write(&folder.join(CERTIFICATE), certificate.der())?;
+        CertificateAuthority::install(folder, key.serialized_der(), certificate.der())
+    }
+
+    /// Writes the files of a CA into a directory that has none.
+    pub(super) fn install(folder: &Path, key: &[u8], certificate: &[u8]) -> Result<()> {
+        write(&folder.join(KEY), key)?;
+        write(&folder.join(CERTIFICATE), certificate)?;
         disk::sync_directory(folder)
+    }
+
+    /// Its private key, for a name server that joins.
+    pub(super) fn key(&self) -> Vec<u8> {
+        self.issuer.key().serialized_der().to_vec()
     }
 
     /// Loads the CA of a directory.

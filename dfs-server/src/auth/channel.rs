@@ -1,11 +1,16 @@
 //! TLS connections to other servers of a cluster.
 
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::link::{Link, MonitoredStream, PING_TIMEOUT_DISABLED, Route};
 use dfs_proto::v1::auth_client::AuthClient;
-use dfs_tls::{Connector, Invitation};
+use dfs_tls::{Connector, Invitation, Pin};
+use futures_util::future::select_ok;
 use hyper_util::rt::TokioIo;
 use std::io;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -14,6 +19,11 @@ use tower::service_fn;
 /// The connection timeout.
 const CONNECT: Duration = Duration::from_secs(10);
 
+/// A bidirectional byte stream.
+pub(super) trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+
 /// The connectors to other servers of the same CA.
 #[derive(Clone)]
 pub struct Encrypted {
@@ -21,6 +31,34 @@ pub struct Encrypted {
     pub names: Connector,
     /// To file stores.
     pub stores: Connector,
+    /// Identifies the certificate that they present now.
+    pub(crate) certificate: Arc<dyn Fn() -> Pin + Send + Sync>,
+}
+
+/// A route to `host:port` that connects on first use and reconnects after a failure. A connection
+/// fails when a ping is unanswered and no data moves for `silence`.
+pub(crate) fn route(
+    endpoint: Endpoint,
+    address: &str,
+    connector: Option<&Connector>,
+    silence: Duration,
+) -> Route {
+    let (link, connector, address) = (Link::default(), connector.cloned(), address.to_owned());
+    let (endpoint, shared) = (endpoint.keep_alive_timeout(PING_TIMEOUT_DISABLED), link.clone());
+    let channel = endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+        let (link, connector, address) = (shared.clone(), connector.clone(), address.clone());
+        async move {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            let socket = Some(stream.as_raw_fd());
+            let wire: Box<dyn Wire> = match connector {
+                Some(connector) => Box::new(connector.connect(stream).await?),
+                None => Box::new(stream),
+            };
+            io::Result::Ok(TokioIo::new(MonitoredStream::client(wire, socket, &link, silence)))
+        }
+    }));
+    Route { channel, link }
 }
 
 /// A channel to `host:port` that connects on first use and reconnects after a failure.
@@ -68,7 +106,10 @@ pub async fn once(server: &str, connector: &Connector) -> Result<Channel> {
     channel.await.map_err(|error| away(error.to_string()))
 }
 
-/// An `Auth` client for the server that issued an invitation.
+/// An `Auth` client for the server that issued an invitation, or for the one of its name servers
+/// that leads.
 pub async fn invited(invitation: &Invitation) -> Result<AuthClient<Channel>> {
-    auth(&invitation.server, &Connector::invited(invitation.pin)?).await
+    let connector = Connector::invited(invitation.pin)?;
+    let attempts = invitation.server.split(',').map(|server| Box::pin(auth(server, &connector)));
+    Ok(select_ok(attempts).await?.0)
 }

@@ -4,17 +4,15 @@
 mod arguments;
 
 use super::authority::CertificateAuthority;
-use super::{
-    ADDRESS, AUDIT, Audit, Members, PAGE, check, invite, machine, missing_path, store_identity,
-};
-use super::{now, owner, tokens};
+use super::failover::Access;
+use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, enrollment, invitation, invite, machine};
+use super::{missing_path, now, owner, tokens};
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin};
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 pub use arguments::{Arguments, allow_hyphens, usage_error};
@@ -40,6 +38,11 @@ enum Action {
         days: u32,
         address: Option<String>,
         home: Option<String>,
+    },
+    InviteNameServer {
+        name: String,
+        days: u32,
+        address: Option<String>,
     },
     Expect {
         name: String,
@@ -74,22 +77,26 @@ impl Command {
                     check(rights)?;
                     owner::make_home(&folder, home, &machine::user(&rights.user)?)?;
                 }
-                let pin = Pin::of(CertificateAuthority::open(&folder)?.certificate());
-                let address = address.clone().or_else(|| recorded(&folder, ADDRESS));
-                let address = address.unwrap_or_else(|| format!("{}:7440", machine::host()));
-                let members = Members::new(&folder);
-                let invited = invite(&members, pin, &address, name, rights.clone(), *days);
-                Ok(format!("{}\n", audited("invite", &folder, name, invited)?))
+                self.invite(name, address.as_deref(), |members, pin, address| {
+                    invite(members, pin, address, name, rights.clone(), *days)
+                })
+            }
+            Action::InviteNameServer { name, days, address } => {
+                self.invite(name, address.as_deref(), |members, pin, address| {
+                    invitation(pin, address, *days, |secret, until| {
+                        members.invite_name_server(secret, name, until)
+                    })
+                })
             }
             Action::Expect { name, rights } => {
-                let folder = self.folder()?;
+                let access = self.access()?;
                 let known =
-                    check(rights).and_then(|()| Members::new(&folder).expect(name, rights.clone()));
-                audited("invite", &folder, name, known)?;
+                    check(rights).and_then(|()| access.members.expect(name, rights.clone()));
+                audited("invite", &self.folder()?, name, known)?;
                 Ok(format!("{name} can now authenticate with a certificate or a Kerberos ticket\n"))
             }
-            Action::Join(invitation) => store_identity::join(&self.data, invitation),
-            Action::Clients => listed(&Members::new(&self.folder()?)),
+            Action::Join(invitation) => join(&self.data, invitation),
+            Action::Clients => listed(&self.access()?.members),
             Action::Token => {
                 let folder = self.folder()?;
                 Ok(format!("{}{}\n", link(&folder)?, tokens::of_operator(&folder)?))
@@ -98,12 +105,12 @@ impl Command {
                 let folder = self.folder()?;
                 let link = link(&folder)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
-                let token = tokens::create(&Members::new(&folder), &name, rights.clone(), *days);
+                let token = tokens::create(&self.access()?.members, &name, rights.clone(), *days);
                 Ok(format!("{link}{}\n", audited("token", &folder, &name, token)?))
             }
             Action::Revoke { name } => {
                 let folder = self.folder()?;
-                let revoked = Members::new(&folder).revoke(name);
+                let revoked = self.access()?.members.revoke(name);
                 audited("revoke", &folder, name, revoked).map(|()| String::new())
             }
         }
@@ -125,6 +132,26 @@ impl Command {
                 Some(format!("cannot check whether '{path}' exists: {}", error.message))
             }
         }
+    }
+
+    /// Has `record` create an invitation to `address`, or else to the server or its cluster.
+    fn invite(
+        &self,
+        name: &str,
+        address: Option<&str>,
+        record: impl FnOnce(&Members, Pin, &str) -> Result<Invitation>,
+    ) -> Result<String> {
+        let (folder, access) = (self.folder()?, self.access()?);
+        let pin = Pin::of(CertificateAuthority::open(&folder)?.certificate());
+        let address = address.map(str::to_owned).or(access.address.clone());
+        let address = address.or_else(|| recorded(&folder, ADDRESS));
+        let address = address.unwrap_or_else(|| format!("{}:7440", machine::host()));
+        let invited = record(&access.members, pin, &address);
+        Ok(format!("{}\n", audited("invite", &folder, name, invited)?))
+    }
+
+    fn access(&self) -> Result<Access> {
+        Access::open(&self.data, &self.folder()?)
     }
 
     /// The security directory. Fails if authentication is not enabled.
@@ -153,25 +180,25 @@ fn link(folder: &Path) -> Result<String> {
     Ok(format!("{scheme}{page}/?token="))
 }
 
-/// Creates the CA of a data directory. The security directory appears atomically.
+/// Joins a cluster, and says how to start the server.
+fn join(data: &Path, invitation: &Invitation) -> Result<String> {
+    let (joined, name) = enrollment::join(data, invitation)?;
+    let (names, data) = (&invitation.server, data.display());
+    let role = match (joined.is_name_server, joined.oracle) {
+        (true, oracle) => {
+            let oracle = oracle.unwrap_or("HOST:PORT".into());
+            format!("name --data {data} --oracle zookeeper://{oracle} --metadata URL")
+        }
+        (false, _) => format!("store --data {data} --name-server {names}"),
+    };
+    Ok(format!("joined as {name}; start with: dfs-server --role {role} --listen HOST:PORT\n"))
+}
+
+/// Creates the CA of a data directory.
 fn secure(path: &Path) -> Result<String> {
-    let data = DataDir::open(path)?;
-    super::remove_backup_marker(&data)?;
-    let folder = data.security();
-    if folder.is_dir() {
+    if !enrollment::secure(&DataDir::open(path)?)? {
         return Ok(format!("{} is secured already\n", path.display()));
     }
-    let new = folder.with_extension("new");
-    let failed = |e| disk::failed(format_args!("create {}", folder.display()), &e);
-    if new.exists() {
-        fs::remove_dir_all(&new).map_err(failed)?;
-    }
-    DirBuilder::new().mode(0o700).create(&new).map_err(failed)?;
-    CertificateAuthority::make(&new)?;
-    Members::new(&new).make()?;
-    data.set_secured()?;
-    fs::rename(&new, &folder).map_err(failed)?;
-    disk::sync_directory(path)?;
     Ok(format!(
         "{0} now requires authentication; add a client with `dfs-server invite NAME --data {0}`\n",
         path.display()
@@ -194,6 +221,7 @@ fn listed(members: &Members) -> Result<String> {
     for member in members.all()? {
         let Rights { user, root, path, read_only, admin, store } = &member.rights;
         let mut words = vec![match (user.as_str(), root) {
+            _ if member.is_name_server() => "name server".to_owned(),
             _ if *store => "file store".to_owned(),
             ("", false) => "host".to_owned(),
             ("", true) => "host with root".to_owned(),

@@ -5,15 +5,13 @@ use super::host_users::HostUsers;
 use super::trust::RevocationList;
 use super::{Audit, AuthenticatedMember, Authenticator, Peer, Security, machine, now, owner};
 use crate::storage::disk;
+use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::Pin;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::sync::{Arc, PoisonError, Weak};
-use std::time::Duration;
 
-/// The interval between checks for expired certificates.
-const LOOK: Duration = Duration::from_secs(60);
 /// State derived from the member list and the open connections.
 #[derive(Default)]
 pub struct MemberCache {
@@ -71,9 +69,13 @@ impl Security {
         let (news, security) = (self.members.news(), Arc::downgrade(self));
         let watch = move || {
             while let Some(security) = security.upgrade() {
+                // First, because a revocation must not wait for the database.
                 security.reload_members();
+                if let Err(error) = security.members.merge() {
+                    tracing::error!(%error, "cannot merge the member list with the metadata");
+                }
                 drop(security);
-                news.wait(LOOK);
+                news.wait(timers().certificates());
             }
         };
         std::thread::Builder::new().name("members".into()).spawn(watch).map(drop).map_err(failed)

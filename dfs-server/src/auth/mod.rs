@@ -15,7 +15,10 @@ mod channel;
 pub mod command;
 mod connections;
 pub mod draining;
+pub(crate) mod enrollment;
+pub(crate) mod failover;
 mod host_users;
+mod issuing;
 pub mod machine;
 mod member_watch;
 mod members;
@@ -32,9 +35,12 @@ mod trust;
 
 pub use acceptor::{Acceptor, Authenticator, Connection, KEEPALIVE, UnauthenticatedSlot};
 pub use audit::Audit;
+pub(crate) use channel::route as open_route;
 pub use channel::{Encrypted, open as open_channel};
+pub use issuing::IssuedCertificate;
 pub use members::{Member, Members};
 pub use peer::{AuthenticatedMember, LOGIN_HINT, Peer, StoreRole, UNAUTHENTICATED};
+pub(crate) use queries::MemberRows;
 pub use queries::{SessionOwners, SubtreeResolver};
 pub use standby::{StandbyMembers, encrypted};
 pub use store_identity::StoreIdentity;
@@ -49,21 +55,19 @@ use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::SECURED_MARKER;
 use dfs_proto::v1::Rights;
-use dfs_tls::{Invitation, Pin, Secret, VerifiedTicket, digest};
+use dfs_tls::{Invitation, Pin, Secret, digest};
 use resolver::CurrentCertificate;
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 use tls_files::ClientCaVerifier;
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsAcceptor;
 
-/// The lifetime of client certificates. Clients renew them earlier.
-const CERTIFIED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// The file with the server's address, for administrative commands.
 const ADDRESS: &str = "address";
 /// The file with the address of the console.
@@ -102,16 +106,6 @@ pub struct HttpUser {
     pub who: Credentials,
     /// Whether the user is an administrator.
     pub admin: bool,
-}
-
-/// A certificate for a client.
-pub struct IssuedCertificate {
-    /// The member name.
-    pub name: String,
-    /// The certificate.
-    pub certificate: CertificateDer<'static>,
-    /// The CA certificate.
-    pub authority: CertificateDer<'static>,
 }
 
 impl Security {
@@ -185,6 +179,24 @@ impl Security {
         &self.members
     }
 
+    /// Merges the member list with that in the metadata, where every change is stored from now on.
+    /// Blocks, so it must not be called on a thread of `runtime`.
+    pub(crate) fn store_members_in(
+        &self,
+        rows: Arc<dyn MemberRows>,
+        runtime: Handle,
+    ) -> Result<()> {
+        let authority = Pin::of(self.authority.certificate());
+        self.members.attach(Box::new(members::InMetadata { rows, authority, runtime }))?;
+        self.reload_members();
+        Ok(())
+    }
+
+    /// The `HOST:PORT,HOST:PORT[/PATH]` of ZooKeeper, if the cluster has failover.
+    pub(crate) fn oracle(&self) -> Option<String> {
+        failover::recorded_oracle(&self.folder)
+    }
+
     /// The audit log.
     pub fn audit(&self) -> &Audit {
         &self.audit
@@ -210,89 +222,6 @@ impl Security {
         let names = path_of(rights).ok().filter(|names| !names.is_empty())?;
         let missing = self.subtrees.resolve(&names).is_err_and(|error| error.code != Code::Io);
         missing.then(|| missing_path(&rights.path))
-    }
-
-    /// Exchanges an invitation for a certificate. A client that lost the reply may retry with the
-    /// same key. `store` says that the caller is a file store.
-    pub fn join(&self, secret: &[u8], request: &[u8], store: bool) -> Result<IssuedCertificate> {
-        let joined = self.certify(request, |key| {
-            let member = self.members.redeem(&digest(secret), &digest(key.spki()), now())?;
-            if member.rights.store != store {
-                let text = match store {
-                    true => "this invitation is for a client: `dfs login LINE`",
-                    false => "this invitation is for a file store: `dfs-server join LINE`",
-                };
-                return Err(FsError::new(Code::NotPermitted, text));
-            }
-            Ok((member, SystemTime::now() + CERTIFIED))
-        });
-        if store {
-            // Other stores must recognize its certificate as soon as it connects.
-            self.reload_members();
-        }
-        self.audit.outcome("join", UNAUTHENTICATED, joined, |certified| certified.name.clone())
-    }
-
-    /// Exchanges a Kerberos ticket, bound to this connection, for a certificate. Also returns the
-    /// token that authenticates the server. Blocks on a helper process.
-    pub fn ticket(
-        &self,
-        token: &[u8],
-        binding: &[u8],
-        request: &[u8],
-    ) -> Result<(IssuedCertificate, Vec<u8>)> {
-        let certified =
-            VerifiedTicket::verify(token, binding).map_err(no_program).and_then(|shown| {
-                let certified = self.certify(request, |_| {
-                    let until = UNIX_EPOCH + Duration::from_secs(shown.until);
-                    let member = self.member_of(&shown)?;
-                    Ok((member, until.min(SystemTime::now() + CERTIFIED)))
-                });
-                Ok((certified?, shown.token))
-            });
-        self.audit
-            .outcome("ticket", UNAUTHENTICATED, certified, |(certified, _)| certified.name.clone())
-    }
-
-    /// Authenticates an HTTP request by its Kerberos ticket. Also returns the token that
-    /// authenticates the server. Blocks on a helper process.
-    pub fn over_http(&self, token: &[u8]) -> Result<(HttpUser, Vec<u8>)> {
-        let shown = VerifiedTicket::verify_http(token).map_err(no_program)?;
-        let Member { name, rights, .. } = self.member_of(&shown)?;
-        let (speaker, reach) = self.reach(&rights)?;
-        let who = speaker.admit(machine::user(&shown.user)?, reach);
-        Ok((HttpUser { name, who, admin: rights.admin }, shown.token))
-    }
-
-    /// Renews a member's certificate.
-    pub fn renew(&self, name: &str, request: &[u8]) -> Result<IssuedCertificate> {
-        let renewed = self.certify(request, |_| {
-            let member = self.members.get(name)?;
-            if member.is_external() {
-                let text = "your certificate expires with your Kerberos ticket: \
-                            `kinit`, then `dfs login --krb5`";
-                return Err(FsError::new(Code::NotPermitted, text));
-            }
-            Ok((member, SystemTime::now() + CERTIFIED))
-        });
-        self.audit.outcome("renew", name, renewed, |certified| certified.name.clone())
-    }
-
-    /// Issues a certificate for the key of `request`. `find` returns the member and the expiry.
-    fn certify(
-        &self,
-        request: &[u8],
-        find: impl FnOnce(&authority::Key) -> Result<(Member, SystemTime)>,
-    ) -> Result<IssuedCertificate> {
-        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = authority::key_of(request)?;
-        let (mut member, until) = find(&key)?;
-        let kind = if member.rights.store { Kind::Store } else { Kind::Client };
-        let certificate = self.authority.certify((&member.name, kind), &key, until)?;
-        member.add_certificate(&Pin::of(&certificate), seconds(until), now());
-        self.members.put(&member)?;
-        let authority = self.authority.certificate().clone();
-        Ok(IssuedCertificate { name: member.name, certificate, authority })
     }
 
     /// Revokes a member's access and closes its connections.
@@ -430,10 +359,19 @@ fn invite(
     days: u32,
 ) -> Result<Invitation> {
     check(&rights)?;
+    invitation(pin, server, days, |secret, until| members.invite(secret, name, rights, until))
+}
+
+/// A new invitation. `record` stores the digest of its secret, and its expiry.
+fn invitation(
+    pin: Pin,
+    server: &str,
+    days: u32,
+    record: impl FnOnce(&[u8; 32], u64) -> Result<()>,
+) -> Result<Invitation> {
     let secret = Secret(random()?);
     let days = if days == 0 { members::INVITED_DAYS } else { days };
-    let until = now().saturating_add(u64::from(days) * 24 * 3600);
-    members.invite(&digest(&secret.0), name, rights, until)?;
+    record(&digest(&secret.0), now().saturating_add(u64::from(days) * 24 * 3600))?;
     Ok(Invitation { server: server.into(), pin, secret })
 }
 

@@ -2,7 +2,20 @@
 
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result, SessionId};
+use futures_util::future::BoxFuture;
 use std::sync::Arc;
+
+/// The rows of the metadata that hold the member list, as keys and values.
+pub(crate) trait MemberRows: Send + Sync {
+    /// All rows. May block for long.
+    fn member_rows(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
+
+    /// Stores rows durably.
+    fn put_member_rows(
+        self: Arc<Self>,
+        rows: Vec<(Vec<u8>, Vec<u8>)>,
+    ) -> BoxFuture<'static, Result<()>>;
+}
 
 /// Resolves the directories to which members are confined. Its methods may block for long.
 pub trait SubtreeResolver: Send + Sync {

@@ -3,8 +3,9 @@
 use super::authority::CertificateAuthority;
 use super::channel::Encrypted;
 use super::tls_files;
+use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
-use dfs_tls::{Connector, IdentityDir, SERVER_NAME, STORE_NAME};
+use dfs_tls::{Connector, IdentityDir, Pin, SERVER_NAME, STORE_NAME};
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
@@ -17,8 +18,6 @@ use std::time::{Duration, SystemTime};
 
 /// The lifetime of a self-issued server certificate. It is reissued after half of that.
 const LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The minimum interval between reloads of certificate files, and between retries.
-const LOOK: Duration = Duration::from_secs(60);
 
 /// A certificate with its key, and the time to refresh it.
 type CachedCertificate = (Arc<CertifiedKey>, SystemTime);
@@ -53,7 +52,7 @@ impl CurrentCertificate {
             let chain = vec![found.certificate, found.authority];
             let key = PrivateKeyDer::Pkcs8(found.key.der().clone_key());
             let key = CertifiedKey::from_der(chain, key, &dfs_tls::provider()).map_err(failed)?;
-            Ok((Arc::new(key), SystemTime::now() + LOOK))
+            Ok((Arc::new(key), SystemTime::now() + timers().certificates()))
         };
         CurrentCertificate::new(read).map(Arc::new)
     }
@@ -61,7 +60,9 @@ impl CurrentCertificate {
     /// The connectors to other servers of this CA, using this certificate.
     pub fn encrypted(self: &Arc<Self>, authority: &CertificateDer<'_>) -> Result<Encrypted> {
         let to = |name| Connector::of_server(authority, self.clone(), name);
-        Ok(Encrypted { names: to(SERVER_NAME)?, stores: to(STORE_NAME)? })
+        let own = self.clone();
+        let certificate = Arc::new(move || Pin::of(&own.get().cert[0]));
+        Ok(Encrypted { names: to(SERVER_NAME)?, stores: to(STORE_NAME)?, certificate })
     }
 
     fn get(&self) -> Arc<CertifiedKey> {
@@ -72,7 +73,7 @@ impl CurrentCertificate {
                 Ok(new) => *made = new,
                 Err(error) => {
                     tracing::error!(%error, "cannot renew the server's certificate");
-                    made.1 = now + LOOK;
+                    made.1 = now + timers().certificates();
                 }
             }
         }
@@ -110,7 +111,10 @@ impl Resolver {
     ) -> Result<Resolver> {
         let read = |(certificate, key): (PathBuf, PathBuf)| {
             CurrentCertificate::new(move || {
-                Ok((Arc::new(tls_files::read(&certificate, &key)?), SystemTime::now() + LOOK))
+                Ok((
+                    Arc::new(tls_files::read(&certificate, &key)?),
+                    SystemTime::now() + timers().certificates(),
+                ))
             })
         };
         Ok(Resolver { own, tls_files: tls_files.map(read).transpose()? })

@@ -1,29 +1,32 @@
-//! Replicates the leader's member list to a standby name server, so that it admits the same clients
-//! after a failover. Both have the same CA.
+//! The access of a standby name server, and of commands, to the member list at the leader.
 
 use super::authority::{CertificateAuthority, Kind};
 use super::channel::{self, Encrypted};
+use super::members::{self, Home, List, wait_on};
 use super::resolver::CurrentCertificate;
-use super::{Members, check_directory};
+use super::{Member, Members, check_directory};
 use crate::storage::datadir::DataDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
-use dfs_proto::v1::RecordsReq;
+use dfs_proto::v1::auth_client::AuthClient;
+use dfs_proto::v1::{Record, RecordsRep, RecordsReq};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
+use tonic::transport::Channel;
 
 /// The request timeout.
-const ANSWER: Duration = Duration::from_secs(5);
+const ANSWER: Duration = Duration::from_secs(10);
 
-/// A standby's replica of the member list.
+/// A standby's copy of the member list.
 pub struct StandbyMembers {
     members: Members,
     encrypted: Encrypted,
 }
 
 impl StandbyMembers {
-    /// The replica in a data directory; `None` if authentication is disabled.
+    /// The copy in a data directory; `None` if authentication is disabled.
     pub fn of(data: &DataDir) -> Result<Option<StandbyMembers>> {
         if !data.is_secured()? {
             return Ok(None);
@@ -33,17 +36,69 @@ impl StandbyMembers {
         Ok(Some(StandbyMembers { members, encrypted }))
     }
 
-    /// Copies the member list from the leader at `host:port`. Fails with `Unavailable`,
+    /// Brings the copy up to date with the leader at `host:port`. Fails with `Unavailable`,
     /// `NotPermitted` or a disk error.
     pub async fn follow(&self, leader: &str) -> Result<()> {
-        let mut auth = Box::pin(channel::auth(leader, &self.encrypted.names)).await?;
-        let records = answer(ANSWER, auth.records(RecordsReq {})).await?.records;
-        let (members, records) = (self.members.clone(), records.into_iter());
-        let taken = tokio::task::spawn_blocking(move || {
-            members.take(records.map(|record| (record.name, record.text)).collect())
-        });
-        taken.await.map_err(|error| FsError::new(Code::Io, error.to_string()))?
+        self.refresh(leader).await.map(drop)
     }
+
+    /// Like [`follow`](StandbyMembers::follow). Returns whether the list is in the metadata, so that
+    /// a takeover does not depend on this copy.
+    pub(crate) async fn refresh(&self, leader: &str) -> Result<bool> {
+        let (at_leader, reply) = Box::pin(AtLeader::connect(leader, &self.encrypted)).await?;
+        let members = self.members.clone();
+        let refreshed = tokio::task::spawn_blocking(move || match reply.merged {
+            true => members.attach(Box::new(at_leader)).map(|()| true),
+            false => members.take(records_of(reply)).map(|()| false),
+        });
+        refreshed.await.map_err(|error| FsError::new(Code::Io, error.to_string()))?
+    }
+}
+
+/// The member list, by way of the leader.
+#[derive(Debug)]
+pub(super) struct AtLeader {
+    client: AuthClient<Channel>,
+    runtime: Handle,
+}
+
+impl AtLeader {
+    /// Connects to `host:port`, and also returns its reply to a request that changes nothing.
+    pub(super) async fn connect(leader: &str, own: &Encrypted) -> Result<(AtLeader, RecordsRep)> {
+        let client = Box::pin(channel::auth(leader, &own.names)).await?;
+        let mut client = client.max_decoding_message_size(usize::MAX);
+        let reply = answer(ANSWER, client.records(RecordsReq::default())).await?;
+        Ok((AtLeader { client, runtime: Handle::current() }, reply))
+    }
+
+    fn exchange(&self, changed: &[Member]) -> Result<List> {
+        let records = changed.iter().map(members::encode).map(|(name, text)| Record { name, text });
+        let (request, mut client) =
+            (RecordsReq { records: records.collect() }, self.client.clone());
+        let reply =
+            wait_on(&self.runtime, async move { answer(ANSWER, client.records(request)).await });
+        Ok(members::decode_all(records_of(reply?)))
+    }
+}
+
+impl Home for AtLeader {
+    fn load(&self) -> Result<List> {
+        self.exchange(&[])
+    }
+
+    fn store(&self, changed: &[Member]) -> Result<()> {
+        let list = self.exchange(changed)?;
+        match changed.iter().find(|member| list.get(&member.name) != Some(member)) {
+            None => Ok(()),
+            Some(Member { name, .. }) => {
+                Err(FsError::new(Code::Busy, format!("'{name}' was changed meanwhile: try again")))
+            }
+        }
+    }
+}
+
+fn records_of(reply: RecordsRep) -> Vec<(String, bytes::Bytes)> {
+    reply.records.into_iter().map(|record| (record.name, record.text)).collect()
 }
 
 /// The connectors to other servers, from the CA in a `security` directory.

@@ -10,11 +10,10 @@ use super::{Audit, Authenticator, Peer};
 use crate::storage::datadir::DataDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
-use dfs_proto::v1::{JoinReq, RenewReq};
-use dfs_tls::{Connector, Identity, IdentityDir, Invitation, Pin, SERVER_NAME};
+use dfs_proto::v1::RenewReq;
+use dfs_tls::{IdentityDir, Pin};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -86,36 +85,4 @@ impl Authenticator for StoreIdentity {
             Kind::Client => Peer::client(name),
         }))
     }
-}
-
-/// Joins `data` to a cluster as a file store. Returns the message for the user.
-pub fn join(data: &Path, invitation: &Invitation) -> Result<String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| crate::storage::disk::failed("start", &e))?;
-    let folder = DataDir::open(data)?;
-    let place = IdentityDir::new(folder.security());
-    if folder.is_secured()? && place.find().ok().flatten().is_none() && folder.security().exists() {
-        let text = format!("{} belongs to a name server: use another directory", data.display());
-        return Err(FsError::new(Code::Exists, text));
-    }
-    let name = runtime.block_on(get(&place, invitation))?;
-    folder.set_secured()?;
-    let (names, data) = (&invitation.server, data.display());
-    Ok(format!(
-        "joined as {name}; start with: dfs-server --role store --data {data} --name-server {names} --listen HOST:PORT\n"
-    ))
-}
-
-async fn get(place: &IdentityDir, invitation: &Invitation) -> Result<String> {
-    let key = place.key()?;
-    let (secret, request) = (invitation.secret.0.to_vec().into(), key.request()?.into());
-    let request = JoinReq { secret, request, store: true };
-    let mut auth = channel::invited(invitation).await?;
-    let joined = answer(ANSWER, auth.join(request)).await?;
-    let (authority, certificate) = (joined.authority.to_vec(), joined.certificate.to_vec());
-    let identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
-    // Checks that the key, the certificate and the CA are usable together.
-    Connector::of(&identity)?;
-    place.put(&identity)?;
-    Ok(joined.name)
 }

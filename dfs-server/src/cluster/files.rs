@@ -8,7 +8,6 @@ use dfs_core::attr::Kind;
 use dfs_core::extent::Source;
 use dfs_core::stores::key_of;
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::call::answer;
 use dfs_proto::convert::extent_to;
 use dfs_proto::v1;
 use dfs_proto::v1::file_store_client::FileStoreClient;
@@ -56,7 +55,7 @@ impl Cluster {
             let request =
                 v1::DeleteCopyReq { name: path.clone(), version, ..v1::DeleteCopyReq::default() };
             let mut client = FileStoreClient::new(self.peers.to(&store)?);
-            if let Err(error) = answer(COPY, client.delete(request)).await {
+            if let Err(error) = self.reply_of(&store, COPY, client.delete(request)).await {
                 // Another store gets the tombstone instead.
                 tracing::info!(store, %error, "cannot send a deletion to a file store");
             }

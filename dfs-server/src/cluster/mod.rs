@@ -11,6 +11,7 @@ mod files;
 mod maintenance;
 mod naming;
 mod objects;
+mod orders;
 mod probe;
 mod rebalance;
 pub mod rebuild;

@@ -11,9 +11,9 @@ use dfs_core::range::Range;
 use dfs_core::stores::{Stripes, ranked};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks::{self, Digest};
-use dfs_proto::call::answer;
 use dfs_proto::convert::extent_to;
 use dfs_proto::objects::ObjectReader;
+use dfs_proto::replication::Quorum;
 use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
@@ -91,25 +91,17 @@ impl Replicas {
     async fn send(
         &self,
         (name, version): (ObjectName, u64),
-        mut stores: Vec<String>,
+        stores: Vec<String>,
         has: usize,
         bytes: Bytes,
     ) -> Result<()> {
-        loop {
-            self.are_enough(has + stores.len())?;
-            let chain = &stores[..stores.len().min(self.plan.replicas - has)];
-            let Some((first, rest)) = chain.split_first() else { return Ok(()) };
-            let (to, header) = (self.peers()?.to(first)?, objects::header(name, version));
-            match objects::create_chained(to, rest, header, bytes.clone()).await {
-                Err(FsError { code: Code::NoCopy(place), message })
-                    if chain.len() > place as usize =>
-                {
-                    tracing::debug!(%message, "retrying a write without the store that failed");
-                    stores.remove(place as usize);
-                }
-                done => return done,
-            }
-        }
+        self.are_enough(has + stores.len())?;
+        let (peers, wanted) = (self.peers()?, self.plan.replicas - has);
+        let least = self.plan.min_write_replicas.clamp(1, self.plan.replicas) - has;
+        let route = |store: String| peers.route(&store).map(|route| (store, route));
+        let stores = stores.into_iter().map(route).collect::<Result<_>>()?;
+        let (quorum, header) = (Quorum { wanted, least }, objects::header(name, version));
+        peers.replicator().write(stores, quorum, header, bytes).await
     }
 
     /// Asks the holders of the first object. The objects of a stripe normally share their stores.
@@ -128,7 +120,7 @@ impl Replicas {
         }
         for store in stores {
             let mut client = FileStoreClient::new(peers.to(&store).ok()?);
-            match Box::pin(answer(HASH_TIMEOUT, client.hash(request.clone()))).await {
+            match self.reply_of(&store, HASH_TIMEOUT, client.hash(request.clone())).await {
                 Ok(reply) => {
                     let digests = blocks::decode(&reply.digests).ok()?;
                     return (digests.len() as u64 == count).then(|| digests.to_vec());
@@ -149,9 +141,11 @@ impl Replicas {
                 candidates.push(store.address.clone());
             }
         }
+        candidates
+            .sort_by_key(|it| peers.replicator().is_avoided(it) || self.registry().is_down(it));
         let (mut unreachable, mut failed) = (None, None);
         for store in candidates {
-            match read_from(peers, &store, &text, part).await {
+            match self.unless_down(&store, Box::pin(read_from(peers, &store, &text, part))).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) if error.code == Code::NotFound => {}
                 Err(error) if error.code == Code::Unavailable => unreachable = Some(error),
@@ -181,7 +175,7 @@ async fn read_from(peers: &Peers, store: &str, name: &str, part: Option<Range>) 
         None => (0, 0),
     };
     let request = v1::ReadObjectReq { path: name.into(), off, len, ..Default::default() };
-    let mut reading = ObjectReader::start(peers.to(store)?, request).await?;
+    let mut reading = ObjectReader::start(peers.route(store)?, request).await?;
     let mut pieces = Vec::new();
     while let Some(piece) = reading.next().await? {
         pieces.push(piece);

@@ -7,7 +7,6 @@ use super::{COPY, Cluster, SOON};
 use crate::storage::objects::{Depth, Health, ObjectStore};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::call::answer;
 use dfs_proto::convert::{object_to, range_from};
 use dfs_proto::objects;
 use dfs_proto::v1::file_store_client::FileStoreClient;
@@ -15,6 +14,10 @@ use dfs_proto::v1::{ReadObjectReq, ReplicaState, VerifyReq};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The time in which a store notices that another one answers again, and reports that.
+const LINK_REPORTS_WITHIN: Duration = Duration::from_secs(15);
 
 /// One stored copy of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +35,10 @@ pub struct Membership {
     pub registered: BTreeSet<String>,
     /// Known stores that are not registered.
     pub absent: BTreeSet<String>,
+    /// Those of them that are sending their lists of replicas.
+    pub registering: BTreeSet<String>,
+    /// What stores with faulty disks have reported.
+    pub faults: BTreeMap<String, String>,
     /// Number of stores in the complete cluster.
     pub expected: usize,
     /// Replicas of each object in the complete cluster.
@@ -55,7 +62,29 @@ impl Cluster {
         let (staying, absent) = (&known - &registry.draining, &known - &registered);
         let expected = self.plan.stores.max(registered.len() + absent.len());
         let replicas = self.plan.replicas.min(self.plan.stores.max(staying.len()));
-        Membership { registered, absent, expected, replicas }
+        let registering = registry.registering(self.now()).cloned().collect();
+        Membership {
+            registered,
+            absent,
+            registering,
+            faults: registry.faults(),
+            expected,
+            replicas,
+        }
+    }
+
+    /// The pairs of working stores of which the first does not reach the second.
+    pub(crate) fn broken_links(&self) -> Vec<(String, String)> {
+        let registry = self.registry();
+        // Reports from before a store's return may not have been replaced yet.
+        if registry.stable_for(self.now()) < LINK_REPORTS_WITHIN {
+            return Vec::new();
+        }
+        let pairs = registry.infos().into_iter().flat_map(|from| {
+            from.unreachable.into_iter().map(move |to| (from.address.clone(), to))
+        });
+        let works = |store: &str| registry.is_registered(store) && !registry.is_down(store);
+        pairs.filter(|(from, to)| works(from) && works(to)).collect()
     }
 
     /// Waits until the stores have registered with a new leader, or their time to do so is over.
@@ -69,7 +98,8 @@ impl Cluster {
     pub async fn read_replica(&self, store: &str, object: ObjectName, len: u64) -> Result<Vec<u8>> {
         let path = ObjectStore::text(object);
         let (request, mut pieces) = (ReadObjectReq { path, len, ..Default::default() }, Vec::new());
-        Box::pin(objects::read(self.peers()?.to(store)?, request, &mut pieces)).await?;
+        let read = objects::read(self.peers()?.route(store)?, request, &mut pieces);
+        self.unless_down(store, Box::pin(read)).await?;
         Ok(pieces.concat())
     }
 
@@ -97,7 +127,7 @@ impl Cluster {
             repair_from: repair_from.into(),
         };
         let mut client = FileStoreClient::new(self.peers()?.to(store)?);
-        match Box::pin(answer(COPY, client.verify(request))).await {
+        match self.reply_of(store, COPY, client.verify(request)).await {
             Ok(reply) => Ok(reply.replicas.into_iter().map(health_from).collect()),
             // A store of an earlier release cannot verify on request: trust its report.
             Err(error) if error.code == Code::TooOld && depth == Depth::Footers => {

@@ -117,6 +117,7 @@ impl Cluster {
             (is_starting, "the name server is starting"),
             (is_suspended, "deletion is suspended"),
             (!registry.maintenance.0.is_empty(), "a store is in maintenance"),
+            (registry.infos().iter().any(|store| !store.fault.is_empty()), "a store is impaired"),
             (registry.stable_for(now) < timers().repair / 2, "a store has just joined or left"),
         ];
         obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))

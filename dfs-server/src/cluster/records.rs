@@ -7,7 +7,7 @@
 //! metadata than this name server, so no record is written and none is obsolete.
 
 use super::Cluster;
-use crate::storage::metadata::{self, Batch, MetaStore, Row};
+use crate::storage::metadata::{self, Batch, MetaStore, Row, records};
 use crate::storage::objects::ObjectStore;
 use crate::timers::timers;
 use dfs_core::callback::Item;
@@ -23,6 +23,8 @@ pub(super) const RECORDS: u64 = 1 << 61;
 const END: u64 = 1 << 62;
 /// The number of inodes per record.
 pub(super) const GROUP: u64 = 64;
+/// The group whose record also holds the member list.
+const MEMBERS_GROUP: u64 = 0;
 /// The number in a record that holds the leader epoch of its writer.
 pub(super) const EPOCH: &str = "leader_epoch";
 /// A new leader rewrites groups changed within this many seconds: its predecessor may not have.
@@ -82,10 +84,17 @@ impl Records {
     }
 }
 
-/// All rows about the inodes of a group.
+/// All rows about the inodes of a group, and in one group the member list.
 fn rows_of(store: &dyn MetaStore, cookie_key: [u8; 16], group: u64) -> Result<Batch> {
     let inos: Vec<Ino> = (group * GROUP..(group + 1) * GROUP).map(Ino).collect();
     let mut batch = store.rows_about(&inos)?;
+    if group == MEMBERS_GROUP {
+        let members = records::Scan::new(records::Table::Member.key(&[]));
+        members.each(store, |key, value| {
+            batch.records.insert(key, Some(value));
+            Ok(())
+        })?;
+    }
     metadata::note_key(&mut batch, cookie_key);
     Ok(batch)
 }
@@ -108,6 +117,7 @@ impl Cluster {
                     }
                 }
             }
+            groups.extend(self.server.activity.take_members_changed().then_some(MEMBERS_GROUP));
             if self.server.history.is_deletion_suspended() {
                 self.records.lock().clear();
                 // Once this history is accepted, any record may be of the abandoned one.

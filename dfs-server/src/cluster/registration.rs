@@ -31,6 +31,22 @@ pub struct Registration {
     highest: u64,
     /// Whether it has reported a path.
     has_paths: bool,
+    progress: Progress,
+}
+
+/// Tells the registry that a store is registering, until it is dropped.
+struct Progress(Arc<Cluster>, String);
+
+impl Progress {
+    fn note(&self) {
+        self.0.registry().set_registering(&self.1, Some(self.0.now()));
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.0.registry().set_registering(&self.1, None);
+    }
 }
 
 impl Cluster {
@@ -53,11 +69,22 @@ impl Cluster {
             return Err(FsError::new(Code::Invalid, text));
         }
         Box::pin(self.claim(&info, store_id)).await?;
+        let progress = Progress(self.clone(), store.clone());
+        progress.note();
         self.registry().restart(&info);
         self.table.forget(store)?;
         let (cluster, is_member) = (self.clone(), recorded.is_some() || is_embedded);
         let (withheld, highest_born, highest, has_paths) = Default::default();
-        Ok(Registration { cluster, info, is_member, withheld, highest_born, highest, has_paths })
+        Ok(Registration {
+            cluster,
+            info,
+            is_member,
+            withheld,
+            highest_born,
+            highest,
+            has_paths,
+            progress,
+        })
     }
 
     async fn check_identity(&self, store: &str, recorded: Identity) -> Result<()> {
@@ -86,6 +113,7 @@ impl Cluster {
 impl Registration {
     /// Adds some of the store's replicas.
     pub async fn add(&mut self, copies: Vec<v1::Copy>) -> Result<()> {
+        self.progress.note();
         // One bad entry must not take the other replicas of the store out of service.
         let store = &self.info.address;
         let skip = |error| tracing::warn!(store, %error, "ignoring a reported replica");

@@ -5,17 +5,43 @@ use dfs_core::BootTime;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::stores::{Maintenance, Store};
 use dfs_proto::convert::store_from;
-use dfs_proto::v1::StoreInfo;
+use dfs_proto::v1::{StoreCondition, StoreInfo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The placement weight of the store with the most free space. A store with a quarter of that space
 /// gets a quarter as much new data.
 const WEIGHT: f64 = 8.0;
+/// A store that sends a heartbeat every two seconds is unresponsive after this silence.
+const LATE: Duration = Duration::from_secs(7);
 
 struct Member {
     info: StoreInfo,
     seen: BootTime,
+    /// When its condition was last healthy.
+    healthy: BootTime,
+    is_unresponsive: bool,
+}
+
+impl Member {
+    fn new(info: StoreInfo, now: BootTime) -> Member {
+        Member { info, seen: now, healthy: now, is_unresponsive: false }
+    }
+
+    fn condition(&self) -> StoreCondition {
+        match self.info.condition() {
+            StoreCondition::Healthy | StoreCondition::ReadOnly if self.is_unresponsive => {
+                StoreCondition::Unresponsive
+            }
+            reported => reported,
+        }
+    }
+
+    /// Whether it has been impaired for so long that its replicas are recreated.
+    fn stays_impaired(&self, now: BootTime) -> bool {
+        self.condition() != StoreCondition::Healthy
+            && now.since(self.healthy) >= timers().store_timeout()
+    }
 }
 
 /// The registered, awaited, absent and draining file stores.
@@ -36,6 +62,12 @@ pub struct StoreRegistry {
     instances: BTreeMap<String, u64>,
     /// When a store last joined or left.
     changed: BootTime,
+    /// When each store that is sending its list of replicas last sent a part.
+    registering: BTreeMap<String, BootTime>,
+    /// What unregistered stores report about their disks.
+    faults: BTreeMap<String, String>,
+    /// The replication factor.
+    pub(super) replicas: usize,
 }
 
 impl StoreRegistry {
@@ -58,6 +90,7 @@ impl StoreRegistry {
     pub fn give_up(&mut self, address: &str) {
         self.absent.remove(address);
         self.awaited.remove(address);
+        self.faults.remove(address);
     }
 
     /// Gives up a store that is being drained, if it is absent.
@@ -117,27 +150,87 @@ impl StoreRegistry {
         self.instances.get(address).copied().filter(|instance| *instance != 0)
     }
 
+    /// A store has sent a part of its list of replicas, or with `None` has stopped sending it.
+    pub(super) fn set_registering(&mut self, address: &str, now: Option<BootTime>) {
+        match now {
+            Some(now) => self.registering.insert(address.to_owned(), now),
+            None => self.registering.remove(address),
+        };
+    }
+
+    /// The known stores whose registration is making progress. Their replicas are not missing.
+    pub(super) fn registering(&self, now: BootTime) -> impl Iterator<Item = &String> {
+        let is_recent = move |at: &BootTime| now.since(*at) < timers().store_timeout();
+        let recent = self.registering.iter().filter(move |(_, at)| is_recent(at));
+        recent.map(|(store, _)| store).filter(|store| self.absent.contains(*store))
+    }
+
+    /// Whether a member under the previous leader is still registering with this one.
+    pub(super) fn awaits_registration(&self, now: BootTime) -> bool {
+        self.registering(now).any(|store| self.awaited.contains(store))
+    }
+
     /// Adds a store that has reported all its replicas.
     pub fn enter(&mut self, info: StoreInfo, now: BootTime) {
         self.changed = now;
         self.give_up(&info.address);
-        self.members.insert(info.address.clone(), Member { info, seen: now });
+        self.members.insert(info.address.clone(), Member::new(info, now));
     }
 
     /// Records a heartbeat. Returns false if this store instance is not registered.
     pub fn seen(&mut self, info: StoreInfo, now: BootTime) -> bool {
         let member = self.members.get_mut(&info.address);
         let Some(member) = member.filter(|member| member.info.instance == info.instance) else {
+            if self.absent.contains(&info.address) {
+                self.faults.insert(info.address, info.fault);
+            }
             return false;
         };
-        *member = Member { info, seen: now };
+        member.seen = now;
+        if info.condition() == StoreCondition::Failed {
+            // It cannot measure its usage.
+            (member.info.condition, member.info.fault) = (info.condition, info.fault);
+        } else {
+            member.info = info;
+        }
+        if member.condition() == StoreCondition::Healthy {
+            member.healthy = now;
+        }
         true
     }
 
-    /// Removes and returns the stores whose heartbeats have timed out.
+    /// Marks the stores that are `unreachable` or whose heartbeats are late. The store of the name
+    /// server itself, at `own`, and basic stores send them less often.
+    pub(super) fn mark_unresponsive(&mut self, unreachable: &[String], own: &str, now: BootTime) {
+        for (address, member) in &mut self.members {
+            let is_late = member.info.instance != 0 && now.since(member.seen) >= LATE;
+            member.is_unresponsive = address != own && (is_late || unreachable.contains(address));
+        }
+    }
+
+    /// Whether a request to a store is not worth waiting for.
+    pub(super) fn is_down(&self, address: &str) -> bool {
+        match self.members.get(address).map(Member::condition) {
+            Some(StoreCondition::Healthy | StoreCondition::ReadOnly) => false,
+            Some(StoreCondition::Failed | StoreCondition::Unresponsive) => true,
+            None => !self.registering.contains_key(address),
+        }
+    }
+
+    /// What each store with a faulty disk has reported, whether or not it is still registered.
+    pub(super) fn faults(&self) -> BTreeMap<String, String> {
+        let members = self.members.iter().map(|(address, member)| (address, &member.info.fault));
+        let faults = self.faults.iter().chain(members).filter(|(_, fault)| !fault.is_empty());
+        faults.map(|(address, fault)| (address.clone(), fault.clone())).collect()
+    }
+
+    /// Removes and returns the stores whose heartbeats have timed out, or whose disks stay failed.
     pub fn gone(&mut self, now: BootTime) -> Vec<String> {
-        let is_silent = |member: &Member| now.since(member.seen) >= timers().store_timeout();
-        let gone = self.members.iter().filter(|(_, member)| is_silent(member));
+        let is_gone = |member: &Member| {
+            now.since(member.seen) >= timers().store_timeout()
+                || member.condition() == StoreCondition::Failed && member.stays_impaired(now)
+        };
+        let gone = self.members.iter().filter(|(_, member)| is_gone(member));
         let gone: Vec<_> = gone.map(|(address, _)| address.clone()).collect();
         gone.iter().for_each(|address| self.leave(address));
         let is_unplanned =
@@ -170,6 +263,7 @@ impl StoreRegistry {
             && (member.info.copies > 0 || !self.draining.contains(address))
         {
             self.absent.insert(address.to_owned());
+            self.faults.insert(address.to_owned(), member.info.fault);
         }
     }
 
@@ -197,9 +291,35 @@ impl StoreRegistry {
                 // weight, and the objects of one stripe go to different stores.
                 _ => (free as f64 / most.max(free) as f64 * WEIGHT).round().max(1.0) as u32,
             };
-            StoreInfo { weight, draining, ..member.info.clone() }
+            let condition = member.condition();
+            let mut info = StoreInfo { weight, draining, ..member.info.clone() };
+            info.set_condition(condition);
+            if condition == StoreCondition::Unresponsive {
+                info.fault = "it does not answer".into();
+            }
+            info
         };
-        self.members.values().map(info).collect()
+        let mut infos: Vec<_> = self.members.values().map(info).collect();
+        let is_healthy = |info: &StoreInfo| info.condition() == StoreCondition::Healthy;
+        // Otherwise a writer tries an impaired store itself before it accepts fewer replicas.
+        if infos.iter().filter(|info| is_healthy(info) && info.weight > 0).count() >= self.replicas
+        {
+            infos.iter_mut().filter(|info| !is_healthy(info)).for_each(|info| info.weight = 0);
+        }
+        infos
+    }
+
+    /// The registered stores as input for repair. An impaired one gets no replica, nor does one
+    /// that reaches no other. The replicas of one that stays impaired do not count.
+    pub(super) fn stores_for_repair(&self, now: BootTime) -> Vec<Store> {
+        let store = |(info, member): (StoreInfo, &Member)| {
+            let mut others = self.members.keys().filter(|other| **other != info.address);
+            let is_cut_off = self.count() > 2 && others.all(|it| info.unreachable.contains(it));
+            let is_fit = info.condition() == StoreCondition::Healthy && !is_cut_off;
+            let is_leaving = info.draining || member.stays_impaired(now);
+            Store { weight: if is_fit { info.weight } else { 0 }, is_leaving, ..store_from(&info) }
+        };
+        self.infos().into_iter().zip(self.members.values()).map(store).collect()
     }
 
     /// The registered stores as input for placement.
@@ -208,74 +328,5 @@ impl StoreRegistry {
     }
 }
 
-#[test]
-fn silent_stores_expire_and_weights_follow_free_space() {
-    let at = |seconds| BootTime(Duration::from_secs(seconds));
-    let info = |address: &str, free_bytes| StoreInfo {
-        address: address.into(),
-        free_bytes: free_bytes * STRIPE_UNIT,
-        stored_bytes: 1,
-        ..StoreInfo::default()
-    };
-    let mut registry = StoreRegistry::default();
-    assert!(!registry.seen(info("a", 1), at(0)));
-    registry.enter(info("a", 800), at(0));
-    registry.enter(info("b", 200), at(0));
-    registry.enter(info("c", 0), at(0));
-    let weights =
-        |registry: &StoreRegistry| registry.stores().iter().map(|s| s.weight).collect::<Vec<_>>();
-    assert_eq!(weights(&registry), [8, 2, 0]);
-    registry.draining.insert("a".into());
-    assert_eq!(weights(&registry), [0, 2, 0]);
-    assert!(registry.seen(info("a", 800), at(20)));
-    assert!(!registry.is_settled(at(299)) && registry.is_settled(at(300)));
-    assert_eq!(
-        (registry.gone(at(31)), registry.count()),
-        (vec!["b".to_owned(), "c".to_owned()], 1)
-    );
-    assert!(!registry.is_settled(at(300)), "two stores expired");
-    registry.leave("a");
-    assert_eq!(Vec::from_iter(registry.absent()), ["b", "c"], "drained is not absent");
-    registry.enter(info("b", 200), at(301));
-    assert_eq!(Vec::from_iter(registry.absent()), ["c"]);
-}
-
-#[test]
-fn any_other_failure_overrides_maintenance_until_the_store_returns() {
-    let at = |seconds| BootTime(Duration::from_secs(seconds));
-    let info =
-        |address: &str, copies| StoreInfo { address: address.into(), copies, ..Default::default() };
-    let during_downtime = || {
-        let mut registry =
-            StoreRegistry { maintenance: Maintenance::parse("a 1"), ..Default::default() };
-        registry.enter(info("a", 9), at(0));
-        registry.enter(info("b", 9), at(20));
-        assert!(!registry.defers_repair(), "no store is down");
-        assert!(registry.gone(at(31)) == ["a"] && registry.defers_repair());
-        registry
-    };
-    for (copies, is_deferred) in [(9, true), (0, false)] {
-        let mut registry = during_downtime();
-        registry.restart(&info("b", copies));
-        registry.enter(info("b", copies), at(32));
-        assert_eq!(registry.defers_repair(), is_deferred);
-    }
-    let mut registry = during_downtime();
-    assert_eq!(registry.gone(at(51)), ["b"]);
-    registry.abandon("b");
-    registry.forget_failure();
-    assert!(registry.is_maintenance_overridden());
-    registry.enter(info("a", 9), at(60));
-    registry.forget_failure();
-    assert!(registry.gone(at(91)) == ["a"] && registry.defers_repair());
-}
-
-#[test]
-fn regression_stores_with_nearly_equal_free_space_have_equal_weights() {
-    let mut registry = StoreRegistry::default();
-    for (address, free_bytes) in [("a", 1 << 40), ("b", (1 << 40) - 4096), ("c", 3 << 38)] {
-        let info = StoreInfo { address: address.into(), free_bytes, ..StoreInfo::default() };
-        registry.enter(info, BootTime::default());
-    }
-    assert_eq!(Vec::from_iter(registry.stores().iter().map(|store| store.weight)), [8, 8, 6]);
-}
+#[cfg(test)]
+mod tests;

@@ -14,12 +14,11 @@ use super::table::{CHANGED_MAX, Holders, PAGE, held};
 use super::{COPY, Cluster};
 use crate::coordination::Key;
 use crate::storage::objects::ObjectStore;
+use crate::storage::tally::{Facts, Tally};
 use crate::storeserver::names::is_of_path;
 use crate::timers::timers;
 use dfs_core::Result;
-use dfs_core::extent::ObjectName;
 use dfs_core::stores::Renewal;
-use dfs_proto::call::answer;
 use dfs_proto::v1;
 use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,38 +169,42 @@ impl Cluster {
         .await
     }
 
-    async fn referenced(&self) -> Result<BTreeSet<ObjectName>> {
-        self.server
-            .blocking(|server| {
-                let mut names = BTreeSet::new();
-                server.store.each_object(&mut |name| _ = names.insert(name))?;
-                Ok(names)
-            })
-            .await
+    async fn referenced(&self) -> Result<Tally> {
+        let read = self.server.blocking(|server| {
+            let tally = Tally::new()?;
+            server.store.each_object(&mut |name| tally.add(name, Facts::REFERENCE))?;
+            Ok(tally)
+        });
+        read.await
     }
 
     /// The full pass. Returns the number of names; `None` if it gave up at too many blockers.
     async fn renew_all(self: &Arc<Self>, pass: &mut Pass) -> Result<Option<u64>> {
-        let (mut unseen, mut after, mut count) = (self.referenced().await?, String::new(), 0);
+        let (tally, mut after, mut count) = (self.referenced().await?, String::new(), 0);
         pass.confirms = true;
         loop {
             let page = self.page(&after).await?;
             let Some((last, _)) = page.last() else { break };
             after.clone_from(last);
             count += page.len() as u64;
-            for object in page.iter().filter_map(|(name, _)| ObjectStore::named(name)) {
-                unseen.remove(&object);
-            }
+            let seen = Vec::from_iter(page.iter().filter_map(|(name, _)| ObjectStore::named(name)));
+            let (tally, stored) = (tally.clone(), Facts { bytes: Some(0), ..Facts::default() });
+            self.spawn_blocking(move |_| {
+                seen.into_iter().for_each(|name| tally.add(name, stored));
+                Ok(())
+            })
+            .await?;
             self.renew_page(page, pass).await?;
             if pass.blockers.len() > CHANGED_MAX {
                 return Ok(None);
             }
         }
+        let unseen = self.spawn_blocking(move |_| unseen(&tally)).await?;
         if pass.blockers.len() + unseen.len() > CHANGED_MAX {
             return Ok(None);
         }
         // They have no replica, unless they were released meanwhile.
-        self.renew_names(unseen.into_iter().map(ObjectStore::text).collect(), pass).await?;
+        self.renew_names(unseen, pass).await?;
         Ok(Some(count))
     }
 
@@ -266,7 +269,9 @@ impl Cluster {
             let request = v1::BumpVersionReq { copies, version, ..v1::BumpVersionReq::default() };
             let mut client = FileStoreClient::new(self.peers.to(&store)?);
             // The replicas of an unreachable store do not count as renewed.
-            let Ok(rep) = answer(COPY, client.bump_version(request)).await else { continue };
+            let Ok(rep) = self.reply_of(&store, COPY, client.bump_version(request)).await else {
+                continue;
+            };
             let has: BTreeSet<String> = rep.names.into_iter().collect();
             let mut bumped = Vec::new();
             for (at, copy) in expected {
@@ -284,6 +289,17 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// The referenced objects that were not seen in a store; a little more than `CHANGED_MAX` at most.
+fn unseen(tally: &Tally) -> Result<BTreeSet<String>> {
+    let (mut unseen, mut page) = (BTreeSet::new(), tally.page(None)?);
+    while let Some((last, _)) = page.last().filter(|_| unseen.len() <= CHANGED_MAX) {
+        let names = page.iter().filter(|(_, facts)| facts.bytes.is_none());
+        unseen.extend(names.map(|(name, _)| ObjectStore::text(*name)));
+        page = tally.page(Some(*last))?;
+    }
+    Ok(unseen)
 }
 
 /// Whether `minver` must wait until a name has enough renewed replicas.

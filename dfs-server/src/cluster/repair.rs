@@ -5,28 +5,25 @@
 //! Recently written names are checked on their own. A full pass follows each change of the
 //! membership, and repeats while work is left. Otherwise its interval grows with the table.
 
-use super::Cluster;
+use super::orders::with_best_source;
 use super::records::place_of;
 use super::surplus::Surplus;
 use super::table::{Holders, held};
+use super::{Cluster, SOON};
 use crate::nameserver::data::references::Holds;
-use crate::storeserver::execute;
 use crate::storeserver::names::{Name, object_of};
 use crate::timers::timers;
 use dfs_core::collect::Usage;
-use dfs_core::stores::{Order, can_await_return, newest, repair, surplus};
+use dfs_core::stores::{can_await_return, newest, repair, surplus};
 use dfs_core::{Code, FsError, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The interval between file store liveness checks.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Replicas that are created concurrently.
-const CONCURRENT_COPIES: usize = 4;
 /// Most recently written names that are remembered; a full pass follows if there are more.
 const RECENT_MAX: usize = 100_000;
 
@@ -58,12 +55,33 @@ struct Progress {
 impl Cluster {
     /// Repairs until the process ends.
     pub async fn keep(self: Arc<Self>) {
+        tokio::join!(self.keep_watching_stores(), Box::pin(self.keep_repairing()));
+    }
+
+    /// Marks and expires stores. It sends no request, so no store can delay it.
+    async fn keep_watching_stores(&self) {
+        let mut before = Vec::new();
+        loop {
+            sleep(LIVENESS_INTERVAL).await;
+            let unreachable = self.peers.replicator().unreachable_for(LIVENESS_INTERVAL);
+            self.registry().mark_unresponsive(&unreachable, &self.address, self.now());
+            let has_expired = self.expire_stores();
+            let stores = self.registry().stores_for_repair(self.now());
+            let roles = Vec::from_iter(stores.iter().map(|it| (it.weight == 0, it.is_leaving)));
+            // A store that joins is announced by its registration.
+            if has_expired || roles.len() == before.len() && roles != before {
+                self.changed.notify_one();
+            }
+            before = roles;
+        }
+    }
+
+    async fn keep_repairing(self: &Arc<Self>) {
         let (mut checked, mut renewed) = (Instant::now(), Instant::now());
         let (mut full_pass_due, mut is_changed, mut settling) = (checked, true, BTreeSet::new());
         let mut baseline = None;
         loop {
-            let is_notified = timeout(LIVENESS_INTERVAL, self.changed.notified()).await.is_ok();
-            if self.expire_stores() || is_notified {
+            if timeout(LIVENESS_INTERVAL, self.changed.notified()).await.is_ok() {
                 (full_pass_due, is_changed) = (Instant::now(), true);
             }
             if self.is_ready().is_err() {
@@ -71,8 +89,9 @@ impl Cluster {
             }
             self.registry().stop_waiting();
             self.record_membership().await;
-            if !self.server.references.is_counted() || self.server.uploads.knows_uploads().is_err()
-            {
+            let is_known =
+                self.server.references.is_counted() && self.server.uploads.knows_uploads().is_ok();
+            if !is_known || self.knows_replicas().is_err() {
                 continue;
             }
             if full_pass_due <= Instant::now() {
@@ -106,12 +125,23 @@ impl Cluster {
         }
     }
 
+    /// Fails with `Grace` while a known store is registering: its replicas would seem missing.
+    fn knows_replicas(&self) -> Result<()> {
+        match self.registry().registering(self.now()).next() {
+            Some(store) => Err(FsError::new(Code::Grace(SOON), format!("{store} is registering"))),
+            None => Ok(()),
+        }
+    }
+
     /// Forgets the replicas of silent stores; whether there were any.
     fn expire_stores(&self) -> bool {
         let now = self.now();
         let gone = self.registry().gone(now);
         for store in &gone {
-            tracing::warn!(store, "a file store timed out; ignoring its replicas");
+            tracing::warn!(
+                store,
+                "a file store timed out or its disk failed; ignoring its replicas"
+            );
             self.table.forget(store).unwrap_or_else(|error| log(&error));
         }
         !gone.is_empty()
@@ -201,10 +231,16 @@ impl Cluster {
     /// Repairs one page, and returns how many replicas are still missing.
     async fn check(self: &Arc<Self>, page: Page, progress: &mut Progress) -> Result<usize> {
         let (demands, now) = (self.demands(&page).await?, self.now());
-        let (stores, is_settled) = {
+        self.knows_replicas()?;
+        let (stores, infos, is_settled) = {
             let registry = self.registry();
-            (registry.stores(), registry.is_settled(now) && registry.count() >= self.plan.stores)
+            let is_settled = registry.is_settled(now) && registry.count() >= self.plan.stores;
+            (registry.stores_for_repair(now), registry.infos(), is_settled)
         };
+        let is_drained =
+            |store: &String| infos.iter().any(|it| it.draining && it.address == *store);
+        // The ranking that decides about a surplus would prefer any store to an impaired one.
+        let is_settled = is_settled && infos.iter().all(|store| store.fault.is_empty());
         let is_deferred = self.registry().defers_repair();
         let (mut orders, mut unwanted) = (Vec::new(), Surplus::default());
         let (full, mut missing) = (self.membership().replicas, 0);
@@ -231,6 +267,8 @@ impl Cluster {
             let waits = is_deferred && can_await_return(&stores, &held, self.plan.replicas);
             let mut repair =
                 repair(&stores, key, &held, self.plan.replicas, demand.is_needed && !waits);
+            // An impaired store may recover.
+            repair.moved.retain(is_drained);
             if demand.is_needed && is_settled && held.len() > self.plan.replicas {
                 repair.moved.extend(surplus(&stores, key, &held, self.plan.replicas));
             }
@@ -239,7 +277,8 @@ impl Cluster {
                 progress.deferred += usize::from(repair.moved.is_empty());
             }
             unwanted.add(holders, repair.moved);
-            orders.extend(repair.orders.into_iter().map(|order| (name.clone(), order)));
+            let sourced = repair.orders.into_iter().map(|it| with_best_source(it, &held, &infos));
+            orders.extend(sourced.map(|order| (name.clone(), order)));
         }
         let (wanted, created) = (orders.len(), self.execute(orders).await);
         progress.created += created;
@@ -247,26 +286,6 @@ impl Cluster {
         progress.deferred += missing.saturating_sub(created);
         progress.pending += wanted - created + Box::pin(self.drop_surplus(unwanted)).await?;
         Ok(missing.saturating_sub(created))
-    }
-
-    /// Returns how many orders succeeded.
-    async fn execute(self: &Arc<Self>, orders: Vec<(String, Order)>) -> usize {
-        let (mut running, mut made) = (JoinSet::new(), 0);
-        let mut orders = orders.into_iter();
-        loop {
-            while running.len() < CONCURRENT_COPIES
-                && let Some((name, order)) = orders.next()
-            {
-                let peers = self.peers.clone();
-                running.spawn(async move { execute(&peers, name, order).await });
-            }
-            let Some(done) = running.join_next().await else { return made };
-            match done {
-                Ok(Ok(())) => made += 1,
-                Ok(Err(error)) => tracing::info!(%error, "cannot create a replica"),
-                Err(_) => {}
-            }
-        }
     }
 }
 

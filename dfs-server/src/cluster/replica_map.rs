@@ -14,7 +14,13 @@ use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::stores::{self, Allocation, Clock, key_of};
 use dfs_core::{BootTime, Code, FsError, Result};
+use dfs_proto::call::{Reply, answer};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+use tonic::{Response, Status};
+
+/// Every request to a store gets at least this long.
+const FIRST_WAIT: Duration = Duration::from_millis(2500);
 
 /// The file stores that a leader knows, and the replicas that each has reported.
 pub struct Replicas {
@@ -55,6 +61,7 @@ impl Replicas {
             ),
             false => StoreRegistry::default(),
         };
+        registry.replicas = plan.replicas;
         let windows = oracle.read(Key::Maintenance).await?.filter(|_| plan.is_shared);
         registry.maintenance = stores::Maintenance::parse(&windows.unwrap_or_default());
         Ok(Arc::new(Replicas {
@@ -143,11 +150,47 @@ impl Replicas {
         let registry = self.registry();
         let (count, expected) = (registry.count(), registry.expected(self.plan.stores));
         let waited = self.connection.get().map(|connection| self.now().since(connection.since));
-        if count >= expected || waited.is_some_and(|waited| waited >= timers().store_wait()) {
+        let is_over = waited.is_some_and(|waited| waited >= timers().store_wait());
+        if count >= expected || is_over && !registry.awaits_registration(self.now()) {
             return Ok(());
         }
         let text = format!("only {count} of {expected} file stores have registered");
         Err(FsError::new(Code::Grace(SOON), text))
+    }
+
+    /// Awaits a request to a store. Fails with `Unavailable` as soon as that store is known to be
+    /// down, so that no loop waits for the whole timeout of each request.
+    pub(super) async fn unless_down<T>(
+        &self,
+        store: &str,
+        request: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let down = async {
+            // The store may have recovered since it was marked.
+            tokio::time::sleep(FIRST_WAIT).await;
+            while !self.registry().is_down(store) {
+                tokio::time::sleep(SOON).await;
+            }
+        };
+        let done = tokio::select! {
+            biased;
+            done = request => done,
+            () = down => Err(FsError::new(Code::Unavailable, format!("{store} does not answer"))),
+        };
+        if let (Err(error), Ok(peers)) = (&done, self.peers()) {
+            peers.note_failure(store, error);
+        }
+        done
+    }
+
+    /// Awaits the reply of a store for at most `limit`, [unless it is down](Replicas::unless_down).
+    pub(super) async fn reply_of<R: Reply>(
+        &self,
+        store: &str,
+        limit: Duration,
+        call: impl Future<Output = Result<Response<R>, Status>>,
+    ) -> Result<R> {
+        self.unless_down(store, Box::pin(answer(limit, call))).await
     }
 
     /// The replica set for new data. Fails with `Unavailable` if there are too few stores.

@@ -70,7 +70,7 @@ impl Cluster {
                 target: self.target(store),
                 ..v1::DeleteCopyReq::default()
             };
-            Box::pin(answer(DELETE_TIMEOUT, client.delete(request))).await?;
+            self.reply_of(store, DELETE_TIMEOUT, client.delete(request)).await?;
             self.table.remove(store, names)?;
         }
         Ok(())
@@ -86,7 +86,7 @@ impl Cluster {
         let (target, leader) = (self.target(store), self.leader.load(Ordering::Acquire));
         let request = QuarantineReq { target, leader, action: action.into(), objects, version };
         let mut client = FileStoreClient::new(self.peers.to(store)?);
-        Box::pin(answer(COPY, client.quarantine(request))).await
+        self.reply_of(store, COPY, client.quarantine(request)).await
     }
 
     /// The live replicas of each object, by store.
@@ -138,17 +138,17 @@ impl Storage for Arc<Cluster> {
     }
 
     /// Without the metadata records, which the repair loop replaces.
-    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>> {
-        Box::pin(self.spawn_blocking(|cluster| {
-            let (mut found, mut after) = (Vec::new(), String::new());
+    fn list(&self, mut each: Box<dyn FnMut(ObjectName, u64) + Send>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.spawn_blocking(move |cluster| {
+            let mut after = String::new();
             loop {
                 let page = cluster.table.page(&after)?;
-                let Some((last, _)) = page.last() else { return Ok(found) };
+                let Some((last, _)) = page.last() else { return Ok(()) };
                 after.clone_from(last);
                 for (name, holders) in &page {
                     let name = ObjectStore::named(name).filter(|name| place_of(*name).is_none());
                     let live = holders.values().find(|copy| !copy.tombstone);
-                    found.extend(name.zip(live.map(|copy| copy.len)));
+                    name.zip(live).into_iter().for_each(|(name, copy)| each(name, copy.len));
                 }
             }
         }))

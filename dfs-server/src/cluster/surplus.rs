@@ -10,7 +10,6 @@ use crate::timers::timers;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::stores::{newest, required_replicas};
 use dfs_core::{BootTime, Code, Result};
-use dfs_proto::call::answer;
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
 use dfs_proto::v1::file_store_client::FileStoreClient;
@@ -120,7 +119,7 @@ impl Cluster {
         let request =
             v1::BumpVersionReq { copies: copies.to_vec(), version: 0, ..Default::default() };
         let mut client = FileStoreClient::new(self.peers.to(store)?);
-        let present = Box::pin(answer(COPY, client.bump_version(request))).await?.names;
+        let present = self.reply_of(store, COPY, client.bump_version(request)).await?.names;
         let mut intact: BTreeSet<String> = present.into_iter().collect();
         for copy in copies.iter().filter(|copy| !intact.contains(&copy.name)) {
             self.table.lost(store, copy)?;

@@ -2,7 +2,6 @@
 
 use super::{COPY, Cluster};
 use dfs_core::{Code, Result};
-use dfs_proto::call::answer;
 use dfs_proto::v1;
 use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::sync::Arc;
@@ -59,6 +58,6 @@ impl Cluster {
         let watermark = Some(v1::Watermark { target, leader, ..request });
         let request = v1::BumpVersionReq { watermark, ..v1::BumpVersionReq::default() };
         let mut client = FileStoreClient::new(self.peers.to(store)?);
-        Box::pin(answer(COPY, client.bump_version(request))).await
+        self.reply_of(store, COPY, client.bump_version(request)).await
     }
 }

@@ -30,6 +30,8 @@ pub enum Key {
     Absent,
     /// The file system and the last position of its history.
     Identity,
+    /// The name servers that have taken part in the election.
+    NameServers,
 }
 
 impl Key {
@@ -43,6 +45,7 @@ impl Key {
             Key::Maintenance => "maintenance",
             Key::Absent => "absent",
             Key::Identity => "identity",
+            Key::NameServers => "nameservers",
         }
     }
 }

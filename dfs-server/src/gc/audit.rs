@@ -5,18 +5,18 @@ use super::{Collector, Counts, Report, Request, quarantine};
 use crate::nameserver::committer::CountEdit;
 use crate::nameserver::data::references::COUNTS_MAX;
 use crate::storage::metadata::Reference;
+use crate::storage::tally::{Facts, Tally};
 use crate::timers::timers;
 use dfs_core::collect::{Finding, Suspects, classify};
 use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::refcount::Changes;
 use dfs_core::{Code, Result};
 use std::time::Duration;
 
 /// The result of a recount.
 struct Census {
-    /// The referenced objects.
-    referenced: Vec<ObjectName>,
+    /// The references and the stored count of each object.
+    tally: Tally,
     /// How many stored counts were wrong.
     wrong: usize,
 }
@@ -32,64 +32,88 @@ impl Collector {
     /// The caller holds the lock of `state`, so that no difference is applied twice.
     async fn census(&self, repair: bool) -> Result<Census> {
         let read = self.server.blocking(|server| {
-            let (mut differences, mut referenced) = (Changes::default(), Vec::new());
+            let tally = Tally::new()?;
             server.store.each_reference(&mut |reference| match reference {
-                Reference::Extent(name) => {
-                    differences.add(name, 1);
-                    referenced.push(name);
+                Reference::Extent(name) => tally.add(name, Facts::REFERENCE),
+                Reference::Count(name, count) => {
+                    tally.add(name, Facts { counted: count.refs, ..Facts::default() });
                 }
-                Reference::Count(name, count) => differences.add(name, -count.refs),
             })?;
-            referenced.sort_unstable();
-            referenced.dedup();
-            Ok((differences.into_nonzero(), referenced))
+            Ok(tally)
         });
-        let (differences, referenced) = read.await.inspect_err(|error| {
+        let tally = read.await.inspect_err(|error| {
             if matches!(error.code, Code::Io | Code::BadChecksum) {
                 *self.lock_counts() = Counts::Failed(error.clone());
             }
         })?;
         // Counts of metadata from an earlier release or an import are incomplete, not wrong.
         let is_first = !self.server.references.is_counted();
-        let wrong = if is_first { 0 } else { differences.len() };
+        let (mut differing, mut objects, mut after) = (0, 0, None);
+        while let Some(page) = self.next_page(&tally, &mut after).await? {
+            let differences = page.iter().map(|(name, it)| (*name, it.extents - it.counted));
+            let differences = Vec::from_iter(differences.filter(|(_, change)| *change != 0));
+            differing += differences.len();
+            objects += page.iter().filter(|(_, facts)| facts.extents > 0).count();
+            // Differences stay right although other commits have followed the snapshot.
+            for differences in differences.chunks(COUNTS_MAX).filter(|_| is_first || repair) {
+                self.server
+                    .references
+                    .edit_counts(CountEdit::Correct(differences.to_vec()))
+                    .await?;
+            }
+        }
+        let wrong = if is_first { 0 } else { differing };
         if wrong > 0 && !repair {
             tracing::error!(wrong, "reference counts disagree with a recount; collection stops");
             *self.lock_counts() = Counts::Wrong(wrong);
-            return Ok(Census { referenced, wrong });
-        }
-        // Differences stay right although other commits have followed the snapshot.
-        for differences in differences.chunks(COUNTS_MAX) {
-            self.server.references.edit_counts(CountEdit::Correct(differences.to_vec())).await?;
+            return Ok(Census { tally, wrong });
         }
         if is_first {
             self.server.references.set_counted().await?;
-            tracing::info!(objects = referenced.len(), "reference counts were computed");
+            tracing::info!(objects, "reference counts were computed");
         }
         if std::mem::replace(&mut *self.lock_counts(), Counts::Verified) != Counts::Verified {
             self.server.activity.expect_garbage();
         }
-        Ok(Census { referenced, wrong })
+        Ok(Census { tally, wrong })
+    }
+
+    /// The page of a tally that follows `after`, which moves to its end.
+    async fn next_page(
+        &self,
+        tally: &Tally,
+        after: &mut Option<ObjectName>,
+    ) -> Result<Option<Vec<(ObjectName, Facts)>>> {
+        let (tally, from) = (tally.clone(), *after);
+        let page = self.server.blocking(move |_| tally.page(from)).await?;
+        *after = page.last().map(|(name, _)| *name);
+        Ok(after.map(|_| page))
     }
 
     /// Audits all objects. The report counts the garbage queue only among the kept objects.
     pub(super) async fn audit(&self, suspects: &mut Suspects, request: Request) -> Result<Report> {
         let census = self.census(false).await?;
-        let mut inventory = self.storage.inventory().await?;
-        inventory.sort_unstable();
-        let mut report = Report { kept: inventory.len() as u64, ..Report::default() };
+        let tally = census.tally.clone();
+        let add =
+            move |name, bytes| tally.add(name, Facts { bytes: Some(bytes), ..Facts::default() });
+        self.storage.list(Box::new(add)).await?;
         let (mut abandoned, mut unexplained) =
             (self.server.uploads.take_ended_uploads(), Vec::new());
-        let is_referenced = |name: &ObjectName| census.referenced.binary_search(name).is_ok();
-        let others: Vec<_> = inventory.iter().filter(|(name, _)| !is_referenced(name)).collect();
-        let holds =
-            self.server.references.holds(others.iter().map(|(name, _)| *name).collect()).await?;
-        for ((name, bytes), holds) in others.into_iter().zip(holds) {
-            match classify(holds.usage, holds.count) {
-                Finding::Explained => {}
-                Finding::Abandoned => abandoned.push(*name),
-                Finding::Unexplained => {
-                    unexplained.push(*name);
-                    report.waiting.add(*bytes);
+        let (mut report, mut is_complete, mut after) = (Report::default(), true, None);
+        while let Some(mut page) = self.next_page(&census.tally, &mut after).await? {
+            report.kept += page.iter().filter(|(_, facts)| facts.bytes.is_some()).count() as u64;
+            page.retain(|(_, facts)| (facts.extents > 0) != facts.bytes.is_some());
+            let holds = self.server.references.holds(page.iter().map(|it| it.0).collect()).await?;
+            for ((name, facts), holds) in page.into_iter().zip(holds) {
+                match (facts.bytes, classify(holds.usage, holds.count)) {
+                    // It has no replica in service, unless it was released meanwhile.
+                    (None, _) => is_complete &= !holds.is_referenced(),
+                    (_, Finding::Explained) => {}
+                    (_, Finding::Abandoned) => abandoned.push(name),
+                    (Some(bytes), Finding::Unexplained) => {
+                        unexplained.push(name);
+                        report.waiting.add(bytes);
+                    }
                 }
             }
         }
@@ -106,7 +130,9 @@ impl Collector {
             }
         }
         self.review_quarantine(request, &mut report).await?;
-        self.check_complete(census.referenced, &inventory).await?;
+        if is_complete {
+            self.storage.found_complete();
+        }
         Ok(report)
     }
 
@@ -132,26 +158,6 @@ impl Collector {
                 sum.objects += part.objects;
                 sum.bytes += part.bytes;
             }
-        }
-        Ok(())
-    }
-
-    /// Tells the storage if every object that is still referenced has a replica in service.
-    async fn check_complete(
-        &self,
-        mut referenced: Vec<ObjectName>,
-        inventory: &[(ObjectName, u64)],
-    ) -> Result<()> {
-        referenced.retain(|name| inventory.binary_search_by_key(name, |(name, _)| *name).is_err());
-        if !self
-            .server
-            .references
-            .holds(referenced)
-            .await?
-            .iter()
-            .any(|holds| holds.is_referenced())
-        {
-            self.storage.found_complete();
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use crate::storage::objects::{Entry, ObjectStore, QuarantineEntry, Totals};
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
 use futures_util::future::BoxFuture;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A disk is short of space when less than this share of it is free.
@@ -17,8 +17,17 @@ pub trait Storage: Send + Sync {
     fn is_ready(&self) -> Result<()>;
     /// Whether garbage should be deleted without its usual delay.
     fn is_space_short(&self) -> bool;
-    /// The objects in service, with their sizes.
-    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>>;
+    /// Calls `each` for the objects in service, with their sizes, on a thread that may block.
+    fn list(&self, each: Box<dyn FnMut(ObjectName, u64) + Send>) -> BoxFuture<'_, Result<()>>;
+    /// The same objects, all in memory.
+    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>> {
+        Box::pin(async move {
+            let found = Arc::new(Mutex::new(Vec::new()));
+            let shared = found.clone();
+            self.list(Box::new(move |name, bytes| lock(&shared).push((name, bytes)))).await?;
+            Ok(std::mem::take(&mut *lock(&found)))
+        })
+    }
     /// The size of each object; 0 if it is not stored.
     fn sizes(&self, names: Vec<ObjectName>) -> BoxFuture<'_, Result<Vec<u64>>>;
     /// Deletes all known replicas of these objects. Returns those for which that succeeded.
@@ -55,6 +64,10 @@ pub trait Storage: Send + Sync {
         store: &'a str,
         entries: Vec<QuarantineEntry>,
     ) -> BoxFuture<'a, Result<()>>;
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a disk with this much used and free space is short of space.
@@ -94,15 +107,14 @@ impl Storage for LocalStorage {
         space.is_ok_and(|space| is_short(space.total.saturating_sub(space.free), space.available))
     }
 
-    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>> {
-        self.on_disk(|objects, _| {
-            let mut found = Vec::new();
+    fn list(&self, mut each: Box<dyn FnMut(ObjectName, u64) + Send>) -> BoxFuture<'_, Result<()>> {
+        self.on_disk(move |objects, _| {
             for entry in objects.list() {
                 if let Entry::Object { name, bytes, .. } = entry? {
-                    found.push((name, bytes));
+                    each(name, bytes);
                 }
             }
-            Ok(found)
+            Ok(())
         })
     }
 

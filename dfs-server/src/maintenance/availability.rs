@@ -10,6 +10,7 @@ use crate::nameserver::NameServer;
 use crate::nameserver::timeline::each_stripe_of_snapshots;
 use crate::storage::metadata::{MetaStore, Row, Stripe};
 use crate::storage::objects::Depth;
+use crate::storage::tally::{Facts, Tally};
 use crate::storeserver::VERIFY_BATCH_MAX;
 use crate::timers::timers;
 use dfs_core::extent::{ObjectName, Source};
@@ -138,7 +139,9 @@ impl Monitor {
         let is_current = |scan: &Arc<Scan>| {
             let is_slow = scan.took * WAIT_FACTOR >= wait;
             let is_reusable = is_slow && scan.began.elapsed() < scan.took * REUSE_FACTOR;
-            scan.began >= requested || is_reusable && scan.report.is_ok()
+            // A scan that has waited for a store says nothing about the cost of the next one.
+            let is_complete = scan.report.as_ref().is_ok_and(|it| it.unresponsive.is_empty());
+            scan.began >= requested || is_reusable && is_complete
         };
         let refresh = async {
             let exclusive = self.scanning.clone().lock_owned().await;
@@ -173,22 +176,25 @@ async fn scan(
     mut storage: Storage,
     corrupt: &BTreeSet<ObjectName>,
 ) -> Result<Report> {
-    let mut objects = Vec::new();
-    store.each_object(&mut |object| objects.push(object))?;
-    objects.sort_unstable();
-    objects.dedup();
+    let (tally, mut report) = (Tally::new()?, Report::default());
+    store.each_object(&mut |object| tally.add(object, Facts::REFERENCE))?;
     let wanted = storage.replicas_wanted();
     // The number of intact replicas of each object that has too few.
-    let mut lacking = BTreeMap::new();
-    for batch in objects.chunks(VERIFY_BATCH_MAX) {
-        for (object, replicas) in batch.iter().zip(storage.probe(batch, Depth::Footers).await?) {
-            let count = if corrupt.contains(object) { 0 } else { intact(&replicas).count() };
-            if count < wanted {
-                lacking.insert(*object, count);
+    let (mut lacking, mut after) = (BTreeMap::new(), None);
+    loop {
+        let objects = Vec::from_iter(tally.page(after)?.into_iter().map(|(object, _)| object));
+        let Some(last) = objects.last() else { break };
+        (after, report.objects) = (Some(*last), report.objects + objects.len() as u64);
+        for batch in objects.chunks(VERIFY_BATCH_MAX) {
+            for (object, replicas) in batch.iter().zip(storage.probe(batch, Depth::Footers).await?)
+            {
+                let count = if corrupt.contains(object) { 0 } else { intact(&replicas).count() };
+                if count < wanted {
+                    lacking.insert(*object, count);
+                }
             }
         }
     }
-    let mut report = Report { objects: objects.len() as u64, ..Report::default() };
     if !lacking.is_empty() {
         let [unreadable, degraded] = references(store, &lacking)?;
         let all = unreadable.objects.iter().chain(&degraded.objects);

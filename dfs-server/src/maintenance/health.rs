@@ -23,7 +23,7 @@ const QUOTA_WARNING: u64 = 90;
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
 const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] =
-    &[stores, maintenance, placement, data, replicas, collection, quotas, snapshots];
+    &[stores, links, maintenance, placement, data, replicas, collection, quotas, snapshots];
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -145,21 +145,36 @@ fn snapshots(context: &Context<'_>) -> Option<HealthCheck> {
 }
 
 fn stores(context: &Context<'_>) -> Option<HealthCheck> {
-    let membership = context.cluster?.membership();
-    let unresponsive = context.report().map(|report| report.unresponsive.clone());
-    let unresponsive = &unresponsive.unwrap_or_default() & &membership.registered;
-    let up = membership.registered.len() - unresponsive.len();
+    let (membership, known) = (context.cluster?.membership(), context.cluster?.known());
+    let mut impaired = context.report().map(|it| it.unresponsive.clone()).unwrap_or_default();
+    impaired
+        .extend(known.stores.into_iter().filter(|it| !it.fault.is_empty()).map(|it| it.address));
+    let impaired = &impaired & &membership.registered;
+    let up = membership.registered.len() - impaired.len();
     let mut found = format!("{up} of {} up", membership.expected);
     if up >= membership.expected {
         return Some(passed("stores", found));
     }
-    let down: Vec<_> = membership.absent.union(&unresponsive).map(String::as_str).collect();
-    if !down.is_empty() {
-        found += &format!(", down: {}", down.join(" "));
+    let down = &(&membership.absent | &impaired) - &membership.registering;
+    for (state, stores) in [("down", down), ("registering", membership.registering)] {
+        if !stores.is_empty() {
+            found += &format!(", {state}: {}", Vec::from_iter(stores).join(" "));
+        }
+    }
+    for (store, fault) in &membership.faults {
+        found += &format!("; {store}: {fault}");
     }
     let hint = "start the missing file stores, or give one up with `dfs stores drain`; one that is \
                 running logs why it cannot join";
     Some(failed("stores", found, hint))
+}
+
+/// Fails if working stores do not reach each other.
+fn links(context: &Context<'_>) -> Option<HealthCheck> {
+    let broken = context.cluster?.broken_links().into_iter();
+    let broken = Vec::from_iter(broken.map(|(from, to)| format!("{from} does not reach {to}")));
+    let hint = "check the network and the firewalls between the file stores";
+    (!broken.is_empty()).then(|| failed("links", broken.join(", "), hint))
 }
 
 /// Informs only: while a store is down, `stores` and `replicas` fail, because redundancy is lower.

@@ -26,6 +26,7 @@ pub fn store_text(store: &StoreInfo, is_registered: bool) -> String {
     let capacity = store.stored_bytes.saturating_add(store.free_bytes);
     for (name, help, value) in [
         ("registered", "1 if this file store is registered with a leader", is_registered.into()),
+        ("healthy", "1 if the disk of this file store works", store.fault.is_empty().into()),
         ("replicas", "Replicas in this file store", store.copies),
         ("stored_bytes", "Size of the replicas in this file store", store.stored_bytes),
         ("free_bytes", "Space for further replicas in this file store", store.free_bytes),

@@ -11,8 +11,8 @@ pub(super) fn add(page: &mut Page, known: &StoresRep, membership: &Membership) {
     page.gauge("copies_missing", "Replicas that are missing", known.missing);
     let stores = || known.stores.iter().map(|info| (info.address.as_str(), info));
     let absent = membership.absent.iter().map(|store| (store.as_str(), 0));
-    let up = absent.chain(stores().map(|(store, _)| (store, 1)));
-    page.gauges("store_up", "1 if a known file store is registered", "store", up);
+    let up = absent.chain(stores().map(|(store, info)| (store, u64::from(info.fault.is_empty()))));
+    page.gauges("store_up", "1 if a known file store is registered and works", "store", up);
     let stored = stores().map(|(store, info)| (store, info.stored_bytes));
     page.gauges("store_stored_bytes", "Size of the replicas in a file store", "store", stored);
     let free = stores().map(|(store, info)| (store, info.free_bytes));

@@ -205,6 +205,12 @@ fn make_directory(path: &Path) -> Result<()> {
     }
 }
 
+/// Whether a process has locked a data directory.
+pub(crate) fn is_in_use(path: &Path) -> bool {
+    let lock = |file| Flock::lock(file, FlockArg::LockSharedNonblock).is_err();
+    File::open(path.join(LOCK)).is_ok_and(lock)
+}
+
 fn lock(path: &Path) -> Result<Flock<File>> {
     let file = OpenOptions::new()
         .read(true)

@@ -11,6 +11,7 @@ pub mod metadata;
 pub mod objects;
 pub(crate) mod offline;
 pub mod row_counts;
+pub(crate) mod tally;
 
 /// When a commit may be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -139,6 +139,7 @@ impl FileStore {
             let Some(other) = other else { continue };
             if let Err(error) = self.talk(&other).await {
                 tracing::debug!(store = other, %error, "cannot gossip with another store");
+                self.peers.note_failure(&other, &error);
             }
         }
     }

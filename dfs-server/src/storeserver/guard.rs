@@ -19,6 +19,8 @@ pub struct Guard(Arc<Mutex<Option<Authorization>>>);
 struct Authorization {
     trust: Trust,
     at: Instant,
+    /// The name server has refused this store since.
+    is_revoked: bool,
 }
 
 impl Guard {
@@ -26,7 +28,14 @@ impl Guard {
     pub fn update(&self, trust: Option<Trust>) {
         if let Some(trust) = trust {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(Authorization { trust, at: Instant::now() });
+                Some(Authorization { trust, at: Instant::now(), is_revoked: false });
+        }
+    }
+
+    /// The name server refuses this store, so no reader would find new data here.
+    pub(super) fn revoke(&self) {
+        if let Some(data) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            data.is_revoked = true;
         }
     }
 
@@ -60,6 +69,9 @@ impl Guard {
 
     /// Fails unless the peer has `right` on `name`; `shown` is its capability.
     pub fn admit(&self, peer: &Peer, right: Right, name: &str, shown: &[u8]) -> Result<()> {
+        if right == Right::Create && self.ask(|data| Ok(data.is_revoked)) == Ok(true) {
+            return Err(FsError::new(Code::Io, "the name server refuses this file store"));
+        }
         let StoreRole::Client(holder) = peer.at_store() else { return self.is_server(peer) };
         self.ask(|data| {
             let Trust { now, keys, ended, .. } = &data.trust;

@@ -9,6 +9,7 @@
 mod announce;
 mod binding;
 mod bump;
+mod condition;
 mod deletions;
 mod gossip;
 mod guard;
@@ -62,6 +63,7 @@ pub struct FileStore {
     reporter: Reporter,
     cluster_view: ClusterView,
     binding: Mutex<binding::Binding>,
+    condition: Mutex<condition::Condition>,
     store_id: OnceLock<store_id::StoreId>,
     /// Signals that the index may have files without a directory entry.
     unannounced: Notify,
@@ -87,6 +89,7 @@ impl FileStore {
             reporter,
             cluster_view,
             binding: Mutex::default(),
+            condition: Mutex::default(),
             store_id: OnceLock::new(),
             unannounced: Notify::new(),
             threads,
@@ -378,7 +381,7 @@ impl FileStore {
     async fn pull(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<v1::Copy> {
         let request =
             v1::ReadObjectReq { path: name.to_string(), replica: true, ..Default::default() };
-        let mut reading = ObjectReader::start(self.peers.to(from)?, request).await?;
+        let mut reading = ObjectReader::start(self.peers.route(from)?, request).await?;
         let first = reading.next().await?;
         let header = reading
             .header
@@ -402,8 +405,9 @@ impl FileStore {
         let (talking, scrubbing) = (Box::pin(self.keep_talking()), Box::pin(self.keep_scrubbing()));
         let (announcing, watching) =
             (Box::pin(self.keep_announcing()), Box::pin(self.keep_watching()));
-        let substituting = Box::pin(self.keep_substituting());
-        tokio::join!(reporting, talking, scrubbing, substituting, announcing, watching);
+        let (substituting, checking) =
+            (Box::pin(self.keep_substituting()), Box::pin(self.keep_checking_disk()));
+        tokio::join!(reporting, talking, scrubbing, substituting, announcing, watching, checking);
     }
 
     /// The objects of a whole file, with their lengths.

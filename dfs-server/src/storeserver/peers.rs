@@ -1,10 +1,12 @@
 //! Connections to other servers of the cluster.
 
-use crate::auth::{Encrypted, open_channel};
+use crate::auth::{Encrypted, open_route};
 use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::link::Route;
+use dfs_proto::replication::Replicator;
 use dfs_proto::v1::name_server_client::NameServerClient;
-use dfs_tls::Connector;
+use dfs_tls::Pin;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -26,11 +28,24 @@ pub struct Peers(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    names: Mutex<HashMap<String, Channel>>,
-    stores: Mutex<HashMap<String, Channel>>,
+    routes: Mutex<Routes>,
+    replicator: Replicator,
     encrypted: Option<Encrypted>,
     /// Replaces TCP.
     transport: Option<Transport>,
+}
+
+#[derive(Default)]
+struct Routes {
+    known: HashMap<(Service, String), Route>,
+    /// The certificate that their connections have presented.
+    certificate: Option<Pin>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Service {
+    NameServer,
+    FileStore,
 }
 
 /// Opens a channel with these settings to `host:port`.
@@ -54,44 +69,67 @@ impl Peers {
 
     /// The channel to the file store at `host:port`. Fails with `Invalid` for a malformed address.
     pub fn to(&self, address: &str) -> Result<Channel> {
-        let encrypted = self.0.encrypted.as_ref().map(|encrypted| &encrypted.stores);
-        open(&self.0.stores, address, encrypted, self.0.transport)
+        Ok(self.route(address)?.channel)
+    }
+
+    /// Like [`to`](Peers::to), with the link that shows the progress of a transfer.
+    pub(crate) fn route(&self, address: &str) -> Result<Route> {
+        self.open(Service::FileStore, address)
     }
 
     /// The name server at an address. Fails like [`to`](Peers::to).
     pub fn names(&self, address: &str) -> Result<Names> {
-        let encrypted = self.0.encrypted.as_ref().map(|encrypted| &encrypted.names);
-        let client =
-            NameServerClient::new(open(&self.0.names, address, encrypted, self.0.transport)?);
+        let client = NameServerClient::new(self.open(Service::NameServer, address)?.channel);
         Ok(client.max_decoding_message_size(MESSAGE_MAX))
+    }
+
+    /// Writes objects, and knows which stores have failed.
+    pub(crate) fn replicator(&self) -> &Replicator {
+        &self.0.replicator
+    }
+
+    /// Records that a request to a store has failed, if that means that it may be unreachable.
+    pub(crate) fn note_failure(&self, store: &str, error: &FsError) {
+        if error.code == Code::Unavailable
+            && let Ok(route) = self.route(store)
+        {
+            self.0.replicator.avoid((store.to_owned(), route), error);
+        }
+    }
+
+    fn open(&self, service: Service, address: &str) -> Result<Route> {
+        let encrypted = self.0.encrypted.as_ref();
+        let certificate = encrypted.map(|encrypted| (encrypted.certificate)());
+        let mut routes = self.0.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut routes.certificate, certificate) != certificate {
+            // A peer refuses a connection once the certificate that opened it has expired.
+            routes.known.clear();
+        }
+        let key = (service, address.to_owned());
+        if let Some(route) = routes.known.get(&key) {
+            return Ok(route.clone());
+        }
+        let connector = encrypted.map(|encrypted| match service {
+            Service::NameServer => &encrypted.names,
+            Service::FileStore => &encrypted.stores,
+        });
+        let route = match self.0.transport {
+            Some(transport) => transport(endpoint(address)?, address).into(),
+            None => open_route(endpoint(address)?, address, connector, PING),
+        };
+        routes.known.insert(key, route.clone());
+        Ok(route)
     }
 }
 
-fn open(
-    known: &Mutex<HashMap<String, Channel>>,
-    address: &str,
-    encrypted: Option<&Connector>,
-    transport: Option<Transport>,
-) -> Result<Channel> {
-    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(channel) = known.get(address) {
-        return Ok(channel.clone());
-    }
+fn endpoint(address: &str) -> Result<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|e| FsError::new(Code::Invalid, format!("bad address '{address}': {e}")))?;
-    let endpoint = endpoint
-        .tcp_nodelay(true)
+    Ok(endpoint
         .connect_timeout(CONNECT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME)
         .http2_keep_alive_interval(PING)
-        .keep_alive_timeout(PING);
-    let channel = match (transport, encrypted) {
-        (Some(transport), _) => transport(endpoint, address),
-        (None, None) => endpoint.connect_lazy(),
-        (None, Some(connector)) => open_channel(endpoint, address, connector),
-    };
-    known.insert(address.to_owned(), channel.clone());
-    Ok(channel)
+        .keep_alive_timeout(PING))
 }

@@ -92,6 +92,11 @@ impl Reporter {
         Reporter(Arc::new(Inner { leaders, store, peers, guard, news, more, announced }))
     }
 
+    /// The address, failure domain and instance number of the store.
+    pub(super) fn store(&self) -> &v1::StoreInfo {
+        &self.0.store
+    }
+
     /// The random number of this process.
     pub fn instance(&self) -> u64 {
         self.0.store.instance
@@ -169,7 +174,7 @@ impl Reporter {
         T: Reply,
         A: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
-        let known = self.leader();
+        let (known, mut failed) = (self.leader(), None);
         let mut last = FsError::new(Code::Unavailable, "no name server is reachable");
         let mut left: VecDeque<String> = known.into_iter().collect();
         let mut asked = false;
@@ -179,6 +184,8 @@ impl Reporter {
                     return Err(last);
                 }
                 left = self.0.leaders.candidates().await?.into();
+                // It may be frozen, and then costs another timeout.
+                left.make_contiguous().sort_by_key(|other| Some(other) == failed.as_ref());
                 continue;
             };
             let call = answer(limit, ask(self.0.peers.names(&leader)?));
@@ -190,7 +197,7 @@ impl Reporter {
             match answered {
                 Err(error) if error.code == Code::Unavailable => {
                     self.news().leader.take_if(|known| *known == leader);
-                    last = error;
+                    (last, failed) = (error, Some(leader));
                 }
                 answered => {
                     self.news().leader = Some(leader);
@@ -276,6 +283,10 @@ impl Reporter {
                     "the name server refused this file store: stop it, and run `dfs-server join` \
                      with a new invitation"
                 ),
+                Err(error) if error.code == Code::Io => {
+                    tracing::debug!(%error, "cannot register with the name server");
+                    sleep(BEAT).await;
+                }
                 Err(error) => tracing::debug!(%error, "no name server yet"),
             }
             // Ends early when ZooKeeper announces a change.
@@ -292,13 +303,17 @@ impl Reporter {
         let refused = || FsError::new(Code::Exists, "it was refused as a copy of another store");
         let store_id = file_store.store_id().ok_or_else(refused)?;
         let minver = self.hear(file_store).await?.minver;
+        let info = file_store.heartbeat_info().await;
+        if info.condition() == v1::StoreCondition::Failed {
+            return Err(FsError::new(Code::Io, info.fault));
+        }
         let recorded = file_store.identity().map(identity_to);
         if recorded.is_some() {
             // First, so that the name server does not count on replicas that leave service.
             file_store.spawn_blocking(move |its| its.raise(minver)).await?;
         }
         let own = file_store.spawn_blocking(|its| its.copies.minver()).await?;
-        let store = Some(self.beat(file_store).await?);
+        let store = Some(file_store.heartbeat_info().await);
         let highest = file_store.spawn_blocking(|its| its.copies.highest()).await?;
         let first =
             v1::RegisterReq { store, highest, identity: recorded, store_id, copies: Vec::new() };
@@ -309,35 +324,18 @@ impl Reporter {
         let v1::RegisterRep { minver, cluster, trust, identity, .. } = rep.await?;
         let leader = leader_identity(identity, cluster.as_ref());
         file_store.admit_leader(leader).await?;
-        file_store.record_leader(leader).await?;
         self.0.guard.update(trust);
-        file_store.led(cluster).await?;
+        let recorded = file_store.record_leader(leader).await;
+        let recorded = recorded.and(file_store.led(cluster).await);
+        // A store that cannot write still serves its replicas.
+        if file_store.condition().0 == v1::StoreCondition::ReadOnly {
+            return Ok(own);
+        }
+        recorded?;
         if file_store.spawn_blocking(move |its| its.raise(minver)).await? {
             return Err(FsError::new(Code::Stale, "replicas were quarantined while registering"));
         }
         Ok(own)
-    }
-
-    async fn beat(&self, file_store: &Arc<FileStore>) -> Result<v1::StoreInfo> {
-        let counted = file_store.spawn_blocking(|its| {
-            Ok((its.copies.totals()?, its.objects.room()?, its.objects.quarantine_totals()?))
-        });
-        let ((copies, stored_bytes), free_bytes, quarantine) = counted.await?;
-        let (quarantined, quarantined_bytes) = (quarantine.objects, quarantine.bytes);
-        let store = self.0.store.clone();
-        // Two zeros would mean that the store does not measure its space.
-        let free_bytes = free_bytes.max(u64::from(stored_bytes == 0));
-        let (read_bytes, written_bytes) = file_store.objects.transferred();
-        Ok(v1::StoreInfo {
-            stored_bytes,
-            free_bytes,
-            copies,
-            quarantined,
-            quarantined_bytes,
-            read_bytes,
-            written_bytes,
-            ..store
-        })
     }
 
     /// Has the name server collect garbage if `bytes` more do not fit on this store.
@@ -359,12 +357,17 @@ impl Reporter {
         file_store: &Arc<FileStore>,
         needs_space: bool,
     ) -> Result<v1::HeartBeatRep> {
-        let request = v1::HeartBeatReq { store: Some(self.beat(file_store).await?), needs_space };
+        let request =
+            v1::HeartBeatReq { store: Some(file_store.heartbeat_info().await), needs_space };
         let rep = self.ask(if needs_space { RECLAIM } else { ANSWER }, |mut names| {
             let request = request.clone();
             async move { names.heart_beat(request).await }
         });
-        let mut rep = rep.await?;
+        let mut rep = rep.await.inspect_err(|error| {
+            if error.code == Code::NotPermitted {
+                self.0.guard.revoke();
+            }
+        })?;
         file_store.admit_leader(leader_identity(rep.identity, rep.cluster.as_ref())).await?;
         self.0.guard.update(rep.trust.take());
         Ok(rep)
@@ -376,7 +379,7 @@ impl Reporter {
         loop {
             self.news().is_beat_due = false;
             // Before the request: the leader raises its own `minver` at about the same time.
-            let own = file_store.copies.minver().unwrap_or(0);
+            let own = file_store.spawn_blocking(|its| its.copies.minver()).await.unwrap_or(0);
             match self.hear(file_store).await {
                 Ok(rep) if rep.registered && own > rep.minver.max(registered) => {
                     let text = "the name server does not know that minver was raised";
@@ -429,7 +432,7 @@ impl Reporter {
 impl FileStore {
     /// The usage of this store, and whether it is registered with a leader.
     pub async fn status(self: &Arc<Self>) -> Result<(v1::StoreInfo, bool)> {
-        let usage = self.reporter.beat(self).await?;
+        let usage = self.heartbeat_info().await;
         Ok((usage, self.reporter.news().is_registered))
     }
 }

@@ -18,12 +18,13 @@ use std::os::fd::RawFd;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
 /// Fewer bytes are pings and window updates, not a transfer.
-const PROGRESS_MIN: u64 = 512;
+pub(crate) const PROGRESS_MIN: u64 = 512;
 
 /// The TCP socket of a channel's current connection. Without one there is never any progress, and
 /// timeouts are fixed. Clones share the socket.
@@ -87,6 +88,14 @@ impl Link {
     fn socket(&self) -> MutexGuard<'_, Option<RawFd>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Waits until the server at the other end of a new connection sends anything. The host of a frozen
+/// process still accepts connections. The connection is of no further use.
+pub async fn greet(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
+    // The preface of HTTP/2 and an empty SETTINGS frame, which a server answers also without TLS.
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await?;
+    stream.read_u8().await.map(drop)
 }
 
 // Names of earlier releases.

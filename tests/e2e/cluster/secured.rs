@@ -69,7 +69,7 @@ fn cluster_with_authentication_survives_the_loss_of_a_store() {
 }
 
 /// Starts a leader, a standby with the same CA, and three file stores.
-fn with_standby(w: &World, engines: &Engines) -> (Server, Server, [Server; 3]) {
+pub fn with_standby(w: &World, engines: &Engines) -> (Server, Server, [Server; 3]) {
     let (first, second) = (w.dir().join("first"), w.dir().join("second"));
     administer(&first, "secure");
     fs::create_dir(&second).unwrap();
@@ -82,59 +82,4 @@ fn with_standby(w: &World, engines: &Engines) -> (Server, Server, [Server; 3]) {
         engines.store(w, name)
     });
     (first, second, stores)
-}
-
-/// Waits until the standby has the leader's current record of every member. Records are copied one
-/// at a time. Each exists from the invitation on, but has a certificate only after the member has
-/// joined.
-fn until_copied(leader: &Server, standby: &Server) {
-    for name in STORES.into_iter().chain(["laptop"]) {
-        let record = |server: &Server| fs::read(server.data().join("security/members").join(name));
-        wait::until_true(LIMIT, "a member's record to reach the standby", || {
-            record(standby).is_ok_and(|copy| copy == record(leader).unwrap())
-        });
-    }
-}
-
-#[test]
-fn standby_name_server_knows_the_members_that_the_leader_admitted() {
-    world::run(LIMIT, |w| {
-        let engines = Engines::start();
-        let (first, second, _stores) = with_standby(w, &engines);
-        let both = format!("{},{}", first.source(), second.source());
-        let line = administer(first.data(), "invite laptop --root");
-        until_copied(&first, &second);
-        let a = w.mount_builder(&first, "a").source(both).option(format!("invite={line}")).start();
-        write(&a, "first", 1);
-        until_copied(&first, &second);
-        first.kill();
-        write(&a, "second", 2);
-        check(&a, "first", 1);
-        w.say("a member kept working after failover");
-    });
-}
-
-#[test]
-fn member_that_the_standby_missed_is_refused_until_it_is_invited_again() {
-    world::run(LIMIT, |w| {
-        let engines = Engines::start();
-        let (first, second, _stores) = with_standby(w, &engines);
-        let both = format!("{},{}", first.source(), second.source());
-        let line = administer(first.data(), "invite laptop --root");
-        until_copied(&first, &second);
-        second.kill();
-        let builder = w.mount_builder(&first, "a").source(both);
-        let mut a = builder.option(format!("invite={line}")).start();
-        write(&a, "first", 1);
-        first.kill();
-        second.start();
-        let refused = fs::create_dir(a.at("second")).unwrap_err();
-        assert_eq!(refused.kind(), std::io::ErrorKind::PermissionDenied);
-        a.unmount();
-        let line = administer(second.data(), "invite laptop --root");
-        a.set_options(&[&format!("invite={line}")]);
-        a.again();
-        check(&a, "first", 1);
-        write(&a, "second", 2);
-    });
 }

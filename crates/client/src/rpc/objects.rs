@@ -61,6 +61,18 @@ impl Rpc {
         Ok(if is_single { v1::StoresRep::default() } else { known })
     }
 
+    /// Whether all planned file stores are registered and healthy, and answer this client.
+    pub async fn reaches_all_stores(&self) -> Result<bool> {
+        let known = self.file_stores().await?;
+        let probes = self.stores.probe(known.stores.iter().filter(|_| self.has_stores()));
+        let replies = tokio::time::timeout(super::store_client::PROBE_TIMEOUT, probes.join_all());
+        let is_up =
+            |reply: &Result<()>| !reply.as_ref().is_err_and(|e| e.code == Code::Unavailable);
+        Ok(known.stores.len() >= known.planned as usize
+            && known.stores.iter().all(|store| store.fault.is_empty())
+            && replies.await.is_ok_and(|replies| replies.iter().all(is_up)))
+    }
+
     /// The striping over file stores; `None` if there are none or the request fails.
     pub async fn stripes(&self) -> Option<Stripes> {
         match self.has_stores() {

@@ -6,18 +6,15 @@ use crate::config::Address;
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::objects::ObjectReader;
-use dfs_proto::v1::ReadObjectReq;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
 /// Time in which most stores must answer a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of stores that are probed.
 const PROBED_MAX: usize = 15;
-/// Attempts to write an object; each one avoids the stores that have failed.
+/// Attempts to write an object with an outdated replica version.
 const WRITE_ATTEMPTS: usize = 4;
 
 /// The file stores of one name server.
@@ -36,20 +33,11 @@ impl StoreClient {
     /// costs one timeout here, instead of several for each object.
     pub async fn probe(&self) -> bool {
         let Ok(list) = self.stores.now(&self.names).await else { return false };
-        let mut probes = JoinSet::new();
-        for store in list.stores.iter().take(PROBED_MAX) {
-            let route = self.stores.channel(&store.address);
-            probes.spawn(async move {
-                ObjectReader::start(route?, ReadObjectReq::default()).await?.next().await
-            });
-        }
+        let mut probes = self.stores.probe(list.stores.iter().take(PROBED_MAX));
         let majority = async {
             let mut missing = probes.len() / 2 + 1;
             while missing > 0 && probes.len() >= missing {
-                // A store that accepts this client rejects the empty request as invalid.
-                let reply = probes.join_next().await;
-                let answered = matches!(reply, Some(Ok(Err(FsError { code: Code::Invalid, .. }))));
-                missing -= usize::from(answered);
+                missing -= usize::from(matches!(probes.join_next().await, Some(Ok(Ok(())))));
             }
             missing == 0
         };

@@ -14,6 +14,7 @@ use dfs_proto::call::answer;
 use dfs_proto::convert::{object_to, store_from};
 use dfs_proto::link::{Link, Route};
 use dfs_proto::objects::{self, ObjectReader};
+use dfs_proto::replication::{Quorum, Replicator};
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{self, ObjectHeader};
 use std::collections::{HashMap, VecDeque};
@@ -25,8 +26,6 @@ use tonic::transport::Channel;
 
 /// Lifetime of the cached store list. Its replica version number stays valid much longer.
 const FRESH: Duration = Duration::from_secs(20);
-/// Time for which a failed store is tried last.
-const AVOIDED: Duration = Duration::from_secs(10);
 /// Delay before a hedged request to another store; doubles with each attempt.
 const HEDGE: Duration = Duration::from_millis(40);
 /// The same for each further piece.
@@ -39,6 +38,7 @@ pub(super) struct Stores {
     /// The address of the name server.
     server: Address,
     known: Mutex<StoreList>,
+    replicator: Replicator,
     pub capabilities: Capabilities,
 }
 
@@ -48,26 +48,18 @@ struct StoreList {
     rep: v1::StoresRep,
     requested_at: Option<Instant>,
     channels: HashMap<String, Route>,
-    avoided: HashMap<String, Instant>,
 }
 
 impl StoreList {
-    fn is_avoided(&self, store: &str) -> bool {
-        self.avoided.get(store).is_some_and(|since| since.elapsed() < AVOIDED)
-    }
-
-    /// All stores, best first; those that failed lately come last.
     fn ranked(&self, name: ObjectName) -> Vec<&Store> {
-        let mut stores = ranked(&self.stores, key_of(name, self.rep.width));
-        stores.sort_by_key(|store| self.is_avoided(&store.address));
-        stores
+        ranked(&self.stores, key_of(name, self.rep.width))
     }
 
-    /// The non-empty replica chain for a new object. Errors: `Unavailable` if there are too few
-    /// stores; `NoSpace`.
-    fn chain(&self, name: ObjectName) -> Result<Vec<String>> {
+    /// The stores for a new object, best first. Errors: `Unavailable` if there are too few;
+    /// `NoSpace`.
+    fn with_room(&self, name: ObjectName) -> Result<Vec<String>> {
         let with_room = self.ranked(name).into_iter().filter(|store| store.weight > 0);
-        let mut chain: Vec<String> = with_room.map(|store| store.address.clone()).collect();
+        let chain: Vec<String> = with_room.map(|store| store.address.clone()).collect();
         // If only draining stores are left, the others are unreachable rather than full.
         if chain.is_empty() && self.stores.iter().any(|store| !store.is_leaving) {
             return Err(FsError::new(Code::NoSpace, "no file store has room"));
@@ -77,12 +69,6 @@ impl StoreList {
             let text = format!("{} file stores are available, {least} are required", chain.len());
             return Err(FsError::new(Code::Unavailable, text));
         }
-        // The name server soon repairs objects that are under-replicated as a result.
-        let good = chain.iter().filter(|store| !self.is_avoided(store)).count();
-        if good >= least {
-            chain.truncate(good);
-        }
-        chain.truncate(self.rep.replicas.max(1) as usize);
         Ok(chain)
     }
 }
@@ -109,7 +95,8 @@ struct StartedRead {
 impl Stores {
     /// Creates the view for the stores of `server`.
     pub(super) fn new(server: Address) -> Stores {
-        Stores { server, known: Mutex::default(), capabilities: Capabilities::default() }
+        let (known, replicator, capabilities) = Default::default();
+        Stores { server, known, replicator, capabilities }
     }
 
     fn lock(&self) -> MutexGuard<'_, StoreList> {
@@ -158,20 +145,22 @@ impl Stores {
         Ok(channel)
     }
 
+    /// Sends a request to each of these stores, to see whether it answers.
+    pub(super) fn probe<'a>(
+        &self,
+        stores: impl Iterator<Item = &'a v1::StoreInfo>,
+    ) -> JoinSet<Result<()>> {
+        let routes = stores.map(|store| self.channel(&store.address));
+        routes.map(|route| async { objects::probe(route?).await }).collect()
+    }
+
     /// The links to the stores that were used.
     pub(super) fn links(&self) -> Vec<Link> {
         self.lock().channels.values().map(|route| route.link.clone()).collect()
     }
 
-    fn avoid<'a>(&self, stores: impl IntoIterator<Item = &'a String>) {
-        let mut known = self.lock();
-        let now = Instant::now();
-        known.avoided.extend(stores.into_iter().map(|store| (store.clone(), now)));
-        known.requested_at = None;
-    }
-
-    /// Makes one attempt to write an object to its replica chain. Errors: `Retry` with other
-    /// stores, `Unavailable`, `NoSpace`.
+    /// Makes one attempt to write an object to its stores. Errors: `Retry`, `Unavailable`,
+    /// `NoSpace`.
     pub(super) async fn create(&self, wanted: &ObjectAccess<'_>, bytes: Bytes) -> Result<()> {
         self.refresh(wanted.names).await?;
         let capability = self.capabilities.get(wanted, Right::Create).await?;
@@ -185,32 +174,25 @@ impl Stores {
         capability: Bytes,
         bytes: Bytes,
     ) -> Result<()> {
-        let (chain, version) = {
-            let mut known = self.lock();
-            let chain = known.chain(name);
-            if chain.is_err() {
-                known.requested_at = None;
-            }
-            (chain?, known.rep.version)
+        let written = async {
+            let (stores, version, wanted, least) = {
+                let known = self.lock();
+                let v1::StoresRep { version, replicas, min_write_replicas, .. } = known.rep;
+                (known.with_room(name)?, version, replicas.max(1), min_write_replicas.max(1))
+            };
+            let route = |store: String| self.channel(&store).map(|route| (store, route));
+            let stores = stores.into_iter().map(route).collect::<Result<_>>()?;
+            let quorum = Quorum { wanted: wanted as usize, least: least.min(wanted) as usize };
+            let header = ObjectHeader { capability, ..objects::header(name, version) };
+            self.replicator.write(stores, quorum, header, bytes).await
         };
-        let header = ObjectHeader { capability, ..objects::header(name, version) };
-        let written =
-            objects::create_chained(self.channel(&chain[0])?, &chain[1..], header, bytes).await;
-        written.map_err(|error| {
+        written.await.map_err(|error| {
+            // The list, or its replica version number, may be outdated.
+            self.lock().requested_at = None;
             match error.code {
-                Code::NoCopy(place) => {
-                    self.avoid(chain.get(place as usize..=place as usize).unwrap_or(&chain))
-                }
-                // The replica version number is outdated.
-                Code::StaleVersion => self.avoid(None),
-                _ => return error,
+                Code::StaleVersion => FsError::new(Code::Retry(Duration::ZERO), error.message),
+                _ => error,
             }
-            let known = self.lock();
-            if known.stores.iter().all(|s| s.weight == 0 || known.is_avoided(&s.address)) {
-                // An outage: the caller backs off, and a signal can end its wait.
-                return FsError::new(Code::Unavailable, error.message);
-            }
-            FsError::new(Code::Retry(Duration::ZERO), error.message)
         })
     }
 
@@ -238,8 +220,9 @@ impl Stores {
         len: u64,
         pieces: &mut Vec<Bytes>,
     ) -> Result<()> {
-        let ranked: Vec<String> =
+        let mut ranked: Vec<String> =
             self.lock().ranked(name).iter().map(|store| store.address.clone()).collect();
+        ranked.sort_by_key(|store| self.replicator.is_avoided(store));
         let (mut have, mut stall, mut located) = (0, STALL, false);
         // Set if a store that may have an intact replica could not be asked.
         let mut outage = None;
@@ -324,7 +307,8 @@ impl Stores {
                 }
                 Ok(Some(Ok((Err(error), from)))) => {
                     if error.code == Code::Unavailable {
-                        self.avoid([&from]);
+                        self.replicator.avoid((from.clone(), self.channel(&from)?), &error);
+                        self.lock().requested_at = None;
                     }
                     last = match (last.code, error.code) {
                         // The caller renews its capability.
@@ -354,11 +338,11 @@ mod tests {
     use dfs_core::Ino;
 
     #[test]
-    fn replica_chain_skips_full_or_failed_stores_while_enough_remain() {
+    fn write_skips_full_stores_while_enough_remain() {
         let mut known = StoreList::default();
         let chain = |known: &StoreList| {
             let name = ObjectName { ino: Ino(5), born: 9, n: 0 };
-            let mut chain = known.chain(name).map_err(|error| error.code)?;
+            let mut chain = known.with_room(name).map_err(|error| error.code)?;
             chain.sort();
             Ok(chain)
         };
@@ -373,10 +357,6 @@ mod tests {
         known.rep = v1::StoresRep { replicas: 3, min_write_replicas: 2, ..Default::default() };
         known.stores[0].weight = 0;
         assert_eq!(chain(&known), Ok(["b", "c", "d"].map(String::from).into()));
-        known.avoided.insert("b".into(), Instant::now());
-        assert_eq!(chain(&known), Ok(["c", "d"].map(String::from).into()));
-        known.avoided.insert("c".into(), Instant::now());
-        assert_eq!(chain(&known).map(|chain| chain.len()), Ok(3), "one alone is too few");
         known.stores.truncate(2);
         assert_eq!(chain(&known), Err(Code::Unavailable));
         known.stores.truncate(1);

@@ -44,7 +44,7 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
     }
     let key = place.key()?;
     let (secret, request) = (invitation.secret.0.to_vec().into(), key.request()?.into());
-    let request = JoinReq { secret, request, store: false };
+    let request = JoinReq { secret, request, ..JoinReq::default() };
     let Opened { channel, .. } =
         Box::pin(open(server, Connector::invited(invitation.pin)?)).await?;
     let joined = answer(AuthClient::new(channel).join(request)).await?;
@@ -62,7 +62,8 @@ pub async fn join(server: &str, invitation: &Invitation, first: bool) -> Result<
 /// Builds an identity from a key and its first certificate.
 fn identity(key: Key, given: &CertificateRep) -> Result<Identity> {
     let (authority, certificate) = (given.authority.to_vec(), given.certificate.to_vec());
-    let identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
+    let mut identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
+    identity.servers.clone_from(&given.servers);
     // Checks that key and certificate match.
     Connector::of(&identity)?;
     Ok(identity)

@@ -2,6 +2,7 @@
 //! renewals, plus that of [`Direct`](super::direct::Direct).
 
 use super::connector::{Opened, open, open_store};
+use super::lookup::has_failover;
 use super::stream::CallStream;
 use super::written::{CountingStream, WriteCounter};
 use crate::config::Address;
@@ -23,6 +24,8 @@ use tower::service_fn;
 const DATA_FRAME: u32 = 256 << 10;
 /// Ping interval on long-lived connections.
 const PING_EVERY: Duration = Duration::from_secs(10);
+/// The same with several name servers, of which another may have taken over.
+const PING_EVERY_WITH_FAILOVER: Duration = Duration::from_secs(2);
 /// A peer that neither answers a ping nor transfers data for this long is gone.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time to open a connection, including the TLS handshake behind the queue of a slow link.
@@ -186,7 +189,7 @@ pub(super) fn connect_direct(server: &Address, written: &WriteCounter) -> Result
 fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
     let endpoint = match server {
         // For other addresses, only the connector needs the real target.
-        Address::Tcp(host_port) if !host_port.contains([',', '/']) => {
+        Address::Tcp(host_port) if !has_failover(host_port) => {
             let uri = format!("http://{host_port}");
             Endpoint::from_shared(uri).map_err(|e| {
                 FsError::new(Code::Invalid, format!("server address '{host_port}': {e}"))
@@ -197,24 +200,22 @@ fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
             Endpoint::from_static("http://dfs")
         }
     };
-    Ok(settings(endpoint, purpose))
-}
-
-fn settings(endpoint: Endpoint, purpose: Purpose) -> Endpoint {
+    let ping = match server {
+        Address::Tcp(hosts) if has_failover(hosts) => PING_EVERY_WITH_FAILOVER,
+        _ => PING_EVERY,
+    };
     let endpoint = endpoint
         .tcp_nodelay(true)
         .connect_timeout(OPEN_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_timeout(PING_TIMEOUT_DISABLED);
-    match purpose {
-        Purpose::Control => {
-            endpoint.http2_keep_alive_interval(PING_EVERY).keep_alive_while_idle(true)
-        }
-        Purpose::Metadata => endpoint.http2_keep_alive_interval(PING_EVERY),
+    Ok(match purpose {
+        Purpose::Control => endpoint.http2_keep_alive_interval(ping).keep_alive_while_idle(true),
+        Purpose::Metadata => endpoint.http2_keep_alive_interval(ping),
         Purpose::Direct => endpoint,
         Purpose::Data => {
             endpoint.max_frame_size(DATA_FRAME).http2_keep_alive_interval(PING_TIMEOUT)
         }
-    }
+    })
 }

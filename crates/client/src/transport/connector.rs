@@ -1,22 +1,27 @@
 //! Opens TCP, TLS and Unix connections to an address.
 
-use super::lookup::{addresses, candidates};
+use super::lookup::{addresses, candidates, has_failover};
 use crate::config::{Address, Wire};
+use dfs_proto::link;
 use dfs_tls::{Connector, Identities, Identity};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::{ServiceExt, service_fn};
 
 /// Longest time to open a TCP connection to a known address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// While one name server of several is silent, the others are tried again at this interval.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An open connection, and its TCP socket if it has one.
 pub(super) type Opened = (Box<dyn Wire>, Option<RawFd>);
@@ -45,33 +50,51 @@ pub(super) async fn open_store(address: &str, server: &Address) -> io::Result<Op
     Ok((encrypted(server, Connector::to_store, stream).await?, socket))
 }
 
-/// Connects to the first name server that accepts; only the leader listens.
+/// Connects to the first name server that answers; only the leader listens.
 pub async fn reach(server: &str) -> io::Result<TcpStream> {
     Ok(reach_one(server).await?.1)
 }
 
 /// Like [`reach`], and also returns the `HOST:PORT` that accepted.
 pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
+    if !has_failover(server) {
+        return Ok((server.to_owned(), connect(server).await?));
+    }
+    let (mut running, mut waiting) = (JoinSet::new(), BTreeSet::new());
+    let (deadline, mut last) = (Instant::now() + CONNECT_TIMEOUT, io::ErrorKind::TimedOut.into());
+    loop {
+        if Instant::now() < deadline {
+            for host in candidates(server).await?.into_iter().filter(|h| waiting.insert(h.clone()))
+            {
+                running.spawn(async { (Box::pin(answering(&host)).await, host) });
+            }
+        }
+        while let Ok(ended) = timeout(RETRY_INTERVAL, running.join_next()).await {
+            let (reached, host) = ended.ok_or(last)?.map_err(io::Error::other)?;
+            waiting.remove(&host);
+            last = match reached {
+                Ok(stream) => return Ok((host, stream)),
+                Err(error) => error,
+            };
+        }
+    }
+}
+
+/// Connects to a name server, once a second connection has shown that it is not frozen.
+async fn answering(host: &str) -> io::Result<TcpStream> {
+    let greeted = async { timeout(CONNECT_TIMEOUT, link::greet(connect(host).await?)).await? };
+    Ok(tokio::try_join!(connect(host), greeted)?.0)
+}
+
+async fn connect(host: &str) -> io::Result<TcpStream> {
     let resolver =
         service_fn(|name: Name| async move { addresses(name.as_str()).await.map(Vec::into_iter) });
     let mut tcp = HttpConnector::new_with_resolver(resolver);
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    let mut running = JoinSet::new();
-    for host in candidates(server).await? {
-        let uri = Uri::try_from(format!("http://{host}")).map_err(io::Error::other)?;
-        let connecting = tcp.clone().oneshot(uri);
-        running.spawn(async { connecting.await.map(|stream| (host, stream.into_inner())) });
-    }
-    let mut last = io::Error::from(io::ErrorKind::NotConnected);
-    while let Some(reached) = running.join_next().await {
-        match reached.map_err(io::Error::other)? {
-            Ok(reached) => return Ok(reached),
-            Err(error) => last = io::Error::other(error),
-        }
-    }
-    Err(last)
+    let uri = Uri::try_from(format!("http://{host}")).map_err(io::Error::other)?;
+    Ok(Box::pin(tcp.oneshot(uri)).await.map_err(io::Error::other)?.into_inner())
 }
 
 /// Adds TLS to a new connection if there is an identity for the server. It is looked up each time,

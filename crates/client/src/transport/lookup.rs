@@ -98,6 +98,11 @@ pub(super) async fn addresses(host: &str) -> io::Result<Vec<SocketAddr>> {
     HOSTS.get(host, lookup).await
 }
 
+/// Whether an address stands for several name servers.
+pub(super) fn has_failover(server: &str) -> bool {
+    server.contains([',', '/'])
+}
+
 /// `HOST:PORT` of each server that may be the leader.
 pub(super) async fn candidates(server: &str) -> io::Result<Vec<String>> {
     let Some(cluster) = server.strip_prefix(ZOOKEEPER).map(str::to_owned) else {

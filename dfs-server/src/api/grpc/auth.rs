@@ -2,6 +2,8 @@
 
 use super::{NOBODY, Services};
 use crate::auth::{self, IssuedCertificate, Member, Security, timestamp};
+use crate::coordination::Key;
+use dfs_core::source::ZOOKEEPER;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::{credentials_to, time_to};
 use dfs_proto::v1::auth_server::Auth;
@@ -11,6 +13,14 @@ use tonic::{Request, Response, Status};
 type Answer<T> = Result<Response<T>, Status>;
 
 impl Services {
+    /// With failover: the address of ZooKeeper, and those of the name servers.
+    async fn servers(&self) -> Result<Vec<String>> {
+        let oracle = self.security.as_ref().and_then(|security| security.oracle());
+        let (Some(oracle), Some(sharing)) = (oracle, &self.sharing) else { return Ok(Vec::new()) };
+        let name_servers = Box::pin(sharing.cluster.oracle().stores(Key::NameServers)).await?;
+        Ok([format!("{ZOOKEEPER}{oracle}")].into_iter().chain(name_servers).collect())
+    }
+
     async fn ask<T: Send + 'static>(
         &self,
         question: impl FnOnce(&Security) -> Result<T> + Send + 'static,
@@ -23,12 +33,14 @@ fn no_certificate() -> FsError {
     FsError::new(Code::NotPermitted, "the connection has no client certificate")
 }
 
-fn certificate_rep(certified: IssuedCertificate) -> CertificateRep {
+fn certificate_rep(certified: IssuedCertificate, servers: Vec<String>) -> CertificateRep {
     CertificateRep {
         fail: None,
         certificate: certified.certificate.to_vec().into(),
         authority: certified.authority.to_vec().into(),
         name: certified.name,
+        servers,
+        authority_key: certified.authority_key.unwrap_or_default().into(),
     }
 }
 
@@ -54,8 +66,10 @@ impl Auth for Services {
 
     async fn join(&self, req: Request<JoinReq>) -> Answer<CertificateRep> {
         self.answer("join", NOBODY, async {
-            let JoinReq { secret, request, store } = req.into_inner();
-            self.ask(move |its| its.join(&secret, &request, store)).await.map(certificate_rep)
+            let JoinReq { secret, request, store, server } = req.into_inner();
+            let servers = self.servers().await?;
+            let joined = self.ask(move |its| its.join_as(&secret, &request, (store, server)));
+            Ok(certificate_rep(joined.await?, servers))
         })
         .await
     }
@@ -66,7 +80,7 @@ impl Auth for Services {
             let binding = self.peer.binding()?;
             let shown = self.ask(move |its| its.ticket(&token, &binding, &request)).await;
             let (certified, token) = shown?;
-            let certificate = Some(certificate_rep(certified));
+            let certificate = Some(certificate_rep(certified, self.servers().await?));
             Ok(TicketRep { fail: None, token: token.into(), certificate })
         })
         .await
@@ -94,7 +108,7 @@ impl Auth for Services {
         self.answer("renew", NOBODY, async {
             let name = self.peer.admitted().ok_or_else(no_certificate)?.name.clone();
             let request = req.into_inner().request;
-            self.ask(move |its| its.renew(&name, &request)).await.map(certificate_rep)
+            Ok(certificate_rep(self.ask(move |its| its.renew(&name, &request)).await?, Vec::new()))
         })
         .await
     }
@@ -123,14 +137,23 @@ impl Auth for Services {
         .await
     }
 
-    async fn records(&self, _: Request<RecordsReq>) -> Answer<RecordsRep> {
+    async fn records(&self, req: Request<RecordsReq>) -> Answer<RecordsRep> {
         self.answer("records", NOBODY, async {
             if !self.peer.is_name_server() {
                 return Err(FsError::new(Code::NotPermitted, "for name servers only"));
             }
-            let records = self.ask(|its| its.members().records()).await?.into_iter();
-            let records = records.map(|(name, text)| Record { name, text });
-            Ok(RecordsRep { fail: None, records: records.collect() })
+            let offered = req.into_inner().records.into_iter();
+            let offered = Vec::from_iter(offered.map(|record| (record.name, record.text)));
+            let records = self.ask(|its| {
+                if !offered.is_empty() {
+                    its.members().accept(offered)?;
+                    its.reload_members();
+                }
+                its.members().records()
+            });
+            let records = records.await?.into_iter().map(|(name, text)| Record { name, text });
+            let servers = self.servers().await?;
+            Ok(RecordsRep { fail: None, records: records.collect(), merged: true, servers })
         })
         .await
     }

@@ -1,12 +1,13 @@
 //! The syntax and the help text of the command line.
 
 use super::values::{self, address, number, owner};
-use super::{Cluster, Command, DEFAULT_LISTEN, Listen, Options, cluster};
+use super::{Cluster, Command, DEFAULT_LISTEN, Listen, Options, Role, cluster};
 use crate::auth::{TlsFiles, command};
 use crate::cluster::rebuild;
 use crate::gc::QUARANTINE_RETENTION;
 use crate::nameserver::RootDir;
 use clap::{Args, Parser, Subcommand};
+use dfs_core::FsError;
 use dfs_core::access::Credentials;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -131,6 +132,13 @@ struct ClusterArguments {
 
 #[derive(Args)]
 struct Access {
+    /// Enable TLS and authentication first, as the command `secure` does
+    #[arg(long)]
+    secure: bool,
+    /// Join a cluster first, unless that has been done; the invitation supplies --role, and
+    /// --name-server or --oracle
+    #[arg(long, value_name = "INVITATION", conflicts_with = "secure")]
+    join: Option<String>,
     /// The user of HTTP requests without authentication, by name or ID [default: nobody]
     #[arg(long, value_name = "USER[:GROUP]")]
     http_user: Option<String>,
@@ -244,8 +252,15 @@ impl Arguments {
         if options.http_public_url.is_some() && options.http.is_none() {
             return Err("--http-public-url requires --http-listen".into());
         }
-        options.http.map_or(Ok(()), |address| values::check_http(address, &options.data))?;
-        options.cluster.check()?;
+        let http = options.http.filter(|_| !options.secure && options.join.is_none());
+        http.map_or(Ok(()), |address| values::check_http(address, &options.data))?;
+        if options.secure && options.cluster.role == Role::Store {
+            return Err("--secure is for a name server: a file store uses --join".into());
+        }
+        // With an invitation, the role is known only after joining.
+        if options.join.is_none() {
+            options.cluster.check()?;
+        }
         Ok(Command::Serve(Box::new(options)))
     }
 
@@ -283,6 +298,8 @@ impl Arguments {
             root_squash: access.root_squash,
             history: !access.no_history,
             root,
+            secure: access.secure,
+            join: optional(&access.join, |line| line.parse().map_err(|e: FsError| e.message))?,
             given: TlsFiles {
                 server: access.tls_cert.zip(access.tls_key),
                 clients: access.client_ca,

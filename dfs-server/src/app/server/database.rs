@@ -1,6 +1,7 @@
 //! The parts of a name server process that exist only when its metadata is in PostgreSQL.
 
-use super::{DRAIN, extend_start, roles};
+use super::election::{self, Reachability};
+use super::{DRAIN, extend_start};
 use crate::app::cli::Options;
 use crate::auth::requirement;
 use crate::coordination::Oracle;
@@ -31,8 +32,11 @@ pub fn runtime(options: &Options) -> Result<(Runtime, usize)> {
 /// Waits until the database accepts this server. A standby thus reports a wrong password or
 /// database now rather than at a failover, and a server that cannot reach the database does not
 /// take the lead.
-pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> Result<()> {
-    let Some(url) = options.cluster.metadata.clone() else { return Ok(()) };
+pub async fn wait_until_available(
+    options: &Options,
+    objects: &ObjectStore,
+) -> Result<Reachability> {
+    let Some(url) = options.cluster.metadata.clone() else { return Ok(Reachability::default()) };
     // Before the database: a leader records an identity only after it has created the tables.
     let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
     let data = options.data.clone();
@@ -40,7 +44,7 @@ pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> R
         let store = PostgresStore::open_when_available(&url)?;
         moving::check_not_moved(&store)?;
         requirement::check(&store, &data)?;
-        recorded.verify(&store, abandon).map(drop)
+        recorded.verify(&store, abandon).map(|_| Reachability::of(store))
     };
     Ok(extend_start(tokio::task::spawn_blocking(open)).await??)
 }
@@ -49,13 +53,14 @@ pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> R
 /// server leads.
 async fn recorded(options: &Options, objects: &ObjectStore) -> RecordedIdentities {
     let Some(cluster) = &options.cluster.oracle else { return RecordedIdentities::default() };
-    let oracle = Oracle::Shared(Arc::new(roles::zookeeper(cluster).await));
+    let oracle = Oracle::Shared(Arc::new(election::zookeeper(cluster).await));
     Box::pin(IdentityRecords::new(objects.clone(), oracle).read()).await.unwrap_or_default()
 }
 
 /// Opens the database, and restarts or ends the process if the database ever diverges from it.
-pub fn open(url: &str, has_standbys: bool) -> Result<PostgresStore> {
+pub fn open(url: &str, has_standbys: bool, watched: &Reachability) -> Result<PostgresStore> {
     let store = PostgresStore::open_when_available(url)?;
+    watched.follow(store.control());
     let supervisor = Supervisor(store.control());
     tokio::spawn(async move {
         if supervisor.0.diverged().await == Divergence::Superseded && !has_standbys {
@@ -65,7 +70,7 @@ pub fn open(url: &str, has_standbys: bool) -> Result<PostgresStore> {
         }
         // A new process image keeps no cached row, promise or lease of the old history.
         tracing::error!("this name server restarts to reload the metadata");
-        roles::restart();
+        election::restart();
     });
     Ok(store)
 }

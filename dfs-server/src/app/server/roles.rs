@@ -1,43 +1,70 @@
-//! The process roles of a cluster: file store, standby name server and leader.
+//! The process roles of a cluster: file store and leading name server.
 
 use super::connections::{WorkerPool, bind};
-use super::{Signals, Standby, address, advertise, announce, ballast, drain, until_stopped};
+use super::election::Leadership;
+use super::{DRAIN, Signals, address, advertise, announce, ballast, drain, until_stopped};
 use crate::api::grpc::{ClusterState, StoreService};
 use crate::api::http;
 use crate::app::cli::{Options, Role};
-use crate::auth::{
-    Acceptor, Audit, Authenticator, Security, StandbyMembers, StoreIdentity, machine, requirement,
-};
-use crate::clock::{Clock, SystemClock};
+use crate::auth::{Acceptor, Audit, Authenticator, Security, StoreIdentity, enrollment};
+use crate::clock::SystemClock;
 use crate::cluster::{Cluster, Replicas};
-use crate::coordination::{LeaderLease, Oracle};
 use crate::metrics;
 use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::{FileStore, LeaderDiscovery, Peers, ReplicaIndex, Reporter};
+use crate::timers::timers;
 use anyhow::Result;
 use dfs_core::{Code, FsError};
-use dfs_oracle::{Access, LeaderLookup, ZooKeeper};
+use dfs_oracle::{Access, LeaderLookup};
 use dfs_proto::v1::StoreInfo;
 use dfs_threads::Threads;
 use futures_util::FutureExt;
-use std::convert::Infallible;
-use std::future::pending;
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The delay between attempts to reach ZooKeeper.
-const PAUSE: Duration = Duration::from_secs(1);
-/// The interval between a file store's certificate renewal checks. The first finds no name server
-/// yet.
-const LOOK: Duration = Duration::from_secs(60);
+/// The delay between attempts to join a cluster.
+const JOIN_PAUSE: Duration = Duration::from_secs(2);
+
+/// Joins the cluster of `--join` as soon as it is reachable, and returns the options with what the
+/// invitation supplies. Must not be called inside a runtime.
+pub fn joined(options: &Options) -> Result<Options> {
+    let mut options = options.clone();
+    let Some(invitation) = &options.join else { return Ok(options) };
+    let mut known = enrollment::joined(&options.data, invitation);
+    let joined = loop {
+        match known.take().map_or_else(|| Ok(enrollment::join(&options.data, invitation)?.0), Ok) {
+            Err(FsError { code: Code::Unavailable, message }) => {
+                tracing::warn!(cause = message, "waiting to join the cluster");
+                std::thread::park_timeout(JOIN_PAUSE);
+            }
+            joined => break joined?,
+        }
+    };
+    let (cluster, role) =
+        (&mut options.cluster, if joined.is_name_server { Role::Name } else { Role::Store });
+    anyhow::ensure!(
+        [Role::All, role].contains(&cluster.role),
+        "the invitation is for another --role"
+    );
+    cluster.role = role;
+    if cluster.oracle.is_none() && cluster.names.is_empty() {
+        cluster.oracle = joined.oracle;
+        if cluster.oracle.is_none() {
+            anyhow::ensure!(
+                role == Role::Store,
+                "a standby needs a leader that runs with --oracle"
+            );
+            cluster.names = invitation.server.split(',').map(str::to_owned).collect();
+        }
+    }
+    cluster.check().map_err(anyhow::Error::msg)?;
+    Ok(options)
+}
 
 /// Refuses settings with which this process cannot take part in its cluster.
 pub fn check(options: &Options) -> Result<()> {
@@ -110,7 +137,7 @@ pub async fn store(
     ballast::adjust(&options.data);
     announce(options, joined.is_some());
     until_stopped(&mut tasks, signals).await?;
-    drain(stop, tasks).await;
+    drain(stop, tasks, DRAIN).await;
     Ok(())
 }
 
@@ -129,135 +156,7 @@ async fn keep_certified(joined: Arc<StoreIdentity>, keeper: Arc<FileStore>) {
                 Err(error) => tracing::warn!(%error, "cannot renew the certificate"),
             }
         }
-        sleep(LOOK).await;
-    }
-}
-
-/// Opens a session as soon as ZooKeeper is available.
-pub async fn zookeeper(cluster: &str) -> ZooKeeper {
-    let mut last = None;
-    loop {
-        match Box::pin(ZooKeeper::connect(cluster)).await {
-            Ok(zookeeper) => return zookeeper,
-            Err(error) if last.as_ref() != Some(&error) => {
-                tracing::warn!(%error, "waiting for ZooKeeper at {cluster}");
-                last = Some(error);
-            }
-            Err(_) => {}
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-/// The leader's coordination service and leadership lease.
-pub struct Leadership {
-    oracle: Oracle,
-    lead: Option<Arc<LeaderLease>>,
-}
-
-/// Waits until this name server is the leader. Returns immediately without `--oracle`.
-pub async fn lead(options: &Options, data: &DataDir, standby: &Standby) -> Result<Leadership> {
-    let Some(cluster) = &options.cluster.oracle else {
-        return Ok(Leadership { oracle: Oracle::Alone(data.path().into()), lead: None });
-    };
-    let (service, clock) = (address(options), Arc::new(SystemClock));
-    anyhow::ensure!(!service.is_empty(), "a name server must listen on HOST:PORT");
-    let (following, host) = (StandbyMembers::of(data)?, machine::host());
-    let stands_by = |leader: &str| {
-        println!("dfs-server stands by on {service}, {leader} leads");
-        tracing::info!(leader, "standing by for the leader");
-        standby.follows(Some(leader));
-        super::ready();
-    };
-    loop {
-        let zookeeper = Arc::new(zookeeper(cluster).await);
-        let led = tokio::select! {
-            led = zookeeper.lead(&service, &host, stands_by) => led,
-            never = follow(&zookeeper, &service, following.as_ref()) => match never {},
-            leader = authenticating_leader(&zookeeper, &service), if following.is_none() => {
-                let subject = format!("the leader {leader}");
-                return Err(requirement::refusal(&subject, data.path()).into());
-            }
-        };
-        standby.follows(None);
-        let asked = clock.now();
-        match led {
-            Ok(()) if zookeeper.leads().await.unwrap_or(false) => {
-                let lead = Arc::new(LeaderLease::new(zookeeper.clone(), clock, asked));
-                let watched = lead.clone();
-                tokio::spawn(async move {
-                    watched.lost().await;
-                    step_down();
-                });
-                return Ok(Leadership { oracle: Oracle::Shared(zookeeper), lead: Some(lead) });
-            }
-            Ok(()) => {}
-            Err(error) => tracing::warn!(%error, "restarting the election with a new session"),
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-/// Keeps a copy of the leader's member list.
-async fn follow(
-    zookeeper: &ZooKeeper,
-    own: &str,
-    following: Option<&StandbyMembers>,
-) -> Infallible {
-    let Some(following) = following else { return pending().await };
-    loop {
-        if let Ok(Some(leader)) = zookeeper.leader().await
-            && leader != own
-            && let Err(error) = following.follow(&leader).await
-        {
-            tracing::warn!(%error, leader, "cannot fetch the member list from the leader");
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-/// Returns the address of the leader as soon as it is one that requires authentication.
-async fn authenticating_leader(zookeeper: &ZooKeeper, own: &str) -> String {
-    let mut open_leader = None;
-    loop {
-        if let Ok(Some(leader)) = zookeeper.leader().await
-            && leader != own
-            && open_leader.as_ref() != Some(&leader)
-        {
-            match Box::pin(requirement::is_enforced_by(&leader)).await {
-                Some(true) => return leader,
-                Some(false) => open_leader = Some(leader),
-                None => {}
-            }
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-/// Restarts this process as a standby. Requests in flight get no reply.
-fn step_down() {
-    tracing::error!("this name server lost the leadership and restarts as a standby");
-    restart();
-}
-
-/// Replaces this process with a new one that has the same arguments.
-pub fn restart() -> ! {
-    let program = std::env::current_exe().unwrap_or_else(|_| "dfs-server".into());
-    // Linux adds this to the path of a program that an upgrade has replaced.
-    let replaced = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
-    let program = replaced.map_or(program.as_path(), Path::new);
-    let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
-    tracing::error!(%error, "cannot restart {}", program.display());
-    std::process::exit(1);
-}
-
-/// Restarts as a standby if a new leader could not start because a dependency went away.
-pub fn restart_after_outage(options: &Options, error: &anyhow::Error) {
-    let code = error.downcast_ref::<FsError>().map(|error| error.code);
-    if options.cluster.oracle.is_some() && code == Some(Code::Unavailable) {
-        tracing::warn!(%error, "cannot start as the leader");
-        std::thread::park_timeout(PAUSE);
-        step_down();
+        sleep(timers().certificates()).await;
     }
 }
 
@@ -273,7 +172,7 @@ pub async fn sharing(
     server: &Arc<NameServer>,
     data: &DataDir,
     security: Option<&Security>,
-    Leadership { lead, .. }: Leadership,
+    leading: &Leadership,
     replicas: Arc<Replicas>,
 ) -> Result<Option<ClusterState>> {
     let address = address(options);
@@ -301,5 +200,6 @@ pub async fn sharing(
         tokio::spawn(cluster.clone().keep_records());
         tokio::spawn(cluster.clone().keep_balanced());
     }
+    let lead = leading.term.as_ref().map(|term| term.lease.clone());
     Ok(Some(ClusterState { cluster, keeper: own, lead }))
 }

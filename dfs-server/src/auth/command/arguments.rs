@@ -17,9 +17,9 @@ pub enum Arguments {
     Secure(Data),
     /// Print a single-use invitation for `dfs login`
     Invite(Invite),
-    /// Join a cluster as a file store, with an invitation
+    /// Join a cluster as a file store or name server, with an invitation
     Join {
-        /// The output of `dfs-server invite NAME --store`
+        /// The output of `dfs-server invite NAME` with --store or --name-server
         invitation: String,
         /// The data directory.
         #[command(flatten)]
@@ -92,9 +92,12 @@ pub struct Invite {
     /// Allow administrative commands
     #[arg(long)]
     admin: bool,
-    /// The client is a file store, which uses `dfs-server join`
+    /// Invite a file store, which starts with --join
     #[arg(long)]
     store: bool,
+    /// Invite a standby name server, which starts with --join and gets the key of the CA
+    #[arg(long, conflicts_with_all = ["user", "path", "read_only", "host", "root", "admin", "store", "certified"])]
+    name_server: bool,
     /// Print no invitation: the client has a --client-ca certificate or a Kerberos ticket for NAME
     #[arg(long)]
     certified: bool,
@@ -150,6 +153,9 @@ impl Invite {
         let Invite { host, root, admin, store, certified, .. } = *self;
         let (rights, days) = self.scope.validate()?;
         let (name, address) = (self.name.clone(), non_empty("--address", &self.address)?);
+        if self.name_server {
+            return Ok(Action::InviteNameServer { name, days, address });
+        }
         let (rights, home) =
             (Rights { root, admin, store, ..rights }, non_empty("--home", &self.home)?);
         let conflict = match certified {

@@ -1,188 +1,56 @@
-//! The member list: one JSON file per member, `security/members/NAME`. A member is a client, user,
-//! token or file store that may authenticate. Administrative commands write the files while the
-//! server runs, and each write replaces a file atomically.
+//! The member list. A member is a client, user, token or server that may authenticate.
+//!
+//! The list belongs to the file system and is stored in its metadata, the [`Home`]. Each name server
+//! has a copy, one JSON file per member in `security/members`. The leader reads its copy, and writes
+//! a change to the home first. Commands on a stopped server can change only the copy, which `merge`
+//! reconciles with the home.
+
+mod home;
+mod merge;
+mod record;
+
+pub(crate) use home::{Home, InMetadata, wait_on};
+pub(crate) use merge::List;
+pub use record::Member;
 
 use super::member_watch::MemberWatch;
 use crate::storage::datadir;
 use crate::storage::disk;
 use bytes::Bytes;
-use dfs_core::{Code, FsError, Result, hex};
-use dfs_proto::json;
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
-use dfs_tls::Pin;
-use serde_json::{Value, json};
+use merge::Base;
+use record::{InvitationRecord, text};
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The default lifetime of an invitation, in days.
 pub const INVITED_DAYS: u32 = 7;
 /// Longest name.
 const NAME_MAX: usize = 64;
-/// The number of certificates kept per member; after a renewal, earlier ones stay valid.
-const CERTIFICATES: usize = 4;
-/// The same limit for externally authenticated members, who have one per host and ticket.
-const OF_OTHERS: usize = 64;
-
-/// A member record. Times are Unix seconds.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Member {
-    /// The member's name.
-    pub name: String,
-    /// The member's permissions.
-    pub rights: Rights,
-    /// The SHA-256 fingerprint and expiry of each certificate.
-    certificates: Vec<(String, u64)>,
-    /// The hosts that have presented this user's ticket, with its expiry.
-    machines: BTreeMap<String, u64>,
-    /// The invitation; `None` for an externally authenticated member.
-    invitation: Option<InvitationRecord>,
-    /// Access was revoked, even if a KDC or an external CA still authenticates the member.
-    revoked: bool,
-    /// SHA-256 of its HTTP token. Its invitation then has no secret and holds the expiry.
-    token: Option<String>,
-    /// The user that `auth_to_local` last mapped this principal to; empty before the first ticket.
-    /// Earlier releases did not record it.
-    mapped_user: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-struct InvitationRecord {
-    /// SHA-256 of the secret.
-    secret: String,
-    until: u64,
-    /// SHA-256 of the key that redeemed it.
-    key: Option<String>,
-}
-
-impl Member {
-    /// Whether the member is authenticated externally, by a KDC or another CA.
-    pub fn is_external(&self) -> bool {
-        self.invitation.is_none()
-    }
-
-    /// Whether it is an HTTP token.
-    pub fn is_token(&self) -> bool {
-        self.token.is_some()
-    }
-
-    /// Whether this is the SHA-256 of its HTTP token.
-    pub fn has_token(&self, digest: &[u8; 32]) -> bool {
-        self.token == Some(text(digest))
-    }
-
-    /// The local user of a Kerberos principal.
-    pub fn mapped_user(&self) -> &str {
-        self.mapped_user.as_deref().or(self.name.split('@').next()).unwrap_or_default()
-    }
-
-    /// Whether the invitation is still unused.
-    pub fn is_invited(&self) -> bool {
-        self.certificates.is_empty() && self.machines.is_empty() && !self.is_token()
-    }
-
-    /// The latest expiry of its certificates and tickets, or else of its invitation.
-    pub fn until(&self) -> u64 {
-        let last = self
-            .certificates
-            .iter()
-            .map(|(_, until)| until)
-            .chain(self.machines.values())
-            .max()
-            .copied();
-        last.or(self.invitation.as_ref().map(|invited| invited.until)).unwrap_or_default()
-    }
-
-    /// The expiry of a certificate; `None` if it is expired or not this member's.
-    pub fn until_when(&self, pin: &Pin, now: u64) -> Option<u64> {
-        let pin = pin.to_string();
-        let mut own = self.certificates.iter().filter(|(own, until)| *own == pin && *until > now);
-        own.next().map(|(_, until)| *until)
-    }
-
-    /// The SHA-256 fingerprints of the member's valid certificates.
-    pub fn certified(&self, now: u64) -> impl Iterator<Item = Vec<u8>> {
-        let counting = self.certificates.iter().filter(move |(_, until)| *until > now);
-        counting.filter_map(|(pin, _)| hex::decode(pin.as_bytes()))
-    }
-
-    /// Adds a certificate, and drops expired ones and the oldest beyond the limit.
-    pub fn add_certificate(&mut self, pin: &Pin, until: u64, now: u64) {
-        self.certificates.retain(|(_, until)| *until > now);
-        self.certificates.push((pin.to_string(), until));
-        let most = if self.is_external() { OF_OTHERS } else { CERTIFICATES };
-        let old = self.certificates.len().saturating_sub(most);
-        self.certificates.drain(..old);
-    }
-
-    /// The hosts that may act on behalf of this user.
-    pub fn machines(&self, now: u64) -> impl Iterator<Item = &String> {
-        self.machines.iter().filter(move |(_, until)| **until > now).map(|(name, _)| name)
-    }
-
-    /// Lets a host act on behalf of this user at least until `until`. Returns whether that is a
-    /// change.
-    pub fn add_machine(&mut self, name: &str, until: u64, now: u64) -> bool {
-        self.machines.retain(|_, until| *until > now);
-        // The computed expiry of one ticket can vary by a second.
-        let is_new = self.machines.get(name).is_none_or(|known| until > known + 1);
-        if is_new {
-            self.machines.insert(name.into(), until);
-        }
-        is_new
-    }
-
-    fn to_json(&self) -> Value {
-        let mut value = json::rights(&self.rights);
-        value["certificates"] =
-            self.certificates.iter().map(|(pin, until)| json!([pin, until])).collect();
-        value["invitation"] = self.invitation.as_ref().map_or(Value::Null, |invited| {
-            json!({ "secret": invited.secret, "until": invited.until, "key": invited.key })
-        });
-        value["machines"] = json!(self.machines);
-        value["revoked"] = self.revoked.into();
-        value["token"] = json!(self.token);
-        value["mapped_user"] = json!(self.mapped_user);
-        value
-    }
-
-    fn from_json(name: &str, value: &Value) -> Option<Member> {
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let certificate = |value: &Value| Some((text(&value[0])?, value[1].as_u64()?));
-        let invited = |value: &Value| {
-            let (secret, until) = (text(&value["secret"])?, value["until"].as_u64()?);
-            Some(InvitationRecord { secret, until, key: text(&value["key"]) })
-        };
-        Some(Member {
-            name: name.into(),
-            rights: json::rights_from(value).ok()?,
-            certificates: value["certificates"]
-                .as_array()?
-                .iter()
-                .map(certificate)
-                .collect::<Option<_>>()?,
-            machines: match &value["machines"] {
-                Value::Null => BTreeMap::new(),
-                machines => serde_json::from_value(machines.clone()).ok()?,
-            },
-            invitation: invited(&value["invitation"]),
-            revoked: value["revoked"].as_bool()?,
-            token: text(&value["token"]),
-            mapped_user: text(&value["mapped_user"]),
-        })
-    }
-}
+/// The file with the state of the copy after the last merge.
+const BASE: &str = ".merged";
 
 /// The directory of member records.
 #[derive(Clone, Debug)]
-pub struct Members(PathBuf);
+pub struct Members(PathBuf, Arc<Mutex<Link>>);
+
+/// The link to the home. It is locked during every change.
+#[derive(Debug, Default)]
+struct Link {
+    home: Option<Box<dyn Home>>,
+    /// Whether the last merge was complete.
+    is_merged: bool,
+}
 
 impl Members {
     /// The member list in a `security` directory.
     pub fn new(folder: &Path) -> Members {
-        Members(folder.join("members"))
+        Members(folder.join("members"), Arc::default())
     }
 
     /// Creates the directory.
@@ -230,9 +98,7 @@ impl Members {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|e| disk::failed(format!("read {}", path.display()), &e))?,
         };
-        let value: Option<Value> = serde_json::from_slice(&text).ok();
-        let member = value.and_then(|value| Member::from_json(name, &value));
-        member.map(Some).ok_or_else(|| {
+        Member::decode(name, &text).map(Some).ok_or_else(|| {
             FsError::new(Code::Io, format!("{} is corrupt: revoke '{name}'", path.display()))
         })
     }
@@ -255,7 +121,7 @@ impl Members {
         Ok(records)
     }
 
-    /// Replaces all records with those of another server.
+    /// Replaces all records with those of a leader of an earlier release.
     pub fn take(&self, records: Vec<(String, Bytes)>) -> Result<()> {
         let had: BTreeMap<_, _> = self.records()?.into_iter().collect();
         let records: BTreeMap<_, _> = records.into_iter().collect();
@@ -272,34 +138,138 @@ impl Members {
         disk::sync_directory(&self.0)
     }
 
-    /// Writes a member's record.
+    fn link(&self) -> MutexGuard<'_, Link> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps other processes from changing the files, until the result is dropped.
+    fn lock_files(&self) -> Result<File> {
+        let locked = File::open(&self.0).and_then(|directory| directory.lock().map(|()| directory));
+        locked.map_err(|e| disk::failed(format!("lock {}", self.0.display()), &e))
+    }
+
+    /// Merges this copy with `home`, to which every change goes first from now on.
+    pub(crate) fn attach(&self, home: Box<dyn Home>) -> Result<()> {
+        *self.link() = Link { home: Some(home), is_merged: false };
+        self.merge()
+    }
+
+    /// Merges this copy with its home, unless it is unchanged since the last merge. If only the
+    /// home cannot be written, the copy is current and the next call tries again.
+    pub(crate) fn merge(&self) -> Result<()> {
+        let Link { home: Some(home), is_merged } = &mut *self.link() else { return Ok(()) };
+        if *is_merged && self.base()?.is_some_and(|base| self.is_as(&base)) {
+            return Ok(());
+        }
+        *is_merged = false;
+        let stored = home.load()?;
+        let files = self.lock_files()?;
+        let (copy, base) = (self.list()?, self.base()?);
+        let merged = merge::merge(&stored, &copy, base.as_ref());
+        for (name, member) in &merged {
+            if copy.get(name).and_then(Option::as_ref) != Some(member) {
+                datadir::replace(&self.0, &file_name(name), &member.encode())?;
+            }
+        }
+        let new_base = merge::base_of(&merged);
+        if base.as_ref() != Some(&new_base) {
+            datadir::replace(&self.0, BASE, serde_json::json!(new_base).to_string().as_bytes())?;
+        }
+        drop(files);
+        let changed = merged.into_values().filter(|it| stored.get(&it.name) != Some(it));
+        let changed = Vec::from_iter(changed);
+        match if changed.is_empty() { Ok(()) } else { home.store(&changed) } {
+            Ok(()) => *is_merged = true,
+            Err(error) => tracing::warn!(%error, "cannot store the member list in the metadata"),
+        }
+        Ok(())
+    }
+
+    /// All records by name; `None` for a corrupt one.
+    fn list(&self) -> Result<BTreeMap<String, Option<Member>>> {
+        let decode = |(file, text): (String, Bytes)| {
+            member_name(&file).map(|name| (name.clone(), Member::decode(&name, &text)))
+        };
+        Ok(self.records()?.into_iter().filter_map(decode).collect())
+    }
+
+    /// `None` before the first merge, or if the file is corrupt.
+    fn base(&self) -> Result<Option<Base>> {
+        match fs::read(self.0.join(BASE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(disk::failed(format!("read {}", self.0.display()), &error)),
+            Ok(text) => Ok(serde_json::from_slice(&text).ok()),
+        }
+    }
+
+    fn is_as(&self, base: &Base) -> bool {
+        let positions = |(name, member): (String, Option<Member>)| Some((name, member?.position()));
+        self.list().is_ok_and(|list| {
+            list.into_iter().map(positions).collect::<Option<Base>>().as_ref() == Some(base)
+        })
+    }
+
+    /// Writes the next revision of a member's record. Fails with `Busy` if the record has changed
+    /// since it was read.
     pub fn put(&self, member: &Member) -> Result<()> {
-        datadir::replace(
-            &self.0,
-            &file_name(&member.name),
-            format!("{}\n", member.to_json()).as_bytes(),
-        )
+        let text = || format!("'{}' was changed meanwhile: try again", member.name);
+        let next = Member { revision: member.revision + 1, ..member.clone() };
+        self.write(&next)?.then_some(()).ok_or_else(|| FsError::new(Code::Busy, text()))
+    }
+
+    /// Writes those records of another name server that are newer than the present ones.
+    pub(crate) fn accept(&self, records: Vec<(String, Bytes)>) -> Result<()> {
+        decode_all(records).values().try_for_each(|member| self.write(member).map(drop))
+    }
+
+    /// Writes a record to the home and to its file. Returns false if it is not the newest.
+    fn write(&self, member: &Member) -> Result<bool> {
+        let link = self.link();
+        let is_newest = || {
+            let present = self.find(&member.name).ok().flatten();
+            present.is_none_or(|it| it.position() < member.position() || it == *member)
+        };
+        if !is_newest() {
+            return Ok(false);
+        }
+        // Without the lock of the files: the home may be a leader with this directory.
+        link.home.iter().try_for_each(|home| home.store(std::slice::from_ref(member)))?;
+        let _files = self.lock_files()?;
+        if !is_newest() {
+            return Ok(false);
+        }
+        datadir::replace(&self.0, &file_name(&member.name), &member.encode()).map(|()| true)
     }
 
     /// Revokes a member. Fails with `NotFound`.
     pub fn revoke(&self, name: &str) -> Result<()> {
-        match self.find(name) {
-            Ok(Some(member)) if !member.revoked && member.is_external() => {
-                // Keep a tombstone, or the next login would create the member again.
-                let Member { name, rights, .. } = member;
-                return self.put(&Member { name, rights, revoked: true, ..Member::default() });
+        let member = match self.find(name) {
+            Ok(Some(member)) if member.is_name_server && !member.is_invited() => {
+                let text = format!("the name server '{name}' has the key of the CA for good");
+                return Err(FsError::new(Code::Invalid, text));
             }
-            Ok(Some(member)) if !member.revoked => {}
-            // A corrupt record is removed as well.
-            Err(_) => {}
-            Ok(_) => {
-                let text = format!("unknown member '{name}'");
-                return Err(FsError::new(Code::NotFound, text));
-            }
-        }
-        fs::remove_file(self.0.join(file_name(name)))
-            .map_err(|e| disk::failed(format!("remove {name}"), &e))?;
-        disk::sync_directory(&self.0)
+            Ok(Some(member)) if !member.revoked => member,
+            Ok(_) => return Err(FsError::new(Code::NotFound, format!("unknown member '{name}'"))),
+            // The record is corrupt. The time is above any enrollment that it can have had.
+            Err(_) => Member { name: name.into(), enrollment: super::now(), ..Member::default() },
+        };
+        self.put(&member.tombstone())
+    }
+
+    /// Records an invitation for a name server. Fails like [`Members::invite`].
+    pub(crate) fn invite_name_server(
+        &self,
+        secret: &[u8; 32],
+        name: &str,
+        until: u64,
+    ) -> Result<()> {
+        let invitation = Some(InvitationRecord { secret: text(secret), until, key: None });
+        self.add(Member {
+            name: name.into(),
+            is_name_server: true,
+            invitation,
+            ..Member::default()
+        })
     }
 
     /// Records an invitation. Fails with `Exists` if the name is in use, or `Invalid`.
@@ -340,16 +310,17 @@ impl Members {
             return Err(FsError::new(Code::Invalid, "the path is not valid UTF-8"));
         }
         // An unused invitation may be replaced.
-        if self.find(name)?.is_some_and(|member| !member.revoked && !member.is_invited()) {
+        let former = self.find(name)?;
+        if former.as_ref().is_some_and(|member| !member.revoked && !member.is_invited()) {
             let text =
                 format!("'{name}' is already a member: revoke it first, or choose another name");
             return Err(FsError::new(Code::Exists, text));
         }
-        self.put(&member)
+        self.put(&Member { enrollment: next_enrollment(former.as_ref()), ..member })
     }
 
-    /// As [`Members::enter`] for a principal that `auth_to_local` maps to `user`. The member follows a
-    /// change of the mapping unless it was given another user.
+    /// As [`Members::enter`] for a principal that `auth_to_local` maps to `user`. The member follows
+    /// a change of the mapping unless it was given another user.
     pub fn enter_principal(&self, principal: &str, user: &str) -> Result<Member> {
         let mut member = self.enter(principal, user)?;
         if !member.rights.user.is_empty() && member.rights.user == member.mapped_user() {
@@ -363,10 +334,13 @@ impl Members {
     /// `NotPermitted`.
     pub fn enter(&self, name: &str, user: &str) -> Result<Member> {
         let refused = |why: &str| Err(FsError::new(Code::NotPermitted, format!("'{name}' {why}")));
-        match self.find(name)? {
+        let found = self.find(name)?;
+        let enrollment = next_enrollment(found.as_ref());
+        // Revoking an invitation frees its name.
+        match found.filter(|member| !member.revoked || member.is_external()) {
             None if is_name(name) => {
                 let rights = Rights { user: user.into(), ..Rights::default() };
-                Ok(Member { name: name.into(), rights, ..Member::default() })
+                Ok(Member { name: name.into(), rights, enrollment, ..Member::default() })
             }
             None => refused("is not a valid member name"),
             Some(member) if member.revoked => {
@@ -422,8 +396,19 @@ fn is_name(name: &str) -> bool {
         && !name.ends_with(datadir::NEW)
 }
 
-fn text(bytes: &[u8; 32]) -> String {
-    Pin(*bytes).to_string()
+fn next_enrollment(former: Option<&Member>) -> u64 {
+    former.map_or(0, |former| former.enrollment + 1)
+}
+
+/// The intact ones of these records, which are given by file name.
+pub(super) fn decode_all(records: impl IntoIterator<Item = (String, Bytes)>) -> List {
+    let decode = |(file, text): (String, Bytes)| Member::decode(&member_name(&file)?, &text);
+    records.into_iter().filter_map(decode).map(|member| (member.name.clone(), member)).collect()
+}
+
+/// The file name and the contents of a record.
+pub(super) fn encode(member: &Member) -> (String, Bytes) {
+    (file_name(&member.name), member.encode())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
 use super::*;
+use dfs_tls::Pin;
 
 fn members() -> (tempfile::TempDir, Members) {
     let folder = tempfile::tempdir().unwrap();
@@ -20,7 +21,10 @@ fn invitation_is_valid_for_one_key_until_it_expires() {
     assert_eq!(member.rights, rights);
     member.add_certificate(&Pin([5; 32]), 1000, 99);
     members.put(&member).unwrap();
-    assert_eq!(members.all().unwrap(), [member]);
+    assert_eq!(
+        members.all().unwrap(),
+        [Member { revision: member.revision + 1, ..member.clone() }]
+    );
     assert!(code(1, 7, 99).is_ok(), "a retry after a lost reply");
     assert_eq!(code(1, 8, 99), Err(Code::NotPermitted));
     let again = members.invite(&[2; 32], "laptop", Rights::default(), 100);
@@ -28,6 +32,8 @@ fn invitation_is_valid_for_one_key_until_it_expires() {
     members.revoke("laptop").unwrap();
     assert_eq!(members.revoke("laptop").unwrap_err().code, Code::NotFound);
     assert_eq!(members.get("laptop").unwrap_err().code, Code::NotPermitted);
+    let renewed = Member { revision: 9, ..member };
+    assert_eq!(members.put(&renewed).unwrap_err().code, Code::Busy, "a renewal that raced with it");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use crate::cluster::Cluster;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::names::objects_of;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -20,6 +20,60 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORTED_BYTES_MAX: u64 = 1 << 40;
 
 impl Cluster {
+    /// The report of a file with its length. A basic store need not report that, so an empty file
+    /// of such a store is read.
+    pub(super) async fn with_length(
+        &self,
+        sources: &[String],
+        copy: &v1::Copy,
+    ) -> Result<v1::Copy> {
+        if copy.len > 0 || sources.iter().any(|store| self.registry().instance(store).is_some()) {
+            return Ok(copy.clone());
+        }
+        let mut failure = None;
+        for store in sources {
+            match Box::pin(self.measure(store, copy)).await {
+                Ok(0) => return Ok(copy.clone()),
+                Ok(len) => {
+                    let measured = v1::Copy { len, ..copy.clone() };
+                    self.table.add(store, std::slice::from_ref(&measured))?;
+                    return Ok(measured);
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or_else(|| Ok(copy.clone()), Err)
+    }
+
+    async fn measure(&self, store: &str, copy: &v1::Copy) -> Result<u64> {
+        let (mut reading, first) = self.read_file(store, copy).await?;
+        if let Some(header) = reading.header.filter(|header| header.len > 0) {
+            return Ok(header.len);
+        }
+        let mut len = first.len() as u64;
+        while let Some(piece) = reading.next().await? {
+            len += piece.len() as u64;
+        }
+        Ok(len)
+    }
+
+    /// Starts to read a file, and returns its first piece. Fails with `NotFound` if the store says
+    /// that it holds another one.
+    async fn read_file(&self, store: &str, copy: &v1::Copy) -> Result<(ObjectReader, Bytes)> {
+        let path = copy.name.clone();
+        let request = v1::ReadObjectReq { path, replica: true, ..Default::default() };
+        let mut reading = ObjectReader::start(self.peers.route(store)?, request).await?;
+        let first = reading.next().await?.unwrap_or_default();
+        let differs = |header: v1::CopyHeader| {
+            header.version != copy.born || header.len != copy.len && header.len.min(copy.len) > 0
+        };
+        if reading.header.is_some_and(differs) {
+            let text = format!("{store} no longer holds version {} of {}", copy.born, copy.name);
+            return Err(FsError::new(Code::NotFound, text));
+        }
+        Ok((reading, first))
+    }
+
     /// Ensures that every object of a reported file has a replica. Fails with `NotFound` if the
     /// sources no longer hold the data.
     pub(super) async fn provide_objects(&self, sources: &[String], copy: &v1::Copy) -> Result<()> {
@@ -90,14 +144,8 @@ impl Cluster {
         if missing.is_empty() {
             return Ok(());
         }
-        let path = copy.name.clone();
-        let request = v1::ReadObjectReq { path, replica: true, ..Default::default() };
-        let mut reading = ObjectReader::start(self.peers.to(store)?, request).await?;
-        let mut buffer = BytesMut::from(&reading.next().await?.unwrap_or_default()[..]);
-        if reading.header != Some(v1::CopyHeader { version: copy.born, len: copy.len }) {
-            let text = format!("{store} no longer holds version {} of {}", copy.born, copy.name);
-            return Err(FsError::new(Code::NotFound, text));
-        }
+        let (mut reading, first) = self.read_file(store, copy).await?;
+        let mut buffer = BytesMut::from(&first[..]);
         let cut = || FsError::new(Code::Io, format!("{store} sent only a part of {}", copy.name));
         for (name, range) in objects_of(&copy.name, copy.born, copy.len) {
             while (buffer.len() as u64) < range.len() {

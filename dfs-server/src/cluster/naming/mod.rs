@@ -176,10 +176,15 @@ impl Cluster {
         let (path, place) = place_of(&copy.name)?;
         let record = self.path_record(&path).await?;
         let naming = record.judge(&self.report_of(copy, is_requested).await?);
-        match naming {
-            Naming::Obsolete => return Err(superseded(copy, "it is obsolete or was deleted")),
-            Naming::Done if !is_requested => return self.restore_objects(sources, copy).await,
-            Naming::Done | Naming::Due => {}
+        if naming == Naming::Obsolete {
+            return Err(superseded(copy, "it is obsolete or was deleted"));
+        }
+        let copy = &match self.with_length(sources, copy).await {
+            Err(error) if error.code == Code::NotFound => Err(superseded(copy, &error.message)),
+            measured => measured,
+        }?;
+        if naming == Naming::Done && !is_requested {
+            return self.restore_objects(sources, copy).await;
         }
         let present = self.file_at(&place).await?;
         let current = present.as_ref().and_then(|file| written_with(&path, &record, file));

@@ -21,6 +21,8 @@ pub struct Activity {
     garbage: AtomicBool,
     /// An audit is wanted soon.
     audit: AtomicBool,
+    /// The member list has changed since it was last copied to the file stores.
+    members: AtomicBool,
     /// The number of requests for space; the collector is the only receiver.
     requested: watch::Sender<u64>,
     /// The number of those requests that the collector has served.
@@ -90,6 +92,16 @@ impl Activity {
     /// Ends the wait of the first `count` requests for space.
     pub fn serve_space_requests(&self, count: u64) {
         self.served.send_replace(count);
+    }
+
+    /// Records a change of the member list.
+    pub(crate) fn note_members_changed(&self) {
+        self.members.store(true, Ordering::Release);
+    }
+
+    /// Whether the member list has changed since the last call.
+    pub(crate) fn take_members_changed(&self) -> bool {
+        self.members.swap(false, Ordering::AcqRel)
     }
 
     /// Whether an audit was requested since the last call.

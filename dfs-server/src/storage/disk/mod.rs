@@ -48,6 +48,12 @@ pub(crate) fn open_durable(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).custom_flags(flags.bits()).open(path)
 }
 
+/// Creates a file without a name in a directory (open(2), `O_TMPFILE`). Fails if the file system
+/// does not support it.
+pub(crate) fn open_unnamed(directory: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).custom_flags(OFlag::O_TMPFILE.bits()).open(directory)
+}
+
 /// The effective user ID of this process. That user can read everything the server stores.
 pub(crate) fn own_user() -> u32 {
     nix::unistd::geteuid().as_raw()

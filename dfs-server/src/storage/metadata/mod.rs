@@ -20,7 +20,7 @@ pub(crate) mod path_records;
 pub(crate) mod postgres;
 mod recent;
 pub mod records;
-mod rows;
+pub(super) mod rows;
 mod salvage;
 mod sqlite;
 #[cfg(test)]

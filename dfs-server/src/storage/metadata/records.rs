@@ -1,4 +1,4 @@
-//! The table `record`: ordered keys and values for history and quotas
+//! The table `record`: ordered keys and values for history, quotas and members
 //! (`docs/internals/formats.md`). A key is one byte for its [`Table`], followed by big-endian
 //! numbers. The keys of [past rows](super::past) start with `h` and `i`.
 
@@ -46,6 +46,8 @@ pub enum Table {
     Released = b'f',
     /// The IDs of the [`Removal`]s of each inode.
     RemovalOf = b'k',
+    /// The members that may authenticate, by the fingerprint of the CA and their names.
+    Member = b'm',
     /// The [`Limits`] that removed directories had, by inode.
     RemovedQuota = b'q',
     /// [`Removal`]s by ID, in the order in which they happened.

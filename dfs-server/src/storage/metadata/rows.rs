@@ -60,12 +60,12 @@ pub enum Reference {
 }
 
 /// The key of an object's row: inode, version and index, big-endian, so that keys sort as names do.
-pub(super) fn object_key(name: ObjectName) -> Vec<u8> {
+pub(crate) fn object_key(name: ObjectName) -> Vec<u8> {
     [&name.ino.0.to_be_bytes()[..], &name.born.to_be_bytes(), &name.n.to_be_bytes()].concat()
 }
 
 /// The object of such a key. Fails with `Io`.
-pub(super) fn object_of_key(key: &[u8]) -> Result<ObjectName> {
+pub(crate) fn object_of_key(key: &[u8]) -> Result<ObjectName> {
     let parse = || {
         let (ino, rest) = key.split_first_chunk()?;
         let (born, n) = rest.split_first_chunk()?;

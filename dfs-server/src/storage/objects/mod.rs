@@ -29,6 +29,7 @@ mod compat;
 mod direct;
 mod list;
 mod once;
+mod probe;
 mod quarantine;
 mod read;
 #[cfg(test)]

@@ -155,7 +155,7 @@ impl Site {
         let key = KeyPair::generate().unwrap();
         let request = CertificateParams::default().serialize_request(&key).unwrap();
         let (secret, request) = (secret.0.to_vec().into(), request.der().to_vec().into());
-        let request = JoinReq { secret, request, store: false };
+        let request = JoinReq { secret, request, ..JoinReq::default() };
         let stranger = self.connect(None).await.unwrap();
         let joined = AuthClient::new(stranger).join(request).await.unwrap().into_inner();
         let CertificateRep { certificate, .. } = joined.into_result().unwrap();

@@ -6,6 +6,7 @@ use dfs_core::{Code, FsError};
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::io;
+use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
@@ -13,6 +14,8 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, NoTls, Row, Socket, Statement};
 
+/// A statement without a reply is sent again after this time.
+pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Prepared statements per connection. A commit has one for each combination of tables.
 const PREPARED_MAX: usize = 256;
 /// A pooler logs in by itself and passes the application name on with `SET`.
@@ -91,8 +94,10 @@ impl From<tokio_postgres::Error> for Failure {
                 permanent(Code::Io, cause)
             }
             "53100" => permanent(Code::NoSpace, cause),
-            // No longer the primary; no free connection; out of memory; a lock conflict.
-            "25006" | "53300" | "53200" | "40001" | "40P01" | "55P03" => Failure::Transient(cause),
+            // No longer the primary; no free connection; out of memory; a lock conflict; cancelled.
+            "25006" | "53300" | "53200" | "40001" | "40P01" | "55P03" | "57014" => {
+                Failure::Transient(cause)
+            }
             code if code.starts_with("08") || code.starts_with("57P") => Failure::Transient(cause),
             _ => permanent(Code::Io, cause),
         }
@@ -112,6 +117,8 @@ pub(super) struct Query {
     pub sql: String,
     /// The number of rows that a commit changes.
     pub rows: usize,
+    /// The timeout of the first attempt.
+    pub timeout: Duration,
     parameters: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
 }
 
@@ -133,7 +140,12 @@ parameters!(
 
 impl Query {
     pub(super) fn new(sql: impl Into<String>) -> Query {
-        Query { sql: sql.into(), rows: 0, parameters: Vec::new() }
+        Query { sql: sql.into(), rows: 0, timeout: STATEMENT_TIMEOUT, parameters: Vec::new() }
+    }
+
+    /// Sets a longer timeout, for a statement that should not run twice.
+    pub(super) fn within(self, timeout: Duration) -> Query {
+        Query { timeout, ..self }
     }
 
     /// Adds the next parameter.

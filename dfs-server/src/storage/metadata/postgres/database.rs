@@ -1,7 +1,8 @@
 //! The pool of connections to the primary server, and the state of that link.
 //!
-//! A statement waits while the server is unreachable and is sent again when its connection breaks,
-//! so every statement must be idempotent. Only the [monitor](super::monitor) chooses the server.
+//! A statement waits while the server is unreachable and is sent again when its connection breaks
+//! or stays silent, so every statement must be idempotent. Only the
+//! [monitor](super::monitor) chooses the server.
 
 use super::address::Address;
 use super::connection::{Connection, Failure, Query};
@@ -10,7 +11,7 @@ use dfs_core::{Code, FsError, Result};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_postgres::Row;
 
 /// Reads that run concurrently. Commits, the monitor and each snapshot add one connection.
@@ -162,17 +163,29 @@ impl Database {
         }
     }
 
-    /// Repeats `attempt` until it has a result that is not transient.
-    pub(super) async fn retry<T, F>(&self, attempt: impl Fn(Primary) -> F) -> Result<T, Failure>
+    /// Repeats `attempt` until it has a result that is not transient. A silent connection cannot
+    /// be told from a slow statement, so `limit` doubles with each attempt that exceeds it.
+    pub(super) async fn retry<T, F>(
+        &self,
+        mut limit: Duration,
+        attempt: impl Fn(Primary) -> F,
+    ) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
         let mut failures = 0;
         loop {
             let primary = self.primary().await?;
-            let cause = match self.on(primary, Box::pin(attempt(primary))).await {
-                Err(Failure::Transient(cause)) => cause,
-                done => return done,
+            let cause = match timeout(limit, self.on(primary, Box::pin(attempt(primary)))).await {
+                Ok(Err(Failure::Transient(cause))) => cause,
+                Ok(done) => return done,
+                Err(_) => {
+                    tracing::warn!(?limit, "PostgreSQL has not answered; using a new connection");
+                    // Whatever silenced one connection may have silenced the idle ones.
+                    self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+                    limit *= 2;
+                    "no answer".into()
+                }
             };
             failures += 1;
             match failures % WARN_EVERY {
@@ -193,7 +206,7 @@ impl Database {
 
     /// Runs a statement on a connection of the pool.
     pub(super) async fn query(&self, query: &Query) -> Result<Vec<Row>, Failure> {
-        self.retry(|primary| async move {
+        self.retry(query.timeout, |primary| async move {
             let mut connection = match take_idle(&self.idle, primary) {
                 Some(connection) => connection,
                 None => self.connect(primary).await?,
@@ -213,7 +226,7 @@ impl Database {
 
     /// As [`query`](Database::query), for a commit. The caller holds `writer`.
     pub(super) async fn commit(&self, query: &Query) -> Result<Vec<Row>, Failure> {
-        self.retry(|primary| async move {
+        self.retry(query.timeout, |primary| async move {
             let idle = take_idle(&self.idle_for_commits, primary);
             let mut connection = match idle.or_else(|| take_idle(&self.idle, primary)) {
                 Some(connection) => connection,

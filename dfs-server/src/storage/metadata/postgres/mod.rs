@@ -141,6 +141,11 @@ impl PostgresControl {
         }
     }
 
+    /// Whether the database answers.
+    pub(crate) fn is_reachable(&self) -> bool {
+        !matches!(*self.database.state.borrow(), State::Unreachable(_))
+    }
+
     /// Makes all calls fail after `delay`, so that an outage cannot keep the process from stopping.
     pub fn close_after(&self, delay: Duration) {
         let database = self.database.clone();
@@ -220,6 +225,7 @@ impl MetaStore for PostgresStore {
     fn index_names(&self) -> Result<()> {
         self.run(|database| async move {
             let index = Query::new("CREATE INDEX IF NOT EXISTS named ON dentry (ino)");
+            let index = index.within(Duration::from_hours(1));
             let _writer = database.writer.lock().await;
             let created = database.query(&index).await;
             created.map(drop).map_err(|failure| database.failed("index the names", failure))

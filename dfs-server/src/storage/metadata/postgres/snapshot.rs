@@ -1,20 +1,24 @@
 //! Reads of whole tables in one transaction, on a connection of their own.
 //!
 //! A snapshot cannot continue on another connection, so it fails with `Unavailable` if its
-//! connection breaks.
+//! connection breaks or stays silent.
 
 use super::PostgresStore;
-use super::connection::{Connection, Failure, Query};
+use super::connection::{Connection, Failure, Query, STATEMENT_TIMEOUT};
 use super::database::Primary;
 use super::position::{self, Position};
 use super::table::{self, Table};
 use crate::storage::metadata::Row as TreeRow;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 use tokio_postgres::Row;
 
 /// Rows per round trip. A stripe can hold a small file, so this also bounds the memory.
 const FETCH: usize = 1024;
+/// One page may take a scan of a whole table.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(300);
 const OPERATION: &str = "read a snapshot of the metadata";
 
 /// An open read-only transaction.
@@ -42,7 +46,7 @@ impl PostgresStore {
                  LOCK TABLE leader, {} IN ACCESS SHARE MODE",
                 table::ALL.map(|table| table.name).join(", ")
             );
-            let begun = database.retry(|primary| async move {
+            let begun = database.retry(STATEMENT_TIMEOUT, |primary| async move {
                 let connection = database.connect(primary).await?;
                 connection.execute(begin).await?;
                 let leader = Query::new(format!("SELECT {} FROM leader", position::COLUMNS));
@@ -61,9 +65,14 @@ impl PostgresStore {
 
 impl Snapshot<'_> {
     fn query(&self, sql: String) -> Result<Vec<Row>> {
+        self.run(Query::new(sql).within(FETCH_TIMEOUT))
+    }
+
+    fn run(&self, query: Query) -> Result<Vec<Row>> {
         let (primary, connection) = (self.primary, self.connection.clone());
         self.store.run(move |database| async move {
-            let rows = database.on(primary, connection.query_once(&Query::new(sql))).await;
+            let rows = timeout(query.timeout, database.on(primary, connection.query_once(&query)));
+            let rows = rows.await.unwrap_or_else(|_| Err(Failure::Transient("no answer".into())));
             rows.map_err(|failure| database.failed(OPERATION, failure))
         })
     }
@@ -118,6 +127,6 @@ impl Drop for Snapshot<'_> {
     fn drop(&mut self) {
         // PgBouncer closes its own connection if a client disconnects inside a transaction. If the
         // statement fails, closing the connection ends the transaction.
-        let _ = self.query("ROLLBACK".into());
+        let _ = self.run(Query::new("ROLLBACK"));
     }
 }

@@ -5,7 +5,7 @@
 
 use super::address::APPLICATION;
 use super::changes::Changes;
-use super::connection::{Connection, Failure, Query};
+use super::connection::{Connection, Failure, Query, STATEMENT_TIMEOUT};
 use super::position::Position;
 use super::schema::{self, Contents};
 use super::{PostgresStore, table};
@@ -127,7 +127,8 @@ impl PostgresStore {
         let key = source.recover()?.cookie_key;
         let (epoch, seq) = (source.epoch()?, source.last_commit()?);
         let connection = self.run(|database| async move {
-            let connected = database.retry(|primary| database.connect(primary)).await;
+            let connected =
+                database.retry(STATEMENT_TIMEOUT, |primary| database.connect(primary)).await;
             connected.map(Arc::new).map_err(|failure| failure.into_error(IMPORT))
         })?;
         let its = connection.clone();
@@ -165,7 +166,7 @@ impl PostgresStore {
                               WHERE datname = current_database() AND application_name = $1";
         self.run(|database| async move {
             let database = &*database;
-            let found = database.retry(|primary| async move {
+            let found = database.retry(STATEMENT_TIMEOUT, |primary| async move {
                 let connection = database.connect(primary).await?;
                 let query = Query::new(OTHERS).with(APPLICATION.to_owned());
                 let rows = connection.query_once(&query).await?;

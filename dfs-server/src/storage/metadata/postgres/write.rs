@@ -12,6 +12,10 @@ use super::{PostgresStore, table};
 use crate::storage::metadata::{Batch, Durability, Read};
 use dfs_core::{Code, FsError, Result, Seq};
 use rand::TryRng;
+use std::time::Duration;
+
+/// The timeout for creating the tables and for raising the epoch.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl PostgresStore {
     /// See [`MetaStore::raise_epoch`](crate::storage::metadata::MetaStore::raise_epoch).
@@ -29,7 +33,7 @@ impl PostgresStore {
                 u16::MAX,
                 position::COLUMNS
             ));
-            let rows = database.query(&raise).await;
+            let rows = database.query(&raise.within(SETUP_TIMEOUT)).await;
             let rows = rows.map_err(|failure| failure.into_error("raise the leader epoch"))?;
             let last = || FsError::new(Code::Overflow, "leader epoch 65535 was the last");
             Position::of(rows.first().ok_or_else(last)?)
@@ -54,7 +58,7 @@ impl PostgresStore {
         random.map_err(|e| FsError::new(Code::Io, format!("cannot draw random numbers: {e}")))?;
         self.run(move |database| async move {
             let database = &*database;
-            let created = database.retry(|primary| async move {
+            let created = database.retry(SETUP_TIMEOUT, |primary| async move {
                 let connection = database.connect(primary).await?;
                 match schema::inspect(&connection).await? {
                     Contents::Empty => {

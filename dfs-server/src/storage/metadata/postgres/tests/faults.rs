@@ -48,7 +48,7 @@ fn commit_whose_request_or_reply_is_lost_takes_effect_once() {
     let server = Server::start_on_loopback();
     let relay = Relay::to(server.port());
     let (store, epoch) = leader(&relay.url());
-    for (n, loss) in [(1, Loss::Request), (2, Loss::Reply)] {
+    for (n, loss) in [(1, Loss::Request), (2, Loss::Reply), (3, Loss::Silence)] {
         *relay.loss.lock().unwrap() = Some(loss);
         let mut batch = inodes(n..n + 1);
         batch.numbers.insert(MARK.into(), n);
@@ -56,7 +56,24 @@ fn commit_whose_request_or_reply_is_lost_takes_effect_once() {
         assert_eq!(*relay.loss.lock().unwrap(), None, "the connection was broken");
         assert_eq!((store.inodes(), store.number(MARK)), (Ok(n), Ok(Some(n))));
     }
-    commit(&store, epoch, 3).unwrap();
+    commit(&store, epoch, 4).unwrap();
+}
+
+#[test]
+fn regression_cancelled_commit_is_sent_again() {
+    let server = Server::start();
+    let url = server.database();
+    let (store, epoch) = leader(&url);
+    // The first attempt cancels itself.
+    sql(&url, "CREATE SEQUENCE attempts; CREATE FUNCTION delay() RETURNS trigger AS $$ BEGIN
+        IF nextval('attempts') = 1 THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(60); END IF;
+        RETURN NEW; END $$ LANGUAGE plpgsql;
+        CREATE TRIGGER delay BEFORE UPDATE ON leader FOR EACH ROW EXECUTE FUNCTION delay()");
+    commit(&store, epoch, 1).unwrap();
+    assert_eq!(
+        (store.inodes(), sql(&url, "SELECT last_value > 1 FROM attempts")),
+        (Ok(1), "t".into())
+    );
 }
 
 #[test]

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex};
 pub enum Loss {
     Request,
     Reply,
+    /// The connection stays open, and passes nothing on from this request on.
+    Silence,
 }
 
 /// The name of a number, which is a parameter of the commit that sets it.
@@ -57,7 +59,11 @@ impl Relay {
                 self.sent.lock().unwrap().push_str(&text);
                 let loss = self.loss.lock().unwrap().take_if(|_| text.contains(MARK));
                 drops_reply.fetch_or(loss == Some(Loss::Reply), Ordering::SeqCst);
-                loss != Some(Loss::Request)
+                if loss == Some(Loss::Silence) {
+                    // Until the client gives up.
+                    let _ = std::io::copy(&mut &*client, &mut std::io::sink());
+                }
+                loss.is_none_or(|loss| loss == Loss::Reply)
             });
         });
     }

@@ -1,0 +1,322 @@
+//! The life of a name server with `--oracle`: standing by, leading, and handing over.
+
+use super::{Standby, address};
+use crate::app::cli::Options;
+use crate::auth::{StandbyMembers, failover, machine, requirement};
+use crate::clock::{Clock, SystemClock};
+use crate::coordination::{Key, LeaderLease, Oracle};
+use crate::nameserver::NameServer;
+use crate::storage::datadir::DataDir;
+use crate::storage::metadata::{PostgresControl, PostgresStore};
+use anyhow::Result;
+use dfs_core::{Code, FsError};
+use dfs_oracle::ZooKeeper;
+use std::convert::Infallible;
+use std::future::pending;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
+
+/// The interval between attempts to reach ZooKeeper, and between checks of the database.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The interval at which a standby refreshes its copy of a member list that is in the metadata.
+const REFRESH: Duration = Duration::from_secs(5);
+/// A leader hands over after so many checks in a row at which only a standby reached the database.
+/// By then a standby has noticed an outage that concerns both.
+const HANDOVER_CHECKS: usize = 5;
+/// A stopping leader waits this long for its last flush, and otherwise lets its session expire.
+const LAST_FLUSH: Duration = Duration::from_secs(2);
+
+/// Set by a stop signal. The process then exits where it would restart.
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+
+/// Whether this process reaches the database. Clones share their state.
+#[derive(Clone, Default)]
+pub struct Reachability(Arc<Mutex<Option<Witness>>>);
+
+enum Witness {
+    /// A connection for this purpose.
+    Standby(PostgresStore),
+    /// The store that the leader serves from.
+    Leader(PostgresControl),
+}
+
+impl Reachability {
+    /// Watches the database through a store that serves nothing.
+    pub fn of(store: PostgresStore) -> Reachability {
+        Reachability(Arc::new(Mutex::new(Some(Witness::Standby(store)))))
+    }
+
+    /// Watches the leader's store from now on.
+    pub fn follow(&self, control: PostgresControl) {
+        *self.witness() = Some(Witness::Leader(control));
+    }
+
+    fn witness(&self) -> MutexGuard<'_, Option<Witness>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_reachable(&self) -> bool {
+        match &*self.witness() {
+            None => true,
+            Some(Witness::Standby(store)) => store.control().is_reachable(),
+            Some(Witness::Leader(control)) => control.is_reachable(),
+        }
+    }
+
+    async fn until(&self, is_reachable: bool) {
+        while self.is_reachable() != is_reachable {
+            sleep(PAUSE / 4).await;
+        }
+    }
+}
+
+/// Opens a session as soon as ZooKeeper is available.
+pub async fn zookeeper(cluster: &str) -> ZooKeeper {
+    let mut last = None;
+    loop {
+        match Box::pin(ZooKeeper::connect(cluster)).await {
+            Ok(zookeeper) => return zookeeper,
+            Err(error) if last.as_ref() != Some(&error) => {
+                tracing::warn!(%error, "waiting for ZooKeeper at {cluster}");
+                last = Some(error);
+            }
+            Err(_) => {}
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// The leader's coordination service, and with ZooKeeper its term of office.
+pub struct Leadership {
+    pub oracle: Oracle,
+    pub term: Option<Term>,
+}
+
+/// The leadership in ZooKeeper. The process restarts when it is lost.
+pub struct Term {
+    pub lease: Arc<LeaderLease>,
+    zookeeper: Arc<ZooKeeper>,
+    keeper: AbortHandle,
+}
+
+impl Term {
+    fn begin(zookeeper: Arc<ZooKeeper>, lease: LeaderLease, database: Reachability) -> Term {
+        let lease = Arc::new(lease);
+        let (its_lease, session) = (lease.clone(), zookeeper.clone());
+        let keeper = tokio::spawn(async move {
+            tokio::select! {
+                () = its_lease.lost() => {}
+                () = Box::pin(cut_off_alone(&session, &database)) => {
+                    tracing::error!("only a standby reaches the database, so it takes over");
+                    resign(&its_lease, &session).await;
+                }
+            }
+            step_down();
+        });
+        Term { lease, zookeeper, keeper: keeper.abort_handle() }
+    }
+
+    /// Whether a standby can take over now.
+    pub async fn has_successor(&self) -> bool {
+        self.zookeeper.has_ready_standby().await.unwrap_or(false)
+    }
+
+    /// Makes the last commits durable and gives up the leadership, before the process exits.
+    pub async fn end(self, server: &NameServer) {
+        self.keeper.abort();
+        self.lease.end();
+        if timeout(LAST_FLUSH, server.flush()).await == Ok(Ok(())) {
+            resign(&self.lease, &self.zookeeper).await;
+        }
+    }
+}
+
+async fn resign(lease: &LeaderLease, zookeeper: &ZooKeeper) {
+    lease.end();
+    if let Err(error) = Box::pin(zookeeper.resign()).await {
+        tracing::warn!(%error, "a standby takes over only when this server's session expires");
+    }
+}
+
+/// Returns once this server has lost the database and a standby has not.
+async fn cut_off_alone(zookeeper: &ZooKeeper, database: &Reachability) {
+    let mut checks = 0;
+    while checks < HANDOVER_CHECKS {
+        sleep(PAUSE).await;
+        let is_alone = !database.is_reachable() && zookeeper.has_ready_standby().await == Ok(true);
+        checks = if is_alone { checks + 1 } else { 0 };
+    }
+}
+
+/// Waits until this name server is the leader. Returns immediately without `--oracle`.
+pub async fn lead(
+    options: &Options,
+    data: &DataDir,
+    standby: &Standby,
+    database: &Reachability,
+) -> Result<Leadership> {
+    if data.security().is_dir() {
+        failover::record_oracle(&data.security(), options.cluster.oracle.as_deref())?;
+    }
+    let Some(cluster) = &options.cluster.oracle else {
+        return Ok(Leadership { oracle: Oracle::Alone(data.path().into()), term: None });
+    };
+    let (service, clock) = (address(options), Arc::new(SystemClock));
+    anyhow::ensure!(!service.is_empty(), "a name server must listen on HOST:PORT");
+    let (following, host) = (StandbyMembers::of(data)?, machine::host());
+    let stands_by = |leader: &str| {
+        println!("dfs-server stands by on {service}, {leader} leads");
+        tracing::info!(leader, "standing by for the leader");
+        standby.follows(Some(leader));
+        super::ready();
+    };
+    loop {
+        database.until(true).await;
+        let zookeeper = Arc::new(zookeeper(cluster).await);
+        if following.is_some() {
+            Box::pin(enlist(&zookeeper, &service)).await;
+        }
+        let led = tokio::select! {
+            led = zookeeper.lead(&service, &host, stands_by) => led,
+            // Ending the session withdraws the candidacy and the announcement.
+            () = database.until(false) => Err(FsError::new(Code::Unavailable, "no database")),
+            never = Box::pin(stand_ready(&zookeeper, &service)) => match never {},
+            never = Box::pin(follow(&zookeeper, &service, following.as_ref())) => match never {},
+            leader = authenticating_leader(&zookeeper, &service), if following.is_none() => {
+                let subject = format!("the leader {leader}");
+                return Err(requirement::refusal(&subject, data.path()).into());
+            }
+        };
+        standby.follows(None);
+        let asked = clock.now();
+        let confirmed = async {
+            led?;
+            zookeeper.stand_down().await?;
+            zookeeper.leads().await
+        };
+        match Box::pin(confirmed).await {
+            Ok(true) => {
+                let lease = LeaderLease::new(zookeeper.clone(), clock, asked);
+                let term = Some(Term::begin(zookeeper.clone(), lease, database.clone()));
+                return Ok(Leadership { oracle: Oracle::Shared(zookeeper), term });
+            }
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%error, "restarting the election with a new session"),
+        }
+        drop(zookeeper);
+        sleep(PAUSE).await;
+    }
+}
+
+/// Adds this server to the name servers that a login covers. A standby repeats this, because
+/// another one may overwrite the list.
+async fn enlist(zookeeper: &Arc<ZooKeeper>, own: &str) {
+    let oracle = Oracle::Shared(zookeeper.clone());
+    let enlisted = async {
+        let mut servers = oracle.stores(Key::NameServers).await?;
+        match servers.insert(own.to_owned()) {
+            true => oracle.set_stores(Key::NameServers, &servers).await,
+            false => Ok(()),
+        }
+    };
+    if let Err(error) = enlisted.await {
+        tracing::warn!(%error, "cannot record the address of this name server");
+    }
+}
+
+/// Announces that this standby can take over, also after another one that did so has gone.
+async fn stand_ready(zookeeper: &ZooKeeper, own: &str) -> Infallible {
+    loop {
+        if zookeeper.leader().await.is_ok_and(|leader| leader.is_some_and(|it| it != own))
+            && let Err(error) = zookeeper.stand_ready().await
+        {
+            tracing::debug!(%error, "cannot announce this standby");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Keeps the copy of the member list current. A takeover depends on it only while the leader is of
+/// an earlier release.
+async fn follow(
+    zookeeper: &Arc<ZooKeeper>,
+    own: &str,
+    following: Option<&StandbyMembers>,
+) -> Infallible {
+    let Some(following) = following else { return pending().await };
+    loop {
+        let mut pause = PAUSE;
+        if let Ok(Some(leader)) = zookeeper.leader().await
+            && leader != own
+        {
+            match following.refresh(&leader).await {
+                Ok(true) => pause = REFRESH,
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%error, leader, "cannot fetch the member list from the leader");
+                }
+            }
+            enlist(zookeeper, own).await;
+        }
+        sleep(pause).await;
+    }
+}
+
+/// Returns the address of the leader as soon as it is one that requires authentication.
+async fn authenticating_leader(zookeeper: &ZooKeeper, own: &str) -> String {
+    let mut open_leader = None;
+    loop {
+        if let Ok(Some(leader)) = zookeeper.leader().await
+            && leader != own
+            && open_leader.as_ref() != Some(&leader)
+        {
+            match Box::pin(requirement::is_enforced_by(&leader)).await {
+                Some(true) => return leader,
+                Some(false) => open_leader = Some(leader),
+                None => {}
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Restarts this process as a standby. Requests in flight get no reply.
+fn step_down() {
+    tracing::error!("this name server lost the leadership and restarts as a standby");
+    restart();
+}
+
+/// Records that a stop signal has arrived.
+pub fn note_stop() {
+    IS_STOPPING.store(true, Ordering::Release);
+}
+
+/// Replaces this process with a new one that has the same arguments.
+pub fn restart() -> ! {
+    if IS_STOPPING.load(Ordering::Acquire) {
+        std::process::exit(0);
+    }
+    let program = std::env::current_exe().unwrap_or_else(|_| "dfs-server".into());
+    // Linux adds this to the path of a program that an upgrade has replaced.
+    let replaced = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
+    let program = replaced.map_or(program.as_path(), Path::new);
+    let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
+    tracing::error!(%error, "cannot restart {}", program.display());
+    std::process::exit(1);
+}
+
+/// Restarts as a standby if a new leader could not start because a dependency went away.
+pub fn restart_after_outage(options: &Options, error: &anyhow::Error) {
+    let code = error.downcast_ref::<FsError>().map(|error| error.code);
+    if options.cluster.oracle.is_some() && code == Some(Code::Unavailable) {
+        tracing::warn!(%error, "cannot start as the leader");
+        std::thread::park_timeout(PAUSE);
+        step_down();
+    }
+}

@@ -1,0 +1,86 @@
+//! What a `security` directory knows of a cluster with several name servers. With that, commands
+//! find the leader from any of them.
+
+use super::standby::{AtLeader, encrypted};
+use super::{ADDRESS, Members};
+use crate::storage::{datadir, disk};
+use dfs_core::source::ZOOKEEPER;
+use dfs_core::{Code, FsError, Result};
+use dfs_oracle::LeaderLookup;
+use std::fs;
+use std::path::Path;
+use tokio::runtime::{Builder, Runtime};
+
+/// The file with the cluster's `zookeeper://` address.
+const ORACLE: &str = "oracle";
+
+/// Records the `HOST:PORT,HOST:PORT[/PATH]` of ZooKeeper, or that the server runs without it.
+pub(crate) fn record_oracle(folder: &Path, cluster: Option<&str>) -> Result<()> {
+    match (cluster, recorded_oracle(folder)) {
+        (new, old) if new == old.as_deref() => Ok(()),
+        (Some(new), _) => datadir::replace(folder, ORACLE, format!("{ZOOKEEPER}{new}").as_bytes()),
+        (None, _) => datadir::replace(folder, ORACLE, b""),
+    }
+}
+
+/// What [`record_oracle`] has recorded.
+pub(crate) fn recorded_oracle(folder: &Path) -> Option<String> {
+    Some(fs::read_to_string(folder.join(ORACLE)).ok()?.trim().strip_prefix(ZOOKEEPER)?.to_owned())
+}
+
+/// The member list, as a command reads and changes it.
+pub(super) struct Access {
+    pub members: Members,
+    /// The address for new invitations, if another process than this directory's may lead.
+    pub address: Option<String>,
+    /// Drives the connection to the leader.
+    _runtime: Option<Runtime>,
+}
+
+impl Access {
+    /// Goes through the leader if the cluster has one. Without one, only the directory of a stopped
+    /// name server is used, and its next start merges the changes. Must not be called inside a
+    /// runtime.
+    pub(super) fn open(data: &Path, folder: &Path) -> Result<Access> {
+        let mut access = Access { members: Members::new(folder), address: None, _runtime: None };
+        let Some(cluster) = recorded_oracle(folder) else { return Ok(access) };
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.map_err(|e| disk::failed("start a runtime", &e))?;
+        let leader = match runtime.block_on(Box::pin(LeaderLookup::new(&cluster).leader())) {
+            Ok(Some(leader)) => leader,
+            other => return access.without_leader(data, other.err()),
+        };
+        let own = encrypted(folder)?;
+        let connected = runtime.block_on(Box::pin(AtLeader::connect(&leader, &own)));
+        let (at_leader, reply) = connected.map_err(|error| {
+            FsError::new(error.code, format!("cannot reach the leader: {}", error.message))
+        })?;
+        if !reply.merged {
+            // It watches its own directory, and takes changes in no other way.
+            let is_own = fs::read_to_string(folder.join(ADDRESS)).is_ok_and(|own| own == leader);
+            let text = format!("the leader {leader} runs an earlier release: run this there");
+            let is_here = is_own && datadir::is_in_use(data);
+            return if is_here { Ok(access) } else { Err(FsError::new(Code::TooOld, text)) };
+        }
+        access.members.attach(Box::new(at_leader))?;
+        // Earlier releases cannot read a list. They also cannot invite name servers.
+        let is_listed = access.members.all()?.iter().any(super::Member::is_name_server);
+        let others = reply.servers.into_iter().filter(|it| !it.contains('/') && *it != leader);
+        let all = [leader.clone()].into_iter().chain(others.filter(|_| is_listed));
+        (access.address, access._runtime) = (Some(Vec::from_iter(all).join(",")), Some(runtime));
+        Ok(access)
+    }
+
+    fn without_leader(self, data: &Path, failure: Option<FsError>) -> Result<Access> {
+        let cause = failure.map_or("no name server leads".into(), |error| error.message);
+        if datadir::is_in_use(data) {
+            return Err(FsError::new(Code::Unavailable, format!("{cause}; nothing was changed")));
+        }
+        eprintln!(
+            "dfs-server: warning: {cause}; this uses the copy of the member list in {}, and a \
+             change takes effect when that name server starts",
+            data.display()
+        );
+        Ok(self)
+    }
+}

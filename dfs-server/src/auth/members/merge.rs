@@ -1,0 +1,110 @@
+//! Reconciles a name server's copy of the member list with the list in the metadata.
+//!
+//! The record with the later [`Position`] wins. Earlier releases write records without a position
+//! and revoke by removing the file. Their changes are found by comparing the copy with its state
+//! after the last merge, so that a copy that is merely old changes nothing.
+
+use super::record::{Member, Position};
+use std::collections::BTreeMap;
+
+/// Records by member name, including revoked ones.
+pub(crate) type List = BTreeMap<String, Member>;
+/// The position of each record of a copy after its last merge.
+pub(super) type Base = BTreeMap<String, Position>;
+
+pub(super) fn base_of(list: &List) -> Base {
+    list.iter().map(|(name, member)| (name.clone(), member.position())).collect()
+}
+
+/// The list that results from the `stored` one and a `copy`, in which `None` is a corrupt record.
+pub(super) fn merge(
+    stored: &List,
+    copy: &BTreeMap<String, Option<Member>>,
+    base: Option<&Base>,
+) -> List {
+    let mut merged = stored.clone();
+    for (name, member) in stored {
+        let had = base.and_then(|base| base.get(name));
+        // It has revoked the member that it knew, not a later one of that name.
+        if !copy.contains_key(name)
+            && had.is_some_and(|had| (had.0, had.1) == (member.enrollment, false))
+            && !member.revoked
+        {
+            let revision = member.revision + 1;
+            merged.insert(name.clone(), Member { revision, ..member.clone().tombstone() });
+        }
+    }
+    for member in copy.values().flatten().cloned() {
+        let member = match (member.revision, base) {
+            (1.., _) => member,
+            (0, Some(base)) => numbered(member, base),
+            // The first merge after an upgrade.
+            (0, None) if stored.is_empty() => Member { revision: 1, ..member },
+            // A copy from before the upgrade, with a member that has been revoked since.
+            (0, None) if !stored.contains_key(&member.name) => {
+                Member { revision: 1, ..member.tombstone() }
+            }
+            (0, None) => continue,
+        };
+        if stored.get(&member.name).is_none_or(|known| known.position() < member.position()) {
+            merged.insert(member.name.clone(), member);
+        }
+    }
+    merged
+}
+
+/// A change by an earlier release, as the successor of the record that it has replaced.
+fn numbered(member: Member, base: &Base) -> Member {
+    let (enrollment, was_revoked, revision) = base.get(&member.name).copied().unwrap_or_default();
+    let enrollment = enrollment + u64::from(was_revoked && !member.revoked);
+    Member { enrollment, revision: revision + 1, ..member }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The position of the record "a" after a merge, given its positions in the three inputs.
+    fn merged(
+        stored: Option<Position>,
+        copy: Option<Position>,
+        base: Option<Position>,
+    ) -> Position {
+        let member = |(enrollment, revoked, revision)| {
+            (
+                "a".to_owned(),
+                Member { name: "a".into(), enrollment, revoked, revision, ..Member::default() },
+            )
+        };
+        let copy = copy.map(member).map(|(name, member)| (name, Some(member)));
+        let base = base.map(|position| Base::from([("a".to_owned(), position)]));
+        let stored = List::from_iter(stored.map(member));
+        merge(&stored, &BTreeMap::from_iter(copy), base.as_ref())["a"].position()
+    }
+
+    #[test]
+    fn revocation_wins_over_renewals_but_not_over_a_new_invitation() {
+        let (renewed, revoked, invited) = ((0, false, 9), (0, true, 2), (1, false, 1));
+        for (earlier, later) in [((0, false, 1), renewed), (renewed, revoked), (revoked, invited)] {
+            assert_eq!(merged(Some(earlier), Some(later), None), later);
+            assert_eq!(merged(Some(later), Some(earlier), Some(earlier)), later);
+        }
+    }
+
+    #[test]
+    fn copy_that_is_merely_old_changes_nothing() {
+        let (member, revoked, unnumbered) = ((0, false, 3), (0, true, 4), (0, false, 0));
+        assert_eq!(merged(Some(member), None, None), member);
+        assert_eq!(merged(Some(revoked), Some(unnumbered), None), revoked);
+        assert_eq!(merged(Some(revoked), Some(unnumbered), Some(member)), revoked);
+    }
+
+    #[test]
+    fn changes_by_an_earlier_release_are_adopted() {
+        let (member, revoked, unnumbered) = ((0, false, 3), (0, true, 4), (0, false, 0));
+        assert_eq!(merged(None, Some(unnumbered), None), (0, false, 1));
+        assert_eq!(merged(Some(member), Some(unnumbered), Some(member)), (0, false, 4));
+        assert_eq!(merged(Some(member), None, Some(member)), revoked);
+        assert_eq!(merged(Some(revoked), Some(unnumbered), Some(revoked)), (1, false, 5));
+    }
+}

@@ -1,0 +1,211 @@
+//! The record of one member, and its stored form.
+
+use bytes::Bytes;
+use dfs_core::hex;
+use dfs_proto::json;
+use dfs_proto::v1::Rights;
+use dfs_tls::Pin;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The number of certificates kept per member; after a renewal, earlier ones stay valid.
+const CERTIFICATES: usize = 4;
+/// The same limit for externally authenticated members, who have one per host and ticket.
+const OF_OTHERS: usize = 64;
+
+/// A member record. Times are Unix seconds.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Member {
+    /// The member's name.
+    pub name: String,
+    /// The member's permissions.
+    pub rights: Rights,
+    /// The SHA-256 fingerprint and expiry of each certificate.
+    pub(super) certificates: Vec<(String, u64)>,
+    /// The hosts that have presented this user's ticket, with its expiry.
+    pub(super) machines: BTreeMap<String, u64>,
+    /// The invitation; `None` for an externally authenticated member.
+    pub(super) invitation: Option<InvitationRecord>,
+    /// Access was revoked, even if a KDC or an external CA still authenticates the member.
+    pub(super) revoked: bool,
+    /// SHA-256 of its HTTP token. Its invitation then has no secret and holds the expiry.
+    pub(super) token: Option<String>,
+    /// The user that `auth_to_local` last mapped this principal to; empty before the first ticket.
+    /// Earlier releases did not record it.
+    pub(super) mapped_user: Option<String>,
+    /// Its invitation is for a name server.
+    pub(super) is_name_server: bool,
+    /// How often the name was given to a new member.
+    pub(super) enrollment: u64,
+    /// Counts the changes; 0 in a record that an earlier release has written.
+    pub(super) revision: u64,
+}
+
+/// The position of a record among those of its name: enrollment, revocation, revision. A
+/// revocation thus wins over every change that was made without knowing of it.
+pub(super) type Position = (u64, bool, u64);
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct InvitationRecord {
+    /// SHA-256 of the secret.
+    pub(super) secret: String,
+    pub(super) until: u64,
+    /// SHA-256 of the key that redeemed it.
+    pub(super) key: Option<String>,
+}
+
+impl Member {
+    /// Whether the member is authenticated externally, by a KDC or another CA.
+    pub fn is_external(&self) -> bool {
+        self.invitation.is_none()
+    }
+
+    /// Whether it is a name server that was invited.
+    pub(crate) fn is_name_server(&self) -> bool {
+        self.is_name_server
+    }
+
+    pub(super) fn position(&self) -> Position {
+        (self.enrollment, self.revoked, self.revision)
+    }
+
+    /// The same revision without credentials, as a revocation leaves it.
+    pub(super) fn tombstone(self) -> Member {
+        let Member { name, rights, enrollment, revision, invitation, .. } = self;
+        let used_up = InvitationRecord { secret: String::new(), until: 0, key: None };
+        let invitation = invitation.map(|_| used_up);
+        Member {
+            name,
+            rights,
+            enrollment,
+            revision,
+            invitation,
+            revoked: true,
+            ..Member::default()
+        }
+    }
+
+    /// Whether it is an HTTP token.
+    pub fn is_token(&self) -> bool {
+        self.token.is_some()
+    }
+
+    /// Whether this is the SHA-256 of its HTTP token.
+    pub fn has_token(&self, digest: &[u8; 32]) -> bool {
+        self.token == Some(text(digest))
+    }
+
+    /// The local user of a Kerberos principal.
+    pub fn mapped_user(&self) -> &str {
+        self.mapped_user.as_deref().or(self.name.split('@').next()).unwrap_or_default()
+    }
+
+    /// Whether the invitation is still unused.
+    pub fn is_invited(&self) -> bool {
+        self.certificates.is_empty() && self.machines.is_empty() && !self.is_token()
+    }
+
+    /// The latest expiry of its certificates and tickets, or else of its invitation.
+    pub fn until(&self) -> u64 {
+        let last = self
+            .certificates
+            .iter()
+            .map(|(_, until)| until)
+            .chain(self.machines.values())
+            .max()
+            .copied();
+        last.or(self.invitation.as_ref().map(|invited| invited.until)).unwrap_or_default()
+    }
+
+    /// The expiry of a certificate; `None` if it is expired or not this member's.
+    pub fn until_when(&self, pin: &Pin, now: u64) -> Option<u64> {
+        let pin = pin.to_string();
+        let mut own = self.certificates.iter().filter(|(own, until)| *own == pin && *until > now);
+        own.next().map(|(_, until)| *until)
+    }
+
+    /// The SHA-256 fingerprints of the member's valid certificates.
+    pub fn certified(&self, now: u64) -> impl Iterator<Item = Vec<u8>> {
+        let counting = self.certificates.iter().filter(move |(_, until)| *until > now);
+        counting.filter_map(|(pin, _)| hex::decode(pin.as_bytes()))
+    }
+
+    /// Adds a certificate, and drops expired ones and the oldest beyond the limit.
+    pub fn add_certificate(&mut self, pin: &Pin, until: u64, now: u64) {
+        self.certificates.retain(|(_, until)| *until > now);
+        self.certificates.push((pin.to_string(), until));
+        let most = if self.is_external() { OF_OTHERS } else { CERTIFICATES };
+        let old = self.certificates.len().saturating_sub(most);
+        self.certificates.drain(..old);
+    }
+
+    /// The hosts that may act on behalf of this user.
+    pub fn machines(&self, now: u64) -> impl Iterator<Item = &String> {
+        self.machines.iter().filter(move |(_, until)| **until > now).map(|(name, _)| name)
+    }
+
+    /// Lets a host act on behalf of this user at least until `until`. Returns whether that is a
+    /// change.
+    pub fn add_machine(&mut self, name: &str, until: u64, now: u64) -> bool {
+        self.machines.retain(|_, until| *until > now);
+        // The computed expiry of one ticket can vary by a second.
+        let is_new = self.machines.get(name).is_none_or(|known| until > known + 1);
+        if is_new {
+            self.machines.insert(name.into(), until);
+        }
+        is_new
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let mut value = json::rights(&self.rights);
+        value["certificates"] =
+            self.certificates.iter().map(|(pin, until)| json!([pin, until])).collect();
+        value["invitation"] = self.invitation.as_ref().map_or(Value::Null, |invited| {
+            json!({ "secret": invited.secret, "until": invited.until, "key": invited.key })
+        });
+        value["machines"] = json!(self.machines);
+        value["revoked"] = self.revoked.into();
+        value["token"] = json!(self.token);
+        value["mapped_user"] = json!(self.mapped_user);
+        value["name_server"] = self.is_name_server.into();
+        value["enrollment"] = self.enrollment.into();
+        value["revision"] = self.revision.into();
+        format!("{value}\n").into()
+    }
+
+    /// `None` if the record is corrupt.
+    pub(super) fn decode(name: &str, record: &[u8]) -> Option<Member> {
+        let value: &Value = &serde_json::from_slice(record).ok()?;
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let certificate = |value: &Value| Some((text(&value[0])?, value[1].as_u64()?));
+        let invited = |value: &Value| {
+            let (secret, until) = (text(&value["secret"])?, value["until"].as_u64()?);
+            Some(InvitationRecord { secret, until, key: text(&value["key"]) })
+        };
+        Some(Member {
+            name: name.into(),
+            rights: json::rights_from(value).ok()?,
+            certificates: value["certificates"]
+                .as_array()?
+                .iter()
+                .map(certificate)
+                .collect::<Option<_>>()?,
+            machines: match &value["machines"] {
+                Value::Null => BTreeMap::new(),
+                machines => serde_json::from_value(machines.clone()).ok()?,
+            },
+            invitation: invited(&value["invitation"]),
+            revoked: value["revoked"].as_bool()?,
+            token: text(&value["token"]),
+            mapped_user: text(&value["mapped_user"]),
+            is_name_server: value["name_server"] == true,
+            enrollment: value["enrollment"].as_u64().unwrap_or(0),
+            revision: value["revision"].as_u64().unwrap_or(0),
+        })
+    }
+}
+
+/// The stored form of a SHA-256.
+pub(super) fn text(bytes: &[u8; 32]) -> String {
+    Pin(*bytes).to_string()
+}

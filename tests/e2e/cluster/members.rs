@@ -1,0 +1,154 @@
+//! The member list across failovers and restores, and certificates across renewals.
+
+use super::secured::with_standby;
+use super::services::{STEP, until_metric};
+use super::{Engines, LIMIT, check, objects, write};
+use dfs_tests::secured::administer;
+use dfs_tests::server::Server;
+use dfs_tests::world::{self, World};
+use dfs_tests::{programs, shell, wait};
+use std::fs;
+use std::process::{Command, Output};
+
+/// Runs `dfs` with the logins of `client`.
+fn dfs(w: &World, client: &str, line: &str) -> Output {
+    let mut command = Command::new(programs::ours("dfs"));
+    command.args(line.split(' ')).env("DFS_IDENTITIES", w.dir().join(client)).current_dir(w.dir());
+    shell::output_within(STEP, command)
+}
+
+fn succeeds(w: &World, client: &str, line: &str) {
+    let output = dfs(w, client, line);
+    assert!(output.status.success(), "{line}: {}", shell::describe(&output));
+}
+
+fn log_in(w: &World, names: &Server, client: &str) {
+    let invitation = administer(names.data(), &format!("invite {client} --root --admin"));
+    succeeds(w, client, &format!("login {invitation}"));
+}
+
+fn assert_revoked(w: &World, client: &str, names: &Server) {
+    let output = dfs(w, client, &format!("ls / --server {}", names.source()));
+    let is_revoked = String::from_utf8_lossy(&output.stderr).contains("was revoked");
+    assert!(is_revoked, "{}", shell::describe(&output));
+}
+
+#[test]
+fn standby_name_server_knows_the_members_that_the_leader_admitted() {
+    world::run(LIMIT, |w| {
+        let engines = Engines::start();
+        let (first, second, _stores) = with_standby(w, &engines);
+        // Both commands run on the standby.
+        log_in(w, &second, "kept");
+        log_in(w, &second, "lost");
+        administer(second.data(), "revoke lost");
+        assert_revoked(w, "lost", &first);
+        let record = |server: &Server| fs::read(server.data().join("security/members/kept")).ok();
+        wait::until_true(STEP, "the copy is current", || record(&second) == record(&first));
+        first.kill();
+        until_metric(&second, &format!("dfs_leads{{leader=\"{}\"}} 1", second.source()));
+        // The login has named only the first name server.
+        succeeds(w, "kept", &format!("ls / --server {}", second.source()));
+        succeeds(
+            w,
+            "kept",
+            &format!("ls / --server zookeeper://{}/dfs", engines.zookeeper.address),
+        );
+        assert_revoked(w, "lost", &second);
+    });
+}
+
+#[test]
+fn regression_standby_that_was_down_knows_later_members_and_revocations() {
+    world::run(LIMIT, |w| {
+        let engines = Engines::start();
+        let (first, second, _stores) = with_standby(w, &engines);
+        log_in(w, &second, "lost");
+        second.kill();
+        administer(first.data(), "revoke lost");
+        let both = format!("{},{}", first.source(), second.source());
+        let line = administer(first.data(), "invite laptop --root");
+        let a = w.mount_builder(&first, "a").source(both).option(format!("invite={line}")).start();
+        write(&a, "first", 1);
+        first.kill();
+        second.start();
+        write(&a, "second", 2);
+        check(&a, "first", 1);
+        assert_revoked(w, "lost", &second);
+    });
+}
+
+#[test]
+fn revocation_wins_whether_the_backup_or_the_keys_are_older() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().arg("--secure").start();
+        ["admin", "early", "late"].into_iter().for_each(|client| log_in(w, &server, client));
+        shell::script(STEP, w.dir(), "cp -a data/security older");
+        // The next start merges a change that was made while the server was stopped.
+        server.stop();
+        administer(server.data(), "revoke early");
+        server.start();
+        succeeds(w, "admin", &format!("backup backup --server {}", server.source()));
+        administer(server.data(), "revoke late");
+        server.stop();
+        for (keys, revoked) in [("older", "early"), ("data/security", "late")] {
+            let data = w.dir().join(format!("restored-{revoked}"));
+            administer(&data, &format!("--restore {}", w.dir().join("backup").display()));
+            shell::script(STEP, w.dir(), &format!("cp -a {keys} {}/security", data.display()));
+            let restored = w.server_builder().data(&data).at(server.address()).start();
+            succeeds(w, "admin", &format!("ls / --server {}", restored.source()));
+            assert_revoked(w, revoked, &restored);
+        }
+    });
+}
+
+/// Certificates last 90 days and are renewed after 30, so each step needs the previous renewal.
+#[test]
+fn regression_cluster_replicates_across_two_renewals_of_every_certificate() {
+    world::run(LIMIT, |w| {
+        let faketime = dfs_fixtures::require_program("faketime");
+        let script = format!("{} -m -f +0 printenv LD_PRELOAD", faketime.display());
+        let (library, date) = (shell::script(STEP, w.dir(), &script), w.dir().join("date"));
+        let set_day = |day: u32| {
+            fs::write(date.with_extension("new"), format!("+{day}d\n")).unwrap();
+            fs::rename(date.with_extension("new"), &date).unwrap();
+        };
+        set_day(0);
+        let environment = [
+            ("LD_PRELOAD", library.trim()),
+            ("FAKETIME_TIMESTAMP_FILE", date.to_str().unwrap()),
+            ("FAKETIME_CACHE_DURATION", "1"),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+            ("NO_FAKE_STAT", "1"),
+            ("DFS_TEST_TIMERS", "repair=300ms"),
+        ];
+        let server = || environment.into_iter().fold(w.server_builder(), |it, pair| it.env(pair));
+        let names = server().args(["--secure", "--role=name", "--num-file-servers=3"]).start();
+        let stores = ["store0", "store1", "store2"].map(|name| {
+            let invitation = administer(names.data(), &format!("invite {name} --store"));
+            server().data(&w.dir().join(name)).arg(format!("--join={invitation}")).start()
+        });
+        log_in(w, &names, "client");
+        fs::write(w.dir().join("file"), vec![7; 200_000]).unwrap();
+        let certificates =
+            || stores.each_ref().map(|it| fs::read(it.data().join("security/client.crt")).unwrap());
+        for day in [0, 60, 120] {
+            let before = certificates();
+            set_day(day);
+            wait::until_true(STEP, "the stores renew", || {
+                day == 0 || certificates().iter().zip(&before).all(|(new, old)| new != old)
+            });
+            stores.iter().for_each(|store| until_metric(store, "dfs_filestore_registered 1"));
+            let dfs = |line: String| {
+                let mut command = Command::new(programs::ours("dfs"));
+                command.args(line.split(' ')).args(["--server", &names.source()]).envs(environment);
+                command.env("DFS_IDENTITIES", w.dir().join("client")).current_dir(w.dir());
+                shell::output_within(STEP, command)
+            };
+            let put = dfs(format!("put file /{day}"));
+            assert!(put.status.success(), "day {day}: {}", shell::describe(&put));
+            wait::until_true(STEP, "three replicas", || dfs("health".into()).status.success());
+        }
+        assert!(stores.iter().all(|store| objects(store) >= 3));
+    });
+}
