@@ -31,6 +31,8 @@ static SYNCED: Mutex<BTreeMap<u64, Synced>> = Mutex::new(BTreeMap::new());
 /// The file that is opened in place of [`BOOT_ID`].
 static BOOT: Mutex<Option<CString>> = Mutex::new(None);
 
+/// The directories of the machines whose disks fail.
+static FAILING: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 /// Flushes a file that is on a disk with another model, or returns false.
 pub static OTHER_DISKS: OnceLock<fn(RawFd) -> bool> = OnceLock::new();
 
@@ -67,6 +69,22 @@ pub fn lose_power(disk: &Path, random: &mut StdRng) -> io::Result<()> {
         lose(&folder.path(), &synced(), random)?;
     }
     Ok(())
+}
+
+/// Makes every sync below a machine's directory fail, or work again.
+pub fn set_failing(disk: &Path, is_failing: bool) {
+    let mut failing = FAILING.lock().unwrap_or_else(PoisonError::into_inner);
+    match is_failing {
+        true => failing.insert(disk.to_owned()),
+        false => failing.remove(disk),
+    };
+}
+
+fn is_failing(fd: RawFd) -> bool {
+    let is_below = |disk: &PathBuf| {
+        fs::read_link(format!("/proc/self/fd/{fd}")).is_ok_and(|file| file.starts_with(disk))
+    };
+    FAILING.lock().unwrap_or_else(PoisonError::into_inner).iter().any(is_below)
 }
 
 /// Sorted, to keep the simulation deterministic.
@@ -138,6 +156,10 @@ fn sync(fd: c_int, call: c_long) -> c_int {
     if !machine::is_simulated() {
         // SAFETY: the system call accepts any integer.
         return unsafe { libc::syscall(call, fd) } as c_int;
+    }
+    if is_failing(fd) {
+        nix::errno::Errno::EIO.set();
+        return -1;
     }
     if !OTHER_DISKS.get().is_some_and(|flush| flush(fd)) {
         note(fd).expect("a file in memory");

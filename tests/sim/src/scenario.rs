@@ -102,6 +102,8 @@ pub enum Trouble {
     Failures,
     /// Stores are drained, also too many of them and while others fail.
     Drain,
+    /// Running stores lose some of their links, or their disks fail.
+    Partial,
     /// An older dump of the database is loaded and used, and then the right one.
     Rollback,
     /// The leader is killed while a client changes names.

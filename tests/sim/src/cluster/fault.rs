@@ -23,12 +23,24 @@ pub enum Kind {
     PowerLoss,
     /// A partition from all machines and from the coordination service.
     Isolation,
+    /// A partition from only some machines.
+    CutFrom(Peers),
+    /// Every sync on the store's disk fails.
+    FailingDisk,
     /// The store restarts with an empty disk, unless it has a last intact replica.
     NewDisk,
     /// One bit flips in a replica that is not the last intact one.
     Corruption,
     /// An operator drains the store, and undoes that at the end.
     Drain,
+}
+
+/// The machines of one role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Peers {
+    NameServers,
+    Stores,
+    Clients,
 }
 
 #[derive(Clone, Debug)]
@@ -43,16 +55,18 @@ pub struct Fault {
 pub fn plan(trouble: Trouble, random: &mut StdRng, stores: &[String]) -> Vec<Fault> {
     let mut faults = Vec::new();
     let failures = match trouble {
-        Trouble::Failures => 2..6,
+        Trouble::Failures | Trouble::Partial => 2..6,
         Trouble::Drain | Trouble::Rollback => 0..3,
         Trouble::Ambushes => return faults,
     };
     for _ in 0..random.random_range(failures) {
         let store = Target::Store(stores.choose(random).expect("there are stores").clone());
-        let (target, kinds) = match random.random_bool(0.4) {
-            true => (Target::Leader, &[Kind::Kill, Kind::Kill, Kind::Isolation][..]),
-            false => (store, &STORE_FAULTS[..]),
-        };
+        let (target, kinds) =
+            match random.random_bool(if trouble == Trouble::Partial { 0.1 } else { 0.4 }) {
+                true => (Target::Leader, &[Kind::Kill, Kind::Kill, Kind::Isolation][..]),
+                false if trouble == Trouble::Partial => (store, &PARTIAL_FAULTS[..]),
+                false => (store, &STORE_FAULTS[..]),
+            };
         let kind = *kinds.choose(random).expect("there are kinds");
         faults.push(timed(random, target, kind));
     }
@@ -73,6 +87,13 @@ pub fn plan(trouble: Trouble, random: &mut StdRng, stores: &[String]) -> Vec<Fau
 
 const STORE_FAULTS: [Kind; 5] =
     [Kind::Kill, Kind::PowerLoss, Kind::Isolation, Kind::NewDisk, Kind::Corruption];
+
+const PARTIAL_FAULTS: [Kind; 4] = [
+    Kind::CutFrom(Peers::NameServers),
+    Kind::CutFrom(Peers::Stores),
+    Kind::CutFrom(Peers::Clients),
+    Kind::FailingDisk,
+];
 
 fn timed(random: &mut StdRng, target: Target, kind: Kind) -> Fault {
     let at = Duration::from_millis(random.random_range(1_000..BUSY_MS));

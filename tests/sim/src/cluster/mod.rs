@@ -18,7 +18,7 @@ use dfs_server::cluster::Plan;
 use dfs_server::storage::metadata::MemoryStore;
 use dfs_server::timers::{Timers, timers};
 pub use election::Coordinator;
-use fault::{BUSY_MS, Fault, Kind, Target};
+use fault::{BUSY_MS, Fault, Kind, Peers, Target};
 use hosts::{NAME_SERVERS, Site};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -97,7 +97,9 @@ pub fn run(
     run.wait(SETTLE)?;
     match trouble {
         Trouble::Rollback => run.roll_back(older)?,
-        Trouble::Failures | Trouble::Drain => run.wait(timers().audit() + SETTLE)?,
+        Trouble::Failures | Trouble::Drain | Trouble::Partial => {
+            run.wait(timers().audit() + SETTLE)?
+        }
         Trouble::Ambushes => {}
     }
     world.heal();
@@ -246,6 +248,8 @@ impl<'a> Run<'a> {
                 self.leader_was_isolated |= matches!(target, Target::Leader);
                 self.set_isolated(&machine, true);
             }
+            Kind::CutFrom(peers) => self.set_cut(&machine, peers, true),
+            Kind::FailingDisk => disk::set_failing(&disk, true),
             Kind::Corruption => return self.disks.corrupt(&disk, &referenced),
             Kind::Drain => self.orders.borrow_mut().push_back((address(&machine), false)),
         }
@@ -259,14 +263,27 @@ impl<'a> Run<'a> {
             Kind::Kill | Kind::PowerLoss | Kind::NewDisk => self.sim.bounce(machine),
             Kind::Isolation => self.set_isolated(machine, false),
             Kind::Drain => self.orders.borrow_mut().push_back((address(machine), true)),
+            Kind::CutFrom(peers) => self.set_cut(machine, peers, false),
+            Kind::FailingDisk => disk::set_failing(&self.site.folder.join(machine), false),
             Kind::Corruption => {}
         }
     }
 
     fn set_isolated(&mut self, machine: &str, is_isolated: bool) {
         self.site.coordinator.set_isolated(machine, is_isolated);
-        for other in self.machines.iter().filter(|other| *other != machine) {
-            match is_isolated {
+        for peers in [Peers::NameServers, Peers::Stores, Peers::Clients] {
+            self.set_cut(machine, peers, is_isolated);
+        }
+    }
+
+    fn set_cut(&mut self, machine: &str, peers: Peers, is_cut: bool) {
+        let role = |other: &String| match other {
+            _ if NAME_SERVERS.contains(&other.as_str()) => Peers::NameServers,
+            _ if self.world.clients.contains(other) => Peers::Clients,
+            _ => Peers::Stores,
+        };
+        for other in self.machines.iter().filter(|it| *it != machine && role(it) == peers) {
+            match is_cut {
                 true => self.sim.partition(machine, other.as_str()),
                 false => self.sim.repair(machine, other.as_str()),
             }

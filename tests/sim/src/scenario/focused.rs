@@ -404,4 +404,5 @@ pub(super) const FOCUSED: &[Scenario] = &[
         faults: Faults::Journal(Interruption::Conflicts),
         ..JOURNAL
     },
+    Scenario { name: "partial", faults: Faults::Cluster(Trouble::Partial), ..CLUSTER },
 ];
