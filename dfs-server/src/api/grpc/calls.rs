@@ -60,7 +60,8 @@ type Received = (OneCall, Option<OwnedSemaphorePermit>);
 impl Incoming {
     /// Starts the calls that have arrived, up to the client's limit of calls in flight.
     fn begin(&mut self, cx: &mut Context<'_>) {
-        self.open &= self.stopped.poll_unpin(cx).is_pending();
+        // A future must not be polled after its completion.
+        self.open = self.open && self.stopped.poll_unpin(cx).is_pending();
         while self.open && self.running.len() + self.held < REPLAY_SLOTS {
             match Pin::new(&mut self.calls).poll_next(cx) {
                 Poll::Ready(Some(Ok(call))) => self.take(call),
