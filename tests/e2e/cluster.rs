@@ -80,14 +80,17 @@ impl Engines {
     }
 }
 
-/// How many objects a store has on its disk.
+/// How many objects with file data a store has on its disk.
 fn objects(store: &Server) -> usize {
-    fn count(folder: &Path) -> usize {
-        let below = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
-        below.map(|entry| if entry.path().is_dir() { count(&entry.path()) } else { 1 }).sum()
+    fn count(path: &Path) -> usize {
+        if path.is_dir() {
+            return fs::read_dir(path).unwrap().map(|entry| count(&entry.unwrap().path())).sum();
+        }
+        // The copies of the metadata arrive at any time, under the inode numbers from 2^61.
+        let ino = path.file_name().unwrap().to_str().unwrap().split_once('.');
+        usize::from(ino.is_some_and(|(ino, _)| ino.parse().is_ok_and(|ino: u64| ino < 1 << 61)))
     }
-    let objects = store.data().join("objects");
-    count(&objects) - usize::from(objects.join("identity").exists())
+    count(&store.data().join("objects"))
 }
 
 fn content(seed: u8, size: usize) -> Vec<u8> {

@@ -16,6 +16,7 @@ use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// Inode numbers from here on are reserved for records.
@@ -29,6 +30,8 @@ const MEMBERS_GROUP: u64 = 0;
 pub(super) const EPOCH: &str = "leader_epoch";
 /// A new leader rewrites groups changed within this many seconds: its predecessor may not have.
 const LATELY: i64 = 3600;
+/// A new leader writes its first records this soon after the stores have registered.
+const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// Which groups a scan of the metadata selects, apart from those without a complete record.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,8 +107,10 @@ impl Cluster {
     pub async fn keep_records(self: Arc<Self>) {
         let (mut changes, mut scan) = (self.server.changes.listen(), Some(Scan::Recent));
         let mut groups = BTreeSet::new();
+        // The previous leader may have left changes out, and this one may not last long either.
+        let mut is_behind = self.server.leader_epoch > 1;
         loop {
-            let until = Instant::now() + timers().repair;
+            let until = Instant::now() + if is_behind { CATCH_UP } else { timers().repair };
             while let Ok(told) = timeout_at(until, changes.next()).await {
                 match told {
                     Some(told) => told.iter().flat_map(|told| told.iter()).for_each(|item| {
@@ -121,12 +126,13 @@ impl Cluster {
             if self.server.history.is_deletion_suspended() {
                 self.records.lock().clear();
                 // Once this history is accepted, any record may be of the abandoned one.
-                scan = Some(Scan::All);
+                (scan, is_behind) = (Some(Scan::All), false);
                 continue;
             }
             if self.is_ready().is_err() {
                 continue;
             }
+            is_behind = false;
             let written = async {
                 if let Some(wanted) = scan {
                     groups.extend(self.stale_groups(wanted).await?);
