@@ -188,6 +188,8 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/auth/acceptor.rs",
             "dfs-server/src/auth/peer.rs",
             "dfs-server/src/auth/owner.rs",
+            "dfs-server/src/auth/standby.rs",
+            "dfs-server/src/cluster/replica_map.rs",
             "dfs-server/src/app/server/connections.rs",
             "dfs-server/src/storeserver/peers.rs",
             "dfs-server/src/storeserver/reporter.rs",

@@ -158,7 +158,7 @@ fn sync(fd: c_int, call: c_long) -> c_int {
         return unsafe { libc::syscall(call, fd) } as c_int;
     }
     if is_failing(fd) {
-        nix::errno::Errno::EIO.set();
+        nix::errno::Errno::set_raw(dfs_core::errno::of(dfs_core::Code::Io));
         return -1;
     }
     if !OTHER_DISKS.get().is_some_and(|flush| flush(fd)) {
