@@ -56,7 +56,7 @@ fn create_security(data: &DataDir, fill: impl FnOnce(&Path) -> Result<()>) -> Re
 pub(crate) fn joined(data: &Path, invitation: &Invitation) -> Option<Joined> {
     let folder = data.join(datadir::SECURITY);
     if let Ok(authority) = CertificateAuthority::open(&folder) {
-        let joined = Joined { is_name_server: true, oracle: failover::recorded_oracle(&folder) };
+        let joined = Joined { is_name_server: true, oracle: failover::recorded_oracle(data) };
         return (Pin::of(authority.certificate()) == invitation.pin).then_some(joined);
     }
     fs::read(folder.join(INVITATION)).ok().filter(|used| *used == digest(&invitation.secret.0))?;
@@ -82,9 +82,9 @@ pub(crate) fn join(data: &Path, invitation: &Invitation) -> Result<(Joined, Stri
     let is_name_server = !reply.authority_key.is_empty();
     if is_name_server {
         super::remove_backup_marker(&data)?;
+        failover::record_oracle(data.path(), oracle.as_deref())?;
         create_security(&data, |new| {
-            CertificateAuthority::install(new, &reply.authority_key, &reply.authority)?;
-            failover::record_oracle(new, oracle.as_deref())
+            CertificateAuthority::install(new, &reply.authority_key, &reply.authority)
         })?;
         // It holds only the key of the request, and is harmless if it stays.
         let _ = fs::remove_dir_all(folder.with_extension("new"));

@@ -1,4 +1,4 @@
-//! What a `security` directory knows of a cluster with several name servers. With that, commands
+//! What a data directory knows of a cluster with several name servers. With that, commands
 //! find the leader from any of them.
 
 use super::standby::{AtLeader, encrypted};
@@ -11,21 +11,22 @@ use std::fs;
 use std::path::Path;
 use tokio::runtime::{Builder, Runtime};
 
-/// The file with the cluster's `zookeeper://` address.
+/// The file with the cluster's `zookeeper://` address. It is not in `security`, or commands on a
+/// restored directory with a copy of that would change the original cluster.
 const ORACLE: &str = "oracle";
 
 /// Records the `HOST:PORT,HOST:PORT[/PATH]` of ZooKeeper, or that the server runs without it.
-pub(crate) fn record_oracle(folder: &Path, cluster: Option<&str>) -> Result<()> {
-    match (cluster, recorded_oracle(folder)) {
+pub(crate) fn record_oracle(data: &Path, cluster: Option<&str>) -> Result<()> {
+    match (cluster, recorded_oracle(data)) {
         (new, old) if new == old.as_deref() => Ok(()),
-        (Some(new), _) => datadir::replace(folder, ORACLE, format!("{ZOOKEEPER}{new}").as_bytes()),
-        (None, _) => datadir::replace(folder, ORACLE, b""),
+        (Some(new), _) => datadir::replace(data, ORACLE, format!("{ZOOKEEPER}{new}").as_bytes()),
+        (None, _) => datadir::replace(data, ORACLE, b""),
     }
 }
 
 /// What [`record_oracle`] has recorded.
-pub(crate) fn recorded_oracle(folder: &Path) -> Option<String> {
-    Some(fs::read_to_string(folder.join(ORACLE)).ok()?.trim().strip_prefix(ZOOKEEPER)?.to_owned())
+pub(crate) fn recorded_oracle(data: &Path) -> Option<String> {
+    Some(fs::read_to_string(data.join(ORACLE)).ok()?.trim().strip_prefix(ZOOKEEPER)?.to_owned())
 }
 
 /// The member list, as a command reads and changes it.
@@ -43,7 +44,7 @@ impl Access {
     /// runtime.
     pub(super) fn open(data: &Path, folder: &Path) -> Result<Access> {
         let mut access = Access { members: Members::new(folder), address: None, _runtime: None };
-        let Some(cluster) = recorded_oracle(folder) else { return Ok(access) };
+        let Some(cluster) = recorded_oracle(data) else { return Ok(access) };
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|e| disk::failed("start a runtime", &e))?;
         let leader = match runtime.block_on(Box::pin(LeaderLookup::new(&cluster).leader())) {

@@ -194,7 +194,7 @@ impl Security {
 
     /// The `HOST:PORT,HOST:PORT[/PATH]` of ZooKeeper, if the cluster has failover.
     pub(crate) fn oracle(&self) -> Option<String> {
-        failover::recorded_oracle(&self.folder)
+        failover::recorded_oracle(self.folder.parent()?)
     }
 
     /// The audit log.

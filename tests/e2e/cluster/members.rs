@@ -47,6 +47,9 @@ fn standby_name_server_knows_the_members_that_the_leader_admitted() {
         wait::until_true(STEP, "the copy is current", || record(&second) == record(&first));
         first.kill();
         until_metric(&second, &format!("dfs_leads{{leader=\"{}\"}} 1", second.source()));
+        // A command on a mere copy of the keys must not reach the cluster.
+        shell::script(STEP, w.dir(), "mkdir copy; cp -a second/security copy/");
+        administer(&w.dir().join("copy"), "revoke kept");
         // The login has named only the first name server.
         succeeds(w, "kept", &format!("ls / --server {}", second.source()));
         succeeds(
@@ -99,6 +102,30 @@ fn revocation_wins_whether_the_backup_or_the_keys_are_older() {
             succeeds(w, "admin", &format!("ls / --server {}", restored.source()));
             assert_revoked(w, revoked, &restored);
         }
+    });
+}
+
+#[test]
+fn regression_rebuild_has_the_revocations_of_leaders_that_did_not_last() {
+    world::run(LIMIT, |w| {
+        // Only the first pass of a leader copies the metadata within this test.
+        let names = w.server_builder().env(("DFS_TEST_TIMERS", "repair=3600s"));
+        let names = names.args(["--secure", "--role=name"]).start();
+        let store = super::store(w, &names, "store");
+        ["kept", "lost"].into_iter().for_each(|client| log_in(w, &names, client));
+        shell::script(STEP, w.dir(), "cp -a data/security older");
+        administer(names.data(), "revoke lost");
+        names.kill_and_restart();
+        until_metric(&store, "dfs_filestore_replicas 1");
+        names.kill();
+        let (data, keys) = (w.dir().join("rebuilt"), w.dir().join("older"));
+        administer(
+            &data,
+            &format!("rebuild --from-stores {} --security {}", store.source(), keys.display()),
+        );
+        let rebuilt = w.server_builder().data(&data).at(names.address()).arg("--role=name").start();
+        succeeds(w, "kept", &format!("ls / --server {}", rebuilt.source()));
+        assert_revoked(w, "lost", &rebuilt);
     });
 }
 

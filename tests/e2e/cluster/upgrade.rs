@@ -97,7 +97,25 @@ fn store<'w>(w: &'w World, engines: &Engines, n: usize, from: &Path) -> ServerBu
 
 fn mount(w: &World, engines: &Engines, server: &Server, name: &str, from: &Path) -> Mount {
     let builder = w.mount_builder(server, name).source(format!("{}:/", engines.zookeeper.address));
-    builder.option("oracle=zookeeper/dfs").programs(from).start()
+    let builder = builder.option("oracle=zookeeper/dfs").programs(from);
+    match is_secured(server) {
+        true => builder.option(format!(
+            "invite={}",
+            manage(w, server, &format!("invite {name} --root --admin"))
+        )),
+        false => builder,
+    }
+    .start()
+}
+
+fn is_secured(server: &Server) -> bool {
+    server.data().join("security").exists()
+}
+
+/// Runs an administrative command of the server's own release.
+fn manage(w: &World, server: &Server, command: &str) -> String {
+    let arguments = format!("{command} --data {}", server.data().display());
+    run(w, &server.programs().join("dfs-server"), &arguments)
 }
 
 impl<'w> Cluster<'w> {
@@ -107,7 +125,13 @@ impl<'w> Cluster<'w> {
         let first = name_server(w, &engines, "first", &old);
         let first = arguments.iter().fold(first, |builder, argument| builder.arg(*argument));
         let names = [first.start(), name_server(w, &engines, "second", &old).stand_by()];
-        let stores = [0, 1, 2].map(|n| store(w, &engines, n, &old).start());
+        let stores = [0, 1, 2].map(|n| {
+            if is_secured(&names[0]) {
+                let line = manage(w, &names[0], &format!("invite store{n} --store"));
+                run(w, &old.join("dfs-server"), &format!("join {line} --data store{n}"));
+            }
+            store(w, &engines, n, &old).start()
+        });
         let mount = mount(w, &engines, &names[0], "old", &old);
         Cluster { w, engines, names, stores, mount, files: Files::default(), check }
     }
@@ -140,6 +164,19 @@ impl<'w> Cluster<'w> {
         let cold = mount(self.w, &self.engines, &self.names[0], &name, &current_release());
         (self.check)(self.w, &self.names[0], &cold);
         self.files.check(cold);
+        if is_secured(&self.names[0]) {
+            // All earlier ones have been revoked, by leaders of both releases.
+            manage(self.w, &self.names[0], &format!("revoke {name}"));
+            let members = manage(self.w, &self.names[0], "clients");
+            let members = Vec::from_iter(members.lines().filter_map(|line| line.split(' ').next()));
+            assert_eq!(members, ["old", "store0", "store1", "store2"], "{stage}");
+            // A standby of the previous release takes over with its copy.
+            let compare = "diff -r -x .merged first/security/members second/security/members";
+            wait::until_true(STEP, "the standby's copy", || {
+                wait::pause(Duration::from_millis(100));
+                shell::try_script(STEP, self.w.dir(), compare).status.success()
+            });
+        }
         self.w.say(stage);
     }
 
@@ -189,6 +226,16 @@ fn upgrade_of_a_cluster_one_process_at_a_time_loses_nothing() {
         for command in ["fsck", "health"] {
             run(w, &new.join("dfs"), &format!("--server {} {command}", cluster.names[0].source()));
         }
+    });
+}
+
+#[test]
+#[ignore = "long: run by `scripts/test upgrade`"]
+fn upgrade_of_an_authenticated_cluster_keeps_its_members_and_revocations() {
+    world::run(LIMIT, |w| {
+        run(w, &previous_release().join("dfs-server"), "secure --data first");
+        shell::script(STEP, w.dir(), "mkdir second; cp -a first/security second/");
+        Cluster::start(w, &[], |_, _, _| {}).upgrade();
     });
 }
 

@@ -162,7 +162,7 @@ pub async fn lead(
     database: &Reachability,
 ) -> Result<Leadership> {
     if data.security().is_dir() {
-        failover::record_oracle(&data.security(), options.cluster.oracle.as_deref())?;
+        failover::record_oracle(data.path(), options.cluster.oracle.as_deref())?;
     }
     let Some(cluster) = &options.cluster.oracle else {
         return Ok(Leadership { oracle: Oracle::Alone(data.path().into()), term: None });
