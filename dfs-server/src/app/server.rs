@@ -7,6 +7,7 @@ mod ballast;
 mod connections;
 mod database;
 mod election;
+mod fitness;
 mod roles;
 mod signals;
 mod standby;
@@ -16,7 +17,8 @@ pub use connections::grpc;
 
 use advertise::{address, reached};
 use connections::{WorkerPool, bind};
-use election::{Reachability, Term};
+use election::Term;
+use fitness::Fitness;
 use signals::Signals;
 use standby::Standby;
 
@@ -117,12 +119,15 @@ async fn start(
     reserve: u64,
 ) -> Result<Started> {
     let standby = Standby::start(options).await?;
-    let reachability = database::wait_until_available(options, &objects).await?;
+    let fitness = database::wait_until_available(options, &objects).await?;
     // Only now: a name server that has lost its keys must not replace the CA of its cluster.
     if options.secure && !data.is_secured()? {
         enrollment::secure(data)?;
     }
-    let leading = Box::pin(election::lead(options, data, &standby, &reachability)).await?;
+    if options.cluster.oracle.is_some() {
+        tokio::spawn(fitness.clone().keep_checking_disk(objects.clone()));
+    }
+    let leading = Box::pin(election::lead(options, data, &standby, &fitness)).await?;
     let settings = Settings {
         durability: options.durability,
         root_squash: options.root_squash,
@@ -141,7 +146,7 @@ async fn start(
     let checks = admission.clone();
     // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
     let opened = tokio::task::spawn_blocking(move || {
-        open((&cluster, &reachability), &dir, &checks, objects, settings)
+        open((&cluster, &fitness), &dir, &checks, objects, settings)
     });
     let server = extend_start(opened).await??;
     tokio::spawn(server.clone().run_timers());
@@ -162,7 +167,7 @@ async fn start(
 
 /// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
 fn open(
-    (cluster, reachability): (&Cluster, &Reachability),
+    (cluster, fitness): (&Cluster, &Fitness),
     data: &DataDir,
     admission: &Admission,
     objects: Objects,
@@ -170,9 +175,7 @@ fn open(
 ) -> Result<Arc<NameServer>> {
     let store: Arc<dyn MetaStore> = match &cluster.metadata {
         None => Arc::new(metadata::open(&data.meta_db())?),
-        Some(url) => {
-            Arc::new(Recent::new(database::open(url, cluster.oracle.is_some(), reachability)?))
-        }
+        Some(url) => Arc::new(Recent::new(database::open(url, cluster.oracle.is_some(), fitness)?)),
     };
     moving::check_not_moved(&*store)?;
     requirement::check(&*store, data.path())?;

@@ -3,9 +3,11 @@
 
 use super::availability::{Affected, Monitor, Report, Scan};
 use crate::cluster::Cluster;
+use crate::coordination::{Key, Oracle};
 use crate::gc::Collector;
 use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
+use dfs_core::FsError;
 use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +76,32 @@ async fn run_after(
         return vec![failed("metadata", error.message, "check PostgreSQL and the server's log")];
     }
     let context = Context { server, cluster, collector, scan: scan.await };
-    CHECKS.iter().filter_map(|check| check(&context)).collect()
+    let failover = Box::pin(failover(cluster)).await;
+    CHECKS.iter().filter_map(|check| check(&context)).chain(failover).collect()
+}
+
+/// Warns if the cluster has had other name servers, and none of them can take over now.
+async fn failover(cluster: Option<&Arc<Cluster>>) -> Option<HealthCheck> {
+    let oracle = cluster?.oracle();
+    let Oracle::Shared(zookeeper) = oracle else { return None };
+    let missing = async {
+        if zookeeper.has_ready_standby().await? {
+            return Ok(None);
+        }
+        let (all, leader) = (oracle.stores(Key::NameServers).await?, zookeeper.leader().await?);
+        let others = all.into_iter().filter(|address| Some(address) != leader.as_ref());
+        Ok::<_, FsError>(Some(Vec::from_iter(others)))
+    };
+    let (found, hint) = match missing.await {
+        Ok(None) => return Some(passed("failover", "a standby is ready".into())),
+        Ok(Some(others)) if others.is_empty() => return None,
+        Ok(Some(others)) => (
+            format!("no standby is ready: {}", others.join(" ")),
+            "start one; one that is running logs why it cannot lead",
+        ),
+        Err(error) => (error.message, "check ZooKeeper"),
+    };
+    Some(HealthCheck { warning: true, hint: hint.into(), ..passed("failover", found) })
 }
 
 fn passed(name: &str, found: String) -> HealthCheck {

@@ -2,6 +2,7 @@
 //! so they carry the result.
 
 use super::FileStore;
+use crate::storage::objects::HUNG_AFTER;
 use crate::timers::timers;
 use dfs_proto::v1::{StoreCondition, StoreInfo};
 use std::pin::pin;
@@ -9,8 +10,6 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A disk that takes longer to sync one block counts as hung.
-const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// Another store is reported once it has not answered for this long.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 

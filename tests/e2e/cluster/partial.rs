@@ -4,12 +4,15 @@
 //! continues and redundancy returns without an administrator; otherwise the writer waits. Each cell
 //! prints the writer's longest waits, and asserts none of them.
 
+mod links;
 mod site;
 
 use super::LIMIT;
 use super::services::{STEP, until_metric};
+use dfs_tests::disk::{Hung, LoopDisk};
 use dfs_tests::process::Process;
 use dfs_tests::secured::administer;
+use dfs_tests::server::Server;
 use dfs_tests::{wait, world};
 use site::{Site, joining};
 use std::fs;
@@ -24,7 +27,7 @@ const OUTAGE: Duration = Duration::from_secs(14);
 enum Fault {
     Leader(OfLeader),
     Store(OfStore),
-    StandbyFrozen,
+    Standby(OfStandby),
     DatabaseFrozen,
     ZooKeeperFrozen,
 }
@@ -37,6 +40,21 @@ enum OfLeader {
     DatabaseUnreachable,
     ZooKeeperSilent,
     ZooKeeperUnreachable,
+    Disk(OfDisk),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum OfStandby {
+    Frozen,
+    Disk(OfDisk),
+    Reinstalled,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum OfDisk {
+    Hung,
+    Failing,
+    ReadOnly,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,9 +63,7 @@ enum OfStore {
     Silent,
     /// It reaches the others, but they do not reach it.
     Unreachable,
-    DiskHung,
-    DiskFailing,
-    DiskReadOnly,
+    Disk(OfDisk),
     Revoked,
     Reinstalled,
 }
@@ -69,7 +85,8 @@ cells! {
     regression_leader_stopped: Fault::Leader(OfLeader::Stopped),
     regression_leader_frozen: Fault::Leader(OfLeader::Frozen),
     regression_leader_alone_loses_the_database: Fault::Leader(OfLeader::DatabaseUnreachable),
-    regression_store_disk_failing: Fault::Store(OfStore::DiskFailing),
+    regression_leader_disk_failing: Fault::Leader(OfLeader::Disk(OfDisk::Failing)),
+    regression_store_disk_failing: Fault::Store(OfStore::Disk(OfDisk::Failing)),
     regression_store_revoked: Fault::Store(OfStore::Revoked),
     #[ignore = "scripts/test mistakes"]
     leader_with_silent_database_connections: Fault::Leader(OfLeader::DatabaseSilent),
@@ -84,13 +101,25 @@ cells! {
     #[ignore = "scripts/test mistakes"]
     store_unreachable: Fault::Store(OfStore::Unreachable),
     #[ignore = "scripts/test mistakes"]
-    store_disk_hung: Fault::Store(OfStore::DiskHung),
+    store_disk_hung: Fault::Store(OfStore::Disk(OfDisk::Hung)),
     #[ignore = "scripts/test mistakes"]
-    store_disk_read_only: Fault::Store(OfStore::DiskReadOnly),
+    store_disk_read_only: Fault::Store(OfStore::Disk(OfDisk::ReadOnly)),
     #[ignore = "scripts/test mistakes"]
     store_reinstalled: Fault::Store(OfStore::Reinstalled),
     #[ignore = "scripts/test mistakes"]
-    standby_frozen: Fault::StandbyFrozen,
+    leader_disk_hung: Fault::Leader(OfLeader::Disk(OfDisk::Hung)),
+    #[ignore = "scripts/test mistakes"]
+    leader_disk_read_only: Fault::Leader(OfLeader::Disk(OfDisk::ReadOnly)),
+    #[ignore = "scripts/test mistakes"]
+    standby_frozen: Fault::Standby(OfStandby::Frozen),
+    #[ignore = "scripts/test mistakes"]
+    standby_disk_hung: Fault::Standby(OfStandby::Disk(OfDisk::Hung)),
+    #[ignore = "scripts/test mistakes"]
+    standby_disk_failing: Fault::Standby(OfStandby::Disk(OfDisk::Failing)),
+    #[ignore = "scripts/test mistakes"]
+    standby_disk_read_only: Fault::Standby(OfStandby::Disk(OfDisk::ReadOnly)),
+    #[ignore = "scripts/test mistakes"]
+    standby_reinstalled: Fault::Standby(OfStandby::Reinstalled),
     #[ignore = "scripts/test mistakes"]
     database_frozen: Fault::DatabaseFrozen,
     #[ignore = "scripts/test mistakes"]
@@ -104,10 +133,7 @@ fn run(fault: Fault) {
         let mut waits = match fault {
             Fault::Leader(fault) => hit_leader(&mut site, fault),
             Fault::Store(fault) => hit_store(&mut site, fault),
-            Fault::StandbyFrozen => {
-                site.names[1].process().stop();
-                site.write(FILES)
-            }
+            Fault::Standby(fault) => hit_standby(&mut site, fault),
             Fault::DatabaseFrozen => {
                 let server = Process::running(site.postgresql.pid() as i32).unwrap();
                 freeze(&mut site, &[vec![server], server.children()].concat())
@@ -124,7 +150,7 @@ fn run(fault: Fault) {
 }
 
 fn hit_leader(site: &mut Site<'_>, fault: OfLeader) -> Vec<Duration> {
-    let stopping = site.names[0].process();
+    let (stopping, mut hung) = (site.names[0].process(), None);
     match fault {
         OfLeader::Stopped => stopping.signal(nix::sys::signal::Signal::SIGTERM),
         OfLeader::Frozen => stopping.stop(),
@@ -132,17 +158,48 @@ fn hit_leader(site: &mut Site<'_>, fault: OfLeader) -> Vec<Duration> {
         OfLeader::DatabaseUnreachable => site.to_database.cut(),
         OfLeader::ZooKeeperSilent => site.to_zookeeper.silence(),
         OfLeader::ZooKeeperUnreachable => site.to_zookeeper.cut(),
+        OfLeader::Disk(fault) => hung = hit_disk(&site.name_disks[0], &site.names[0], fault),
     }
     let mut waits = site.write(FILES);
     if !matches!(fault, OfLeader::DatabaseSilent | OfLeader::ZooKeeperSilent) {
         wait::until_true(STEP, "the standby leads", || {
             waits.extend(site.write(1));
+            wait::pause(Duration::from_millis(250));
             std::net::TcpStream::connect(site.names[1].address()).is_ok()
         });
         waits.extend(site.write(FILES));
+        site.until_health("warning", &format!("no standby is ready: {}", site.names[0].source()));
     }
     site.until_health("ok", "4 of 4 up");
+    drop(hung);
     waits
+}
+
+fn hit_standby(site: &mut Site<'_>, fault: OfStandby) -> Vec<Duration> {
+    site.until_health("ok", "a standby is ready");
+    let _hung = match fault {
+        OfStandby::Frozen => {
+            site.names[1].process().stop();
+            None
+        }
+        OfStandby::Disk(fault) => hit_disk(&site.name_disks[1], &site.names[1], fault),
+        OfStandby::Reinstalled => {
+            site.reinstall_standby();
+            return hit_leader(site, OfLeader::Stopped);
+        }
+    };
+    site.until_health("warning", &format!("no standby is ready: {}", site.names[1].source()));
+    site.write(FILES)
+}
+
+/// A disk hangs until the result is dropped.
+fn hit_disk(disk: &LoopDisk, server: &Server, fault: OfDisk) -> Option<Hung> {
+    match fault {
+        OfDisk::Hung => return Some(disk.hang()),
+        OfDisk::Failing => disk.fail(),
+        OfDisk::ReadOnly => disk.reject_writes(&server.data().join("objects")),
+    }
+    None
 }
 
 fn hit_store(site: &mut Site<'_>, fault: OfStore) -> Vec<Duration> {
@@ -152,9 +209,7 @@ fn hit_store(site: &mut Site<'_>, fault: OfStore) -> Vec<Duration> {
         OfStore::Frozen => store.process().stop(),
         OfStore::Silent => site.to_store.silence(),
         OfStore::Unreachable => site.to_store.cut(),
-        OfStore::DiskHung => hung = Some(site.disk.hang()),
-        OfStore::DiskFailing => site.disk.fail(),
-        OfStore::DiskReadOnly => site.disk.reject_writes(&store.data().join("objects")),
+        OfStore::Disk(fault) => hung = hit_disk(&site.disk, store, fault),
         // On the standby.
         OfStore::Revoked => drop(administer(site.names[1].data(), "revoke store0")),
         OfStore::Reinstalled => {

@@ -1,6 +1,7 @@
 //! The parts of a name server process that exist only when its metadata is in PostgreSQL.
 
-use super::election::{self, Reachability};
+use super::election;
+use super::fitness::Fitness;
 use super::{DRAIN, extend_start};
 use crate::app::cli::Options;
 use crate::auth::requirement;
@@ -32,11 +33,8 @@ pub fn runtime(options: &Options) -> Result<(Runtime, usize)> {
 /// Waits until the database accepts this server. A standby thus reports a wrong password or
 /// database now rather than at a failover, and a server that cannot reach the database does not
 /// take the lead.
-pub async fn wait_until_available(
-    options: &Options,
-    objects: &ObjectStore,
-) -> Result<Reachability> {
-    let Some(url) = options.cluster.metadata.clone() else { return Ok(Reachability::default()) };
+pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> Result<Fitness> {
+    let Some(url) = options.cluster.metadata.clone() else { return Ok(Fitness::default()) };
     // Before the database: a leader records an identity only after it has created the tables.
     let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
     let data = options.data.clone();
@@ -44,7 +42,7 @@ pub async fn wait_until_available(
         let store = PostgresStore::open_when_available(&url)?;
         moving::check_not_moved(&store)?;
         requirement::check(&store, &data)?;
-        recorded.verify(&store, abandon).map(|_| Reachability::of(store))
+        recorded.verify(&store, abandon).map(|_| Fitness::of(store))
     };
     Ok(extend_start(tokio::task::spawn_blocking(open)).await??)
 }
@@ -58,7 +56,7 @@ async fn recorded(options: &Options, objects: &ObjectStore) -> RecordedIdentitie
 }
 
 /// Opens the database, and restarts or ends the process if the database ever diverges from it.
-pub fn open(url: &str, has_standbys: bool, watched: &Reachability) -> Result<PostgresStore> {
+pub fn open(url: &str, has_standbys: bool, watched: &Fitness) -> Result<PostgresStore> {
     let store = PostgresStore::open_when_available(url)?;
     watched.follow(store.control());
     let supervisor = Supervisor(store.control());

@@ -1,5 +1,6 @@
 //! The life of a name server with `--oracle`: standing by, leading, and handing over.
 
+use super::fitness::Fitness;
 use super::{Standby, address};
 use crate::app::cli::Options;
 use crate::auth::{StandbyMembers, failover, machine, requirement};
@@ -7,7 +8,6 @@ use crate::clock::{Clock, SystemClock};
 use crate::coordination::{Key, LeaderLease, Oracle};
 use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
-use crate::storage::metadata::{PostgresControl, PostgresStore};
 use anyhow::Result;
 use dfs_core::{Code, FsError};
 use dfs_oracle::ZooKeeper;
@@ -16,17 +16,17 @@ use std::future::pending;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-/// The interval between attempts to reach ZooKeeper, and between checks of the database.
+/// The interval between attempts to reach ZooKeeper, and between checks for a handover.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The interval at which a standby refreshes its copy of a member list that is in the metadata.
 const REFRESH: Duration = Duration::from_secs(5);
-/// A leader hands over after so many checks in a row at which only a standby reached the database.
+/// A leader hands over after so many checks in a row at which only a standby was able to lead.
 /// By then a standby has noticed an outage that concerns both.
 const HANDOVER_CHECKS: usize = 5;
 /// A stopping leader waits this long for its last flush, and otherwise lets its session expire.
@@ -34,47 +34,6 @@ const LAST_FLUSH: Duration = Duration::from_secs(2);
 
 /// Set by a stop signal. The process then exits where it would restart.
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
-
-/// Whether this process reaches the database. Clones share their state.
-#[derive(Clone, Default)]
-pub struct Reachability(Arc<Mutex<Option<Witness>>>);
-
-enum Witness {
-    /// A connection for this purpose.
-    Standby(PostgresStore),
-    /// The store that the leader serves from.
-    Leader(PostgresControl),
-}
-
-impl Reachability {
-    /// Watches the database through a store that serves nothing.
-    pub fn of(store: PostgresStore) -> Reachability {
-        Reachability(Arc::new(Mutex::new(Some(Witness::Standby(store)))))
-    }
-
-    /// Watches the leader's store from now on.
-    pub fn follow(&self, control: PostgresControl) {
-        *self.witness() = Some(Witness::Leader(control));
-    }
-
-    fn witness(&self) -> MutexGuard<'_, Option<Witness>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn is_reachable(&self) -> bool {
-        match &*self.witness() {
-            None => true,
-            Some(Witness::Standby(store)) => store.control().is_reachable(),
-            Some(Witness::Leader(control)) => control.is_reachable(),
-        }
-    }
-
-    async fn until(&self, is_reachable: bool) {
-        while self.is_reachable() != is_reachable {
-            sleep(PAUSE / 4).await;
-        }
-    }
-}
 
 /// Opens a session as soon as ZooKeeper is available.
 pub async fn zookeeper(cluster: &str) -> ZooKeeper {
@@ -106,14 +65,14 @@ pub struct Term {
 }
 
 impl Term {
-    fn begin(zookeeper: Arc<ZooKeeper>, lease: LeaderLease, database: Reachability) -> Term {
+    fn begin(zookeeper: Arc<ZooKeeper>, lease: LeaderLease, fitness: Fitness) -> Term {
         let lease = Arc::new(lease);
         let (its_lease, session) = (lease.clone(), zookeeper.clone());
         let keeper = tokio::spawn(async move {
             tokio::select! {
                 () = its_lease.lost() => {}
-                () = Box::pin(cut_off_alone(&session, &database)) => {
-                    tracing::error!("only a standby reaches the database, so it takes over");
+                cause = Box::pin(unfit_alone(&session, &fitness)) => {
+                    tracing::error!(cause, "this name server hands over to a standby");
                     resign(&its_lease, &session).await;
                 }
             }
@@ -144,13 +103,20 @@ async fn resign(lease: &LeaderLease, zookeeper: &ZooKeeper) {
     }
 }
 
-/// Returns once this server has lost the database and a standby has not.
-async fn cut_off_alone(zookeeper: &ZooKeeper, database: &Reachability) {
+/// Returns the cause once this server is unable to lead and a standby is able to.
+async fn unfit_alone(zookeeper: &ZooKeeper, fitness: &Fitness) -> &'static str {
     let mut checks = 0;
-    while checks < HANDOVER_CHECKS {
+    loop {
         sleep(PAUSE).await;
-        let is_alone = !database.is_reachable() && zookeeper.has_ready_standby().await == Ok(true);
-        checks = if is_alone { checks + 1 } else { 0 };
+        match fitness.obstacle() {
+            Some(cause) if zookeeper.has_ready_standby().await == Ok(true) => {
+                checks += 1;
+                if checks == HANDOVER_CHECKS {
+                    return cause;
+                }
+            }
+            _ => checks = 0,
+        }
     }
 }
 
@@ -159,7 +125,7 @@ pub async fn lead(
     options: &Options,
     data: &DataDir,
     standby: &Standby,
-    database: &Reachability,
+    fitness: &Fitness,
 ) -> Result<Leadership> {
     if data.security().is_dir() {
         failover::record_oracle(data.path(), options.cluster.oracle.as_deref())?;
@@ -177,15 +143,13 @@ pub async fn lead(
         super::ready();
     };
     loop {
-        database.until(true).await;
+        fitness.until(true).await;
         let zookeeper = Arc::new(zookeeper(cluster).await);
-        if following.is_some() {
-            Box::pin(enlist(&zookeeper, &service)).await;
-        }
+        Box::pin(enlist(&zookeeper, &service)).await;
         let led = tokio::select! {
             led = zookeeper.lead(&service, &host, stands_by) => led,
             // Ending the session withdraws the candidacy and the announcement.
-            () = database.until(false) => Err(FsError::new(Code::Unavailable, "no database")),
+            () = fitness.until(false) => Err(FsError::new(Code::Unavailable, "unable to lead")),
             never = Box::pin(stand_ready(&zookeeper, &service)) => match never {},
             never = Box::pin(follow(&zookeeper, &service, following.as_ref())) => match never {},
             leader = authenticating_leader(&zookeeper, &service), if following.is_none() => {
@@ -203,7 +167,7 @@ pub async fn lead(
         match Box::pin(confirmed).await {
             Ok(true) => {
                 let lease = LeaderLease::new(zookeeper.clone(), clock, asked);
-                let term = Some(Term::begin(zookeeper.clone(), lease, database.clone()));
+                let term = Some(Term::begin(zookeeper.clone(), lease, fitness.clone()));
                 return Ok(Leadership { oracle: Oracle::Shared(zookeeper), term });
             }
             Ok(false) => {}
@@ -214,8 +178,8 @@ pub async fn lead(
     }
 }
 
-/// Adds this server to the name servers that a login covers. A standby repeats this, because
-/// another one may overwrite the list.
+/// Adds this server to the name servers that a login covers and that health names. A standby
+/// repeats this, because another one may overwrite the list.
 async fn enlist(zookeeper: &Arc<ZooKeeper>, own: &str) {
     let oracle = Oracle::Shared(zookeeper.clone());
     let enlisted = async {
@@ -226,17 +190,18 @@ async fn enlist(zookeeper: &Arc<ZooKeeper>, own: &str) {
         }
     };
     if let Err(error) = enlisted.await {
-        tracing::warn!(%error, "cannot record the address of this name server");
+        tracing::debug!(%error, "cannot record the address of this name server");
     }
 }
 
 /// Announces that this standby can take over, also after another one that did so has gone.
-async fn stand_ready(zookeeper: &ZooKeeper, own: &str) -> Infallible {
+async fn stand_ready(zookeeper: &Arc<ZooKeeper>, own: &str) -> Infallible {
     loop {
-        if zookeeper.leader().await.is_ok_and(|leader| leader.is_some_and(|it| it != own))
-            && let Err(error) = zookeeper.stand_ready().await
-        {
-            tracing::debug!(%error, "cannot announce this standby");
+        if zookeeper.leader().await.is_ok_and(|leader| leader.is_some_and(|it| it != own)) {
+            if let Err(error) = zookeeper.stand_ready().await {
+                tracing::debug!(%error, "cannot announce this standby");
+            }
+            enlist(zookeeper, own).await;
         }
         sleep(PAUSE).await;
     }
@@ -245,7 +210,7 @@ async fn stand_ready(zookeeper: &ZooKeeper, own: &str) -> Infallible {
 /// Keeps the copy of the member list current. A takeover depends on it only while the leader is of
 /// an earlier release.
 async fn follow(
-    zookeeper: &Arc<ZooKeeper>,
+    zookeeper: &ZooKeeper,
     own: &str,
     following: Option<&StandbyMembers>,
 ) -> Infallible {
@@ -262,7 +227,6 @@ async fn follow(
                     tracing::warn!(%error, leader, "cannot fetch the member list from the leader");
                 }
             }
-            enlist(zookeeper, own).await;
         }
         sleep(pause).await;
     }

@@ -39,6 +39,7 @@ mod writer;
 
 pub use access::{Objects, Replicated};
 pub use list::{Checked, Depth, Entry, Listing};
+pub(crate) use probe::HUNG_AFTER;
 pub use quarantine::{QuarantineEntry, Totals};
 pub use whole::Health;
 pub use writer::{Temp, Writer};

@@ -5,6 +5,10 @@ use crate::storage::disk;
 use dfs_core::{Code, Result};
 use std::fs::{self, File};
 use std::io::Write;
+use std::time::Duration;
+
+/// A disk that takes longer to sync one block counts as hung.
+pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(10);
 
 impl ObjectStore {
     /// Writes and syncs one block. A full disk passes. Fails with `Io`.

@@ -17,12 +17,14 @@ use std::time::{Duration, Instant};
 /// A store is given up after 7 s, and its disk is checked every second.
 const TIMERS: (&str, &str) = ("DFS_TEST_TIMERS", "repair=4s");
 
-/// The parts that a fault can hit are the first name server and the first store.
+/// The parts that a fault can hit are the name servers, of which the first leads, and the first store.
 pub struct Site<'w> {
     pub w: &'w World,
     pub mount: Mount,
     pub names: [Server; 2],
     pub stores: Vec<Server>,
+    /// The disks of the name servers.
+    pub name_disks: [LoopDisk; 2],
     /// The disk of the first store.
     pub disk: LoopDisk,
     /// In front of the first store.
@@ -38,6 +40,14 @@ pub struct Site<'w> {
 
 fn content(number: usize) -> Vec<u8> {
     tree::repeated(format!("file {number}\n").as_bytes(), 200_000)
+}
+
+fn oracle(address: &str) -> String {
+    format!("--oracle=zookeeper://{address}/dfs")
+}
+
+fn metadata(port: u16) -> String {
+    format!("--metadata=postgresql://postgres@127.0.0.1:{port}/postgres")
 }
 
 /// Starts a server that joins the cluster of `leader` with one command.
@@ -58,17 +68,16 @@ impl<'w> Site<'w> {
             (zookeeper::Server::start(), postgresql::Server::start_on_loopback());
         let to_database = Relay::to(([127, 0, 0, 1], postgresql.port()).into());
         let to_zookeeper = Relay::to(zookeeper.address.parse().unwrap());
-        let oracle = |address: &str| format!("--oracle=zookeeper://{address}/dfs");
-        let metadata = |port| format!("--metadata=postgresql://postgres@127.0.0.1:{port}/postgres");
-        let first = w.server_builder().data(&w.dir().join("first")).env(TIMERS);
+        let [disk, name_disks @ ..] = ["disk", "disk1", "disk2"]
+            .map(|name| LoopDisk::new(w, &w.dir().join(name), "ext4", 256));
+        let first = w.server_builder().data(&name_disks[0].path().join("first")).env(TIMERS);
         let first = first.args(["--secure", "--role=name", "--num-file-servers=3"]);
         let first = first.arg(oracle(&to_zookeeper.address().to_string()));
         let first = first.arg(metadata(to_database.address().port())).start();
-        let second = joining(w, &first, &w.dir().join("second"), "--name-server");
+        let second = joining(w, &first, &name_disks[1].path().join("second"), "--name-server");
         let second = second.arg(oracle(&zookeeper.address)).arg(metadata(postgresql.port()));
         let second = second.arg("--num-file-servers=3").stand_by();
-        let (disk, address) =
-            (LoopDisk::new(w, &w.dir().join("disk"), "ext4", 256), free_address());
+        let address = free_address();
         let to_store = Relay::to(address);
         let store =
             |data: &Path| joining(w, &second, data, "--store").arg(oracle(&zookeeper.address));
@@ -87,6 +96,7 @@ impl<'w> Site<'w> {
             mount,
             names,
             stores,
+            name_disks,
             disk,
             to_store,
             to_database,
@@ -95,6 +105,17 @@ impl<'w> Site<'w> {
             postgresql,
             written,
         }
+    }
+
+    /// Replaces the standby by a new one at its address, with an empty data directory.
+    pub fn reinstall_standby(&mut self) {
+        let (old, port) = (&self.names[1], self.postgresql.port());
+        old.kill();
+        fs::remove_dir_all(old.data()).unwrap();
+        let new =
+            joining(self.w, &self.names[0], &old.data().with_file_name("third"), "--name-server");
+        let new = new.at(old.address()).arg(oracle(&self.zookeeper.address)).arg(metadata(port));
+        self.names[1] = new.arg("--num-file-servers=3").stand_by();
     }
 
     /// Runs `dfs` with the mount's login.
