@@ -55,15 +55,17 @@ impl StoreList {
         ranked(&self.stores, key_of(name, self.rep.width))
     }
 
-    /// The stores for a new object, best first. Errors: `Unavailable` if there are too few;
-    /// `NoSpace`.
-    fn with_room(&self, name: ObjectName) -> Result<Vec<String>> {
-        let with_room = self.ranked(name).into_iter().filter(|store| store.weight > 0);
-        let chain: Vec<String> = with_room.map(|store| store.address.clone()).collect();
-        // If only draining stores are left, the others are unreachable rather than full.
-        if chain.is_empty() && self.stores.iter().any(|store| !store.is_leaving) {
-            return Err(FsError::new(Code::NoSpace, "no file store has room"));
-        }
+    /// Whether all stores were full. If only draining ones are left, the others are unreachable.
+    fn is_full(&self) -> bool {
+        self.stores.iter().all(|it| it.weight == 0) && self.stores.iter().any(|it| !it.is_leaving)
+    }
+
+    /// The stores for a new object, best first; `Unavailable` if there are too few. If all were
+    /// full, they are tried anyway: that makes them free history, and the list may be outdated.
+    fn candidates(&self, name: ObjectName) -> Result<Vec<String>> {
+        let mut stores = self.ranked(name);
+        stores.retain(|store| store.weight > 0 || !store.is_leaving && self.is_full());
+        let chain: Vec<String> = stores.iter().map(|store| store.address.clone()).collect();
         let least = self.rep.min_write_replicas.max(1) as usize;
         if chain.len() < least {
             let text = format!("{} file stores are available, {least} are required", chain.len());
@@ -174,11 +176,12 @@ impl Stores {
         capability: Bytes,
         bytes: Bytes,
     ) -> Result<()> {
+        let full = self.lock().is_full();
         let written = async {
             let (stores, version, wanted, least) = {
                 let known = self.lock();
                 let v1::StoresRep { version, replicas, min_write_replicas, .. } = known.rep;
-                (known.with_room(name)?, version, replicas.max(1), min_write_replicas.max(1))
+                (known.candidates(name)?, version, replicas.max(1), min_write_replicas.max(1))
             };
             let route = |store: String| self.channel(&store).map(|route| (store, route));
             let stores = stores.into_iter().map(route).collect::<Result<_>>()?;
@@ -190,6 +193,7 @@ impl Stores {
             // The list, or its replica version number, may be outdated.
             self.lock().requested_at = None;
             match error.code {
+                Code::Unavailable if full => FsError::new(Code::NoSpace, "no file store has room"),
                 Code::StaleVersion => FsError::new(Code::Retry(Duration::ZERO), error.message),
                 _ => error,
             }
@@ -342,7 +346,7 @@ mod tests {
         let mut known = StoreList::default();
         let chain = |known: &StoreList| {
             let name = ObjectName { ino: Ino(5), born: 9, n: 0 };
-            let mut chain = known.with_room(name).map_err(|error| error.code)?;
+            let mut chain = known.candidates(name).map_err(|error| error.code)?;
             chain.sort();
             Ok(chain)
         };
@@ -359,10 +363,10 @@ mod tests {
         assert_eq!(chain(&known), Ok(["b", "c", "d"].map(String::from).into()));
         known.stores.truncate(2);
         assert_eq!(chain(&known), Err(Code::Unavailable));
-        known.stores.truncate(1);
-        assert_eq!(chain(&known), Err(Code::NoSpace));
-        known.stores[0].is_leaving = true;
-        assert_eq!(chain(&known), Err(Code::Unavailable));
+        known.stores[1].weight = 0;
+        assert_eq!((chain(&known), known.is_full()), (Ok(vec!["a".into(), "b".into()]), true));
+        known.stores.iter_mut().for_each(|store| store.is_leaving = true);
+        assert_eq!((chain(&known), known.is_full()), (Err(Code::Unavailable), false));
     }
 
     #[test]
