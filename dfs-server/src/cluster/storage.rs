@@ -2,7 +2,7 @@
 
 use super::records::place_of;
 use super::{COPY, Cluster};
-use crate::gc::{LocalStorage, Storage, is_short};
+use crate::gc::{LocalStorage, Storage, collect, is_short};
 use crate::nameserver::NameServer;
 use crate::storage::objects::{ObjectStore, QuarantineEntry, Totals};
 use dfs_core::Result;
@@ -138,6 +138,10 @@ impl Storage for Arc<Cluster> {
     }
 
     /// Without the metadata records, which the repair loop replaces.
+    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>> {
+        Box::pin(collect(self))
+    }
+
     fn list(&self, mut each: Box<dyn FnMut(ObjectName, u64) + Send>) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.spawn_blocking(move |cluster| {
             let mut after = String::new();

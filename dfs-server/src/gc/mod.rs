@@ -17,6 +17,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use storage::collect;
 pub use storage::{LocalStorage, Storage, is_short};
 
 use crate::identity::IdentityRecords;

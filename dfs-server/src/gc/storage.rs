@@ -17,15 +17,14 @@ pub trait Storage: Send + Sync {
     fn is_ready(&self) -> Result<()>;
     /// Whether garbage should be deleted without its usual delay.
     fn is_space_short(&self) -> bool;
-    /// Calls `each` for the objects in service, with their sizes, on a thread that may block.
-    fn list(&self, each: Box<dyn FnMut(ObjectName, u64) + Send>) -> BoxFuture<'_, Result<()>>;
-    /// The same objects, all in memory.
-    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>> {
+    /// The objects in service, with their sizes.
+    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>>;
+    /// Calls `each`, which may block, for the same objects. Large stores override this, so that
+    /// the list is not held in memory.
+    fn list(&self, mut each: Box<dyn FnMut(ObjectName, u64) + Send>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let found = Arc::new(Mutex::new(Vec::new()));
-            let shared = found.clone();
-            self.list(Box::new(move |name, bytes| lock(&shared).push((name, bytes)))).await?;
-            Ok(std::mem::take(&mut *lock(&found)))
+            self.inventory().await?.into_iter().for_each(|(name, bytes)| each(name, bytes));
+            Ok(())
         })
     }
     /// The size of each object; 0 if it is not stored.
@@ -64,6 +63,14 @@ pub trait Storage: Send + Sync {
         store: &'a str,
         entries: Vec<QuarantineEntry>,
     ) -> BoxFuture<'a, Result<()>>;
+}
+
+/// The inventory of a storage that implements [`Storage::list`].
+pub(crate) async fn collect(storage: &dyn Storage) -> Result<Vec<(ObjectName, u64)>> {
+    let found = Arc::new(Mutex::new(Vec::new()));
+    let shared = found.clone();
+    storage.list(Box::new(move |name, bytes| lock(&shared).push((name, bytes)))).await?;
+    Ok(std::mem::take(&mut *lock(&found)))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -105,6 +112,10 @@ impl Storage for LocalStorage {
     fn is_space_short(&self) -> bool {
         let space = self.server.objects.statfs();
         space.is_ok_and(|space| is_short(space.total.saturating_sub(space.free), space.available))
+    }
+
+    fn inventory(&self) -> BoxFuture<'_, Result<Vec<(ObjectName, u64)>>> {
+        Box::pin(collect(self))
     }
 
     fn list(&self, mut each: Box<dyn FnMut(ObjectName, u64) + Send>) -> BoxFuture<'_, Result<()>> {
