@@ -163,7 +163,7 @@ SUITES = [
     Suite("api", LONG, "the last release's Rust API is intact", needs_programs=False),
     Suite("secured", LONG, "real mounts with authentication enabled"),
     Suite("churn", LONG, "50 times the size of a small disk is written and removed"),
-    Suite("mistakes", LONG, "the whole matrices of operator mistakes, outages and partial failures"),
+    Suite("mistakes", LONG, "all cells of the matrices of mistakes, outages and partial failures"),
     Suite("upgrade", LONG, "upgrades from the earlier releases"),
     Suite("limits", LONG, "a release server with the most sessions, leases and persistent locks"),
     Suite("planted", LONG, "the simulator finds every planted fault"),

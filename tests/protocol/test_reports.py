@@ -158,6 +158,8 @@ def test_only_members_and_wellformed_reports_name_files(site: Site) -> None:
         with pytest.raises(RefusedError):
             store.report(bad)
     store.report(pb.Copy(name="/lost", version=5, len=3))
+    store.report(pb.Copy(name="/lost-without-a-length", version=5))
+    store.keep("/relative", 5)
     store.report(pb.Copy(name="relative", version=5))
     until("the file has appeared", lambda: site.files() == ["/relative"])
     register(site, store, [])

@@ -76,7 +76,8 @@ mod tests {
                 secret: Secret([7; SECRET]),
             };
             let line = invitation.to_string();
-            assert!(!line.contains([' ', ',', '+', '/', '=']), "{line}");
+            assert!(!line.contains([' ', ',', '/', '=']), "{line}");
+            assert_eq!(line.contains('+'), server.contains(','), "{line}");
             assert_eq!(format!(" {line}\n").parse::<Invitation>().unwrap(), invitation);
             for bad in [&line[..line.len() - 1], &line[4..], &line.replace(":7440", "")] {
                 assert_eq!(bad.parse::<Invitation>().unwrap_err().code, Code::Invalid, "{bad}");
