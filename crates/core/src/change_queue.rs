@@ -7,7 +7,7 @@
 
 use crate::name::Name;
 use crate::{Code, Ino};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// What a change does, as far as its order depends on that.
@@ -114,7 +114,11 @@ pub struct ChangeQueue<T> {
 /// The spans from acknowledged changes to their refusals, in the order of the refusals. They decide
 /// about changes that were made within a span but enter the queue after it.
 #[derive(Debug, Default)]
-pub struct Fences(Vec<Span>);
+pub struct Fences {
+    spans: Vec<Span>,
+    /// The inodes whose exclusive creation was acknowledged and then refused or cancelled.
+    lost_inodes: BTreeSet<Ino>,
+}
 
 #[derive(Debug)]
 struct Span {
@@ -135,10 +139,10 @@ impl Fences {
             (last.uid, last.is_lost_lock) == (span.uid, span.is_lost_lock)
                 && span.numbers.start <= last.numbers.end
         };
-        if let Some(last) = self.0.pop_if(overlaps) {
+        if let Some(last) = self.spans.pop_if(overlaps) {
             span.numbers.start = span.numbers.start.min(last.numbers.start);
         }
-        self.0.push(span);
+        self.spans.push(span);
     }
 
     /// Whether a change that a user made at `number` is cancelled.
@@ -154,13 +158,18 @@ impl Fences {
         Some(span.numbers.start.max(start))
     }
 
+    /// Whether a program has created `ino` exclusively, but the server has not.
+    pub fn has_lost(&self, ino: Ino) -> bool {
+        self.lost_inodes.contains(&ino)
+    }
+
     /// Whether there has been a refusal after `number`.
     pub fn has_refusal_after(&self, number: u64) -> bool {
         self.after(number).next().is_some()
     }
 
     fn after(&self, number: u64) -> impl Iterator<Item = &Span> {
-        self.0.iter().rev().take_while(move |span| span.numbers.end > number)
+        self.spans.iter().rev().take_while(move |span| span.numbers.end > number)
     }
 }
 
@@ -243,6 +252,8 @@ impl<T> ChangeQueue<T> {
         let Some(refused) = refused.map(|record| record.change.clone()) else { return Vec::new() };
         let is_lost_lock = refused.loses_lock(code);
         fences.add(Span { uid: refused.uid, numbers: since.clone(), is_lost_lock });
+        let is_creation = refused.kind == ChangeKind::ExclusiveCreate;
+        fences.lost_inodes.extend(refused.inode.filter(|_| is_creation));
         // A deferred create enters the queue after the calls that have begun to wait for it.
         let cancelled = self.records.range_mut(since).filter(|(at, record)| {
             let is_later = **at > number || record.stage == Stage::Waiting;

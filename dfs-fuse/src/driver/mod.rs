@@ -7,6 +7,7 @@
 
 mod call;
 mod connect;
+mod created_names;
 mod data;
 mod dirs;
 mod filesystem;
@@ -49,6 +50,7 @@ pub struct Driver {
     lock_owners: Arc<locks::Owners>,
     open_retries: Arc<open_retries::OpenRetries>,
     relative_times: Arc<relative_times::RelativeTimes>,
+    created_names: Arc<created_names::CreatedNames>,
     system_calls: Arc<system_calls::SystemCalls>,
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
@@ -111,6 +113,7 @@ impl Driver {
         let (lock_owners, open_retries, busy_poll, recent_inodes) = Default::default();
         let ended = Box::new(ended);
         Ok(Driver {
+            created_names: Arc::new(created_names::CreatedNames::new(vfs.clone())),
             vfs,
             runtime,
             numbers,

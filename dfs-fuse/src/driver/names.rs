@@ -52,49 +52,59 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
 
 pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let entry_builder = call.driver.entry_builder();
+    let send_reply = reply_to_exclusive(&call, &name);
     let work = async move {
         let kind = attr::kind_of_mode(kind).ok_or(Code::Invalid)?;
         vfs.mknod(&creds.using(&[dir]).await?, dir, &name, kind, mode, rdev).await
     };
-    call.serve_remote(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
+    call.serve_remote(reply, work, send_reply);
 }
 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let entry_builder = call.driver.entry_builder();
+    let send_reply = reply_to_exclusive(&call, &name);
     let work = async move { vfs.mkdir(&creds.using(&[dir]).await?, dir, &name, mode).await };
     // As `unlink`.
-    call.serve(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
+    call.serve(reply, work, send_reply);
 }
 
 pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (entry_builder, target) =
-        (call.driver.entry_builder(), target.as_os_str().as_bytes().to_vec());
+    let (send_reply, target) =
+        (reply_to_exclusive(&call, &name), target.as_os_str().as_bytes().to_vec());
     let work = async move { vfs.symlink(&creds.using(&[dir]).await?, dir, &name, &target).await };
     // As `unlink`.
-    call.serve(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
+    call.serve(reply, work, send_reply);
 }
 
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let entry_builder = call.driver.entry_builder();
+    let send_reply = reply_to_exclusive(&call, &name);
     let work = async move { vfs.link(&creds.using(&[ino, dir]).await?, ino, dir, &name).await };
     // As `unlink`.
-    call.serve(reply, work, move |reply, entry| entered(&entry_builder, reply, &entry));
+    call.serve(reply, work, send_reply);
 }
 
 pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.unlink(&creds.using(&[dir]).await?, dir, &name).await };
+    let (created, tid) = (call.driver.created_names.clone(), call.tid);
+    let work = async move {
+        let creds = creds.using(&[dir]).await?;
+        created.check((tid, &creds), dir, &name).await?;
+        vfs.unlink(&creds, dir, &name).await
+    };
     // This thread may send the request and reply itself.
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.rmdir(&creds.using(&[dir]).await?, dir, &name).await };
+    let (created, tid) = (call.driver.created_names.clone(), call.tid);
+    let work = async move {
+        let creds = creds.using(&[dir]).await?;
+        created.check((tid, &creds), dir, &name).await?;
+        vfs.rmdir(&creds, dir, &name).await
+    };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
@@ -108,8 +118,11 @@ pub fn rename(
 ) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let to_name = to_name.as_bytes().to_vec();
+    let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
         let creds = creds.using(&[dir, to_dir]).await?;
+        created.check((tid, &creds), dir, &name).await?;
+        created.check((tid, &creds), to_dir, &to_name).await?;
         vfs.rename(&creds, dir, &name, to_dir, &to_name, flags::rename(bits)?).await
     };
     // As `unlink`.
@@ -119,6 +132,11 @@ pub fn rename(
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
     let (flags, send_reply) = (flags::open(bits), reply_to_create(&call));
+    let record = flags.exclusive.then(|| creation_recorder(&call, name));
+    let send_reply = move |reply, created: (Entry, Opened)| {
+        record.into_iter().for_each(|record| record(&created.0));
+        send_reply(reply, created);
+    };
     let creds = call.exact_creds(&[Privilege::SetId]);
     let now = || vfs.create_now(creds.now()?, dir, name, mode, flags);
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
@@ -148,6 +166,20 @@ pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let work =
         async move { vfs.create_unnamed(&creds.using(&[dir]).await?, dir, mode, flags).await };
     call.serve_remote(reply, work, send_reply);
+}
+
+fn creation_recorder(call: &Call<'_>, name: &[u8]) -> impl FnOnce(&Entry) + Clone + use<> {
+    let (created, tid, key) =
+        (call.driver.created_names.clone(), call.tid, (call.ino, name.to_vec()));
+    move |entry| created.add(tid, key, entry.attr.ino)
+}
+
+fn reply_to_exclusive(call: &Call<'_>, name: &[u8]) -> impl FnOnce(ReplyEntry, Entry) + use<> {
+    let (record, entry_builder) = (creation_recorder(call, name), call.driver.entry_builder());
+    move |reply, entry| {
+        record(&entry);
+        entered(&entry_builder, reply, &entry);
+    }
 }
 
 fn reply_to_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened)) + Clone + use<> {

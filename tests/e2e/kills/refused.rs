@@ -6,7 +6,7 @@ use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
-use dfs_tests::{sys, wait, world};
+use dfs_tests::{shell, sys, wait, world};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -194,5 +194,30 @@ fn regression_delivered_file_is_not_recovered_after_another_client_has_removed_i
         a.again();
         assert_eq!(recovered(&a), [""; 0]);
         assert!(!b.at("d/job").exists());
+    });
+}
+
+#[test]
+fn regression_loser_of_an_exclusive_creation_does_not_clean_up_the_file_of_the_winner() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let (server, a, b) = w.two_mounts_with_short_sessions();
+        let (realtime, dir) = (Realtime::start(&[server.process(), a.daemon()]), a.at("d"));
+        warm_up(&dir);
+        server.process().stop();
+        let mut output = File::create_new(dir.join("output")).unwrap();
+        output.write_all(b"mine").unwrap();
+        drop(realtime);
+        overtake(&server, &a, &b, |dir| fs::write(dir.join("output"), b"theirs"));
+        assert!(output.sync_all().is_err());
+        drop(output);
+        assert_is_recovered(&a, b"mine", "");
+        let (lost, other) = (dir.join("output"), dir.join("old0"));
+        let calls = [fs::rename(&lost, &other), fs::rename(&other, &lost), fs::remove_file(&lost)];
+        assert_eq!(calls.map(|call| call.unwrap_err().raw_os_error()), [Some(nix::libc::EIO); 3]);
+        assert_eq!(fs::read(b.at("d/output")).unwrap(), b"theirs");
+        fs::remove_file(other).expect("other names are not affected");
+        shell::script(LIMIT, &dir, "rm output");
+        assert!(!b.at("d/output").exists(), "other processes are not affected");
     });
 }

@@ -130,6 +130,11 @@ impl Vfs {
         self.client.pending.queue.may_be_refused_after(start.0)
     }
 
+    /// Whether the server has refused an exclusive creation of `ino` that had already returned.
+    pub fn has_lost(&self, ino: Ino) -> bool {
+        self.client.pending.queue.fences().all.has_lost(ino)
+    }
+
     /// Saves everything and ends the session.
     pub async fn shutdown(&self) {
         self.client.shutdown().await;

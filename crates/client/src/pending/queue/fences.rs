@@ -40,8 +40,8 @@ pub(crate) struct Origin {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct FenceState {
-    pub(super) all: Fences,
+pub(crate) struct FenceState {
+    pub(crate) all: Fences,
     /// The journal's record for each user who may still have fenced data in the cache.
     recorded: BTreeMap<u32, Option<Slot>>,
 }
@@ -119,7 +119,7 @@ impl Queue {
         !fences.recorded.is_empty()
     }
 
-    pub(super) fn fences(&self) -> MutexGuard<'_, FenceState> {
+    pub(crate) fn fences(&self) -> MutexGuard<'_, FenceState> {
         self.fences.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
