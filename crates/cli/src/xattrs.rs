@@ -15,7 +15,7 @@ use std::path::Path;
 pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The namespace prefix.
-const USER: &[u8] = b"user.";
+pub(crate) const USER: &[u8] = b"user.";
 /// Size limit of a file's name list, and of one value (Linux `XATTR_LIST_MAX`, `XATTR_SIZE_MAX`).
 const BYTES_MAX: usize = 65_536;
 
@@ -99,7 +99,8 @@ fn remove_others(file: &Path, wanted: &Xattrs) -> io::Result<()> {
     Ok(())
 }
 
-fn set(file: &Path, wanted: &Xattrs) -> io::Result<()> {
+/// Sets attributes of any namespace. Follows links.
+pub(crate) fn set(file: &Path, wanted: &Xattrs) -> io::Result<()> {
     let set = |(name, value): &(Vec<u8>, Vec<u8>)| {
         Ok(setxattr(file, OsStr::from_bytes(name), value, XattrFlags::empty())?)
     };

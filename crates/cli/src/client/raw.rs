@@ -4,6 +4,7 @@ use super::path_of;
 use super::{Client, Entry, entry_of};
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
+use dfs_client::rpc::transaction::Transaction;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
@@ -11,7 +12,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::{
     ChangeReq, DeleteReq, MakeDirReq, MakeLinkReq, MoveReq, Place, TableRep, UserXattrsReq,
-    WatchTableReq, Xattr, place,
+    WatchTableReq, Xattr, change, place,
 };
 use dfs_proto::{convert, status};
 use tonic::Streaming;
@@ -100,6 +101,24 @@ impl Client {
         }
     }
 
+    /// Like [`xattrs_of`](Client::xattrs_of), and the ACLs. An earlier release leaves those out.
+    pub async fn xattrs_and_acls_of(&self, attr: &Attr) -> Result<Xattrs> {
+        match attr.has_xattrs {
+            true => self.xattrs_and_acls_at(place_of(attr)).await,
+            false => Ok(Xattrs::new()),
+        }
+    }
+
+    /// Sets the ACLs that an inode lacks.
+    pub async fn set_acls(&self, attr: &Attr, acls: &Xattrs) -> Result<()> {
+        let (has, mut all) = (self.xattrs_and_acls_of(attr).await?, Transaction::default());
+        for (name, value) in acls.iter().filter(|acl| !has.contains(acl)).cloned() {
+            let acl = Xattr { name: name.into(), value: value.into() };
+            all.change(place_of(attr), change::What::SetXattr(acl));
+        }
+        if all.is_empty() { Ok(()) } else { self.transact(all).await?.into_result().map(drop) }
+    }
+
     /// Adds extended attributes, overwriting those with the same names.
     pub async fn add_xattrs(&self, attr: &Attr, more: &Xattrs) -> Result<()> {
         let mut all = self.xattrs_of(attr).await?;
@@ -159,7 +178,11 @@ impl Client {
     /// Returns the user extended attributes and the ACLs of a file, by name. An earlier release
     /// leaves out the ACLs.
     pub async fn xattrs_and_acls(&self, path: &TreePath) -> Result<Xattrs> {
-        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        self.xattrs_and_acls_at(path.place()).await
+    }
+
+    async fn xattrs_and_acls_at(&self, place: Place) -> Result<Xattrs> {
+        let (user, place) = (Some(self.user.clone()), Some(place));
         self.ask_xattrs(UserXattrsReq { user, place, with_acls: true, ..Default::default() }).await
     }
 

@@ -1,11 +1,12 @@
-//! Owners and extended attributes of copies. If they cannot be set, the copy stays and an error is
-//! reported. The calls are boxed: few copies need them, but they would enlarge every future.
+//! Owners, ACLs and extended attributes of copies. If one cannot be set, the copy stays and an error
+//! is reported. The calls are boxed: few copies need them, but they would enlarge every future.
 
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::path::TreePath;
 use crate::xattrs::{self, Xattrs};
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT};
 use dfs_core::attr::Attr;
 use dfs_core::{Code, FsError, errno};
 use std::fs::{File, Metadata};
@@ -16,12 +17,16 @@ use std::path::Path;
 
 const XATTRS: &str = "extended attributes";
 const OWNER: &str = "owner";
+const ACLS: &str = "ACL and owner";
 
 /// The attributes of a copy other than its mode and modification time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
     /// The original's user extended attributes (`user.*`).
     xattrs: Xattrs,
+    /// They are copied with the owner and before it: without them, the group would get the
+    /// permissions of their mask.
+    acls: Xattrs,
     owner: Option<Owner>,
 }
 
@@ -34,18 +39,33 @@ pub fn owner(uid: u32, gid: u32) -> Option<Owner> {
     local::is_root().then_some((uid, gid))
 }
 
+fn is_acl(name: &[u8]) -> bool {
+    name == ACL_ACCESS || name == ACL_DEFAULT
+}
+
 impl Attributes {
+    fn new(all: Xattrs, owner: Option<Owner>) -> Attributes {
+        let (acls, xattrs): (Xattrs, _) = all.into_iter().partition(|(name, _)| is_acl(name));
+        Attributes { xattrs, acls: if owner.is_some() { acls } else { Xattrs::new() }, owner }
+    }
+
+    /// Whether the copy gets an ACL.
+    pub fn has_acl(&self) -> bool {
+        !self.acls.is_empty()
+    }
+
     /// Only these extended attributes, and no owner.
     #[cfg(test)]
     pub fn of_users(xattrs: Xattrs) -> Attributes {
-        Attributes { xattrs, owner: None }
+        Attributes { xattrs, ..Attributes::default() }
     }
 
     /// Reads the attributes of a local file.
     pub fn read_local(path: &Path, local: &Metadata) -> Result<Attributes> {
-        let xattrs = xattrs::read(path)
-            .map_err(|error| Failure::of_local(path, &without(XATTRS, &error)))?;
-        Ok(Attributes { xattrs, owner: owner(local.uid(), local.gid()) })
+        let all =
+            xattrs::read_matching(path, |name| name.starts_with(xattrs::USER) || is_acl(name))
+                .map_err(|error| Failure::of_local(path, &without(XATTRS, &error)))?;
+        Ok(Attributes::new(all, owner(local.uid(), local.gid())))
     }
 
     /// Reads the attributes of a server file. Returns what could be read, and any error.
@@ -54,16 +74,16 @@ impl Attributes {
         path: &TreePath,
         attr: &Attr,
     ) -> (Attributes, Result<()>) {
-        let (xattrs, read) = match Box::pin(client.xattrs_of(attr)).await {
-            Ok(xattrs) => (xattrs, Ok(())),
+        let (all, read) = match Box::pin(client.xattrs_and_acls_of(attr)).await {
+            Ok(all) => (all, Ok(())),
             Err(error) => (Xattrs::new(), Err(refused(path, XATTRS, &error))),
         };
-        (Attributes { xattrs, owner: owner(attr.uid, attr.gid) }, read)
+        (Attributes::new(all, owner(attr.uid, attr.gid)), read)
     }
 
     /// Whether the server's file may lack any of these attributes.
     pub fn may_lack(&self, there: &Attr) -> bool {
-        !self.xattrs.is_empty() || self.owner != owner(there.uid, there.gid)
+        !self.xattrs.is_empty() || self.has_acl() || self.owner != owner(there.uid, there.gid)
     }
 
     /// Drops the extended attributes that a local file already has.
@@ -82,6 +102,7 @@ impl Attributes {
             true => Ok(()),
             false => xattrs::add(path.as_ref(), &self.xattrs),
         };
+        xattrs::set(path.as_ref(), &self.acls).map_err(|error| without(ACLS, &error))?;
         let has = to.metadata()?;
         let other = self.owner.filter(|owner| *owner != (has.uid(), has.gid()));
         let owned = match other.map(|(uid, gid)| chown(&path, Some(uid), Some(gid))) {
@@ -99,6 +120,10 @@ impl Attributes {
             true => Ok(()),
             false => Box::pin(client.add_xattrs(there, &self.xattrs)).await,
         };
+        if self.has_acl() {
+            let set = Box::pin(client.set_acls(there, &self.acls)).await;
+            set.map_err(|error| refused(path, ACLS, &error))?;
+        }
         let owned = match self.owner.filter(|owner| *owner != (there.uid, there.gid)) {
             Some(other) => Box::pin(client.change_owner(there, other)).await,
             None => Ok(()),

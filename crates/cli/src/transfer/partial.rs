@@ -77,7 +77,9 @@ impl PartialFile {
         self.file.set_len(self.size)?;
         let given = others.apply_local(&self.file);
         set_attrs(&self.file, kept)?;
-        crate::xattrs::keep_acl(target, &self.temporary)?;
+        if !others.has_acl() {
+            crate::xattrs::keep_acl(target, &self.temporary)?;
+        }
         // After a power loss, the size and the time must not vouch for data that is missing.
         self.file.sync_all()?;
         std::fs::rename(&self.temporary, target)?;
