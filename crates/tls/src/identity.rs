@@ -239,18 +239,19 @@ pub struct IdentitiesLock {
 impl IdentitiesLock {
     /// The location of the identity for a server.
     pub fn place(&self, server: &str) -> Result<IdentityDir> {
-        Ok(IdentityDir(directory_for(&self.dir, server)?))
+        Ok(IdentityDir(directory_for(&self.dir, server)?, self.dir.join(name_of(server)?)))
     }
 }
 
-/// The directory of one identity. Modify it only with exclusive access.
+/// The directory of one identity, and the one that is named after the requested address. Modify it
+/// only with exclusive access.
 #[derive(Debug)]
-pub struct IdentityDir(PathBuf);
+pub struct IdentityDir(PathBuf, PathBuf);
 
 impl IdentityDir {
     /// An identity at an arbitrary path.
     pub fn new(folder: PathBuf) -> IdentityDir {
-        IdentityDir(folder)
+        IdentityDir(folder.clone(), folder)
     }
 
     fn staging_dir(&self) -> PathBuf {
@@ -284,7 +285,10 @@ impl IdentityDir {
 
     /// Replaces the identity atomically.
     pub fn put(&self, identity: &Identity) -> Result<()> {
-        let (folder, new) = (&self.0, self.staging_dir());
+        // An address that one cluster has listed may belong to another one.
+        let is_same_cluster = !identity.servers.is_empty()
+            && fs::read(self.0.join(AUTHORITY)).is_ok_and(|known| known == *identity.authority);
+        let (folder, new) = (if is_same_cluster { &self.0 } else { &self.1 }, self.staging_dir());
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&new);
         made.map_err(|e| failed("create", &new, &e))?;
         write(&new.join(NAME), identity.name.as_bytes())?;

@@ -40,6 +40,27 @@ fn identity_is_found_by_every_spelling_of_its_server() {
 }
 
 #[test]
+fn regression_login_at_a_listed_address_replaces_only_an_identity_of_the_same_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let (identities, now) = (Identities::at(folder.path().into()), SystemTime::now());
+    let log_in = |authority: &Authority, server: &str| {
+        let changing = identities.change().unwrap();
+        let place = changing.place(server).unwrap();
+        let mut identity = authority.identity(place.key().unwrap(), now, now + DAY);
+        identity.servers = vec!["one:7440".into(), "two:7440".into()];
+        place.put(&identity).unwrap();
+        identity.certificate
+    };
+    let found = |server| identities.find(server).unwrap().unwrap().certificate;
+    let (first, second) = (Authority::new(), Authority::new());
+    log_in(&first, "one");
+    let renewed = log_in(&first, "two");
+    assert_eq!([found("one"), found("two")], [renewed.clone(), renewed.clone()]);
+    let other = log_in(&second, "two");
+    assert_eq!([found("one"), found("two")], [renewed, other]);
+}
+
+#[test]
 fn unreadable_identity_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let server = folder.path().join("nas:7440");
