@@ -23,7 +23,9 @@ pub(super) fn merge(
     base: Option<&Base>,
 ) -> List {
     let mut merged = stored.clone();
-    for (name, member) in stored {
+    // An earlier release revokes one member at a time.
+    let is_emptied = copy.is_empty() && base.is_some_and(|base| base.len() > 1);
+    for (name, member) in stored.iter().filter(|_| !is_emptied) {
         let had = base.and_then(|base| base.get(name));
         // It has revoked the member that it knew, not a later one of that name.
         if !copy.contains_key(name)
@@ -37,7 +39,13 @@ pub(super) fn merge(
     for member in copy.values().flatten().cloned() {
         let member = match (member.revision, base) {
             (1.., _) => member,
-            (0, Some(base)) => numbered(member, base),
+            (0, Some(base)) => match stored.get(&member.name) {
+                Some(known) if is_former(&member, known) => continue,
+                known => {
+                    let retired = known.map(|known| known.retired.clone()).unwrap_or_default();
+                    numbered(Member { retired, ..member }, base)
+                }
+            },
             // The first merge after an upgrade.
             (0, None) if stored.is_empty() => Member { revision: 1, ..member },
             // A copy from before the upgrade, with a member that has been revoked since.
@@ -51,6 +59,14 @@ pub(super) fn merge(
         }
     }
     merged
+}
+
+/// Whether a record without a position is that of a member who was revoked or replaced since. One
+/// without a credential of its own cannot be told from a new one, so the revocation wins.
+fn is_former(member: &Member, known: &Member) -> bool {
+    member.credential().map_or(known.revoked || !known.is_external(), |credential| {
+        known.retired.contains(credential)
+    })
 }
 
 /// A change by an earlier release, as the successor of the record that it has replaced.
@@ -105,6 +121,35 @@ mod tests {
         assert_eq!(merged(None, Some(unnumbered), None), (0, false, 1));
         assert_eq!(merged(Some(member), Some(unnumbered), Some(member)), (0, false, 4));
         assert_eq!(merged(Some(member), None, Some(member)), revoked);
-        assert_eq!(merged(Some(revoked), Some(unnumbered), Some(revoked)), (1, false, 5));
+    }
+
+    /// The record "a" of an earlier release.
+    fn with_token(token: &str) -> Member {
+        Member { name: "a".into(), token: Some(token.into()), ..Member::default() }
+    }
+
+    /// The result of writing `copy` over a merged copy of `stored`.
+    fn overwritten(stored: &Member, copy: Member) -> Member {
+        let stored = List::from([("a".to_owned(), stored.clone())]);
+        let copy = BTreeMap::from([("a".to_owned(), Some(copy))]);
+        merge(&stored, &copy, Some(&base_of(&stored)))["a"].clone()
+    }
+
+    #[test]
+    fn regression_old_record_of_an_earlier_release_readmits_no_revoked_member() {
+        let revoked = Member { revision: 4, ..with_token("first").tombstone() };
+        assert_eq!(overwritten(&revoked, with_token("first")), revoked);
+        let external = Member { name: "a".into(), ..Member::default() };
+        assert_eq!(overwritten(&revoked, external), revoked);
+        let invited_again = overwritten(&revoked, with_token("second"));
+        assert_eq!(invited_again.position(), (1, false, 5));
+        assert_eq!(overwritten(&invited_again, with_token("first")), invited_again);
+    }
+
+    #[test]
+    fn regression_emptied_copy_revokes_no_member() {
+        let member = |name: &str| (name.to_owned(), Member { revision: 1, ..with_token(name) });
+        let stored = List::from(["a", "b"].map(member));
+        assert_eq!(merge(&stored, &BTreeMap::new(), Some(&base_of(&stored))), stored);
     }
 }

@@ -316,7 +316,7 @@ impl Members {
                 format!("'{name}' is already a member: revoke it first, or choose another name");
             return Err(FsError::new(Code::Exists, text));
         }
-        self.put(&Member { enrollment: next_enrollment(former.as_ref()), ..member })
+        self.put(&member.succeeding(former.as_ref()))
     }
 
     /// As [`Members::enter`] for a principal that `auth_to_local` maps to `user`. The member follows
@@ -335,12 +335,12 @@ impl Members {
     pub fn enter(&self, name: &str, user: &str) -> Result<Member> {
         let refused = |why: &str| Err(FsError::new(Code::NotPermitted, format!("'{name}' {why}")));
         let found = self.find(name)?;
-        let enrollment = next_enrollment(found.as_ref());
         // Revoking an invitation frees its name.
-        match found.filter(|member| !member.revoked || member.is_external()) {
+        match found.clone().filter(|member| !member.revoked || member.is_external()) {
             None if is_name(name) => {
                 let rights = Rights { user: user.into(), ..Rights::default() };
-                Ok(Member { name: name.into(), rights, enrollment, ..Member::default() })
+                Ok(Member { name: name.into(), rights, ..Member::default() }
+                    .succeeding(found.as_ref()))
             }
             None => refused("is not a valid member name"),
             Some(member) if member.revoked => {
@@ -394,10 +394,6 @@ fn is_name(name: &str) -> bool {
         && name.bytes().all(good)
         && name.as_bytes()[0].is_ascii_alphanumeric()
         && !name.ends_with(datadir::NEW)
-}
-
-fn next_enrollment(former: Option<&Member>) -> u64 {
-    former.map_or(0, |former| former.enrollment + 1)
 }
 
 /// The intact ones of these records, which are given by file name.

@@ -13,6 +13,9 @@ const CERTIFICATES: usize = 4;
 /// The same limit for externally authenticated members, who have one per host and ticket.
 const OF_OTHERS: usize = 64;
 
+/// The number of former credentials kept per name.
+const RETIRED: usize = 16;
+
 /// A member record. Times are Unix seconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Member {
@@ -39,6 +42,9 @@ pub struct Member {
     pub(super) enrollment: u64,
     /// Counts the changes; 0 in a record that an earlier release has written.
     pub(super) revision: u64,
+    /// The SHA-256 of the invitations and tokens of the first former members of this name. They
+    /// identify old records of an earlier release, which have no position.
+    pub(super) retired: Vec<String>,
 }
 
 /// The position of a record among those of its name: enrollment, revocation, revision. A
@@ -69,8 +75,26 @@ impl Member {
         (self.enrollment, self.revoked, self.revision)
     }
 
+    /// The SHA-256 of its token or of the secret of its invitation.
+    pub(super) fn credential(&self) -> Option<&String> {
+        let secret = self.invitation.as_ref().map(|invited| &invited.secret);
+        self.token.as_ref().or(secret).filter(|text| !text.is_empty())
+    }
+
+    /// The credentials that are retired once this member is revoked or replaced.
+    pub(super) fn retired_after(&self) -> Vec<String> {
+        self.retired.iter().chain(self.credential()).take(RETIRED).cloned().collect()
+    }
+
+    /// This member as the next one of its name after `former`.
+    pub(super) fn succeeding(self, former: Option<&Member>) -> Member {
+        let Some(former) = former else { return self };
+        Member { enrollment: former.enrollment + 1, retired: former.retired_after(), ..self }
+    }
+
     /// The same revision without credentials, as a revocation leaves it.
     pub(super) fn tombstone(self) -> Member {
+        let retired = self.retired_after();
         let Member { name, rights, enrollment, revision, invitation, .. } = self;
         let used_up = InvitationRecord { secret: String::new(), until: 0, key: None };
         let invitation = invitation.map(|_| used_up);
@@ -81,6 +105,7 @@ impl Member {
             revision,
             invitation,
             revoked: true,
+            retired,
             ..Member::default()
         }
     }
@@ -170,6 +195,7 @@ impl Member {
         value["name_server"] = self.is_name_server.into();
         value["enrollment"] = self.enrollment.into();
         value["revision"] = self.revision.into();
+        value["retired"] = json!(self.retired);
         format!("{value}\n").into()
     }
 
@@ -201,6 +227,7 @@ impl Member {
             is_name_server: value["name_server"] == true,
             enrollment: value["enrollment"].as_u64().unwrap_or(0),
             revision: value["revision"].as_u64().unwrap_or(0),
+            retired: value["retired"].as_array().into_iter().flatten().filter_map(text).collect(),
         })
     }
 }
