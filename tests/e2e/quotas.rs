@@ -66,6 +66,20 @@ fn user_and_group_quotas_follow_the_owner() {
 }
 
 #[test]
+fn regression_change_of_the_owner_is_held_to_the_quota_in_a_delegated_directory() {
+    with_mounts(
+        r#"
+        dfs quota set --group 1001 --inodes 2; dfs quota set --user 1000 --size 4M
+        mkdir a/d; for n in $(seq 20); do echo > a/d/$n; done
+        chgrp 1001 a/d/1 a/d/2
+        for n in $(seq 3 20); do refused 'quota exceeded' chgrp 1001 a/d/$n; done
+        cp random a/d/one; cp random a/d/two; chown 1000 a/d/one
+        refused 'quota exceeded' chown 1000 a/d/two
+        test "$(find b/d -group 1001 -o -user 1000 | wc -l)" = 3"#,
+    );
+}
+
+#[test]
 fn wrong_limits_are_explained_and_change_nothing() {
     with_mounts(
         r#"

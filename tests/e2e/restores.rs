@@ -31,6 +31,49 @@ fn regression_restore_renames_back_and_writes_into_no_other_file() {
 }
 
 #[test]
+fn regression_undo_reports_purged_files_and_keeps_what_has_their_names() {
+    with_mounts(
+        r#"
+        mkdir a/p; echo old > a/p/replaced; dfs snapshot create /p s
+        rm a/p/replaced; echo secret > a/p/replaced; echo secret > a/p/added
+        undo=$(dfs snapshot restore /p s | sed -n 's/^to undo this: //p')
+        dfs trash purge /p
+        if $undo > out 2> errors; then exit 1; fi
+        grep '2 entries were purged' out; grep '/p/replaced.*purged' errors
+        test "$(cat b/p/*)" = old"#,
+    );
+}
+
+#[test]
+fn regression_restore_reports_the_owners_that_it_cannot_restore() {
+    with_mounts(
+        r#"
+        as 1000 mkdir -m 777 a/p; as 1001 sh -c 'echo theirs > a/p/f'; as 1000 touch a/p/own
+        as 1000 dfs snapshot create /p s; as 1000 rm -f a/p/f a/p/own
+        as 1000 dfs snapshot restore /p s | grep '^1 entries now belong to you'"#,
+    );
+}
+
+#[test]
+fn regression_copy_by_root_gives_the_group_no_permissions_of_the_mask() {
+    with_mounts(
+        r#"
+        mkdir tree; echo secret > tree/f; chown -R 1002:1001 tree
+        # User 1000 may read, and the group may not.
+        acl=0x0200000001000600ffffffff02000400e803000004000000ffffffff10000400ffffffff20000000ffffffff
+        setfattr -n system.posix_acl_access -v $acl tree/f
+        setfattr -n system.posix_acl_default -v $acl tree
+        dfs put tree /tree; dfs get /tree back
+        touch replaced; dfs get /tree/f replaced
+        for file in b/tree/f back/f replaced; do
+            test "$(stat -c %u:%g:%a $file)" = 1002:1001:640
+            as 1000 grep secret $file; refused 'Permission denied' as 1001 cat $file
+        done
+        getfattr -n system.posix_acl_default b/tree back"#,
+    );
+}
+
+#[test]
 fn regression_download_keeps_the_acl_of_the_local_file_that_it_replaces() {
     with_mounts(
         r#"

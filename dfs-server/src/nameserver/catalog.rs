@@ -283,6 +283,11 @@ impl Catalog {
         std::mem::take(&mut self.used.lock().expect("no panic under this lock"))
     }
 
+    /// Whether a user or a group has a quota.
+    pub(crate) fn has_owner_quotas(&self) -> bool {
+        self.tables().quotas.range(Account::User(0)..).next().is_some()
+    }
+
     /// Whether a file of this owner and group in `dir` would be near a limit.
     pub fn is_near_limit(&self, view: &dyn Read, dir: Ino, (uid, gid): (u32, u32)) -> bool {
         if self.tables().near.is_empty() {

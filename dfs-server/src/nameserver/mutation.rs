@@ -62,6 +62,8 @@ pub struct Applied {
     pub changed: bool,
     /// Whether this is a replay of an earlier execution.
     pub again: bool,
+    /// Whether a user or a group has a quota.
+    pub has_owner_quotas: bool,
 }
 
 /// What a mutation waits for.

@@ -7,7 +7,7 @@ use crate::metadata::Key;
 use dfs_core::access::Credentials;
 use dfs_core::{Ino, Seq};
 use dfs_proto::v1;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -47,7 +47,8 @@ impl Client {
                 false => client.rpc.call(&creds, v1::DelegateReq { caller: None, inos }).await,
             };
             let reply = reply.inspect_err(|error| tracing::debug!(%error, "no delegations"));
-            let v1::DelegateRep { as_of, inos, .. } = reply.unwrap_or_default();
+            let v1::DelegateRep { as_of, inos, has_owner_quotas, .. } = reply.unwrap_or_default();
+            client.metadata.has_owner_quotas.fetch_or(has_owner_quotas, Ordering::SeqCst);
             let granted: Vec<Ino> = inos.into_iter().map(Ino).collect();
             client.metadata.delegations_granted(stamp, Seq(as_of), &wanted, &granted);
         });

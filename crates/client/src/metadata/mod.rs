@@ -33,6 +33,7 @@ pub use overlay::Naming;
 pub(crate) use overlay::{AttrChange, LocalChange, NewInode, Parent};
 pub(crate) use prefetch::ENTRIES_PER_LOOKUP;
 use prefetch::Prefetch;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 #[cfg(test)]
@@ -154,13 +155,16 @@ pub struct Metadata {
     locations: Mutex<Locations>,
     /// Locked last, and only briefly.
     prefetch: Mutex<Prefetch>,
+    /// A user or a group has had a quota. It is set before a delegation is.
+    pub(crate) has_owner_quotas: AtomicBool,
 }
 
 impl Metadata {
     /// Creates an empty cache.
     pub fn new(clock: Arc<dyn Clock>) -> Metadata {
         let (cache, locations) = (Mutex::new(Cache::new()), Mutex::new(Locations::new()));
-        Metadata { clock, cache, locations, prefetch: Mutex::new(Prefetch::new()) }
+        let prefetch = Mutex::new(Prefetch::new());
+        Metadata { clock, cache, locations, prefetch, has_owner_quotas: false.into() }
     }
 
     fn locations(&self) -> MutexGuard<'_, Locations> {
@@ -378,6 +382,7 @@ impl Metadata {
         if let Some(target) = target {
             self.record_location(ino, name, target);
         }
+        self.has_owner_quotas.fetch_or(mark.has_owner_quotas, Ordering::SeqCst);
         let mut cache = self.cache();
         cache.own_name(stamp, as_of, mark.promised_dir, ino, name, target);
         if let Some(edit) = &edit {

@@ -7,6 +7,7 @@ use dfs_core::access::{self, Acl, Credentials};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
+use std::sync::atomic::Ordering;
 
 /// The set-user-ID and set-group-ID bits.
 pub(super) const SET_ID: u32 = S_ISUID | S_ISGID;
@@ -119,7 +120,7 @@ impl Vfs {
     /// clearly may (`docs/internals/design/delegated-directories.md`).
     fn change_deferred(&self, creds: &Credentials, attr: &Attr, set: &SetAttr) -> bool {
         let new = SetAttr { mode: set.mode, uid: set.uid, gid: set.gid, ..SetAttr::default() };
-        if new.is_empty() || !may_plainly(creds, attr, &new) {
+        if new.is_empty() || !may_plainly(creds, attr, &new) || self.may_exceed_quota(attr, set) {
             return false;
         }
         let changed = self.client.pending.creates.change(attr.ino, &new);
@@ -145,6 +146,7 @@ impl Vfs {
             // Clearing set-ID bits needs write permission, and a symbolic link has no mode.
             let needs_owner = times || set.drop_suid;
             let may = may_change(creds, attr, set)
+                && !self.may_exceed_quota(attr, set)
                 && (!needs_owner || creds.owns(attr))
                 && (set.mode.is_none() || attr.kind != Kind::Symlink);
             may.then_some(AttrChange { set: *set, xattrs: None })
@@ -152,6 +154,12 @@ impl Vfs {
         let set = Some(convert::set_attr_to(set));
         let request = |at| v1::SetAttrReq { ino: ino.0, set, at: Some(at), ..Default::default() };
         self.change_attr_early(creds, ino, change, request).await
+    }
+
+    /// Whether the change moves the inode to a user or group that may have a quota.
+    fn may_exceed_quota(&self, attr: &Attr, set: &SetAttr) -> bool {
+        (set.uid.unwrap_or(attr.uid), set.gid.unwrap_or(attr.gid)) != (attr.uid, attr.gid)
+            && self.client.metadata.has_owner_quotas.load(Ordering::SeqCst)
     }
 
     pub(super) async fn set_at_server(

@@ -150,6 +150,8 @@ impl Services {
             skipped: done.skipped.len() as u64,
             skipped_paths: done.skipped.into_iter().take(SKIPPED_MAX).map(Into::into).collect(),
             left_in_trash: done.left_in_trash,
+            purged: done.purged,
+            without_owner: done.without_owner,
         })
     }
 }

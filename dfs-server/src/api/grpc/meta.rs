@@ -414,7 +414,8 @@ impl Meta for Services {
             let wanted = req.inos.iter().copied().map(ino_from).collect();
             let (inos, as_of) = self.server.mutator.delegate(&self.caller(&req), wanted).await?;
             let inos = inos.into_iter().map(|ino| ino.0).collect();
-            Ok(DelegateRep { fail: None, as_of: as_of.0, inos })
+            let has_owner_quotas = self.server.catalog.has_owner_quotas();
+            Ok(DelegateRep { fail: None, as_of: as_of.0, inos, has_owner_quotas })
         })
         .await
     }

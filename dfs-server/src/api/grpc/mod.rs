@@ -305,6 +305,7 @@ fn mark_of(applied: &Applied) -> v1::Mark {
         delegated_dir: outcome.to_dir.is_none() && outcome.dir.as_ref().is_some_and(alone),
         delegated_made: outcome.made_directory().is_some_and(alone),
         appended: false,
+        has_owner_quotas: applied.has_owner_quotas,
     }
 }
 

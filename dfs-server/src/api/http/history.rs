@@ -148,5 +148,7 @@ pub async fn restore(State(http): State<Http>, query: Query, body: Body) -> Answ
         "skipped_paths": skipped,
         "undo_snapshot": done.undo_snapshot,
         "left_in_trash": done.left_in_trash,
+        "purged": done.purged,
+        "without_owner": done.without_owner,
     })))
 }

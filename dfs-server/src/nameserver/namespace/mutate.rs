@@ -136,7 +136,8 @@ impl Mutator {
 
     fn unpromised(&self, outcome: Outcome) -> Applied {
         let (as_of, kept) = (self.state.lock().as_of(), GrantedPromises::default());
-        Applied { outcome, as_of, kept, changed: false, again: true }
+        let has_owner_quotas = self.state.catalog.has_owner_quotas();
+        Applied { outcome, as_of, kept, changed: false, again: true, has_owner_quotas }
     }
 
     async fn run_once(
@@ -398,7 +399,8 @@ impl Mutator {
                 *attr = row.attr;
             }
         }
-        Ok(Applied { outcome, as_of, kept, changed: true, again: false })
+        let has_owner_quotas = self.state.catalog.has_owner_quotas();
+        Ok(Applied { outcome, as_of, kept, changed: true, again: false, has_owner_quotas })
     }
 
     /// A file created without a name is an orphan that its creator holds, until it gets a name.

@@ -48,8 +48,11 @@ impl Mutator {
         let acknowledged = Enforcement::Acknowledged(self.state.inspect().rows.len() as u32);
         let is_dated = mutation.op.acknowledged_at().is_some();
         if is_dated && intents.len() == 1 {
-            // A change of the owner can move any amount.
+            // An earlier release acknowledges a change of the owner, which can move any amount.
             return Ok(Enforcement::Exempt);
+        }
+        if mutation.op.sets_owner() {
+            return Ok(Enforcement::Exact);
         }
         if is_dated || mutation.drawn.is_some() || rule != Enforcement::Exact {
             return Ok(acknowledged);

@@ -167,6 +167,10 @@ pub trait Op: Send + Sync {
     fn is_large(&self) -> bool {
         false
     }
+    /// Whether it sets the owner or the group of an inode.
+    fn sets_owner(&self) -> bool {
+        false
+    }
     /// The time at which its client acknowledged it to a program, if that has already happened.
     fn acknowledged_at(&self) -> Option<Timestamp> {
         None

@@ -33,6 +33,10 @@ impl Op for SetAttributes {
         false
     }
 
+    fn sets_owner(&self) -> bool {
+        self.set.uid.is_some() || self.set.gid.is_some()
+    }
+
     fn acknowledged_at(&self) -> Option<Timestamp> {
         self.at
     }

@@ -45,12 +45,16 @@ pub struct Restored {
     pub undo_snapshot: Option<String>,
     /// Entries below the path that stay in the trash.
     pub left_in_trash: u64,
+    /// Files of the old state that were purged since, and so are not restored.
+    pub purged: u64,
+    /// Restored entries that belong to the caller, who may not give them their former owner.
+    pub without_owner: u64,
 }
 
 impl From<Counts> for Restored {
-    fn from(Counts { restored, removed, skipped }: Counts) -> Restored {
+    fn from(Counts { restored, removed, skipped, purged, without_owner }: Counts) -> Restored {
         let skipped = skipped.iter().map(|path| joined(path)).collect();
-        Restored { restored, removed, skipped, ..Restored::default() }
+        Restored { restored, removed, skipped, purged, without_owner, ..Restored::default() }
     }
 }
 

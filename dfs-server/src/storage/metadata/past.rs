@@ -9,6 +9,7 @@ pub(crate) use super::codec::past::{PAST_KEYS, is_past};
 
 use super::records::end_of;
 use super::{Dentry, Inode, Read, Stripe};
+use dfs_core::name::Name;
 use dfs_core::{Ino, OpId, Result, SessionId};
 use std::collections::BTreeMap;
 
@@ -58,6 +59,19 @@ impl At<'_> {
     /// Whether an inode had a name. A purge leaves entries whose inode is gone.
     fn is_linked(&self, ino: Ino) -> Result<bool> {
         Ok(self.inode(ino)?.is_some_and(|row| row.attr.nlink > 0))
+    }
+
+    /// The names that a directory had for files that were purged since.
+    pub(crate) fn purged_names(&self, dir: Ino) -> Result<Vec<Name>> {
+        let (mut names, end) = (Vec::new(), end_of(&RowKey::Name(dir, u64::MAX).prefix()));
+        for row in self.past(&RowKey::Name(dir, 0), &end, usize::MAX)? {
+            if let Some(Value::Name(entry)) = row.value
+                && !self.is_linked(entry.ino)?
+            {
+                names.push(entry.name);
+            }
+        }
+        Ok(names)
     }
 
     /// Appends the entries from `first` up to some cookie, which it returns.

@@ -181,7 +181,7 @@ async fn restore(
         restore_req::Source::Trash(_) => {
             "skipped: the name is taken, permission is denied, or more users could read it there"
         }
-        _ => "skipped: permission denied, or more users could read it there",
+        _ => "skipped: permission denied, purged, or more users could read it there",
     };
     let (place, source) = (Some(path.place()), Some(source));
     let request = RestoreReq { user: None, place, to: to.as_ref().map(TreePath::place), source };
@@ -195,8 +195,13 @@ async fn restore(
         let quoted = shlex::try_quote(&path).unwrap_or_default();
         out.line(&format!("to undo this: dfs snapshot restore {quoted} {}", done.undo_snapshot))?;
     }
-    if done.left_in_trash > 0 {
-        out.line(&format!("{} entries of other deletions stay in the trash", done.left_in_trash))?;
+    let remarks = [
+        (done.left_in_trash, "entries of other deletions stay in the trash"),
+        (done.purged, "entries were purged and cannot be restored"),
+        (done.without_owner, "entries now belong to you: only root can restore their owner"),
+    ];
+    for (count, remark) in remarks.into_iter().filter(|(count, _)| *count > 0) {
+        out.line(&format!("{count} {remark}"))?;
     }
     out.flush()?;
     for path in &done.skipped_paths {

@@ -33,13 +33,13 @@ fn attr(s: &State, ino: u64) -> Attr {
 
 fn mark(s: &State) -> Option<Mark> {
     Some(Mark {
-        appended: false,
         as_of: s.seq,
         promised_attr: true,
         promised_dir: s.promises_names,
         promised_dir_attr: s.delegates,
         delegated_dir: s.delegates,
         delegated_made: s.delegates,
+        ..Mark::default()
     })
 }
 

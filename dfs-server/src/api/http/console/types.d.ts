@@ -82,6 +82,8 @@ export interface RestoreResult {
   skipped_paths: string[];
   undo_snapshot: string | null;
   left_in_trash: number;
+  purged: number;
+  without_owner: number;
 }
 
 export interface Usage extends Located {

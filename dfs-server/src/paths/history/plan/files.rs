@@ -102,7 +102,9 @@ impl Step<'_> {
         if old.nlink != 1 {
             self.plan.links.insert(old.ino, path.to_vec());
         }
-        self.set(&place, &Attributes::of(self.trees, old, None)?);
+        let attributes = Attributes::of(self.trees, old, None)?;
+        self.plan.counts.without_owner += u64::from(attributes.set.uid.is_none());
+        self.set(&place, &attributes);
         Ok(())
     }
 }

@@ -49,6 +49,8 @@ pub(super) struct Counts {
     pub restored: u64,
     pub removed: u64,
     pub skipped: Vec<Vec<Name>>,
+    pub purged: u64,
+    pub without_owner: u64,
 }
 
 /// The rest of a restore.
@@ -372,6 +374,7 @@ impl Step<'_> {
             }
         }
         let attributes = Attributes::of(self.trees, old, live)?;
+        self.plan.counts.without_owner += u64::from(live.is_none() && attributes.set.uid.is_none());
         if attributes.differ {
             self.set(&place, &attributes);
         }
@@ -412,6 +415,13 @@ impl Step<'_> {
         if let Some(old) = old {
             for entry in resolve::all_entries(&self.trees.old, old.ino)? {
                 entries.entry(entry.name).or_default().0 = Some(entry.ino);
+            }
+            for name in self.trees.old.purged_names(old.ino)? {
+                self.plan.counts.purged += 1;
+                // What has the name now must not go without a replacement.
+                if entries.remove(&name).is_some() {
+                    self.skip(below(path, name))?;
+                }
             }
         }
         let task = |(name, (old, live))| (below(path, name), Task::Mirror { old, live });

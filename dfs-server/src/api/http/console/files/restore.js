@@ -62,11 +62,15 @@ const copyName = (name) => (name ? name.replace(/(?<=.)(\.[^.]+)?$/, " (restored
  * @param {string} path
  * @param {RestoreResult} result
  */
-function report(path, { removed, skipped, skipped_paths, undo_snapshot, left_in_trash }) {
+function report(path, result) {
+  const { removed, skipped, skipped_paths, undo_snapshot, left_in_trash } = result;
+  const { purged, without_owner } = result;
   const name = quoted(decode(path));
   const details = [];
   if (removed > 0) details.push(`Removed: ${count(removed, "item")}.`);
   if (left_in_trash > 0) details.push(`Still in the trash: ${count(left_in_trash, "item")}.`);
+  if (purged > 0) details.push(`Deleted permanently, not restored: ${count(purged, "item")}.`);
+  if (without_owner > 0) details.push(`Now owned by you: ${count(without_owner, "item")}.`);
   if (undo_snapshot) details.push(`The snapshot ${quoted(undo_snapshot)} has the previous state.`);
   if (skipped === 0) return notify("ok", `Restored ${name}`, details);
   details.push(...skipped_paths.map((skippedPath) => `Skipped: ${printable(skippedPath)}`));
