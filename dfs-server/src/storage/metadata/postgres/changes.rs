@@ -4,6 +4,7 @@
 //! the batch. A single statement also never leaves a transaction open when its client disappears.
 
 use super::connection::Query;
+use super::hints::{AnswerFloors, Hints, KeyHash, RowAddresses};
 use super::position::Position;
 use super::schema::FORMAT_WITH_HISTORY;
 use super::table::{self, Kind, Table, Value};
@@ -14,10 +15,15 @@ use crate::storage::metadata::sqlite::schema::{kind_number, runs, stored};
 use crate::storage::metadata::{Batch, Durability};
 use dfs_core::{Code, FsError, Result, Seq};
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// PostgreSQL closes the connection on a message of 1 GiB, and that would be retried forever.
 const BYTES_MAX: usize = 900 << 20;
+
+/// The tables in which a row can change with every commit.
+const REWRITTEN: [&Table; 4] = [&table::INODE, &table::STRIPE, &table::RECORD, &table::SESSION];
+/// More rows of one table in a commit are found by their keys alone.
+const ADDRESSED_MAX: usize = 1024;
 
 /// The value of `synchronous_commit` for a durable commit: it must wait for a synchronous standby,
 /// whatever default the server has.
@@ -31,19 +37,26 @@ pub(super) struct Changes {
     /// An expression for the change of the number of inodes.
     inodes: String,
     bytes: usize,
+    addresses: RowAddresses,
+    /// Queries for the checksums and the new addresses of rows.
+    returning: Vec<String>,
+    /// The keys of those rows, by checksum.
+    pub keys: HashMap<i64, KeyHash>,
 }
 
 impl Changes {
     pub(super) fn none() -> Changes {
-        Changes { query: Query::new(""), parts: Vec::new(), inodes: "0".into(), bytes: 0 }
+        let (parts, addresses, returning, keys) = Default::default();
+        let (query, inodes) = (Query::new(""), "0".into());
+        Changes { query, parts, inodes, bytes: 0, addresses, returning, keys }
     }
 
     /// Fails with `Invalid` (a stripe out of order) or `Io` (too large).
-    pub(super) fn of(batch: &Batch) -> Result<Changes> {
+    pub(super) fn of(batch: &Batch, Hints { addresses, answers }: &Hints) -> Result<Changes> {
         batch.check()?;
-        let mut changes = Changes::none();
+        let mut changes = Changes { addresses: addresses.clone(), ..Changes::none() };
         changes.add_tree(batch);
-        changes.add_sessions(batch);
+        changes.add_sessions(batch, answers);
         changes.add_records(batch);
         let counts = |count: &dfs_core::refcount::RefCount| {
             vec![Value::Int(count.refs), Value::Int(count.released_s)]
@@ -63,15 +76,15 @@ impl Changes {
     }
 
     /// The statement that applies the changes and moves the database from `from` to `epoch` and
-    /// `seq`. It divides by zero if the database is not at `from`. Its first column is the number
-    /// of inodes.
+    /// `seq`. It divides by zero if the database is not at `from`. Its last columns are the number
+    /// of inodes, the address of the leader's row, and the input of [`RowAddresses::record`].
     pub(super) fn fenced(
         self,
         from: &Position,
         (epoch, seq): (u16, Seq),
         durability: Durability,
     ) -> Query {
-        let Changes { mut query, parts, inodes, .. } = self;
+        let Changes { mut query, parts, inodes, mut returning, .. } = self;
         let [table, old_epoch, old_seq, epoch, seq] =
             [from.table, from.epoch.into(), stored(from.seq.0), epoch.into(), stored(seq.0)]
                 .map(|number| query.bind(number));
@@ -79,17 +92,27 @@ impl Changes {
         let parts = parts.iter().enumerate().map(|(n, part)| format!(", part{n} AS ({part})"));
         // The row of the leader.
         query.rows += 1;
-        // Parts that the main query does not read run after it, so the fence is first.
+        let address = query.bind(from.address.to_string());
+        let advance = |row: &str| {
+            format!(
+                "UPDATE leader SET epoch = {epoch}, seq = {seq}, inodes = inodes + {inodes},
+                   checksum_epoch = CASE WHEN checksum_epoch = epoch THEN {epoch} END
+                 WHERE {row} AND tableoid::bigint = {table} AND epoch = {old_epoch}
+                   AND seq = {old_seq}
+                 RETURNING inodes, ctid::text"
+            )
+        };
+        returning.push("SELECT '' WHERE false".into());
+        // The parts run when the main query reads them, or after it, so the fence is first.
         query.sql = format!(
-            "WITH fence AS (
-               UPDATE leader SET epoch = {epoch}, seq = {seq}, inodes = inodes + {inodes},
-                 checksum_epoch = CASE WHEN checksum_epoch = epoch THEN {epoch} END
-               WHERE id = 0 AND tableoid::bigint = {table} AND epoch = {old_epoch}
-                 AND seq = {old_seq}
-               RETURNING inodes){}
-             SELECT max(inodes), 1 / count(*), set_config('synchronous_commit', {synchronous}, true)
-             FROM fence",
-            parts.collect::<String>()
+            "WITH by_address AS ({}), by_key AS ({}){}
+             SELECT 1 / count(*), set_config('synchronous_commit', {synchronous}, true),
+               max(inodes), max(ctid), ARRAY({})
+             FROM (TABLE by_address UNION ALL TABLE by_key) AS fence",
+            advance(&format!("ctid = {address}::tid")),
+            advance("id = 0 AND NOT EXISTS (TABLE by_address)"),
+            parts.collect::<String>(),
+            returning.join(" UNION ALL ")
         );
         query
     }
@@ -101,17 +124,43 @@ impl Changes {
             return;
         }
         let checksums: Vec<i64> = rows.iter().map(|row| table.checksum(row).into()).collect();
+        let is_addressed =
+            rows.len() <= ADDRESSED_MAX && REWRITTEN.iter().any(|it| it.name == table.name);
+        let keys = rows.iter().filter(|_| is_addressed).map(|row| KeyHash::of(table, row));
+        let keys = Vec::from_iter(keys);
+        self.keys.extend(checksums.iter().copied().zip(keys.iter().copied()));
         let (arrays, checksums) = (self.arrays(table.columns, rows), self.query.bind(checksums));
         let values = table.columns[table.key..].iter().map(|(name, _)| *name).chain(["checksum"]);
-        let set: Vec<_> = values.map(|name| format!("{name} = excluded.{name}")).collect();
+        let set = Vec::from_iter(values.map(|name| format!("{name} = excluded.{name}"))).join(", ");
+        let (name, key) = (table.name, table.names(table.key));
+        let columns = format!("{}, checksum", table.names(table.columns.len()));
+        let insert = |filter: &str| {
+            format!(
+                "INSERT INTO {name} ({columns})
+                 SELECT * FROM unnest({arrays}, {checksums}) AS given ({columns}) {filter}
+                 ON CONFLICT ({key}) DO UPDATE SET {set}"
+            )
+        };
+        if !is_addressed {
+            return self.parts.push(insert(""));
+        }
+        let (addresses, first) = (self.query.bind(self.addresses.of(keys)), self.parts.len());
+        let key_in = |row: &str| {
+            let names = table.columns[..table.key].iter().map(|(name, _)| format!("{row}.{name}"));
+            Vec::from_iter(names).join(", ")
+        };
+        let (found, wanted) = (key_in(name), key_in("excluded"));
+        let written = format!("{name}.checksum || ' ' || {name}.ctid::text AS written");
+        // With `=`, the planner could use the index on the key.
         self.parts.push(format!(
-            "INSERT INTO {} ({}, checksum) SELECT * FROM unnest({arrays}, {checksums})
-             ON CONFLICT ({}) DO UPDATE SET {}",
-            table.name,
-            table.names(table.columns.len()),
-            table.names(table.key),
-            set.join(", ")
+            "UPDATE {name} SET {set}
+             FROM unnest({arrays}, {checksums}, {addresses}::tid[]) AS excluded ({columns}, address)
+             WHERE {name}.ctid = address AND ROW({found}) IS NOT DISTINCT FROM ROW({wanted})
+             RETURNING {found}, {written}"
         ));
+        let rest = insert(&format!("WHERE ({key}) NOT IN (SELECT {key} FROM part{first})"));
+        self.parts.push(format!("{rest} RETURNING {written}"));
+        self.returning.extend([first, first + 1].map(|n| format!("SELECT written FROM part{n}")));
     }
 
     /// Deletes the rows whose first columns have these values.
@@ -176,8 +225,14 @@ impl Changes {
         if !batch.inodes.is_empty() {
             let after = self.query.bind(batch.inodes.values().flatten().count() as i64);
             let all: Vec<i64> = batch.inodes.keys().map(|ino| stored(ino.0)).collect();
-            let all = self.query.bind(all);
-            self.inodes = format!("{after} - (SELECT count(*) FROM inode WHERE ino = ANY({all}))");
+            let keys = all.iter().map(|ino| KeyHash::of(&table::INODE, &[Int(*ino)]));
+            let (addresses, all) = (self.query.bind(self.addresses.of(keys)), self.query.bind(all));
+            self.inodes = format!(
+                "{after} - (SELECT count(coalesce(
+                   (SELECT 1 FROM inode WHERE ctid = address AND ino IS NOT DISTINCT FROM wanted),
+                   (SELECT 1 FROM inode WHERE ino = wanted)))
+                 FROM unnest({all}, {addresses}::tid[]) AS changed (wanted, address))"
+            );
         }
         self.apply(
             &table::INODE,
@@ -232,7 +287,7 @@ impl Changes {
     }
 
     /// The batch's deletions of session state also apply to rows that it adds.
-    fn add_sessions(&mut self, batch: &Batch) {
+    fn add_sessions(&mut self, batch: &Batch, floors: &AnswerFloors) {
         use Value::{Bool, Bytes, Int, Text};
         let (unsigned, forgotten) = (Value::unsigned, &batch.forget_sessions);
         self.apply(
@@ -261,9 +316,11 @@ impl Changes {
         let done = batch.answers_done.iter();
         let done = done.filter_map(|(sid, kept)| Some((sid, kept.0.checked_sub(1)?)));
         let ranges = done.chain(forgotten.iter().map(|sid| (sid, u64::MAX)));
-        let ranges = ranges.flat_map(|(sid, last)| {
-            runs(0, last).map(move |(first, last)| vec![unsigned(sid.0), Int(first), Int(last)])
-        });
+        let ranges =
+            ranges.filter(|(sid, last)| floors.of(**sid) <= *last).flat_map(|(sid, last)| {
+                runs(floors.of(*sid), last)
+                    .map(move |(first, last)| vec![unsigned(sid.0), Int(first), Int(last)])
+            });
         let ranges: Vec<_> = ranges.collect();
         if !ranges.is_empty() {
             let arrays = self.arrays(&[("", Kind::Int); 3], ranges);

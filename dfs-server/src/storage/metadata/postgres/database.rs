@@ -6,6 +6,7 @@
 
 use super::address::Address;
 use super::connection::{Connection, Failure, Query};
+use super::hints::Hints;
 use super::position::{Expected, Position};
 use dfs_core::{Code, FsError, Result};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -61,6 +62,7 @@ pub(super) struct Database {
     pub probe_now: Notify,
     /// Held while a statement changes the position.
     pub writer: tokio::sync::Mutex<()>,
+    pub hints: Hints,
     readers: Semaphore,
     /// `None` until this store has raised the leader epoch.
     expected: Mutex<Option<Expected>>,
@@ -77,6 +79,7 @@ impl Database {
             probe_now: Notify::new(),
             writer: tokio::sync::Mutex::default(),
             readers: Semaphore::new(READERS),
+            hints: Hints::default(),
             expected: Mutex::default(),
             idle: Mutex::default(),
             idle_for_commits: Mutex::default(),

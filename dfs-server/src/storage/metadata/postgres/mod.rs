@@ -14,6 +14,7 @@ mod address;
 mod changes;
 mod connection;
 mod database;
+mod hints;
 mod locate;
 mod monitor;
 mod password;

@@ -6,6 +6,7 @@
 use super::changes::Changes;
 use super::connection::{Connection, Failure, Query};
 use super::database::{Database, Divergence, Primary, State};
+use super::hints::Hints;
 use super::locate::{self, Found, IS_READ_ONLY, SEARCH_PAUSE, WaitLog, in_time, locate};
 use super::position::{self, Expected, LIMITS, Position};
 use super::schema::Contents;
@@ -141,7 +142,8 @@ async fn record_rollback(
     let suspends = expected.has_lost_durable_commits(found);
     batch.numbers.extend(suspends.then_some((SUSPENDED.into(), 1)));
     let next = (found.epoch.max(expected.confirmed.epoch), found.seq);
-    connection.query_once(&Changes::of(&batch)?.fenced(found, next, Durability::Strict)).await?;
+    let changes = Changes::of(&batch, &Hints::default())?;
+    connection.query_once(&changes.fenced(found, next, Durability::Strict)).await?;
     if suspends {
         tracing::error!("no file data is deleted until `dfs gc --accept-history` is run");
     }

@@ -4,6 +4,7 @@
 //! A database that lost commits is therefore noticed by the first statement that reaches it, even
 //! if no connection broke (a dump was loaded, or a proxy switched servers).
 
+use super::hints::RowAddress;
 use crate::storage::metadata::damaged;
 use crate::storage::metadata::number_names::{INO_LIMIT, VER_LIMIT};
 use dfs_core::{Result, Seq};
@@ -12,7 +13,7 @@ use tokio_postgres::Row;
 
 /// The select list that [`Position::of`] decodes.
 pub(super) const COLUMNS: &str = "leader.tableoid::bigint, leader.epoch, leader.seq, \
-    leader.inodes, coalesce(leader.checksum_epoch = leader.epoch, false)";
+    leader.inodes, coalesce(leader.checksum_epoch = leader.epoch, false), leader.ctid::text";
 
 /// Numbers that must never decrease: clients still use the inode and version numbers below them.
 pub(super) const LIMITS: [&str; 2] = [INO_LIMIT, VER_LIMIT];
@@ -28,12 +29,13 @@ pub(super) struct Position {
     pub inodes: u64,
     /// Whether every leader since the row checksums were computed has maintained them.
     pub has_checksums: bool,
+    pub address: RowAddress,
 }
 
 impl Position {
     /// Decodes the last columns of a row, which must be [`COLUMNS`].
     pub(super) fn of(row: &Row) -> Result<Position> {
-        let first = row.len() - 5;
+        let first = row.len() - 6;
         let number = |column: usize| row.get::<_, i64>(first + column);
         Ok(Position {
             table: number(0),
@@ -41,6 +43,7 @@ impl Position {
             seq: Seq(number(2).cast_unsigned()),
             inodes: number(3).cast_unsigned(),
             has_checksums: row.get(first + 4),
+            address: RowAddress::parse(row.get(first + 5)),
         })
     }
 }
@@ -96,6 +99,7 @@ fn position_is_admitted_only_between_the_known_commits() {
         seq: Seq(seq),
         inodes: 0,
         has_checksums: true,
+        address: RowAddress::NONE,
     };
     let (confirmed, pending, durable) = (at(1, 3, 20), Some(Seq(25)), Seq(10));
     let expected = Expected { confirmed, pending, durable, cookie_key: [0; 16], limits: [0; 2] };

@@ -2,6 +2,7 @@
 
 use super::PostgresStore;
 use super::connection::{Failure, Query};
+use super::hints::RowAddress;
 use super::position::{self, Position};
 use super::table::{self, Table};
 use crate::storage::metadata::rows::object_key;
@@ -16,14 +17,25 @@ use tokio_postgres::Row;
 /// Keys that one statement looks up.
 const KEYS_MAX: usize = 16 * 1024;
 
-/// A query for the rows of `table` that `rest` selects, each followed by the position. If there is
-/// no such row, the result is one row of nulls with the position.
+/// A query for the rows of `table` that `rest` selects.
 fn select(table: &Table, rest: &str) -> Query {
-    Query::new(format!(
-        "SELECT found.*, {} FROM leader LEFT JOIN ({}) AS found ON true WHERE leader.id = 0",
+    Query::new(table.select(rest))
+}
+
+/// Appends the position to each row of a query. If there is no row, the result is one row of nulls
+/// with the position.
+fn with_position(mut query: Query, leader: RowAddress) -> Query {
+    const LEADER: &str = "SELECT tableoid, ctid, epoch, seq, inodes, checksum_epoch FROM leader";
+    let address = query.bind(leader.to_string());
+    query.sql = format!(
+        "SELECT found.*, {}
+         FROM ({LEADER} WHERE ctid = {address}::tid UNION ALL {LEADER} WHERE id = 0 LIMIT 1)
+           AS leader
+         LEFT JOIN ({}) AS found ON true",
         position::COLUMNS,
-        table.select(rest)
-    ))
+        query.sql
+    );
+    query
 }
 
 fn is_null(table: &Table, row: &Row) -> bool {
@@ -58,7 +70,9 @@ impl PostgresStore {
         if self.cookie_key().is_none() {
             return Ok(Vec::new());
         }
-        let (position, mut rows) = self.read(query)?;
+        let leader = self.database.expected().map(|expected| expected.confirmed.address);
+        let (position, mut rows) =
+            self.read(with_position(query, leader.unwrap_or(RowAddress::NONE)))?;
         rows.retain(|row| !is_null(table, row));
         if position.has_checksums {
             rows.iter().try_for_each(|row| table.verify(row))?;

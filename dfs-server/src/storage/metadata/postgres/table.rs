@@ -25,7 +25,7 @@ pub(super) enum Kind {
 }
 
 /// The value of a column.
-#[derive(Debug)]
+#[derive(Debug, Hash)]
 pub(super) enum Value {
     Int(i64),
     Bool(bool),

@@ -6,6 +6,7 @@
 use super::address::APPLICATION;
 use super::changes::Changes;
 use super::connection::{Connection, Failure, Query, STATEMENT_TIMEOUT};
+use super::hints::Hints;
 use super::position::Position;
 use super::schema::{self, Contents};
 use super::{PostgresStore, table};
@@ -135,7 +136,8 @@ impl PostgresStore {
         let mut position = self.step(async move { begin_import(&its, key).await })?;
         let to = (epoch.max(position.epoch), seq);
         let mut write = |batch: &Batch| {
-            let query = Changes::of(batch)?.fenced(&position, to, Durability::Strict);
+            let query =
+                Changes::of(batch, &Hints::default())?.fenced(&position, to, Durability::Strict);
             (position.epoch, position.seq) = to;
             let its = connection.clone();
             self.step(async move { its.query_once(&query).await.map(drop) })

@@ -6,6 +6,7 @@
 use super::changes::{Changes, SYNCHRONOUS};
 use super::connection::{Failure, Query};
 use super::database::Database;
+use super::hints::RowAddress;
 use super::position::{self, Expected, LIMITS, Position};
 use super::schema::{self, Contents};
 use super::{PostgresStore, table};
@@ -24,6 +25,7 @@ impl PostgresStore {
         let position = self.run(|database| async move {
             let _writer = database.writer.lock().await;
             *database.expected() = None;
+            database.hints.answers.record(None);
             // An attempt that is sent again may raise the epoch twice, which is harmless.
             let raise = Query::new(format!(
                 "UPDATE leader SET epoch = epoch + 1,
@@ -103,13 +105,15 @@ impl PostgresStore {
         batch: &Batch,
         durability: Durability,
     ) -> Result<()> {
-        let changes = Changes::of(batch)?;
+        let changes = Changes::of(batch, &self.database.hints)?;
         if let Some(expected) = &mut *self.database.expected() {
             for (name, limit) in LIMITS.into_iter().zip(&mut expected.limits) {
                 *limit = batch.numbers.get(name).map_or(*limit, |new| *new.max(limit));
             }
         }
-        self.apply(epoch, Some(seq), changes, durability)
+        let applied = self.apply(epoch, Some(seq), changes, durability);
+        self.database.hints.answers.record(applied.is_ok().then_some(batch));
+        applied
     }
 
     /// See [`MetaStore::flush`](crate::storage::metadata::MetaStore::flush).
@@ -145,8 +149,8 @@ impl PostgresStore {
             let seq = seq.unwrap_or(from.seq);
             let sent = send(&database, &from, seq, changes, durability).await;
             if let Some(expected) = &mut *database.expected() {
-                if let Ok(inodes) = sent {
-                    expected.confirmed = Position { seq, inodes, ..from };
+                if let Ok(position) = sent {
+                    expected.confirmed = position;
                     if durability == Durability::Strict {
                         expected.durable = seq;
                     }
@@ -161,15 +165,15 @@ impl PostgresStore {
     }
 }
 
-/// Returns the number of inodes after the commit.
+/// Returns the position after the commit.
 async fn send(
     database: &Database,
     from: &Position,
     seq: Seq,
-    changes: Changes,
+    mut changes: Changes,
     durability: Durability,
-) -> Result<u64> {
-    let to = (from.epoch, seq);
+) -> Result<Position> {
+    let (to, keys) = ((from.epoch, seq), std::mem::take(&mut changes.keys));
     let mut sent = database.commit(&changes.fenced(from, to, durability)).await;
     if matches!(sent, Err(Failure::Mismatch(_))) {
         // An attempt whose connection broke may have taken effect, but without reaching a
@@ -180,5 +184,8 @@ async fn send(
         });
     }
     let rows = sent.map_err(|failure| database.failed(&format!("commit {seq}"), failure))?;
-    Ok(rows.first().map_or(from.inodes, |row| row.get::<_, i64>(0).cast_unsigned()))
+    let Some(row) = rows.first() else { return Ok(Position { seq, ..*from }) };
+    database.hints.addresses.record(&keys, row.get(4));
+    let (inodes, address) = (row.get::<_, i64>(2).cast_unsigned(), RowAddress::parse(row.get(3)));
+    Ok(Position { seq, inodes, address, ..*from })
 }

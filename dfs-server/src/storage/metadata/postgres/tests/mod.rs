@@ -119,6 +119,42 @@ fn rows_about_many_inodes_take_no_statement_for_each() {
 }
 
 #[test]
+fn regression_rows_that_change_with_every_commit_are_not_looked_up_by_key() {
+    let server = Server::start();
+    let url = server.database();
+    let (store, epoch) = leader(&url);
+    for n in 1..=200 {
+        store.commit(epoch, Seq(n), &inodes(1..3), Durability::Relaxed).unwrap();
+        store.number("any").unwrap();
+    }
+    drop(store);
+    let total = |column: &str| {
+        let tables = "pg_stat_user_tables WHERE relname IN ('leader', 'inode')";
+        sql(&url, &format!("SELECT sum({column}) FROM {tables}")).parse::<u64>().unwrap()
+    };
+    dfs_fixtures::postgresql::until("the statistics", || total("n_tup_upd") >= 3 * 199);
+    assert!(total("idx_scan") < 50, "{} lookups", total("idx_scan"));
+}
+
+#[test]
+fn commit_changes_no_other_row_that_has_taken_a_known_address() {
+    let server = Server::start();
+    let url = server.database();
+    let (store, epoch) = leader(&url);
+    let mut batch = inodes(1..9);
+    store.commit(epoch, Seq(1), &batch, Durability::Strict).unwrap();
+    sql(&url, "CREATE INDEX reversed ON inode (ino DESC); CLUSTER inode USING reversed");
+    sql(&url, "VACUUM FULL leader");
+    let changed = Some(suite::inode(Ino(1), 2));
+    let change = Batch { inodes: [(Ino(1), changed.clone())].into(), ..Batch::default() };
+    store.commit(epoch, Seq(2), &change, Durability::Strict).unwrap();
+    batch.inodes.insert(Ino(1), changed);
+    let (inos, rows): (Vec<_>, Vec<_>) = batch.inodes.into_iter().unzip();
+    assert_eq!(store.inode_batch(&inos).unwrap(), rows);
+    assert_eq!(store.recover().unwrap().inodes, 8);
+}
+
+#[test]
 fn commits_reuse_their_plans_until_the_tables_have_grown() {
     let server = Server::start_on_loopback();
     let relay = Relay::to(server.port());
