@@ -167,9 +167,19 @@ impl Changes {
     fn delete(&mut self, table: &Table, keys: Vec<Vec<Value>>) {
         let Some(count) = keys.first().map(Vec::len) else { return };
         let (names, arrays) = (table.names(count), self.arrays(&table.columns[..count], keys));
-        let name = table.name;
+        let wanted = Vec::from_iter((0..count).map(|n| format!("key{n}"))).join(", ");
+        self.delete_where(table, (&arrays, &wanted), &format!("({names}) = ({wanted})"));
+    }
+
+    /// Deletes the rows that meet `condition` for an element of `arrays`, which have these `names`.
+    fn delete_where(&mut self, table: &Table, (arrays, names): (&str, &str), condition: &str) {
+        // `OFFSET` forces one lookup per element. For a join with a table that has few live rows,
+        // the planner reads the whole index, with all dead ones.
         self.parts.push(format!(
-            "DELETE FROM {name} WHERE ({names}) IN (SELECT * FROM unnest({arrays}))"
+            "DELETE FROM {0} WHERE ctid = ANY(ARRAY(
+               SELECT found.ctid FROM unnest({arrays}) AS wanted ({names}),
+                 LATERAL (SELECT ctid FROM {0} WHERE {condition} OFFSET 0) AS found))",
+            table.name
         ));
     }
 
@@ -324,10 +334,8 @@ impl Changes {
         let ranges: Vec<_> = ranges.collect();
         if !ranges.is_empty() {
             let arrays = self.arrays(&[("", Kind::Int); 3], ranges);
-            self.parts.push(format!(
-                "DELETE FROM answer USING unnest({arrays}) AS done (sid, low, high)
-                 WHERE answer.sid = done.sid AND op BETWEEN low AND high"
-            ));
+            let condition = "sid = session AND op BETWEEN low AND high";
+            self.delete_where(&table::ANSWER, (&arrays, "session, low, high"), condition);
         }
     }
 }
