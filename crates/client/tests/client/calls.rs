@@ -1,6 +1,6 @@
 //! Tests of calls against a server that loses requests or replies, delays them or hangs.
 
-use crate::fake::{Fake, Fate, ROOT, config, run, tree};
+use crate::fake::{Fake, Fate, ROOT, config, hard_mount, run, tree};
 use dfs_client::config::RetryPolicy;
 use dfs_client::interrupt::{Interrupt, scope};
 use dfs_client::kernel::NoKernel;
@@ -22,8 +22,7 @@ fn root() -> Credentials {
 #[test]
 fn lost_reply_is_retried_with_the_same_operation_id_exactly_once() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         fake.fate("mkdir", Fate::LoseAnswer);
         fake.fate("mkdir", Fate::Lose);
         let made = vfs.mkdir(&root(), DIR, b"d", 0o755.into()).await.unwrap();
@@ -40,8 +39,7 @@ fn lost_reply_is_retried_with_the_same_operation_id_exactly_once() {
 #[test]
 fn call_in_the_grace_period_is_retried_with_the_same_operation_id() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         let soon = Duration::from_millis(20);
         fake.fate("mkdir", Fate::Refuse(Code::Grace(soon)));
         fake.fate("mkdir", Fate::Refuse(Code::Retry(soon)));
@@ -54,8 +52,7 @@ fn call_in_the_grace_period_is_retried_with_the_same_operation_id() {
 #[test]
 fn session_expiry_fails_a_change_in_doubt_but_retries_a_refused_one() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         fake.with(|s| s.forgotten = true);
         fake.fate("mkdir", Fate::LoseAnswer);
         fake.fate("mkdir", Fate::Refuse(Code::SessionExpired));
@@ -85,8 +82,7 @@ fn soft_mount_gives_up_on_a_server_that_loses_everything() {
 #[test]
 fn interrupted_lock_wait_is_cancelled_on_the_server() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         fake.fate("lock", Fate::Hang);
         fake.fate("lock", Fate::Refuse(Code::WouldBlock));
         let interrupt = Interrupt::default();
@@ -109,8 +105,7 @@ fn interrupted_lock_wait_is_cancelled_on_the_server() {
 #[test]
 fn lock_granted_during_the_interrupt_is_held() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         fake.fate("lock", Fate::Hang);
         let interrupt = Interrupt::default();
         let lock =
@@ -133,8 +128,7 @@ fn lock_granted_during_the_interrupt_is_held() {
 #[test]
 fn interrupted_change_runs_to_completion() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         vfs.lookup(&root(), DIR, b"d").await.unwrap();
         (0..20).for_each(|_| {
             fake.fate("mkdir", Fate::Refuse(Code::Retry(Duration::from_millis(400))))
@@ -161,8 +155,7 @@ fn interrupted_change_runs_to_completion() {
 #[test]
 fn own_changes_are_served_from_the_cache() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         let (d, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         assert_eq!(vfs.readdir(d, 0, 100, true).await.unwrap().len(), 2);
         assert_eq!(vfs.readdir(d, 2, 100, true).await.unwrap(), []);

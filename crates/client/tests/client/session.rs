@@ -1,6 +1,6 @@
 //! Tests of the session against a failing server: lease, invalidations, expiry, restart.
 
-use crate::fake::{Fake, Fate, ROOT, config, run, tree};
+use crate::fake::{Fake, Fate, ROOT, config, hard_mount, run, tree};
 use dfs_client::config::{Address, Dialer, Dialing, RetryPolicy, Wire};
 use dfs_client::kernel::NoKernel;
 use dfs_client::vfs::{Found, RecordLock, Vfs};
@@ -106,8 +106,7 @@ fn invalidated_names_are_dropped_everywhere_before_the_ack() {
 #[test]
 fn broken_stream_is_reattached_without_losing_invalidations() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         fake.push(vec![names(&["a"])]);
         fake.until("the invalidation is acknowledged", |s| s.acks.len() == 1).await;
         fake.break_stream();
@@ -199,8 +198,7 @@ fn lock(owner: u64, start: u64, end: u64) -> RecordLock {
 #[test]
 fn expired_session_is_replaced_and_reads_go_on() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, kernel, _dir)) = hard_mount().await;
         let lock = lock(1, 0, u64::MAX);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.with(|s| s.forgotten = true);
@@ -218,8 +216,7 @@ fn expired_session_is_replaced_and_reads_go_on() {
 #[test]
 fn locks_are_reclaimed_after_a_server_restart() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, kernel, _dir)) = hard_mount().await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.with(|s| {
@@ -241,8 +238,7 @@ fn locks_are_reclaimed_after_a_server_restart() {
 #[test]
 fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.fate("reclaim_done", Fate::LoseAnswer);
@@ -265,8 +261,7 @@ fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
 #[test]
 fn regression_refused_claim_is_lost_before_the_reclaim_ends() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.fate("reclaim_done", Fate::LoseAnswer);
@@ -283,8 +278,7 @@ fn regression_refused_claim_is_lost_before_the_reclaim_ends() {
 #[test]
 fn regression_missed_grace_period_loses_held_locks() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, kernel, _dir)) = hard_mount().await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         assert!(vfs.client().locks.any(Ino(5), &lock));
@@ -353,8 +347,7 @@ fn trimmed_promises_are_forgotten_then_acknowledged() {
 #[test]
 fn client_stops_promptly_though_the_server_is_silent() {
     run(async {
-        let fake = Fake::new();
-        let (vfs, _kernel, _dir) = tree(&fake, RetryPolicy::Hard).await;
+        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
         fake.with(|s| (s.renew, s.mute) = (false, true));
         fake.break_stream();
         fake.until("the client comes back", |s| s.attaches.len() > 1).await;

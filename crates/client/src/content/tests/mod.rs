@@ -150,10 +150,7 @@ fn fenced_bytes_go_to_the_recovery_area_and_fail_their_handle() {
             assert_eq!(error.code, Code::Io);
             assert_eq!(rig.content.flush(fh).await.unwrap_err().code, Code::Io);
         }
-        rig.until("it is saved", |rig| rig.content.conflict_of(Ino(7)).is_some()).await;
-        let name = rig.content.conflict_of(Ino(7)).unwrap();
-        let saved = std::fs::read(rig.content.rescuer.recovered.data_path(&name)).unwrap();
-        assert_eq!(saved, b"unsaved");
+        assert_eq!(rig.recovered(Ino(7)).await, b"unsaved");
         let fresh = rig.open(7, "r").await;
         assert_eq!(rig.content.read(fresh, 0, 100).await.unwrap(), b"taken over");
     });
@@ -219,8 +216,7 @@ fn recovered_work_goes_to_the_recovery_area_if_the_base_changed() {
     run(async {
         let rig = after_work(Some(b"newer")).await;
         rig.promise(7);
-        rig.until("the recovery entry exists", |rig| rig.content.conflict_of(Ino(7)).is_some())
-            .await;
+        rig.recovered(Ino(7)).await;
         assert_eq!(rig.fake.lock().bytes(7), b"newer");
         let fh = rig.open(7, "rw").await;
         assert_eq!(rig.content.read(fh, 0, 9).await.unwrap(), b"newer");

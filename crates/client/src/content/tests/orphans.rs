@@ -27,12 +27,6 @@ async fn unknown_file(rig: &Rig) -> Arc<File> {
     file
 }
 
-async fn recovered_bytes(rig: &Rig, ino: Ino) -> Vec<u8> {
-    rig.until("the recovery entry exists", |rig| rig.content.conflict_of(ino).is_some()).await;
-    let name = rig.content.conflict_of(ino).unwrap();
-    std::fs::read(rig.content.rescuer.recovered.data_path(&name)).unwrap()
-}
-
 #[test]
 fn regression_closed_file_whose_create_is_refused_reaches_the_recovery_area() {
     run(async {
@@ -46,7 +40,7 @@ fn regression_closed_file_whose_create_is_refused_reaches_the_recovery_area() {
         assert_eq!(rig.client.attr(ino).await.unwrap_err().code, Code::Stale);
         assert!(!rig.content.orphans.drop_if_orphan(&file).await);
         rig.fake.lock().slow_releases = false;
-        assert_eq!(recovered_bytes(&rig, ino).await, DATA);
+        assert_eq!(rig.recovered(ino).await, DATA);
     });
 }
 
@@ -87,7 +81,7 @@ fn regression_closed_file_that_the_server_has_lost_reaches_the_recovery_area() {
         let file = unknown_file(&rig).await;
         rig.fake.lock().refuse = Some(Code::Stale);
         rig.content.committer.commit_in_background(&file).await;
-        assert_eq!(recovered_bytes(&rig, file.ino).await, DATA);
+        assert_eq!(rig.recovered(file.ino).await, DATA);
         assert!(rig.content.orphans.drop_if_orphan(&file).await, "nothing is unsaved now");
     });
 }

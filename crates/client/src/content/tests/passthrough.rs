@@ -90,11 +90,7 @@ fn stores_in_the_cache_of_an_earlier_release_are_recovered() {
             let rig = Rig::build(|_| {}, before).await;
             let is_stored = |bytes: &[u8]| bytes.get(69_999..70_007) == Some(b"ostoredo");
             if let Some(newer) = newer {
-                rig.until("the entry", |rig| rig.content.conflict_of(Ino(7)).is_some()).await;
-                let entry = rig.content.conflict_of(Ino(7)).unwrap() + ".data";
-                assert!(is_stored(
-                    &std::fs::read(rig.content.cache.recovered_dir().join(entry)).unwrap()
-                ));
+                assert!(is_stored(&rig.recovered(Ino(7)).await));
                 assert_eq!(rig.fake.lock().bytes(7), newer);
             } else {
                 rig.until("the commit", |rig| is_stored(&rig.fake.lock().bytes(7))).await;

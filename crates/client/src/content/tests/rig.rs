@@ -248,6 +248,13 @@ impl Rig {
         self.client.rpc.counts().iter().filter(|(verb, _)| !is_session(verb)).map(|(_, n)| n).sum()
     }
 
+    /// Waits for the recovery entry of a file, and returns its data.
+    pub(super) async fn recovered(&self, ino: Ino) -> Vec<u8> {
+        self.until("the recovery entry exists", |rig| rig.content.conflict_of(ino).is_some()).await;
+        let name = self.content.conflict_of(ino).unwrap();
+        std::fs::read(self.content.rescuer.recovered.data_path(&name)).unwrap()
+    }
+
     pub(super) async fn until(&self, what: &str, mut done: impl FnMut(&Rig) -> bool) {
         let wait = async {
             while !done(self) {

@@ -334,6 +334,12 @@ pub async fn tree(fake: &Fake, patience: RetryPolicy) -> (Vfs, Arc<Recorder>, Te
     tree_with(fake, patience, Threads::Many).await
 }
 
+/// A new server, and a client that retries forever.
+pub async fn hard_mount() -> (Fake, (Vfs, Arc<Recorder>, TempDir)) {
+    let fake = Fake::new();
+    (fake.clone(), tree(&fake, RetryPolicy::Hard).await)
+}
+
 /// Like [`tree`], for tests of early replies. With its own threads, the client sends early only if
 /// it gets the connection within 1 ms, which depends on the load of the machine.
 pub async fn early_tree(fake: &Fake, patience: RetryPolicy) -> (Vfs, Arc<Recorder>, TempDir) {
