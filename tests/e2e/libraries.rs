@@ -91,11 +91,7 @@ fn c_program_initializes_only_when_all_file_stores_are_up() {
         stores.push(store(w, &names, "store2"));
         run(command(w, &program, &names), &["stores", "3"]);
         stores[1].kill();
-        wait::until_true(STEP, "the name server has noticed", || {
-            let mut command = command(w, &program, &names);
-            command.args(["stores", "0"]);
-            shell::output_within(STEP, command).status.success()
-        });
+        run(command(w, &program, &names), &["stores", "0"]);
     });
 }
 

@@ -23,7 +23,7 @@ pub use watch::{Published, Watch};
 
 /// The node that names the leader.
 const LEADER: &str = "/leader";
-/// The ephemeral node of a standby that reaches the database.
+/// The ephemeral node of a standby that is able to take over.
 const STANDBY: &str = "/standby";
 /// The node with the minimum replica version. It exists whenever [`LEADER`] does.
 const MINVER: &str = "/minver";

@@ -31,6 +31,19 @@ async fn one_server_leads_and_the_standby_takes_over() {
 }
 
 #[tokio::test]
+async fn regression_server_without_its_quorum_confirms_no_leadership() {
+    let servers = zookeeper::Server::pair();
+    let leader = ZooKeeper::connect(&format!("{}/dfs", servers[0].address)).await.unwrap();
+    leader.lead("a:1", "one", |_| panic!("no other server leads")).await.unwrap();
+    assert!(leader.leads().await.unwrap());
+    let stop = format!("kill -STOP {}", servers[1].pid());
+    assert!(std::process::Command::new("sh").args(["-c", &stop]).status().unwrap().success());
+    assert_eq!(leader.leader().await.unwrap().as_deref(), Some("a:1"), "it still answers reads");
+    let confirmed = timeout(Duration::from_secs(1), leader.leads()).await;
+    assert!(!matches!(confirmed, Ok(Ok(true))));
+}
+
+#[tokio::test]
 async fn stored_values_survive_a_zookeeper_restart() {
     let mut server = zookeeper::Server::start();
     let oracle = ZooKeeper::connect(&server.address).await.unwrap();

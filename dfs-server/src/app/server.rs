@@ -119,13 +119,13 @@ async fn start(
     reserve: u64,
 ) -> Result<Started> {
     let standby = Standby::start(options).await?;
-    let fitness = database::wait_until_available(options, &objects).await?;
+    let mut fitness = database::wait_until_available(options, &objects).await?;
     // Only now: a name server that has lost its keys must not replace the CA of its cluster.
     if options.secure && !data.is_secured()? {
         enrollment::secure(data)?;
     }
     if options.cluster.oracle.is_some() {
-        tokio::spawn(fitness.clone().keep_checking_disk(objects.clone()));
+        fitness.check_disk(&objects);
     }
     let leading = Box::pin(election::lead(options, data, &standby, &fitness)).await?;
     let settings = Settings {

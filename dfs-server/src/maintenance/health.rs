@@ -71,9 +71,13 @@ async fn run_after(
     cluster: Option<&Arc<Cluster>>,
     collector: Option<&Collector>,
 ) -> Vec<HealthCheck> {
-    // The other checks would wait for the database.
+    // The other checks would wait for the database, or for the disk.
     if let Err(error) = server.store.check_available() {
         return vec![failed("metadata", error.message, "check PostgreSQL and the server's log")];
+    }
+    if let Some(fault) = server.objects.local().disk_fault() {
+        let hint = "start a standby, or replace the disk of this name server";
+        return vec![failed("disk", format!("the leader: {}", fault.cause), hint)];
     }
     let context = Context { server, cluster, collector, scan: scan.await };
     let failover = Box::pin(failover(cluster)).await;

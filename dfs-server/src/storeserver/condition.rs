@@ -2,13 +2,10 @@
 //! so they carry the result.
 
 use super::FileStore;
-use crate::storage::objects::HUNG_AFTER;
 use crate::timers::timers;
 use dfs_proto::v1::{StoreCondition, StoreInfo};
-use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
 
 /// Another store is reported once it has not answered for this long.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
@@ -19,7 +16,11 @@ pub(super) type Condition = (StoreCondition, String);
 impl FileStore {
     /// The result of the last check of the disk.
     pub(super) fn condition(&self) -> Condition {
-        self.condition.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        match self.objects.disk_fault() {
+            None => Condition::default(),
+            Some(fault) if fault.is_readable => (StoreCondition::ReadOnly, fault.cause),
+            Some(fault) => (StoreCondition::Failed, fault.cause),
+        }
     }
 
     /// The usage and the condition of this store.
@@ -47,35 +48,8 @@ impl FileStore {
 
     /// Checks the disk until the process ends. A name server notices the failure of its own disk.
     pub(super) async fn keep_checking_disk(self: &Arc<Self>) {
-        while !self.is_embedded() {
-            let mut check = pin!(self.spawn_blocking(|store| Ok(store.check_disk())));
-            let checked = match timeout(HUNG_AFTER, &mut check).await {
-                Ok(checked) => checked,
-                Err(_) => {
-                    self.set_condition((StoreCondition::Failed, "its disk hangs".into()));
-                    check.await
-                }
-            };
-            checked.into_iter().for_each(|condition| self.set_condition(condition));
-            sleep(timers().disk_check()).await;
+        if !self.is_embedded() {
+            self.objects.clone().keep_checking_disk(self.threads, timers().disk_check()).await;
         }
-    }
-
-    fn check_disk(&self) -> Condition {
-        let Err(error) = self.objects.probe_writing() else { return Condition::default() };
-        match self.objects.probe_reading() {
-            Ok(()) => (StoreCondition::ReadOnly, error.message),
-            Err(error) => (StoreCondition::Failed, error.message),
-        }
-    }
-
-    fn set_condition(&self, new: Condition) {
-        let mut condition = self.condition.lock().unwrap_or_else(PoisonError::into_inner);
-        match new.0 {
-            same if same == condition.0 => {}
-            StoreCondition::Healthy => tracing::info!("the disk works again"),
-            _ => tracing::error!(cause = new.1, "the disk of this file store has failed"),
-        }
-        *condition = new;
     }
 }

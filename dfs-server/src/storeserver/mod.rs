@@ -63,7 +63,6 @@ pub struct FileStore {
     reporter: Reporter,
     cluster_view: ClusterView,
     binding: Mutex<binding::Binding>,
-    condition: Mutex<condition::Condition>,
     store_id: OnceLock<store_id::StoreId>,
     /// Signals that the index may have files without a directory entry.
     unannounced: Notify,
@@ -89,7 +88,6 @@ impl FileStore {
             reporter,
             cluster_view,
             binding: Mutex::default(),
-            condition: Mutex::default(),
             store_id: OnceLock::new(),
             unannounced: Notify::new(),
             threads,

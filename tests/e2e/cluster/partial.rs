@@ -41,6 +41,7 @@ enum OfLeader {
     ZooKeeperSilent,
     ZooKeeperUnreachable,
     Disk(OfDisk),
+    DiskWithoutStandby(OfDisk),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +112,10 @@ cells! {
     #[ignore = "scripts/test mistakes"]
     leader_disk_read_only: Fault::Leader(OfLeader::Disk(OfDisk::ReadOnly)),
     #[ignore = "scripts/test mistakes"]
+    sole_leader_disk_hung: Fault::Leader(OfLeader::DiskWithoutStandby(OfDisk::Hung)),
+    #[ignore = "scripts/test mistakes"]
+    sole_leader_disk_read_only: Fault::Leader(OfLeader::DiskWithoutStandby(OfDisk::ReadOnly)),
+    #[ignore = "scripts/test mistakes"]
     standby_frozen: Fault::Standby(OfStandby::Frozen),
     #[ignore = "scripts/test mistakes"]
     standby_disk_hung: Fault::Standby(OfStandby::Disk(OfDisk::Hung)),
@@ -159,6 +164,13 @@ fn hit_leader(site: &mut Site<'_>, fault: OfLeader) -> Vec<Duration> {
         OfLeader::ZooKeeperSilent => site.to_zookeeper.silence(),
         OfLeader::ZooKeeperUnreachable => site.to_zookeeper.cut(),
         OfLeader::Disk(fault) => hung = hit_disk(&site.name_disks[0], &site.names[0], fault),
+        OfLeader::DiskWithoutStandby(fault) => {
+            site.names[1].kill();
+            let hung = hit_disk(&site.name_disks[0], &site.names[0], fault);
+            site.until_health("FAILED", "the leader: ");
+            drop(hung);
+            return site.write(FILES);
+        }
     }
     let mut waits = site.write(FILES);
     if !matches!(fault, OfLeader::DatabaseSilent | OfLeader::ZooKeeperSilent) {

@@ -1,12 +1,11 @@
 //! Whether a name server is able to lead: it needs the database and its own disk.
 
 use crate::storage::metadata::{PostgresControl, PostgresStore};
-use crate::storage::objects::{HUNG_AFTER, ObjectStore};
-use std::sync::atomic::{AtomicBool, Ordering};
+use crate::storage::objects::ObjectStore;
+use dfs_threads::Threads;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The interval between checks of the disk. It is well below the delay of a handover, so that a
 /// standby on the same disk withdraws first.
@@ -18,7 +17,7 @@ const POLL: Duration = Duration::from_millis(250);
 #[derive(Clone, Default)]
 pub struct Fitness {
     database: Arc<Mutex<Option<Witness>>>,
-    has_disk_failed: Arc<AtomicBool>,
+    disk: Option<ObjectStore>,
 }
 
 enum Witness {
@@ -40,32 +39,10 @@ impl Fitness {
         *self.witness() = Some(Witness::Leader(control));
     }
 
-    /// Checks the disk of the data directory until the process ends.
-    pub async fn keep_checking_disk(self, objects: ObjectStore) {
-        loop {
-            let objects = objects.clone();
-            let mut check = spawn_blocking(move || objects.probe_writing());
-            match timeout(HUNG_AFTER, &mut check).await {
-                Ok(Ok(checked)) => self.set_disk_fault(checked.err().map(|error| error.message)),
-                // The process is stopping.
-                Ok(Err(_)) => return,
-                Err(_) => {
-                    self.set_disk_fault(Some("it hangs".into()));
-                    drop(check.await);
-                }
-            }
-            sleep(DISK_CHECK).await;
-        }
-    }
-
-    fn set_disk_fault(&self, fault: Option<String>) {
-        match (self.has_disk_failed.swap(fault.is_some(), Ordering::Relaxed), fault) {
-            (false, Some(cause)) => {
-                tracing::error!(cause, "the disk of this name server has failed")
-            }
-            (true, None) => tracing::info!("the disk works again"),
-            _ => {}
-        }
+    /// Checks the disk of the data directory until the process ends. Call it before any `clone`.
+    pub fn check_disk(&mut self, objects: &ObjectStore) {
+        tokio::spawn(objects.clone().keep_checking_disk(Threads::Many, DISK_CHECK));
+        self.disk = Some(objects.clone());
     }
 
     fn witness(&self) -> MutexGuard<'_, Option<Witness>> {
@@ -80,7 +57,7 @@ impl Fitness {
             Some(Witness::Leader(control)) => control.is_reachable(),
         };
         match is_reachable {
-            true => self.has_disk_failed.load(Ordering::Relaxed).then_some("its disk has failed"),
+            true => self.disk.as_ref()?.disk_fault().map(|_| "its disk has failed"),
             false => Some("it does not reach the database"),
         }
     }

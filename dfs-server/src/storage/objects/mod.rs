@@ -39,7 +39,6 @@ mod writer;
 
 pub use access::{Objects, Replicated};
 pub use list::{Checked, Depth, Entry, Listing};
-pub(crate) use probe::HUNG_AFTER;
 pub use quarantine::{QuarantineEntry, Totals};
 pub use whole::Health;
 pub use writer::{Temp, Writer};
@@ -112,6 +111,7 @@ struct Inner {
     broken: AtomicBool,
     /// The cached size of the quarantine. Held while the quarantine changes.
     quarantine: Mutex<Option<Totals>>,
+    disk_fault: Mutex<Option<probe::DiskFault>>,
 }
 
 impl ObjectStore {
@@ -143,6 +143,7 @@ impl ObjectStore {
             unsynced: Mutex::new(Vec::new()),
             broken: AtomicBool::new(false),
             quarantine: Mutex::new(None),
+            disk_fault: Mutex::new(None),
         };
         Ok((ObjectStore { inner: Arc::new(inner) }, repair))
     }

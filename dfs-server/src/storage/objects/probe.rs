@@ -3,16 +3,69 @@
 use super::{ObjectStore, TEMP};
 use crate::storage::disk;
 use dfs_core::{Code, Result};
+use dfs_threads::Threads;
 use std::fs::{self, File};
 use std::io::Write;
+use std::pin::pin;
+use std::sync::PoisonError;
 use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
 
 /// A disk that takes longer to sync one block counts as hung.
-pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(10);
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+
+/// Why a disk takes no writes.
+#[derive(Clone, Debug)]
+pub(crate) struct DiskFault {
+    pub cause: String,
+    pub is_readable: bool,
+}
 
 impl ObjectStore {
+    /// The result of the last check, if the disk is being checked.
+    pub(crate) fn disk_fault(&self) -> Option<DiskFault> {
+        self.inner.disk_fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Checks the disk until the process ends.
+    pub(crate) async fn keep_checking_disk(self, threads: Threads, interval: Duration) {
+        loop {
+            let (store, runtime) = (self.clone(), Handle::current());
+            let mut check = pin!(threads.blocking(&runtime, async move { store.check_disk() }));
+            let checked = match timeout(HUNG_AFTER, &mut check).await {
+                Ok(checked) => checked,
+                Err(_) => {
+                    let cause = "its disk hangs".into();
+                    self.set_disk_fault(Some(DiskFault { cause, is_readable: false }));
+                    check.await
+                }
+            };
+            checked.into_iter().for_each(|fault| self.set_disk_fault(fault));
+            sleep(interval).await;
+        }
+    }
+
+    fn check_disk(&self) -> Option<DiskFault> {
+        let error = self.probe_writing().err()?;
+        Some(match self.probe_reading() {
+            Ok(()) => DiskFault { cause: error.message, is_readable: true },
+            Err(error) => DiskFault { cause: error.message, is_readable: false },
+        })
+    }
+
+    fn set_disk_fault(&self, new: Option<DiskFault>) {
+        let mut fault = self.inner.disk_fault.lock().unwrap_or_else(PoisonError::into_inner);
+        match (&*fault, &new) {
+            (None, Some(new)) => tracing::error!(cause = new.cause, "the disk has failed"),
+            (Some(_), None) => tracing::info!("the disk works again"),
+            _ => {}
+        }
+        *fault = new;
+    }
+
     /// Writes and syncs one block. A full disk passes. Fails with `Io`.
-    pub(crate) fn probe_writing(&self) -> Result<()> {
+    fn probe_writing(&self) -> Result<()> {
         let (directory, named) = (self.inner.dir.join(TEMP), self.temp());
         let file = disk::open_unnamed(&directory).or_else(|_| File::create(named.path()));
         let written = file.and_then(|mut file| {
@@ -28,7 +81,7 @@ impl ObjectStore {
     }
 
     /// Lists the top directory and reads the files in it. Fails with `Io`.
-    pub(crate) fn probe_reading(&self) -> Result<()> {
+    fn probe_reading(&self) -> Result<()> {
         let read = fs::read_dir(&self.inner.dir).and_then(|mut entries| {
             entries.try_for_each(|entry| match entry? {
                 file if file.file_type()?.is_file() => fs::read(file.path()).map(drop),
