@@ -158,9 +158,9 @@ impl Fences {
         Some(span.numbers.start.max(start))
     }
 
-    /// Whether a program has created `ino` exclusively, but the server has not.
-    pub fn has_lost(&self, ino: Ino) -> bool {
-        self.lost_inodes.contains(&ino)
+    /// The inodes that a program has created exclusively, but the server has not.
+    pub fn lost_inodes(&self) -> &BTreeSet<Ino> {
+        &self.lost_inodes
     }
 
     /// Whether there has been a refusal after `number`.

@@ -3,82 +3,131 @@
 //! The creation has returned, so the process takes the name for its own. After the error of a later
 //! call, `gzip` removes that name, and `git` renames it. Those are new calls, which no fence cancels.
 
+use crate::task_status;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::HashMap;
-use std::path::Path;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// At least this many of the latest creations are known. Far fewer can be unconfirmed.
-const GENERATION: usize = 16 * 1024;
+/// The latest creations that are known. Far fewer can be unconfirmed.
+const RECENT_MAX: usize = 16 * 1024;
+/// The threads whose process is known.
+const THREADS_MAX: usize = 256;
 /// How long a process may take to clean up. After that, it means the file that has the name.
 const CLEANUP: Duration = Duration::from_secs(10);
 
-type Key = (Ino, Vec<u8>);
+/// A directory and a name in it.
+type Location = (Ino, Vec<u8>);
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Creation {
-    tid: u32,
+    process: u32,
+    location: Location,
     ino: Ino,
     first_refused: Option<Instant>,
 }
 
-/// The latest exclusive creation of each name, in a newer and an older generation.
+#[derive(Default)]
+struct State {
+    recent: VecDeque<Creation>,
+    lost: Vec<Creation>,
+    /// The number of lost creations when `recent` was last searched for them.
+    losses_seen: usize,
+    processes: HashMap<u32, u32>,
+}
+
+/// The exclusive creations of a mount.
 pub(super) struct CreatedNames {
     vfs: Arc<Vfs>,
-    generations: Mutex<[HashMap<Key, Creation>; 2]>,
+    state: Mutex<State>,
 }
 
 impl CreatedNames {
     pub(super) fn new(vfs: Arc<Vfs>) -> CreatedNames {
-        CreatedNames { vfs, generations: Mutex::default() }
+        CreatedNames { vfs, state: Mutex::default() }
     }
 
-    /// Records that thread `tid` has created `ino` exclusively.
-    pub(super) fn add(&self, tid: u32, key: Key, ino: Ino) {
-        let [newer, older] = &mut *self.lock();
-        if newer.len() >= GENERATION {
-            older.retain(|_, it| it.first_refused.is_none() && self.vfs.has_lost(it.ino));
-            older.extend(newer.drain());
+    /// Records that thread `tid`, which still waits for the reply, has created `ino` exclusively.
+    pub(super) fn add(&self, tid: u32, location: Location, ino: Ino) {
+        let mut state = self.lock();
+        if state.processes.len() >= THREADS_MAX {
+            state.processes.clear();
         }
-        newer.insert(key, Creation { tid, ino, first_refused: None });
+        let process = *state.processes.entry(tid).or_insert_with(|| task_status::process(tid));
+        state.lost.retain(|lost| lost.location != location);
+        if state.recent.len() >= RECENT_MAX {
+            state.recent.pop_front();
+        }
+        state.recent.push_back(Creation { process, location, ino, first_refused: None });
     }
 
-    /// Fails with `Io` if the process of `tid` is about to remove, replace or rename another file
-    /// than the one that it has created under this name.
+    /// Fails with `Io` if the process of `tid` is about to remove, replace or rename the winner of a
+    /// creation that it has lost, or something inside that.
     pub(super) async fn check(
         &self,
         (tid, creds): (u32, &Credentials),
         dir: Ino,
         name: &[u8],
     ) -> Result<()> {
-        let key = (dir, name.to_vec());
-        let is_misled = |it: &Creation| {
-            self.vfs.has_lost(it.ino)
-                && it.first_refused.is_none_or(|at| at.elapsed() < CLEANUP)
-                && is_same_process(tid, it.tid)
-        };
-        let Some(own) = self.with(&key, |it| *it).filter(is_misled) else { return Ok(()) };
-        // A creation that was refused for space succeeds later.
-        let found = Box::pin(self.vfs.lookup(creds, dir, name)).await?;
-        if !matches!(found, Found::Entry(entry) if entry.attr.ino != own.ino) {
-            return Ok(());
+        for lost in self.lost_by(tid) {
+            if Box::pin(self.concerns_winner(&lost, creds, (dir, name))).await {
+                for same in self.lock().lost.iter_mut().filter(|it| it.ino == lost.ino) {
+                    same.first_refused.get_or_insert_with(Instant::now);
+                }
+                return Err(FsError::new(Code::Io, "another client has created this name first"));
+            }
         }
-        self.with(&key, |it| *it.first_refused.get_or_insert_with(Instant::now));
-        Err(FsError::new(Code::Io, "another client has created this name first"))
+        Ok(())
     }
 
-    fn with<T>(&self, key: &Key, access: impl FnOnce(&mut Creation) -> T) -> Option<T> {
-        self.lock().iter_mut().find_map(|names| names.get_mut(key)).map(access)
+    fn lost_by(&self, tid: u32) -> Vec<Creation> {
+        let mut state = self.lock();
+        if state.lost.is_empty() {
+            return Vec::new();
+        }
+        state.lost.retain(|it| it.process == 0 || task_status::read(it.process).is_some());
+        let process = task_status::process(tid);
+        state.lost.iter().filter(|it| it.process == process).cloned().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, [HashMap<Key, Creation>; 2]> {
-        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
+    async fn concerns_winner(
+        &self,
+        lost: &Creation,
+        creds: &Credentials,
+        (mut dir, name): (Ino, &[u8]),
+    ) -> bool {
+        let find = async |dir, name| match self.vfs.lookup(creds, dir, name).await {
+            Ok(Found::Entry(entry)) => Some(entry.attr.ino),
+            Ok(Found::Absent { .. }) | Err(_) => None,
+        };
+        let (its_dir, its_name) = (lost.location.0, &lost.location.1[..]);
+        // A creation that was refused for space succeeds later.
+        let Some(winner) = find(its_dir, its_name).await.filter(|ino| *ino != lost.ino) else {
+            return false;
+        };
+        if (dir, name) == (its_dir, its_name) {
+            return true;
+        }
+        while ![winner, its_dir, self.vfs.root()].contains(&dir) {
+            let Some(parent) = find(dir, b"..").await.filter(|it| *it != dir) else { break };
+            dir = parent;
+        }
+        dir == winner
     }
-}
 
-fn is_same_process(tid: u32, other: u32) -> bool {
-    tid == other || Path::new(&format!("/proc/{tid}/task/{other}")).exists()
+    /// The state, with `lost` up to date.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let State { recent, lost, losses_seen, .. } = &mut *state;
+        self.vfs.with_lost_inodes(|inodes| {
+            if std::mem::replace(losses_seen, inodes.len()) != inodes.len() {
+                lost.extend(recent.iter().filter(|it| inodes.contains(&it.ino)).cloned());
+                recent.retain(|it| !inodes.contains(&it.ino));
+            }
+        });
+        lost.retain(|it| it.first_refused.is_none_or(|at| at.elapsed() < CLEANUP));
+        state
+    }
 }

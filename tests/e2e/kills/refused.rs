@@ -221,3 +221,21 @@ fn regression_loser_of_an_exclusive_creation_does_not_clean_up_the_file_of_the_w
         assert!(!b.at("d/output").exists(), "other processes are not affected");
     });
 }
+
+#[test]
+fn regression_loser_of_a_mkdir_removes_nothing_in_the_directory_of_the_winner() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let (server, a, b) = w.two_mounts_with_short_sessions();
+        // In a thread that ends.
+        acknowledge(&server, &a, LOCK);
+        overtake(&server, &a, &b, |dir| {
+            fs::create_dir_all(dir.join("lock/below"))?;
+            fs::write(dir.join("lock/below/data"), b"theirs")
+        });
+        wait::until_true(BACK_WITHIN, "the winner shows", || a.at("d/lock/below/data").exists());
+        let removed = fs::remove_dir_all(a.at("d/lock"));
+        assert_eq!(removed.unwrap_err().raw_os_error(), Some(nix::libc::EIO));
+        assert_eq!(fs::read(b.at("d/lock/below/data")).unwrap(), b"theirs");
+    });
+}

@@ -130,9 +130,9 @@ impl Vfs {
         self.client.pending.queue.may_be_refused_after(start.0)
     }
 
-    /// Whether the server has refused an exclusive creation of `ino` that had already returned.
-    pub fn has_lost(&self, ino: Ino) -> bool {
-        self.client.pending.queue.fences().all.has_lost(ino)
+    /// Shows the inodes whose exclusive creation had returned when the server refused it.
+    pub fn with_lost_inodes(&self, inspect: impl FnOnce(&std::collections::BTreeSet<Ino>)) {
+        inspect(self.client.pending.queue.fences().all.lost_inodes());
     }
 
     /// Saves everything and ends the session.

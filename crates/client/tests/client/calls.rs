@@ -155,7 +155,7 @@ fn interrupted_change_runs_to_completion() {
 #[test]
 fn own_changes_are_served_from_the_cache() {
     run(async {
-        let (fake, (vfs, _kernel, _dir)) = hard_mount().await;
+        let (_fake, (vfs, _kernel, _dir)) = hard_mount().await;
         let (d, _) = vfs.opendir(&root(), DIR, Positions::Lasting).await.unwrap();
         assert_eq!(vfs.readdir(d, 0, 100, true).await.unwrap().len(), 2);
         assert_eq!(vfs.readdir(d, 2, 100, true).await.unwrap(), []);
