@@ -75,6 +75,7 @@ fn regression_change_of_the_owner_is_held_to_the_quota_in_a_delegated_directory(
         for n in $(seq 3 20); do refused 'quota exceeded' chgrp 1001 a/d/$n; done
         cp random a/d/one; cp random a/d/two; chown 1000 a/d/one
         refused 'quota exceeded' chown 1000 a/d/two
+        chown 1000 random; refused 'quota exceeded' cp -p random a/d/copy; cmp random b/d/copy
         test "$(find b/d -group 1001 -o -user 1000 | wc -l)" = 3"#,
     );
 }

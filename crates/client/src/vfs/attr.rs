@@ -109,8 +109,8 @@ impl Vfs {
         {
             return Ok(Some(attr));
         }
-        if set.mode.is_some_and(|mode| mode & SET_ID != 0) {
-            // Uncommitted writes precede this change, but their commit would clear the new bits.
+        if set.mode.is_some_and(|mode| mode & SET_ID != 0) || self.may_exceed_quota(&attr, set) {
+            // A later commit of earlier writes would clear the new bits, or exceed the new quota.
             self.content.save(ino).await?;
         }
         Ok(None)
