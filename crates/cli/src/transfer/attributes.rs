@@ -49,6 +49,13 @@ impl Attributes {
         Attributes { xattrs, acls: if owner.is_some() { acls } else { Xattrs::new() }, owner }
     }
 
+    /// Splits off the default ACL, if there is one. It must be set after the directory is filled,
+    /// or it would apply to entries that have no ACL.
+    pub fn take_default_acl(&mut self) -> Option<Attributes> {
+        let default = self.acls.iter().position(|(name, _)| name == ACL_DEFAULT)?;
+        Some(Attributes { acls: vec![self.acls.remove(default)], ..Attributes::default() })
+    }
+
     /// Whether the copy gets an ACL.
     pub fn has_acl(&self) -> bool {
         !self.acls.is_empty()

@@ -23,6 +23,10 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 
+/// The mode of a directory that root is filling. It admits no other user before the directory has
+/// its owner and its ACL, and shows a repeated copy that those are missing.
+const UNFINISHED: u32 = 0o1700;
+
 /// `dfs get`
 #[derive(Debug, Args)]
 pub struct Get {
@@ -146,7 +150,7 @@ impl Plan {
         let to = name.map_or(args.local.clone(), |name| args.local.join(OsStr::from_bytes(name)));
         if is_dir {
             // A link to a directory that the user names is followed, those within are not.
-            if name.is_some() || !to.is_dir() {
+            if name.is_some() || !to.is_dir() || is_unfinished(&to) {
                 self.dir(from.clone(), to.clone(), &entry)?;
             }
             self.tree(client, &from, &to).await?;
@@ -246,8 +250,10 @@ impl Plan {
     /// Creates a directory, unless it exists.
     fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
         // Other users never have more access than they will have at the end.
-        let mode = entry.attr.mode & PERMISSIONS | 0o700;
-        match DirBuilder::new().mode(mode).create(&to) {
+        let mode =
+            if local::is_root() { UNFINISHED } else { entry.attr.mode & PERMISSIONS | 0o700 };
+        let created = DirBuilder::new().mode(mode).create(&to);
+        match created.or_else(|error| if is_unfinished(&to) { Ok(()) } else { Err(error) }) {
             Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
             Err(error) => return Err(Failure::of_local(&to, &error)),
             // An existing directory keeps its attributes, as with cp(1).
@@ -255,6 +261,11 @@ impl Plan {
         }
         Ok(())
     }
+}
+
+fn is_unfinished(dir: &Path) -> bool {
+    let is_marked = |it: Metadata| it.is_dir() && (it.uid(), it.mode() & 0o1777) == (0, UNFINISHED);
+    local::is_root() && dir.symlink_metadata().is_ok_and(is_marked)
 }
 
 /// Creates a symbolic link, replacing the destination unless it is the same link.

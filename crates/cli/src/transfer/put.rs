@@ -50,6 +50,8 @@ const READ_ATTEMPTS: usize = 3;
 struct Plan<'c> {
     client: &'c Client,
     files: Vec<PendingUpload>,
+    /// They are set when the files have been copied.
+    default_acls: Vec<(TreePath, Attributes)>,
     bytes: u64,
     errors: ErrorReporter,
     targets: Targets,
@@ -85,12 +87,16 @@ pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
     let to = client.resolve(here, &args.remote).await?;
     let there = client.find(&to).await?;
     let (errors, targets) = (ErrorReporter::new(), Targets::default());
-    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets };
+    let mut plan = Plan { client, files: vec![], default_acls: vec![], bytes: 0, errors, targets };
     for from in &args.local {
         let planned = Box::pin(plan.add(from, &to, there.as_ref(), args.local.len())).await;
         plan.errors.take(planned)?;
     }
     plan.execute().await?;
+    for (dir, acl) in &plan.default_acls {
+        let set = async { acl.apply_remote(client, dir, &client.stat(dir).await?.attr).await };
+        plan.errors.take(Box::pin(set).await)?;
+    }
     plan.errors.end()
 }
 
@@ -187,6 +193,9 @@ impl Plan<'_> {
     /// Creates a directory if necessary, adds its files, and returns its subdirectories.
     async fn dir(&mut self, dir: Dir) -> Result<Vec<Dir>> {
         let inside = list_dir(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
+        let mut others = Attributes::read_local(&dir.from, &dir.local);
+        let default_acl = others.as_mut().ok().and_then(Attributes::take_default_acl);
+        self.default_acls.extend(default_acl.map(|acl| (dir.to.clone(), acl)));
         let known: HashMap<Vec<u8>, Entry> = match dir.exists {
             true => {
                 let page = self.client.pages(&dir.to, Filter::default()).remaining().await?;
@@ -195,7 +204,7 @@ impl Plan<'_> {
             false => {
                 let mode = dir.local.mode() & 0o777 | OWNER_ACCESS;
                 let made = self.client.make_dir(&dir.to, Some(mode), false).await?;
-                let stored = attributes(self.client, &dir.from, &dir.local, (&dir.to, &made.attr));
+                let stored = async { others?.apply_remote(self.client, &dir.to, &made.attr).await };
                 let stored = stored.await;
                 self.errors.take(stored)?;
                 HashMap::new()
