@@ -45,6 +45,30 @@ fn regression_undo_reports_purged_files_and_keeps_what_has_their_names() {
 }
 
 #[test]
+fn regression_file_stays_in_the_trash_of_its_owner_when_another_user_restores_it() {
+    with_mounts(
+        r#"
+        as 1000 sh -c 'echo mine > a/f'; as 1001 rm -f a/f
+        as 1001 dfs trash restore /f --to /copy; as 1001 rm a/copy; as 1001 dfs trash purge /
+        as 1000 dfs trash restore /f
+        test "$(cat b/f) $(stat -c %u b/f)" = 'mine 1000'"#,
+    );
+}
+
+#[test]
+fn regression_purge_reaches_a_file_that_was_restored_elsewhere_and_reports_other_names() {
+    with_mounts(
+        r#"
+        echo secret > a/f; echo linked > a/one; mkdir a/d; ln a/one a/d/two
+        while ! dfs cat --at '1s ago' /f; do sleep 0.2; done; before=$(($(date +%s) - 1))
+        rm a/f; dfs trash restore /f --to /g; rm a/g; dfs trash purge /g
+        dfs cat --at $before /f
+        dfs trash purge /f | grep '1 purged'; refused 'no such' dfs cat --at $before /f
+        rm a/one a/d/two; dfs trash purge /one | grep '^1 files keep their data'"#,
+    );
+}
+
+#[test]
 fn regression_restore_reports_the_owners_that_it_cannot_restore() {
     with_mounts(
         r#"
@@ -58,7 +82,7 @@ fn regression_restore_reports_the_owners_that_it_cannot_restore() {
 fn regression_copy_by_root_gives_the_group_no_permissions_of_the_mask() {
     with_mounts(
         r#"
-        mkdir tree; echo secret > tree/f; chown -R 1002:1001 tree
+        mkdir tree; echo secret > tree/f; install -m 640 tree/f tree/plain; chown -R 1002:1001 tree
         # User 1000 may read, and the group may not.
         acl=0x0200000001000600ffffffff02000400e803000004000000ffffffff10000400ffffffff20000000ffffffff
         setfattr -n system.posix_acl_access -v $acl tree/f
@@ -69,7 +93,16 @@ fn regression_copy_by_root_gives_the_group_no_permissions_of_the_mask() {
             test "$(stat -c %u:%g:%a $file)" = 1002:1001:640
             as 1000 grep secret $file; refused 'Permission denied' as 1001 cat $file
         done
-        getfattr -n system.posix_acl_default b/tree back"#,
+        for file in b/tree/plain back/plain; do refused 'Permission denied' as 1000 cat $file; done
+        getfattr -n system.posix_acl_default b/tree back
+
+        head -c 2000000 /dev/urandom > a/tree/large
+        dfs get --bwlimit 100K /tree resumed & while ! test -d resumed; do sleep 0.05; done
+        kill $!; if wait $!; then exit 1; fi
+        refused 'Permission denied' as 1003 ls resumed
+        dfs get /tree/. resumed
+        test "$(stat -c %u:%g:%a resumed)" = "$(stat -c %u:%g:%a tree)"
+        getfattr -n system.posix_acl_default resumed"#,
     );
 }
 

@@ -232,31 +232,44 @@ impl Timeline {
     /// Deletes the history of those of these files that have no name. With [`Keep::Snapshots`], a
     /// file that is still in the trash is spared.
     pub async fn purge(&self, files: Vec<Ino>, keep: Keep) -> Result<()> {
+        self.purge_counting(files, keep).await.map(drop)
+    }
+
+    /// Like [`purge`](Timeline::purge). Returns the number of files that had history to delete, and
+    /// of those that only the trash has spared.
+    pub(crate) async fn purge_counting(&self, files: Vec<Ino>, keep: Keep) -> Result<(u64, u64)> {
+        let (mut erased, mut spared) = (0, 0);
         for files in files.chunks(PAGE).map(<[Ino]>::to_vec) {
             let (editing, page) = (self.state.catalog.editing.lock().await, files.clone());
             let planned = self.state.read(move |state| {
                 let (store, mut ids, mut dirs) = (&*state.store, Vec::new(), BTreeSet::new());
                 let mut plan = Plan::new(store, &state.catalog);
                 plan.purged.extend(&page);
+                let mut counts = (erased, spared);
                 for ino in page {
                     let markers = Scan::new(Table::RemovalOf.key(&[ino.0]))
                         .page(store, usize::from(u16::MAX))?;
                     let is_linked = store.inode(ino)?.is_some_and(|row| row.attr.nlink > 0);
                     if !is_linked && (keep == Keep::Nothing || markers.is_empty()) {
+                        let before = plan.batch.records.len();
                         dirs.extend(plan.purge(ino, keep)?);
+                        counts.0 += u64::from(plan.batch.records.len() > before);
                         ids.extend(markers.iter().map(|(key, _)| records::number_in(key, 1)));
+                    } else if !is_linked {
+                        counts.1 += 1;
                     }
                 }
                 let ids: Vec<u64> = ids.into_iter().collect::<Result<_>>()?;
                 forget_all(store, &ids, (&mut plan.batch, &mut plan.totals))?;
-                Ok((plan.batch, plan.totals, Vec::from_iter(dirs)))
+                Ok((plan.batch, plan.totals, Vec::from_iter(dirs), counts))
             });
-            let (batch, totals, dirs) = planned.await?;
+            let (batch, totals, dirs, counts) = planned.await?;
+            (erased, spared) = counts;
             self.write(batch, totals).await?;
             drop(editing);
             let is_affected = |point: &Point| keep == Keep::Nothing || !is_named(point);
             self.coherence.invalidate_in_views((&dirs, &files), is_affected).await?;
         }
-        Ok(())
+        Ok((erased, spared))
     }
 }

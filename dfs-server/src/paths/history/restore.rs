@@ -11,7 +11,7 @@ use crate::nameserver::timeline::SnapshotKind;
 use crate::nameserver::timeline::trash::Entry;
 use crate::paths::{Paths, Place, User};
 use crate::storage::metadata::past::{At, FINAL};
-use dfs_core::access::WRITE;
+use dfs_core::access::{Privilege, WRITE};
 use dfs_core::attr::Kind;
 use dfs_core::extent::Source as Stored;
 use dfs_core::name::Name;
@@ -328,7 +328,10 @@ impl Paths {
         let (mut counts, _) =
             self.execute(request, Plan::new(FINAL, tasks, is_moved), false).await?;
         let skipped: BTreeSet<_> = counts.skipped.iter().collect();
+        // The copy of another user's file is the caller's, who could purge it.
+        let is_own = |owner| owner == request.who.uid || request.who.may(Privilege::Override);
         let done = chosen.iter().filter(|(path, _)| !skipped.contains(&target(path)));
+        let done = done.filter(|(_, entry)| is_own(entry.removal.owner));
         self.server.timeline.forget(done.map(|(_, entry)| entry.id).collect()).await?;
         counts.skipped.extend(taken);
         Ok(Restored { left_in_trash: left, ..counts.into() })

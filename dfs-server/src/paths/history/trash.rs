@@ -26,7 +26,7 @@ pub struct Trashed {
 pub struct Purged {
     /// Entries of the trash, or files, that were deleted.
     pub purged: u64,
-    /// Files that were spared because they still have a name.
+    /// Files that were spared because they still have a name, or another entry in the trash.
     pub still_linked: u64,
 }
 
@@ -113,15 +113,18 @@ impl Paths {
             let is_own = |owner| owner == who.uid || who.may(Privilege::Override);
             own.retain(|entry| is_own(entry.removal.owner));
             let files = own.iter().filter(|entry| entry.removal.inode_kind() != Kind::Directory);
-            let (mut files, paths): (BTreeSet<Ino>, Vec<_>) =
+            let (mut files, mut paths): (BTreeSet<Ino>, Vec<_>) =
                 files.map(|entry| (Ino(entry.removal.ino), entry.path.clone())).unzip();
+            // A file that was restored elsewhere has left no entry, but still has its past here.
+            paths.extend(Some(request.path.clone()).filter(|_| id.is_none()));
             let former = self
                 .read_as(who, move |cx, server| trash::former_files(cx, &*server.store, &paths));
             files.extend(former.await?.iter().filter(|file| is_own(file.uid)).map(|file| file.ino));
-            let purged =
+            let entries =
                 self.server.timeline.forget(own.iter().map(|entry| entry.id).collect()).await?;
-            self.server.timeline.purge(files.into_iter().collect(), Keep::Snapshots).await?;
-            Ok(Purged { purged, still_linked: 0 })
+            let (timeline, files) = (&self.server.timeline, Vec::from_iter(files));
+            let (erased, still_linked) = timeline.purge_counting(files, Keep::Snapshots).await?;
+            Ok(Purged { purged: if entries > 0 { entries } else { erased }, still_linked })
         };
         self.explain(user, &[place], result.await).await
     }

@@ -116,6 +116,13 @@ async fn purge(client: &Client, path: &TreePath, everywhere: bool) -> Result<()>
     }
     let mut out = Output::new();
     out.line(&format!("{path}: {} purged", done.purged))?;
+    if done.still_linked > 0 && !everywhere {
+        let count = done.still_linked;
+        out.line(&format!(
+            "{count} files keep their data: they are in the trash under other names"
+        ))?;
+        return out.flush();
+    }
     out.flush()?;
     match done.still_linked {
         0 => Ok(()),
