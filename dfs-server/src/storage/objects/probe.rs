@@ -3,7 +3,10 @@
 use super::{ObjectStore, TEMP};
 use crate::storage::disk;
 use dfs_core::{Code, Result};
+use dfs_proto::object_file::name;
 use dfs_threads::Threads;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::Write;
 use std::pin::pin;
@@ -47,7 +50,7 @@ impl ObjectStore {
     }
 
     fn check_disk(&self) -> Option<DiskFault> {
-        let error = self.probe_writing().err()?;
+        let error = self.probe_writing().and_then(|()| self.probe_directories()).err()?;
         Some(match self.probe_reading() {
             Ok(()) => DiskFault { cause: error.message, is_readable: true },
             Err(error) => DiskFault { cause: error.message, is_readable: false },
@@ -80,6 +83,27 @@ impl ObjectStore {
         }
     }
 
+    /// Checks that the directories above the leaves take new entries, and has missing ones created
+    /// again. Fails with `Io`.
+    fn probe_directories(&self) -> Result<()> {
+        let mut known = self.inner.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaf = 0;
+        while leaf < name::LEAVES {
+            let (path, siblings) = (self.leaf_path(leaf), name::sibling_leaves(leaf));
+            let above = path.parent().expect("a leaf is two levels down");
+            leaf += siblings.len() as u16;
+            match access(above, Access::WRITE_OK) {
+                Ok(()) => {}
+                Err(Errno::NOENT) => known[siblings].fill(false),
+                Err(errno) => {
+                    let action = format_args!("write in {}", above.display());
+                    return Err(disk::failed(action, &errno.into()));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Lists the top directory and reads the files in it. Fails with `Io`.
     fn probe_reading(&self) -> Result<()> {
         let read = fs::read_dir(&self.inner.dir).and_then(|mut entries| {
@@ -90,4 +114,21 @@ impl ObjectStore {
         });
         read.map_err(|e| disk::failed(format_args!("read {}", self.inner.dir.display()), &e))
     }
+}
+
+#[test]
+fn regression_check_finds_a_directory_that_is_unusable_or_missing() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = super::Options { durability: crate::storage::Durability::Strict, reserve: 0 };
+    let (store, _) = ObjectStore::open(dir.path(), options).unwrap();
+    let leaf = store.leaf_path(name::LEAVES - 1);
+    let above = leaf.parent().unwrap();
+    store.ensure_leaf(name::LEAVES - 1).unwrap();
+    fs::remove_dir_all(above).unwrap();
+    std::os::unix::fs::symlink(above, above).unwrap();
+    assert!(store.check_disk().is_some());
+    fs::remove_file(above).unwrap();
+    assert!(store.check_disk().is_none());
+    store.ensure_leaf(name::LEAVES - 1).unwrap();
+    assert!(leaf.is_dir());
 }
