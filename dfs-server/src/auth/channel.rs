@@ -106,6 +106,12 @@ pub async fn once(server: &str, connector: &Connector) -> Result<Channel> {
     channel.await.map_err(|error| away(error.to_string()))
 }
 
+/// Whether the server's certificate is refused.
+pub(super) async fn is_untrusted(server: &str, connector: &Connector) -> bool {
+    let connected = timeout(CONNECT, connect(server, connector)).await;
+    matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied)
+}
+
 /// An `Auth` client for the server that issued an invitation, or for the one of its name servers
 /// that leads.
 pub async fn invited(invitation: &Invitation) -> Result<AuthClient<Channel>> {

@@ -66,14 +66,17 @@ impl Security {
     /// Starts a thread that closes the connections of revoked and expired members.
     pub fn watch(self: &Arc<Self>) -> Result<()> {
         let failed = |e| disk::failed("watch the member list", &e);
-        let (news, security) = (self.members.news(), Arc::downgrade(self));
+        let security = Arc::downgrade(self);
         let watch = move || {
             while let Some(security) = security.upgrade() {
+                // A new watch each time, because the directory may have been replaced.
+                let news = security.members.news();
                 // First, because a revocation must not wait for the database.
                 security.reload_members();
                 if let Err(error) = security.members.merge() {
                     tracing::error!(%error, "cannot merge the member list with the metadata");
                 }
+                security.reload_members();
                 drop(security);
                 news.wait(timers().certificates());
             }

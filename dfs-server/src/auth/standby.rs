@@ -42,6 +42,11 @@ impl StandbyMembers {
         self.refresh(leader).await.map(drop)
     }
 
+    /// Whether the leader has no certificate from the CA of this directory.
+    pub(crate) async fn distrusts(&self, leader: &str) -> bool {
+        Box::pin(channel::is_untrusted(leader, &self.encrypted.names)).await
+    }
+
     /// Like [`follow`](StandbyMembers::follow). Returns whether the list is in the metadata, so that
     /// a takeover does not depend on this copy.
     pub(crate) async fn refresh(&self, leader: &str) -> Result<bool> {

@@ -82,6 +82,28 @@ fn regression_standby_that_was_down_knows_later_members_and_revocations() {
 }
 
 #[test]
+fn regression_standby_takes_over_without_its_copy_but_not_with_another_ca() {
+    world::run(LIMIT, |w| {
+        let engines = Engines::start();
+        let (first, second, _stores) = with_standby(w, &engines);
+        log_in(w, &first, "kept");
+        administer(&w.dir().join("third"), "secure");
+        let third = engines.name_server(w, "third").spawn();
+        wait::until_true(STEP, "it exits", || !third.is_alive());
+        shell::script(STEP, w.dir(), "rm first/security/members/*");
+        succeeds(w, "kept", &format!("ls / --server {}", first.source()));
+        let is_back = || first.data().join("security/members/kept").exists();
+        wait::until_true(STEP, "the copy returns", is_back);
+        second.process().stop();
+        fs::remove_dir_all(second.data().join("security/members")).unwrap();
+        first.kill();
+        second.process().resume();
+        until_metric(&second, &format!("dfs_leads{{leader=\"{}\"}} 1", second.source()));
+        succeeds(w, "kept", &format!("ls / --server {}", second.source()));
+    });
+}
+
+#[test]
 fn revocation_wins_whether_the_backup_or_the_keys_are_older() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().arg("--secure").start();

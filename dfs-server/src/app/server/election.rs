@@ -151,7 +151,12 @@ pub async fn lead(
             // Ending the session withdraws the candidacy and the announcement.
             () = fitness.until(false) => Err(FsError::new(Code::Unavailable, "unable to lead")),
             never = Box::pin(stand_ready(&zookeeper, &service)) => match never {},
-            never = Box::pin(follow(&zookeeper, &service, following.as_ref())) => match never {},
+            leader = Box::pin(follow(&zookeeper, &service, following.as_ref())) => anyhow::bail!(
+                "the leader {leader} has another CA than {}, so no client would trust this name \
+                 server: invite it with `dfs-server invite NAME --name-server` and an empty \
+                 directory, or stop the leader to replace the CA",
+                data.security().display()
+            ),
             leader = authenticating_leader(&zookeeper, &service), if following.is_none() => {
                 let subject = format!("the leader {leader}");
                 return Err(requirement::refusal(&subject, data.path()).into());
@@ -208,12 +213,8 @@ async fn stand_ready(zookeeper: &Arc<ZooKeeper>, own: &str) -> Infallible {
 }
 
 /// Keeps the copy of the member list current. A takeover depends on it only while the leader is of
-/// an earlier release.
-async fn follow(
-    zookeeper: &ZooKeeper,
-    own: &str,
-    following: Option<&StandbyMembers>,
-) -> Infallible {
+/// an earlier release. Returns the address of a leader that has another CA.
+async fn follow(zookeeper: &ZooKeeper, own: &str, following: Option<&StandbyMembers>) -> String {
     let Some(following) = following else { return pending().await };
     loop {
         let mut pause = PAUSE;
@@ -224,6 +225,11 @@ async fn follow(
                 Ok(true) => pause = REFRESH,
                 Ok(false) => {}
                 Err(error) => {
+                    if following.distrusts(&leader).await
+                        && Box::pin(requirement::is_enforced_by(&leader)).await == Some(true)
+                    {
+                        return leader;
+                    }
                     tracing::warn!(%error, leader, "cannot fetch the member list from the leader");
                 }
             }

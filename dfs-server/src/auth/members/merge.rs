@@ -2,7 +2,8 @@
 //!
 //! The record with the later [`Position`] wins. Earlier releases write records without a position
 //! and revoke by removing the file. Their changes are found by comparing the copy with its state
-//! after the last merge, so that a copy that is merely old changes nothing.
+//! after the last merge, so that a copy that is merely old changes nothing. If both sides have
+//! changed a record since then, their order is unknown, and a revocation wins.
 
 use super::record::{Member, Position};
 use std::collections::BTreeMap;
@@ -14,6 +15,21 @@ pub(super) type Base = BTreeMap<String, Position>;
 
 pub(super) fn base_of(list: &List) -> Base {
     list.iter().map(|(name, member)| (name.clone(), member.position())).collect()
+}
+
+pub(super) fn is_unchanged(copy: &BTreeMap<String, Option<Member>>, base: &Base) -> bool {
+    let positions = copy.iter().map(|(name, member)| (name, member.as_ref().map(Member::position)));
+    positions.eq(base.iter().map(|(name, position)| (name, Some(*position))))
+}
+
+/// The record that applies until the next merge, given the `known` one and that of the copy.
+pub(super) fn newer(known: Member, copy: Member) -> Member {
+    match copy.revision {
+        0 if is_former(&copy, &known) => known,
+        0 => numbered(Member { retired: known.retired.clone(), ..copy }, known.position()),
+        _ if copy.position() < known.position() => known,
+        _ => copy,
+    }
 }
 
 /// The list that results from the `stored` one and a `copy`, in which `None` is a corrupt record.
@@ -37,15 +53,15 @@ pub(super) fn merge(
         }
     }
     for member in copy.values().flatten().cloned() {
-        let member = match (member.revision, base) {
+        let known = stored.get(&member.name);
+        let had = base.map(|base| base.get(&member.name).copied().unwrap_or_default());
+        let member = match (member.revision, had) {
             (1.., _) => member,
-            (0, Some(base)) => match stored.get(&member.name) {
-                Some(known) if is_former(&member, known) => continue,
-                known => {
-                    let retired = known.map(|known| known.retired.clone()).unwrap_or_default();
-                    numbered(Member { retired, ..member }, base)
-                }
-            },
+            (0, Some(_)) if known.is_some_and(|known| is_former(&member, known)) => continue,
+            (0, Some(had)) => {
+                let retired = known.map(|known| known.retired.clone()).unwrap_or_default();
+                numbered(Member { retired, ..member }, had)
+            }
             // The first merge after an upgrade.
             (0, None) if stored.is_empty() => Member { revision: 1, ..member },
             // A copy from before the upgrade, with a member that has been revoked since.
@@ -54,11 +70,28 @@ pub(super) fn merge(
             }
             (0, None) => continue,
         };
-        if stored.get(&member.name).is_none_or(|known| known.position() < member.position()) {
+        let member = match known.zip(had) {
+            Some((known, had)) if had < known.position().min(member.position()) => {
+                resolve_conflict(known, member)
+            }
+            _ => member,
+        };
+        if known.is_none_or(|known| known.position() < member.position()) {
             merged.insert(member.name.clone(), member);
         }
     }
     merged
+}
+
+/// The copy's record, or a revocation that supersedes both if one of them revokes an earlier member
+/// of the name than the other has admitted.
+fn resolve_conflict(known: &Member, copy: Member) -> Member {
+    let (earlier, later) =
+        if known.position() < copy.position() { (known, &copy) } else { (&copy, known) };
+    if earlier.revoked && !later.revoked {
+        return Member { revision: later.revision + 1, ..later.clone().tombstone() };
+    }
+    copy
 }
 
 /// Whether a record without a position is that of a member who was revoked or replaced since. One
@@ -70,8 +103,7 @@ fn is_former(member: &Member, known: &Member) -> bool {
 }
 
 /// A change by an earlier release, as the successor of the record that it has replaced.
-fn numbered(member: Member, base: &Base) -> Member {
-    let (enrollment, was_revoked, revision) = base.get(&member.name).copied().unwrap_or_default();
+fn numbered(member: Member, (enrollment, was_revoked, revision): Position) -> Member {
     let enrollment = enrollment + u64::from(was_revoked && !member.revoked);
     Member { enrollment, revision: revision + 1, ..member }
 }
@@ -105,6 +137,15 @@ mod tests {
             assert_eq!(merged(Some(earlier), Some(later), None), later);
             assert_eq!(merged(Some(later), Some(earlier), Some(earlier)), later);
         }
+    }
+
+    #[test]
+    fn regression_revocation_wins_over_an_invitation_that_did_not_know_of_it() {
+        let (member, revoked, invited) = ((0, false, 3), (0, true, 4), (1, false, 1));
+        assert_eq!(merged(Some(invited), Some(revoked), Some(member)), (1, true, 2));
+        assert_eq!(merged(Some(revoked), Some(invited), Some(member)), (1, true, 2));
+        assert_eq!(merged(Some(revoked), Some(invited), Some(revoked)), invited);
+        assert_eq!(merged(Some((0, false, 9)), Some(invited), Some(member)), invited);
     }
 
     #[test]

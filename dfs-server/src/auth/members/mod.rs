@@ -1,10 +1,11 @@
 //! The member list. A member is a client, user, token or server that may authenticate.
 //!
 //! The list belongs to the file system and is stored in its metadata, the [`Home`]. Each name server
-//! has a copy, one JSON file per member in `security/members`. The leader reads its copy, and writes
-//! a change to the home first. Commands on a stopped server can change only the copy, which `merge`
-//! reconciles with the home.
+//! has a copy, one JSON file per member in `security/members`. The leader keeps the list in memory,
+//! and writes a change to the home first. Commands without a home can change only the copy, which
+//! `merge` reconciles with the home. A record in the copy counts at once if it is the newer one.
 
+mod copy;
 mod home;
 mod merge;
 mod record;
@@ -15,29 +16,31 @@ pub use record::Member;
 
 use super::member_watch::MemberWatch;
 use crate::storage::datadir;
-use crate::storage::disk;
 use bytes::Bytes;
+use copy::CopyDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
-use merge::Base;
 use record::{InvitationRecord, text};
-use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// The default lifetime of an invitation, in days.
 pub const INVITED_DAYS: u32 = 7;
 /// Longest name.
 const NAME_MAX: usize = 64;
-/// The file with the state of the copy after the last merge.
-const BASE: &str = ".merged";
+/// How long files that are being removed or replaced by hand get to settle.
+const SETTLE: Duration = Duration::from_secs(1);
 
-/// The directory of member records.
+/// The member list of one directory. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Members(PathBuf, Arc<Mutex<Link>>);
+pub struct Members {
+    copy: CopyDir,
+    link: Arc<Mutex<Link>>,
+    /// The list as of the last merge or change; `None` without a home.
+    known: Arc<Mutex<Option<List>>>,
+}
 
 /// The link to the home. It is locked during every change.
 #[derive(Debug, Default)]
@@ -50,36 +53,35 @@ struct Link {
 impl Members {
     /// The member list in a `security` directory.
     pub fn new(folder: &Path) -> Members {
-        Members(folder.join("members"), Arc::default())
+        Members {
+            copy: CopyDir(folder.join("members")),
+            link: Arc::default(),
+            known: Arc::default(),
+        }
     }
 
     /// Creates the directory.
     pub fn make(&self) -> Result<()> {
-        let made = DirBuilder::new().mode(0o700).create(&self.0);
-        made.map_err(|e| disk::failed(format!("create {}", self.0.display()), &e))
+        self.copy.create()
     }
 
     /// Begins to watch for changes.
     pub fn news(&self) -> MemberWatch {
-        MemberWatch::of(&self.0)
+        // A failure shows in the next merge.
+        let _ = self.copy.create_if_missing();
+        MemberWatch::of(&self.copy.0)
     }
 
     /// All members that are not revoked, sorted by name.
     pub fn all(&self) -> Result<Vec<Member>> {
-        let failed = |e| disk::failed(format!("list {}", self.0.display()), &e);
-        let mut members = Vec::new();
-        for entry in fs::read_dir(&self.0).map_err(failed)? {
-            let name = entry.map_err(failed)?.file_name();
-            // Skip temporary and foreign files.
-            if let Some(name) = name.to_str().and_then(member_name) {
-                match self.get(&name) {
-                    Err(error) if error.code == Code::NotPermitted => {}
-                    found => members.push(found?),
-                }
-            }
-        }
-        members.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(members)
+        let all = self.names()?.into_iter().filter_map(|name| self.find(&name).transpose());
+        all.filter(|member| !member.as_ref().is_ok_and(|member| member.revoked)).collect()
+    }
+
+    fn names(&self) -> Result<BTreeSet<String>> {
+        let listed = self.copy.names();
+        let Some(known) = &*self.known() else { return listed };
+        Ok(known.keys().cloned().chain(listed.unwrap_or_default()).collect())
     }
 
     /// A member by name. Fails with `NotPermitted` if it is unknown or revoked.
@@ -90,62 +92,35 @@ impl Members {
     }
 
     fn find(&self, name: &str) -> Result<Option<Member>> {
-        if !is_name(name) {
-            return Ok(None);
-        }
-        let path = self.0.join(file_name(name));
-        let text = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.map_err(|e| disk::failed(format!("read {}", path.display()), &e))?,
-        };
-        Member::decode(name, &text).map(Some).ok_or_else(|| {
-            FsError::new(Code::Io, format!("{} is corrupt: revoke '{name}'", path.display()))
-        })
+        let copy = self.copy.read(name);
+        let known = self.known().as_ref().and_then(|known| known.get(name).cloned());
+        Ok(Some(match (known, copy) {
+            (None, copy) => return copy,
+            (Some(known), Ok(Some(copy))) => merge::newer(known, copy),
+            (Some(known), _) => known,
+        }))
     }
 
     /// The file name and contents of every record, including revoked ones.
     pub fn records(&self) -> Result<Vec<(String, Bytes)>> {
-        let failed = |e| disk::failed(format!("read {}", self.0.display()), &e);
-        let mut records = Vec::new();
-        for entry in fs::read_dir(&self.0).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            let name = entry.file_name().into_string().unwrap_or_default();
-            if member_name(&name).is_some() {
-                match fs::read(entry.path()) {
-                    // Revoked concurrently.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    text => records.push((name, text.map_err(failed)?.into())),
-                }
-            }
+        if self.known().is_none() {
+            return self.copy.files();
         }
-        Ok(records)
+        let intact = self.names()?.into_iter().filter_map(|name| self.find(&name).ok().flatten());
+        Ok(intact.map(|member| encode(&member)).collect())
     }
 
     /// Replaces all records with those of a leader of an earlier release.
     pub fn take(&self, records: Vec<(String, Bytes)>) -> Result<()> {
-        let had: BTreeMap<_, _> = self.records()?.into_iter().collect();
-        let records: BTreeMap<_, _> = records.into_iter().collect();
-        for (name, text) in &records {
-            if had.get(name) != Some(text) && member_name(name).is_some() {
-                datadir::replace(&self.0, name, text)?;
-            }
-        }
-        for name in had.keys().filter(|name| !records.contains_key(*name)) {
-            let path = self.0.join(name);
-            fs::remove_file(&path)
-                .map_err(|e| disk::failed(format!("remove {}", path.display()), &e))?;
-        }
-        disk::sync_directory(&self.0)
+        self.copy.replace_all(records)
+    }
+
+    fn known(&self) -> MutexGuard<'_, Option<List>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn link(&self) -> MutexGuard<'_, Link> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Keeps other processes from changing the files, until the result is dropped.
-    fn lock_files(&self) -> Result<File> {
-        let locked = File::open(&self.0).and_then(|directory| directory.lock().map(|()| directory));
-        locked.map_err(|e| disk::failed(format!("lock {}", self.0.display()), &e))
+        self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Merges this copy with `home`, to which every change goes first from now on.
@@ -154,59 +129,41 @@ impl Members {
         self.merge()
     }
 
-    /// Merges this copy with its home, unless it is unchanged since the last merge. If only the
-    /// home cannot be written, the copy is current and the next call tries again.
+    /// Merges this copy with its home, unless it is unchanged since the last merge. If either cannot
+    /// be written, the result applies all the same, and the next call tries again.
     pub(crate) fn merge(&self) -> Result<()> {
         let Link { home: Some(home), is_merged } = &mut *self.link() else { return Ok(()) };
-        if *is_merged && self.base()?.is_some_and(|base| self.is_as(&base)) {
-            return Ok(());
+        self.copy.create_if_missing()?;
+        if let Some(base) = self.copy.base()?.filter(|_| *is_merged) {
+            let list = self.copy.list()?;
+            if merge::is_unchanged(&list, &base) {
+                return Ok(());
+            }
+            // A missing file is a revocation by an earlier release, unless all are about to go.
+            if base.keys().any(|name| !list.contains_key(name)) {
+                std::thread::sleep(SETTLE);
+                self.copy.create_if_missing()?;
+            }
         }
         *is_merged = false;
         let stored = home.load()?;
-        let files = self.lock_files()?;
-        let (copy, base) = (self.list()?, self.base()?);
+        let files = self.copy.lock()?;
+        let (copy, base) = (self.copy.list()?, self.copy.base()?);
         let merged = merge::merge(&stored, &copy, base.as_ref());
-        for (name, member) in &merged {
-            if copy.get(name).and_then(Option::as_ref) != Some(member) {
-                datadir::replace(&self.0, &file_name(name), &member.encode())?;
-            }
-        }
-        let new_base = merge::base_of(&merged);
-        if base.as_ref() != Some(&new_base) {
-            datadir::replace(&self.0, BASE, serde_json::json!(new_base).to_string().as_bytes())?;
-        }
+        *self.known() = Some(merged.clone());
+        let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
+        let copied = merged.values().filter(is_outdated).try_for_each(|it| self.copy.write(it));
+        let new_base = Some(merge::base_of(&merged)).filter(|new| base.as_ref() != Some(new));
+        let copied = copied.and_then(|()| new_base.map_or(Ok(()), |it| self.copy.set_base(&it)));
         drop(files);
         let changed = merged.into_values().filter(|it| stored.get(&it.name) != Some(it));
         let changed = Vec::from_iter(changed);
-        match if changed.is_empty() { Ok(()) } else { home.store(&changed) } {
+        let stored = if changed.is_empty() { Ok(()) } else { home.store(&changed) };
+        match stored.and(copied) {
             Ok(()) => *is_merged = true,
-            Err(error) => tracing::warn!(%error, "cannot store the member list in the metadata"),
+            Err(error) => tracing::warn!(%error, "cannot store the merged member list"),
         }
         Ok(())
-    }
-
-    /// All records by name; `None` for a corrupt one.
-    fn list(&self) -> Result<BTreeMap<String, Option<Member>>> {
-        let decode = |(file, text): (String, Bytes)| {
-            member_name(&file).map(|name| (name.clone(), Member::decode(&name, &text)))
-        };
-        Ok(self.records()?.into_iter().filter_map(decode).collect())
-    }
-
-    /// `None` before the first merge, or if the file is corrupt.
-    fn base(&self) -> Result<Option<Base>> {
-        match fs::read(self.0.join(BASE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(disk::failed(format!("read {}", self.0.display()), &error)),
-            Ok(text) => Ok(serde_json::from_slice(&text).ok()),
-        }
-    }
-
-    fn is_as(&self, base: &Base) -> bool {
-        let positions = |(name, member): (String, Option<Member>)| Some((name, member?.position()));
-        self.list().is_ok_and(|list| {
-            list.into_iter().map(positions).collect::<Option<Base>>().as_ref() == Some(base)
-        })
     }
 
     /// Writes the next revision of a member's record. Fails with `Busy` if the record has changed
@@ -225,20 +182,34 @@ impl Members {
     /// Writes a record to the home and to its file. Returns false if it is not the newest.
     fn write(&self, member: &Member) -> Result<bool> {
         let link = self.link();
-        let is_newest = || {
-            let present = self.find(&member.name).ok().flatten();
+        let is_newest = |present: Result<Option<Member>>| {
+            let present = present.ok().flatten();
             present.is_none_or(|it| it.position() < member.position() || it == *member)
         };
-        if !is_newest() {
+        if !is_newest(self.find(&member.name)) {
             return Ok(false);
         }
         // Without the lock of the files: the home may be a leader with this directory.
-        link.home.iter().try_for_each(|home| home.store(std::slice::from_ref(member)))?;
-        let _files = self.lock_files()?;
-        if !is_newest() {
-            return Ok(false);
+        if let Some(home) = &link.home {
+            home.store(std::slice::from_ref(member))?;
+            self.known().get_or_insert_default().insert(member.name.clone(), member.clone());
         }
-        datadir::replace(&self.0, &file_name(&member.name), &member.encode()).map(|()| true)
+        let copied = self.copy.lock().and_then(|_files| {
+            if !is_newest(self.copy.read(&member.name)) {
+                return Ok(false);
+            }
+            self.copy.write(member)?;
+            // Only a change that the home has not seen differs from the base.
+            if let Some(mut base) = self.copy.base()?.filter(|_| link.home.is_some()) {
+                base.insert(member.name.clone(), member.position());
+                self.copy.set_base(&base)?;
+            }
+            Ok(true)
+        });
+        copied.or_else(|error| {
+            tracing::warn!(%error, "cannot update the copy of the member list");
+            if link.home.is_some() { Ok(true) } else { Err(error) }
+        })
     }
 
     /// Revokes a member. Fails with `NotFound`.
@@ -249,7 +220,13 @@ impl Members {
                 return Err(FsError::new(Code::Invalid, text));
             }
             Ok(Some(member)) if !member.revoked => member,
-            Ok(_) => return Err(FsError::new(Code::NotFound, format!("unknown member '{name}'"))),
+            Ok(found) => {
+                let state = found.map_or("", |_| ": it is already revoked");
+                return Err(FsError::new(
+                    Code::NotFound,
+                    format!("unknown member '{name}'{state}"),
+                ));
+            }
             // The record is corrupt. The time is above any enrollment that it can have had.
             Err(_) => Member { name: name.into(), enrollment: super::now(), ..Member::default() },
         };

@@ -1,5 +1,6 @@
 use super::*;
 use dfs_tls::Pin;
+use std::fs;
 
 fn members() -> (tempfile::TempDir, Members) {
     let folder = tempfile::tempdir().unwrap();
@@ -111,4 +112,52 @@ fn principal_follows_its_mapping_unless_it_was_given_a_user() {
     assert_eq!([user("a@ONE", "a"), user("a@ONE", "b"), user("a@ONE", "c")], ["a", "b", "c"]);
     members.expect("d@ONE", Rights { user: "d".into(), ..Rights::default() }).unwrap();
     assert_eq!([user("d@ONE", "e"), user("d@ONE", "f")], ["d", "d"]);
+}
+
+#[derive(Clone, Debug, Default)]
+struct InMemory(Arc<Mutex<List>>);
+
+impl Home for InMemory {
+    fn load(&self) -> Result<List> {
+        Ok(self.0.lock().unwrap().clone())
+    }
+
+    fn store(&self, members: &[Member]) -> Result<()> {
+        self.0.lock().unwrap().extend(members.iter().map(|it| (it.name.clone(), it.clone())));
+        Ok(())
+    }
+}
+
+#[test]
+fn regression_leader_goes_by_its_home_whatever_happens_to_the_copy() {
+    let (folder, members) = members();
+    let dir = folder.path().join("members");
+    members.attach(Box::new(InMemory::default())).unwrap();
+    for name in ["kept", "lost", "late"] {
+        members.invite(&[1; 32], name, Rights::default(), 100).unwrap();
+    }
+    let names = || Vec::from_iter(members.all().unwrap().into_iter().map(|member| member.name));
+    let old = fs::read(dir.join("lost")).unwrap();
+    members.revoke("lost").unwrap();
+    fs::write(dir.join("lost"), old).unwrap();
+    assert_eq!(names(), ["kept", "late"]);
+    fs::remove_dir_all(&dir).unwrap();
+    assert_eq!(names(), ["kept", "late"]);
+    members.revoke("late").unwrap();
+    assert_eq!(names(), ["kept"]);
+    members.merge().unwrap();
+    assert_eq!(Members::new(folder.path()).all().unwrap(), members.all().unwrap());
+}
+
+#[test]
+fn copy_that_has_seen_a_revocation_does_not_cancel_the_next_invitation() {
+    let ((_one, leader), (_other, standby), home) = (members(), members(), InMemory::default());
+    leader.attach(Box::new(home.clone())).unwrap();
+    leader.invite(&[1; 32], "laptop", Rights::default(), 100).unwrap();
+    standby.attach(Box::new(home.clone())).unwrap();
+    standby.revoke("laptop").unwrap();
+    leader.attach(Box::new(home.clone())).unwrap();
+    leader.invite(&[2; 32], "laptop", Rights::default(), 100).unwrap();
+    standby.attach(Box::new(home)).unwrap();
+    assert!(standby.get("laptop").is_ok());
 }
