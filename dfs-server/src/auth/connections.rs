@@ -12,6 +12,9 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::sync::{Arc, PoisonError, Weak};
 
+/// The pause after a merge of the member list that has failed.
+const MERGE_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// State derived from the member list and the open connections.
 #[derive(Default)]
 pub struct MemberCache {
@@ -77,8 +80,13 @@ impl Security {
                     tracing::error!(%error, "cannot merge the member list with the metadata");
                 }
                 security.reload_members();
+                let has_failed = security.members.has_failed_merge();
                 drop(security);
-                news.wait(timers().certificates());
+                // The temporary files of a failed merge would end the wait at once.
+                match has_failed {
+                    true => std::thread::sleep(MERGE_RETRY),
+                    false => news.wait(timers().certificates()),
+                }
             }
         };
         std::thread::Builder::new().name("members".into()).spawn(watch).map(drop).map_err(failed)

@@ -3,34 +3,55 @@
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// An inotify watch for added, replaced and removed files. If inotify is unavailable, waits time
+/// The interval at which a wait checks that the path still leads to the watched directory.
+const CHECK: Duration = Duration::from_secs(1);
+
+/// An inotify watch for added, changed and removed files. If inotify is unavailable, waits time
 /// out.
-pub struct MemberWatch(Option<Inotify>);
+pub struct MemberWatch {
+    inotify: Option<Inotify>,
+    folder: PathBuf,
+    inode: Option<u64>,
+}
+
+fn inode_of(folder: &Path) -> Option<u64> {
+    folder.metadata().ok().map(|meta| meta.ino())
+}
 
 impl MemberWatch {
     /// Starts watching a directory.
     pub fn of(folder: &Path) -> MemberWatch {
+        let inode = inode_of(folder);
         let watching = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
         let watching = watching.and_then(|inotify| {
-            let changes = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE;
+            let changes = AddWatchFlags::IN_MOVED_TO
+                | AddWatchFlags::IN_CLOSE_WRITE
+                | AddWatchFlags::IN_DELETE;
             inotify.add_watch(folder, changes).map(|_| inotify)
         });
         if let Err(error) = &watching {
             tracing::warn!(%error, "cannot watch the member list; revocations will be delayed");
         }
-        MemberWatch(watching.ok())
+        MemberWatch { inotify: watching.ok(), folder: folder.into(), inode }
     }
 
-    /// Waits for the next change, at most for `most`.
-    pub fn wait(&self, most: Duration) {
-        let most = PollTimeout::try_from(most).unwrap_or(PollTimeout::MAX);
-        // Errors and spurious wakeups are harmless: the caller rereads the files.
-        let told = self.0.iter().map(|watch| PollFd::new(watch.as_fd(), PollFlags::POLLIN));
-        let _ = poll(&mut told.collect::<Vec<_>>(), most);
-        let _ = self.0.as_ref().map(Inotify::read_events);
+    /// Waits for the next change or until the directory is replaced, at most for `most`.
+    pub fn wait(&self, mut most: Duration) {
+        while !most.is_zero() && inode_of(&self.folder) == self.inode {
+            let step = most.min(CHECK);
+            most -= step;
+            // Errors and spurious wakeups are harmless: the caller rereads the files.
+            let told = self.inotify.iter().map(|it| PollFd::new(it.as_fd(), PollFlags::POLLIN));
+            let timeout = PollTimeout::try_from(step).unwrap_or(PollTimeout::MAX);
+            if poll(&mut told.collect::<Vec<_>>(), timeout) != Ok(0) {
+                break;
+            }
+        }
+        let _ = self.inotify.as_ref().map(Inotify::read_events);
     }
 }
 
@@ -44,5 +65,10 @@ fn added_and_removed_files_wake_the_watcher() {
     news.wait(Duration::from_secs(60));
     std::fs::remove_file(&file).unwrap();
     news.wait(Duration::from_secs(60));
+    let inner = folder.path().join("inner");
+    std::fs::create_dir(&inner).unwrap();
+    let replaced = MemberWatch::of(&inner);
+    std::fs::rename(&inner, &new).unwrap();
+    replaced.wait(Duration::from_secs(60));
     assert!(begun.elapsed() < Duration::from_secs(60));
 }

@@ -171,7 +171,7 @@ impl<'w> Cluster<'w> {
             let members = Vec::from_iter(members.lines().filter_map(|line| line.split(' ').next()));
             assert_eq!(members, ["old", "store0", "store1", "store2"], "{stage}");
             // A standby of the previous release takes over with its copy.
-            let compare = "diff -r -x .merged first/security/members second/security/members";
+            let compare = "diff -r -x '*.merged*' first/security/members second/security/members";
             wait::until_true(STEP, "the standby's copy", || {
                 wait::pause(Duration::from_millis(100));
                 shell::try_script(STEP, self.w.dir(), compare).status.success()

@@ -14,6 +14,18 @@ use std::path::PathBuf;
 /// The file with the state of the copy after the last merge.
 const BASE: &str = ".merged";
 
+/// The same, as the leader sends it to a standby of an earlier release. That one takes it for a
+/// revoked member, and writes it after the others.
+pub(super) const LEADER_BASE: &str = "zz.merged@dfs";
+
+/// The file [`LEADER_BASE`].
+pub(super) fn leader_base(base: &Base) -> (String, Bytes) {
+    let record = Member { revoked: true, ..Member::default() }.encode();
+    let mut value: serde_json::Value = serde_json::from_slice(&record).expect("a record is JSON");
+    value["merged"] = serde_json::json!(base);
+    (LEADER_BASE.into(), value.to_string().into())
+}
+
 /// The directory `security/members`.
 #[derive(Clone, Debug)]
 pub(super) struct CopyDir(pub PathBuf);
@@ -41,7 +53,8 @@ impl CopyDir {
     pub(super) fn names(&self) -> Result<BTreeSet<String>> {
         let entries = fs::read_dir(&self.0).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let entries = entries.map_err(|e| self.failed("list", &e))?;
-        Ok(entries.iter().filter_map(|entry| member_name(entry.file_name().to_str()?)).collect())
+        let files = entries.iter().filter(|entry| !entry.file_type().is_ok_and(|it| it.is_dir()));
+        Ok(files.filter_map(|entry| member_name(entry.file_name().to_str()?)).collect())
     }
 
     fn contents(&self, file: &str) -> Result<Option<Vec<u8>>> {
@@ -87,9 +100,10 @@ impl CopyDir {
 
     pub(super) fn replace_all(&self, files: Vec<(String, Bytes)>) -> Result<()> {
         self.create_if_missing()?;
-        let (had, files) = (BTreeMap::from_iter(self.files()?), BTreeMap::from_iter(files));
+        let (mut had, files) = (BTreeMap::from_iter(self.files()?), BTreeMap::from_iter(files));
+        had.extend(self.contents(LEADER_BASE)?.map(|text| (LEADER_BASE.into(), text.into())));
         for (name, text) in &files {
-            if had.get(name) != Some(text) && member_name(name).is_some() {
+            if had.get(name) != Some(text) && (member_name(name).is_some() || name == LEADER_BASE) {
                 datadir::replace(&self.0, name, text)?;
             }
         }
@@ -101,10 +115,22 @@ impl CopyDir {
 
     /// `None` before the first merge, or if the file is corrupt.
     pub(super) fn base(&self) -> Result<Option<Base>> {
+        let merged = |text: Vec<u8>| {
+            let mut record: serde_json::Value = serde_json::from_slice(&text).ok()?;
+            serde_json::from_value(record.get_mut("merged")?.take()).ok()
+        };
+        if let Some(base) = self.contents(LEADER_BASE)?.and_then(merged) {
+            return Ok(Some(base));
+        }
         Ok(self.contents(BASE)?.and_then(|text| serde_json::from_slice(&text).ok()))
     }
 
     pub(super) fn set_base(&self, base: &Base) -> Result<()> {
-        datadir::replace(&self.0, BASE, serde_json::json!(base).to_string().as_bytes())
+        datadir::replace(&self.0, BASE, serde_json::json!(base).to_string().as_bytes())?;
+        match fs::remove_file(self.0.join(LEADER_BASE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(self.failed("remove a file in", &error)),
+            Ok(()) => disk::sync_directory(&self.0),
+        }
     }
 }

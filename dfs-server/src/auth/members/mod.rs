@@ -67,8 +67,6 @@ impl Members {
 
     /// Begins to watch for changes.
     pub fn news(&self) -> MemberWatch {
-        // A failure shows in the next merge.
-        let _ = self.copy.create_if_missing();
         MemberWatch::of(&self.copy.0)
     }
 
@@ -93,9 +91,12 @@ impl Members {
 
     fn find(&self, name: &str) -> Result<Option<Member>> {
         let copy = self.copy.read(name);
-        let known = self.known().as_ref().and_then(|known| known.get(name).cloned());
+        let Some(known) = self.known().as_ref().map(|known| known.get(name).cloned()) else {
+            return copy;
+        };
         Ok(Some(match (known, copy) {
-            (None, copy) => return copy,
+            // It may be a foreign file.
+            (None, copy) => return Ok(copy.unwrap_or_default()),
             (Some(known), Ok(Some(copy))) => merge::newer(known, copy),
             (Some(known), _) => known,
         }))
@@ -107,7 +108,8 @@ impl Members {
             return self.copy.files();
         }
         let intact = self.names()?.into_iter().filter_map(|name| self.find(&name).ok().flatten());
-        Ok(intact.map(|member| encode(&member)).collect())
+        let list = List::from_iter(intact.map(|member| (member.name.clone(), member)));
+        Ok(list.values().map(encode).chain([copy::leader_base(&merge::base_of(&list))]).collect())
     }
 
     /// Replaces all records with those of a leader of an earlier release.
@@ -133,18 +135,20 @@ impl Members {
     /// be written, the result applies all the same, and the next call tries again.
     pub(crate) fn merge(&self) -> Result<()> {
         let Link { home: Some(home), is_merged } = &mut *self.link() else { return Ok(()) };
-        self.copy.create_if_missing()?;
-        if let Some(base) = self.copy.base()?.filter(|_| *is_merged) {
-            let list = self.copy.list()?;
-            if merge::is_unchanged(&list, &base) {
-                return Ok(());
-            }
-            // A missing file is a revocation by an earlier release, unless all are about to go.
-            if base.keys().any(|name| !list.contains_key(name)) {
-                std::thread::sleep(SETTLE);
-                self.copy.create_if_missing()?;
+        if *is_merged {
+            let (list, base) = (self.copy.list().ok(), self.copy.base()?);
+            let is_current =
+                |base: &_| self.known().as_ref().map(merge::base_of).as_ref() == Some(base);
+            match list.zip(base) {
+                Some((list, base)) if merge::is_unchanged(&list, &base) && is_current(&base) => {
+                    return Ok(());
+                }
+                Some((list, base)) if base.keys().all(|name| list.contains_key(name)) => {}
+                // A missing file is a revocation by an earlier release, unless all are about to go.
+                _ => std::thread::sleep(SETTLE),
             }
         }
+        self.copy.create_if_missing()?;
         *is_merged = false;
         let stored = home.load()?;
         let files = self.copy.lock()?;
@@ -164,6 +168,12 @@ impl Members {
             Err(error) => tracing::warn!(%error, "cannot store the merged member list"),
         }
         Ok(())
+    }
+
+    /// Whether the last merge could not store its result.
+    pub(crate) fn has_failed_merge(&self) -> bool {
+        let link = self.link();
+        link.home.is_some() && !link.is_merged
     }
 
     /// Writes the next revision of a member's record. Fails with `Busy` if the record has changed
@@ -371,6 +381,7 @@ fn is_name(name: &str) -> bool {
         && name.bytes().all(good)
         && name.as_bytes()[0].is_ascii_alphanumeric()
         && !name.ends_with(datadir::NEW)
+        && name != copy::LEADER_BASE
 }
 
 /// The intact ones of these records, which are given by file name.

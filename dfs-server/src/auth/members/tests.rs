@@ -161,3 +161,33 @@ fn copy_that_has_seen_a_revocation_does_not_cancel_the_next_invitation() {
     standby.attach(Box::new(home)).unwrap();
     assert!(standby.get("laptop").is_ok());
 }
+
+#[test]
+fn regression_revocation_by_an_earlier_release_counts_after_its_upgrade() {
+    let ((_one, leader), (folder, earlier), home) = (members(), members(), InMemory::default());
+    leader.attach(Box::new(home.clone())).unwrap();
+    for name in ["kept", "lost"] {
+        leader.invite(&[1; 32], name, Rights::default(), 100).unwrap();
+    }
+    earlier.take(leader.records().unwrap()).unwrap();
+    leader.invite(&[2; 32], "later", Rights::default(), 100).unwrap();
+    fs::remove_file(folder.path().join("members/lost")).unwrap();
+    fs::create_dir(folder.path().join("members/stray")).unwrap();
+    fs::write(folder.path().join("members/README"), "").unwrap();
+    earlier.attach(Box::new(home)).unwrap();
+    let names = earlier.all().unwrap().into_iter().map(|member| member.name);
+    assert_eq!(Vec::from_iter(names), ["kept", "later"]);
+}
+
+#[test]
+fn regression_older_copy_with_its_own_base_is_brought_up_to_date() {
+    let (folder, members) = members();
+    members.attach(Box::new(InMemory::default())).unwrap();
+    let dir = folder.path().join("members");
+    let base = fs::read(dir.join(".merged")).unwrap();
+    members.invite(&[1; 32], "new", Rights::default(), 100).unwrap();
+    fs::remove_file(dir.join("new")).unwrap();
+    fs::write(dir.join(".merged"), base).unwrap();
+    members.merge().unwrap();
+    assert!(Members::new(folder.path()).get("new").is_ok());
+}
