@@ -107,6 +107,16 @@ fn regression_copy_by_root_gives_the_group_no_permissions_of_the_mask() {
 }
 
 #[test]
+fn regression_copies_of_directories_keep_the_sticky_and_set_group_id_bits() {
+    with_mounts(
+        r#"
+        mkdir tree; mkdir -m 1777 tree/public; mkdir -m 3770 tree/team; chgrp 1001 tree/team
+        dfs put tree /tree; dfs get /tree back; dfs cp -r /tree /copy
+        for top in b/tree back b/copy; do test "$(stat -c %a $top/* | xargs)" = '1777 3770'; done"#,
+    );
+}
+
+#[test]
 fn regression_download_keeps_the_acl_of_the_local_file_that_it_replaces() {
     with_mounts(
         r#"

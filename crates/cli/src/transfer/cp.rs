@@ -24,9 +24,6 @@ pub struct Cp {
     pub to: OsString,
 }
 
-/// The permissions that the owner needs to add directory entries.
-const OWNER_ACCESS: u32 = 0o700;
-
 /// Copies files and trees. Each file is copied atomically.
 pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
     let to = client.resolve(here, &args.to).await?;
@@ -140,8 +137,7 @@ impl Copier<'_> {
     }
 
     async fn create_dir(&self, to: &TreePath, source: &Entry) -> Result<()> {
-        let mode = source.attr.mode & 0o777 | OWNER_ACCESS;
-        self.client.make_dir(to, Some(mode), false).await.map(drop)
+        replace::create_dir(self.client, to, source.attr.mode).await.map(drop)
     }
 
     /// Starts copying a file or a symbolic link, unless the destination is up to date.

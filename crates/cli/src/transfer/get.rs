@@ -3,7 +3,7 @@
 use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
 use super::partial::{Abandoned, set_attrs};
-use super::replace::{PERMISSIONS, temporary_name};
+use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, mtime, reading};
 use crate::client::{Bandwidth, Client, DELTA_MIN, Entry, Filter};
@@ -14,6 +14,7 @@ use crate::progress::Progress;
 use crate::text;
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
+use dfs_core::sync::SyncedAttrs;
 use std::ffi::OsStr;
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File, Metadata, Permissions};
@@ -251,7 +252,7 @@ impl Plan {
     fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
         // Other users never have more access than they will have at the end.
         let mode =
-            if local::is_root() { UNFINISHED } else { entry.attr.mode & PERMISSIONS | 0o700 };
+            if local::is_root() { UNFINISHED } else { entry.attr.mode & DIRECTORY_BITS | 0o700 };
         let created = DirBuilder::new().mode(mode).create(&to);
         match created.or_else(|error| if is_unfinished(&to) { Ok(()) } else { Err(error) }) {
             Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
@@ -298,7 +299,8 @@ async fn finish(client: &Client, Original { from, to, attr }: &Original) -> Resu
     let (others, read) = Attributes::read_remote(client, from, attr).await;
     let set = File::open(to).and_then(|file| {
         let given = others.apply_local(&file);
-        set_attrs(&file, attrs_to_copy(attr)).and(given)
+        let kept = SyncedAttrs { mode: attr.mode & DIRECTORY_BITS, ..attrs_to_copy(attr) };
+        set_attrs(&file, kept).and(given)
     });
     set.map_err(|error| Failure::of_local(to, &error)).and(read)
 }

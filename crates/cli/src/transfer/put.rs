@@ -41,8 +41,6 @@ pub struct Put {
     pub remote: OsString,
 }
 
-/// The permissions that the owner needs to add directory entries.
-const OWNER_ACCESS: u32 = 0o700;
 /// Attempts to read a file that is being changed.
 const READ_ATTEMPTS: usize = 3;
 
@@ -202,9 +200,8 @@ impl Plan<'_> {
                 page.entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect()
             }
             false => {
-                let mode = dir.local.mode() & 0o777 | OWNER_ACCESS;
-                let made = self.client.make_dir(&dir.to, Some(mode), false).await?;
-                let stored = async { others?.apply_remote(self.client, &dir.to, &made.attr).await };
+                let made = replace::create_dir(self.client, &dir.to, dir.local.mode()).await?;
+                let stored = async { others?.apply_remote(self.client, &dir.to, &made).await };
                 let stored = stored.await;
                 self.errors.take(stored)?;
                 HashMap::new()

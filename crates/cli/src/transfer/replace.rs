@@ -3,11 +3,16 @@
 use crate::client::{Client, Entry};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
-use dfs_core::attr::{Attr, Kind};
+use dfs_core::attr::{Attr, Kind, S_ISGID};
 use std::hash::{BuildHasher, RandomState};
 
 /// The permission bits that copies keep.
 pub const PERMISSIONS: u32 = 0o777;
+/// The bits that copies of directories keep. Without the sticky bit, users could remove each other's
+/// files.
+pub const DIRECTORY_BITS: u32 = 0o3777;
+/// All permissions for the owner.
+const OWNER_ACCESS: u32 = 0o700;
 /// Read permission for the group and for others.
 const READ_BY_OTHERS: u32 = 0o044;
 
@@ -97,6 +102,19 @@ pub async fn set_permissions(
         attr.mode = mode;
     }
     Ok(())
+}
+
+/// Creates the copy of a directory that has this mode. Its owner may always fill it.
+pub async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> Result<Attr> {
+    let mode = mode & DIRECTORY_BITS | OWNER_ACCESS;
+    let made = client.make_dir(path, Some(mode), false).await?.attr;
+    // As mkdir(2) does, the server ignores this bit.
+    if mode & !made.mode & S_ISGID != 0 {
+        let set = Box::pin(client.set_mode(path, made.mode | S_ISGID)).await;
+        set.map_err(|error| Failure::of_server(path, &error))?;
+        return Ok(Attr { mode: made.mode | S_ISGID, ..made });
+    }
+    Ok(made)
 }
 
 /// Fails if the target that the user names is a symbolic link: cp(1) would write through it.
