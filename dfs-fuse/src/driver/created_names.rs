@@ -38,7 +38,7 @@ struct State {
     processes: HashMap<u32, u32>,
 }
 
-/// The exclusive creations of a mount.
+/// The creations of a mount.
 pub(super) struct CreatedNames {
     vfs: Arc<Vfs>,
     state: Mutex<State>,
@@ -49,7 +49,7 @@ impl CreatedNames {
         CreatedNames { vfs, state: Mutex::default() }
     }
 
-    /// Records that thread `tid`, which still waits for the reply, has created `ino` exclusively.
+    /// Records that thread `tid`, which still waits for the reply, has created `ino`.
     pub(super) fn add(&self, tid: u32, location: Location, ino: Ino) {
         let mut state = self.lock();
         if state.processes.len() >= THREADS_MAX {
@@ -64,7 +64,7 @@ impl CreatedNames {
     }
 
     /// Fails with `Io` if the process of `tid` is about to remove, replace or rename the winner of a
-    /// creation that it has lost, or something inside that.
+    /// creation that it has lost, or something inside that which it has not created.
     pub(super) async fn check(
         &self,
         (tid, creds): (u32, &Credentials),
@@ -109,6 +109,11 @@ impl CreatedNames {
         };
         if (dir, name) == (its_dir, its_name) {
             return true;
+        }
+        // What the process has created there since is its own.
+        let Some(target) = find(dir, name).await else { return false };
+        if self.lock().recent.iter().any(|it| (it.ino, it.process) == (target, lost.process)) {
+            return false;
         }
         while ![winner, its_dir, self.vfs.root()].contains(&dir) {
             let Some(parent) = find(dir, b"..").await.filter(|it| *it != dir) else { break };

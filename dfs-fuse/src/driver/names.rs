@@ -132,9 +132,9 @@ pub fn rename(
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
     let (flags, send_reply) = (flags::open(bits), reply_to_create(&call));
-    let record = flags.exclusive.then(|| creation_recorder(&call, name));
+    let record = creation_recorder(&call, name);
     let send_reply = move |reply, created: (Entry, Opened)| {
-        record.into_iter().for_each(|record| record(&created.0));
+        record(&created.0);
         send_reply(reply, created);
     };
     let creds = call.exact_creds(&[Privilege::SetId]);

@@ -233,7 +233,13 @@ fn regression_loser_of_a_mkdir_removes_nothing_in_the_directory_of_the_winner() 
             fs::create_dir_all(dir.join("lock/below"))?;
             fs::write(dir.join("lock/below/data"), b"theirs")
         });
-        wait::until_true(BACK_WITHIN, "the winner shows", || a.at("d/lock/below/data").exists());
+        // In another thread, or the next call would count as part of one that has waited.
+        let data = a.at("d/lock/below/data");
+        wait::within(LIMIT, "the lookup", move || {
+            wait::until_true(BACK_WITHIN, "the winner shows", || data.exists());
+        });
+        fs::write(a.at("d/lock/new"), b"mine").unwrap();
+        fs::rename(a.at("d/lock/new"), a.at("d/lock/mine")).expect("its own files are not guarded");
         let removed = fs::remove_dir_all(a.at("d/lock"));
         assert_eq!(removed.unwrap_err().raw_os_error(), Some(nix::libc::EIO));
         assert_eq!(fs::read(b.at("d/lock/below/data")).unwrap(), b"theirs");
