@@ -81,6 +81,19 @@ fn regression_change_of_the_owner_is_held_to_the_quota_in_a_delegated_directory(
 }
 
 #[test]
+fn regression_write_follows_the_quotas_that_a_file_has_moved_to() {
+    with_mounts(
+        r#"
+        mkdir -p a/d/below a/q; dfs quota set --group 1001 --size 100K; dfs quota set /q --size 100K
+        for file in group moved below/inside; do : > a/d/$file; done
+        chgrp 1001 a/d/group; mv a/d/moved a/d/below a/q/
+        for file in d/group q/moved q/below/inside; do
+            if printf %300000s x > a/$file; then exit 1; fi
+        done"#,
+    );
+}
+
+#[test]
 fn wrong_limits_are_explained_and_change_nothing() {
     with_mounts(
         r#"

@@ -394,11 +394,6 @@ impl Metadata {
         }
     }
 
-    /// Records that the reply to a local change, valid at `as_of`, delegated a directory.
-    pub fn delegated(&self, stamp: RequestStamp, as_of: Seq, dir: Ino) {
-        self.cache().delegated(stamp, as_of, dir);
-    }
-
     /// Whether a directory is delegated to this client.
     pub fn is_delegated(&self, dir: Ino) -> bool {
         self.cache().is_delegated(dir)

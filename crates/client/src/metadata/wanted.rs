@@ -43,6 +43,11 @@ impl Metadata {
         self.cache().wanted(now, missed, budget)
     }
 
+    /// Records that the reply to a local change, valid at `as_of`, delegated a directory.
+    pub fn delegated(&self, stamp: RequestStamp, as_of: Seq, dir: Ino) {
+        self.cache().delegated(stamp, as_of, dir);
+    }
+
     /// Records that the server delegated `granted`, a part of `wanted`, as of `as_of`.
     pub(crate) fn delegations_granted(
         &self,

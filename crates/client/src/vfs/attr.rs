@@ -7,7 +7,7 @@ use dfs_core::access::{self, Acl, Credentials};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// The set-user-ID and set-group-ID bits.
 pub(super) const SET_ID: u32 = S_ISUID | S_ISGID;
@@ -88,6 +88,9 @@ impl Vfs {
             return Ok(self.client.entry(self.client.attr(ino).await?));
         }
         let attr = self.set_at_server(creds, ino, fh, &set).await?;
+        if set.uid.or(set.gid).is_some() && self.client.metadata.has_owner_quotas.load(SeqCst) {
+            self.content.files.forget_quotas(Some(ino));
+        }
         self.changed_attr_synchronously(creds, ino).await;
         Ok(self.client.entry(attr))
     }
@@ -159,7 +162,7 @@ impl Vfs {
     /// Whether the change moves the inode to a user or group that may have a quota.
     fn may_exceed_quota(&self, attr: &Attr, set: &SetAttr) -> bool {
         (set.uid.unwrap_or(attr.uid), set.gid.unwrap_or(attr.gid)) != (attr.uid, attr.gid)
-            && self.client.metadata.has_owner_quotas.load(Ordering::SeqCst)
+            && self.client.metadata.has_owner_quotas.load(SeqCst)
     }
 
     pub(super) async fn set_at_server(

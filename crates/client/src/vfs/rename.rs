@@ -6,7 +6,7 @@ use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, NameChange, Naming, RequestStamp, Target};
 use crate::pending::queue::Place;
 use dfs_core::access::Credentials;
-use dfs_core::attr::Attr;
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::change_queue::ChangeKind;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -83,6 +83,9 @@ impl Vfs {
         }
         if dir != dir2 {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
+            let file = moved.and_then(|ino| self.client.metadata.attr(ino));
+            let file = file.filter(|it| it.kind != Kind::Directory && !flags.exchange);
+            self.content.files.forget_quotas(file.map(|it| it.ino));
         }
         self.send_rename(creds, touched, request, place, args).await
     }

@@ -219,10 +219,7 @@ fn locks_are_reclaimed_after_a_server_restart() {
         let (fake, (vfs, kernel, _dir)) = hard_mount().await;
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
-        fake.with(|s| {
-            (s.leader_epoch, s.reclaim) = (2, true);
-            s.stream = None;
-        });
+        fake.with(|s| (s.leader_epoch, s.reclaim, s.stream) = (2, true, None));
         fake.until("everything is reclaimed", |s| s.reclaims_done == 1).await;
         let restated = fake.with(|s| s.reclaims[0].clone());
         assert_eq!(restated.caller.unwrap().sid, 1);
@@ -242,10 +239,7 @@ fn lost_reply_to_reclaim_done_keeps_the_reclaimed_lock() {
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         fake.fate("reclaim_done", Fate::LoseAnswer);
-        fake.with(|s| {
-            (s.leader_epoch, s.reclaim) = (2, true);
-            s.stream = None;
-        });
+        fake.with(|s| (s.leader_epoch, s.reclaim, s.stream) = (2, true, None));
         fake.until("it is attached once more", |s| s.attaches.len() == 3).await;
         let push = fake.push(vec![names(&["a"])]);
         fake.until("the invalidation is acknowledged", |s| {
@@ -282,10 +276,7 @@ fn regression_missed_grace_period_loses_held_locks() {
         let lock = lock(9, 10, 19);
         vfs.setlk(&root(), Ino(5), &lock, false, false).await.unwrap();
         assert!(vfs.client().locks.any(Ino(5), &lock));
-        fake.with(|s| {
-            s.leader_epoch = 2;
-            s.stream = None;
-        });
+        fake.with(|s| (s.leader_epoch, s.stream) = (2, None));
         fake.until("it is lost", |_| !vfs.client().locks.any(Ino(5), &lock)).await;
         assert!(*kernel.epochs.borrow() > 0 && fake.with(|s| s.reclaims.is_empty()));
     });
@@ -310,10 +301,7 @@ fn wal_index_lock_is_limited_to_one_client_also_when_reclaimed() {
             let asked = fake.with(|s| s.lock_calls.last().unwrap().one_client);
             assert_eq!(asked, one_client, "byte {byte} of inode {ino}");
         }
-        fake.with(|s| {
-            (s.leader_epoch, s.reclaim) = (2, true);
-            s.stream = None;
-        });
+        fake.with(|s| (s.leader_epoch, s.reclaim, s.stream) = (2, true, None));
         fake.until("everything is reclaimed", |s| s.reclaims_done == 1).await;
         let restated = fake.with(|s| s.reclaims[0].locks.clone());
         let mut found: Vec<_> = restated.iter().map(|l| (l.ino, l.start, l.one_client)).collect();

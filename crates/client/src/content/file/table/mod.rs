@@ -96,6 +96,12 @@ impl FileTable {
         self.lock().known.values().cloned().collect()
     }
 
+    /// Makes writes ask for their quotas again: those of this file, or with `None` of all files.
+    pub(crate) fn forget_quotas(&self, ino: Option<Ino>) {
+        let files = ino.map_or_else(|| self.all(), |ino| Vec::from_iter(self.find(ino)));
+        files.iter().for_each(|file| file.lock().bytes_max = Some(0));
+    }
+
     /// The file; one that is not known starts with version `ver` of `size` bytes, or with unsaved
     /// work.
     pub(crate) fn file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<File>> {
