@@ -13,7 +13,7 @@ use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use crate::text;
 use clap::Args;
-use dfs_core::attr::{Attr, Kind};
+use dfs_core::attr::{Attr, Kind, S_ISGID};
 use dfs_core::sync::SyncedAttrs;
 use std::ffi::OsStr;
 use std::ffi::OsString;
@@ -24,9 +24,10 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The mode of a directory that root is filling. It admits no other user before the directory has
-/// its owner and its ACL, and shows a repeated copy that those are missing.
-const UNFINISHED: u32 = 0o1700;
+/// The mode of a directory that is being filled. It admits no other user before the directory has
+/// its owner and its ACL, and shows a repeated copy that its attributes are missing. The set-user-ID
+/// bit has no meaning on a directory.
+const UNFINISHED: u32 = 0o5700;
 
 /// `dfs get`
 #[derive(Debug, Args)]
@@ -250,10 +251,7 @@ impl Plan {
 
     /// Creates a directory, unless it exists.
     fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
-        // Other users never have more access than they will have at the end.
-        let mode =
-            if local::is_root() { UNFINISHED } else { entry.attr.mode & DIRECTORY_BITS | 0o700 };
-        let created = DirBuilder::new().mode(mode).create(&to);
+        let created = DirBuilder::new().mode(0o700).create(&to).map(|()| mark_unfinished(&to));
         match created.or_else(|error| if is_unfinished(&to) { Ok(()) } else { Err(error) }) {
             Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
             Err(error) => return Err(Failure::of_local(&to, &error)),
@@ -264,9 +262,15 @@ impl Plan {
     }
 }
 
+fn mark_unfinished(dir: &Path) {
+    // It keeps an inherited set-group-ID bit. Some file systems have no modes.
+    let _ = dir.metadata().and_then(|made| {
+        std::fs::set_permissions(dir, Permissions::from_mode(made.mode() & S_ISGID | UNFINISHED))
+    });
+}
+
 fn is_unfinished(dir: &Path) -> bool {
-    let is_marked = |it: Metadata| it.is_dir() && (it.uid(), it.mode() & 0o1777) == (0, UNFINISHED);
-    local::is_root() && dir.symlink_metadata().is_ok_and(is_marked)
+    dir.symlink_metadata().is_ok_and(|it| it.is_dir() && it.mode() & 0o5777 == UNFINISHED)
 }
 
 /// Creates a symbolic link, replacing the destination unless it is the same link.
