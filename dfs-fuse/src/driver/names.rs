@@ -120,10 +120,16 @@ pub fn rename(
     let to_name = to_name.as_bytes().to_vec();
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
-        let creds = creds.using(&[dir, to_dir]).await?;
+        let (creds, flags) = (creds.using(&[dir, to_dir]).await?, flags::rename(bits)?);
         created.check((tid, &creds), dir, &name).await?;
         created.check((tid, &creds), to_dir, &to_name).await?;
-        vfs.rename(&creds, dir, &name, to_dir, &to_name, flags::rename(bits)?).await
+        let moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
+        vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
+        // Only the rename of a cached name returns early.
+        if let Some(Ok(Found::Entry(entry))) = moved {
+            created.add(tid, (to_dir, to_name), entry.attr.ino);
+        }
+        Ok(())
     };
     // As `unlink`.
     call.serve(reply, work, |reply, ()| reply.ok());

@@ -7,6 +7,7 @@ use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
 use dfs_tests::{shell, sys, wait, world};
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
@@ -243,5 +244,25 @@ fn regression_loser_of_a_mkdir_removes_nothing_in_the_directory_of_the_winner() 
         let removed = fs::remove_dir_all(a.at("d/lock"));
         assert_eq!(removed.unwrap_err().raw_os_error(), Some(nix::libc::EIO));
         assert_eq!(fs::read(b.at("d/lock/below/data")).unwrap(), b"theirs");
+    });
+}
+
+#[test]
+fn regression_loser_of_a_rename_without_replacement_does_not_remove_the_winner() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let (server, a, b) = w.two_mounts_with_short_sessions();
+        acknowledge(&server, &a, |dir| {
+            let (from, to) = (dir.join("old0"), dir.join("lock"));
+            Ok(renameat2(AT_FDCWD, &from, AT_FDCWD, &to, RenameFlags::RENAME_NOREPLACE)?)
+        });
+        overtake(&server, &a, &b, |dir| fs::write(dir.join("lock"), b"theirs"));
+        let lock = a.at("d/lock");
+        wait::within(LIMIT, "the read", move || {
+            let is_theirs = || fs::read(&lock).is_ok_and(|data| data == b"theirs");
+            wait::until_true(BACK_WITHIN, "the winner shows", is_theirs);
+        });
+        assert!(fs::remove_file(a.at("d/lock")).is_err());
+        assert_eq!(fs::read(b.at("d/lock")).unwrap(), b"theirs");
     });
 }
