@@ -85,11 +85,21 @@ fn regression_write_follows_the_quotas_that_a_file_has_moved_to() {
     with_mounts(
         r#"
         mkdir -p a/d/below a/q; dfs quota set --group 1001 --size 100K; dfs quota set /q --size 100K
-        for file in group moved below/inside; do : > a/d/$file; done
-        chgrp 1001 a/d/group; mv a/d/moved a/d/below a/q/
-        for file in d/group q/moved q/below/inside; do
+        for file in group moved linked below/inside; do : > a/d/$file; done
+        exec 3> a/d/new
+        chgrp 1001 a/d/group; mv a/d/moved a/d/below a/q/; ln a/d/linked a/q/; rm a/d/linked
+        echo unaffected >&3
+        for file in d/group q/moved q/linked q/below/inside; do
             if printf %300000s x > a/$file; then exit 1; fi
-        done"#,
+        done
+        echo good > a/q/config
+        refused 'quota exceeded' python3 -c "if True:
+            import os
+            os.write(os.open('a/d/open', os.O_CREAT | os.O_WRONLY), b'x' * 300000)
+            os.rename('a/d/open', 'a/q/config')"
+        test "$(cat b/q/config)" = good
+        printf %90000s x > a/q/moved; sync a/q/moved
+        if printf %50000s x >> a/q/config; then exit 1; fi"#,
     );
 }
 

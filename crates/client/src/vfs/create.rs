@@ -116,6 +116,7 @@ impl Vfs {
             ..Default::default()
         };
         self.writable()?;
+        self.content.files.forget_quotas(Some(ino));
         if request.unnamed {
             // Programs use O_TMPFILE so that the name appears only with the complete content.
             self.content.save(ino).await?;

@@ -6,7 +6,7 @@ use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, NameChange, Naming, RequestStamp, Target};
 use crate::pending::queue::Place;
 use dfs_core::access::Credentials;
-use dfs_core::attr::{Attr, Kind};
+use dfs_core::attr::Attr;
 use dfs_core::change_queue::ChangeKind;
 use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
@@ -33,10 +33,7 @@ impl Vfs {
         }
         let (name, name2) = (Name::new(name)?, Name::new(name2)?);
         let place = self.client.pending.queue.push_waiting_removal(creds.uid);
-        let victim = match flags.noreplace {
-            true => None,
-            false => self.victim(creds, dir2, &name2).await?,
-        };
+        let victim = if flags.noreplace { None } else { self.victim(creds, dir2, &name2).await? };
         let open = if flags.exchange { Vec::new() } else { self.open_of(victim) };
         let request = v1::RenameReq {
             from_dir: dir.0,
@@ -59,6 +56,9 @@ impl Vfs {
             if self.rename_early(creds, naming, &request).await? {
                 return Ok(());
             }
+        }
+        if dir != dir2 {
+            self.content.files.forget_quotas(moved.filter(|_| !flags.exchange));
         }
         if let Some(ino) = moved.filter(|_| victim.is_some()) {
             Box::pin(self.content.save_if_cramped(ino)).await?;
@@ -83,9 +83,6 @@ impl Vfs {
         }
         if dir != dir2 {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
-            let file = moved.and_then(|ino| self.client.metadata.attr(ino));
-            let file = file.filter(|it| it.kind != Kind::Directory && !flags.exchange);
-            self.content.files.forget_quotas(file.map(|it| it.ino));
         }
         self.send_rename(creds, touched, request, place, args).await
     }

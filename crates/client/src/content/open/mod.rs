@@ -345,7 +345,8 @@ impl Opener {
 
     fn uncount(&self, file: &Arc<File>, flags: OpenFlags) {
         let mut state = file.lock();
-        state.open -= 1;
+        // The next writer asks again, because other files may have taken the room by then.
+        (state.open, state.bytes_max) = (state.open - 1, state.bytes_max.map(|_| 0));
         state.non_readers -= u32::from(is_non_reader(flags));
         state.appenders -= u32::from(flags.append && flags.write);
         state.read_writers -= u32::from(flags.read && flags.write);

@@ -35,8 +35,7 @@ use std::sync::Arc;
 #[test]
 fn create_write_close_costs_one_commit() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"hello", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
         rig.content.release(fh).unwrap();
@@ -116,8 +115,7 @@ fn regression_open_handle_renews_its_promise_after_drop_all() {
 #[test]
 fn regression_lock_reply_overtaking_a_commit_reply_loses_nothing() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"one", false).await.unwrap();
         rig.fake.lock().slow_commits = true;
         let lock = async {
@@ -138,8 +136,7 @@ fn regression_lock_reply_overtaking_a_commit_reply_loses_nothing() {
 #[test]
 fn fenced_bytes_go_to_the_recovery_area_and_fail_their_handle() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"unsaved", false).await.unwrap();
         rig.fake.lock().put(7, b"taken over");
         rig.fake.lock().files.get_mut(&7).unwrap().held = None;
@@ -159,8 +156,7 @@ fn fenced_bytes_go_to_the_recovery_area_and_fail_their_handle() {
 #[test]
 fn revoked_lease_on_an_unchanged_base_is_rescued() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"kept", false).await.unwrap();
         let fence = rig.fake.lock().files.get_mut(&7).unwrap().held.take().unwrap();
         let revoked = v1::Revoked { grant: fence, fence, ino: 7 };
@@ -174,8 +170,7 @@ fn revoked_lease_on_an_unchanged_base_is_rescued() {
 #[test]
 fn dirty_file_survives_a_new_session() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"kept", false).await.unwrap();
         rig.fake.lock().files.get_mut(&7).unwrap().held = None;
         ContentHooks::session_replaced(&*rig.content);
@@ -244,8 +239,7 @@ fn recovered_work_that_was_already_committed_is_not_a_conflict() {
 #[test]
 fn regression_blocks_of_unsaved_work_leave_holes_out() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 1 << 40, &[1; 5_000], false).await.unwrap();
         let mut attr = rig.client.attr(Ino(7)).await.unwrap();
         assert!(ContentHooks::overlay(&*rig.content, &mut attr));
@@ -256,8 +250,7 @@ fn regression_blocks_of_unsaved_work_leave_holes_out() {
 #[test]
 fn regression_reader_that_truncates_empties_the_file() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"content", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
         let reader = rig.open(7, "rt").await;
@@ -269,8 +262,7 @@ fn regression_reader_that_truncates_empties_the_file() {
 #[test]
 fn staged_attributes_are_sent_with_the_commit() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"x", false).await.unwrap();
         let at = Timestamp { seconds: 1000, nanos: 5 };
         let set = SetAttr { mode: Some(0o600), mtime: Some(SetTime::To(at)), ..SetAttr::default() };
@@ -348,8 +340,7 @@ fn regression_capability_given_to_unsaved_writes_stays() {
 #[test]
 fn no_space_is_reported_once_per_handle_and_the_bytes_stay() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         let other = rig.open(7, "rw").await;
         rig.content.write(fh, 0, b"bytes", false).await.unwrap();
         rig.fake.lock().refuse = Some(Code::NoSpace);
@@ -402,8 +393,7 @@ fn snapshot_handle_stays_on_its_version() {
 #[test]
 fn large_file_round_trips_as_objects() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         let bytes: Vec<u8> = (0..9_000_000u32).map(|i| (i % 251) as u8).collect();
         for (n, part) in bytes.chunks(1 << 20).enumerate() {
             rig.content.write(fh, (n as u64) << 20, part, false).await.unwrap();

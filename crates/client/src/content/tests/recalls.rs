@@ -38,8 +38,7 @@ fn regression_lease_recalled_before_its_grant_arrives_is_not_held() {
 #[test]
 fn regression_write_lease_is_recalled_while_a_reader_waits() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.release(fh).unwrap();
         let file = rig.content.files.find(Ino(7)).unwrap();
         let held = file.lock().machine.writable().unwrap();

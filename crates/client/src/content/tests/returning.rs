@@ -15,8 +15,7 @@ const NEWER: &[u8] = b"two, longer";
 impl Rig {
     /// File 7 with unsaved bytes, and its handle.
     async fn written() -> (Rig, u64) {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         rig.content.write(fh, 0, b"one", false).await.unwrap();
         (rig, fh)
     }

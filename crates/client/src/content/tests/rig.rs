@@ -248,6 +248,13 @@ impl Rig {
         self.client.rpc.counts().iter().filter(|(verb, _)| !is_session(verb)).map(|(_, n)| n).sum()
     }
 
+    /// A rig, and the handle of its new file 7.
+    pub(super) async fn with_new_file() -> (Rig, u64) {
+        let rig = Rig::new().await;
+        let fh = rig.create(7).await;
+        (rig, fh)
+    }
+
     /// Waits for the recovery entry of a file, and returns its data.
     pub(super) async fn recovered(&self, ino: Ino) -> Vec<u8> {
         self.until("the recovery entry exists", |rig| rig.content.conflict_of(ino).is_some()).await;

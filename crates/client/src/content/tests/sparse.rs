@@ -10,8 +10,7 @@ use dfs_proto::v1;
 #[test]
 fn regression_large_hole_is_one_extent_and_no_unsaved_data() {
     run(async {
-        let rig = Rig::new().await;
-        let fh = rig.create(7).await;
+        let (rig, fh) = Rig::with_new_file().await;
         let zero = Fallocate { zero_range: true, punch_hole: false, keep_size: false };
         rig.content.fallocate(fh, 0, 64 << 30, zero).await.unwrap();
         rig.content.write(fh, 0, b"data", false).await.unwrap();

@@ -297,7 +297,8 @@ impl Writer {
         let working = Arc::clone(&file.view().working);
         let start = if let At::Offset(off) | At::Pages(off) = at { off } else { working.size() };
         let end = start.saturating_add(len);
-        if end <= working.size() || file.lock().bytes_max.is_none_or(|max| end <= max) {
+        let fits = end <= working.size() || file.lock().bytes_max.is_none_or(|max| end <= max);
+        if fits || self.client.pending.creates.has(file.ino) {
             return Ok(());
         }
         let request = v1::StatFsReq { caller: None, ino: file.ino.0 };

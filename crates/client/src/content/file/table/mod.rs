@@ -96,9 +96,11 @@ impl FileTable {
         self.lock().known.values().cloned().collect()
     }
 
-    /// Makes writes ask for their quotas again: those of this file, or with `None` of all files.
+    /// Makes writes ask for their quotas again: to this file, or to all if it may be a directory.
     pub(crate) fn forget_quotas(&self, ino: Option<Ino>) {
-        let files = ino.map_or_else(|| self.all(), |ino| Vec::from_iter(self.find(ino)));
+        let attr = ino.and_then(|ino| self.client.metadata.attr(ino));
+        let file = attr.filter(|attr| attr.kind != dfs_core::attr::Kind::Directory);
+        let files = file.map_or_else(|| self.all(), |file| Vec::from_iter(self.find(file.ino)));
         files.iter().for_each(|file| file.lock().bytes_max = Some(0));
     }
 
