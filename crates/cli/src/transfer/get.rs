@@ -13,7 +13,7 @@ use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use crate::text;
 use clap::Args;
-use dfs_core::attr::{Attr, Kind, S_ISGID};
+use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID};
 use dfs_core::sync::SyncedAttrs;
 use std::ffi::OsStr;
 use std::ffi::OsString;
@@ -24,10 +24,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The mode of a directory that is being filled. It admits no other user before the directory has
-/// its owner and its ACL, and shows a repeated copy that its attributes are missing. The set-user-ID
-/// bit has no meaning on a directory.
-const UNFINISHED: u32 = 0o5700;
+/// With a set-ID bit, the mode of a directory that is being filled. It admits no other user before
+/// the directory has its owner and its ACL, and shows a repeated copy that those are missing.
+const UNFINISHED: u32 = 0o1700;
 
 /// `dfs get`
 #[derive(Debug, Args)]
@@ -251,7 +250,7 @@ impl Plan {
 
     /// Creates a directory, unless it exists.
     fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
-        let created = DirBuilder::new().mode(0o700).create(&to).map(|()| mark_unfinished(&to));
+        let created = DirBuilder::new().mode(UNFINISHED).create(&to).map(|()| mark_unfinished(&to));
         match created.or_else(|error| if is_unfinished(&to) { Ok(()) } else { Err(error) }) {
             Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
             Err(error) => return Err(Failure::of_local(&to, &error)),
@@ -263,14 +262,16 @@ impl Plan {
 }
 
 fn mark_unfinished(dir: &Path) {
-    // It keeps an inherited set-group-ID bit. Some file systems have no modes.
-    let _ = dir.metadata().and_then(|made| {
-        std::fs::set_permissions(dir, Permissions::from_mode(made.mode() & S_ISGID | UNFINISHED))
-    });
+    // An inherited set-group-ID bit serves as well, and chmod(2) could clear it.
+    if !is_unfinished(dir) {
+        // Some file systems have no modes.
+        let _ = std::fs::set_permissions(dir, Permissions::from_mode(UNFINISHED | S_ISUID));
+    }
 }
 
 fn is_unfinished(dir: &Path) -> bool {
-    dir.symlink_metadata().is_ok_and(|it| it.is_dir() && it.mode() & 0o5777 == UNFINISHED)
+    let is_marked = |mode: u32| mode & 0o1777 == UNFINISHED && mode & (S_ISUID | S_ISGID) != 0;
+    dir.symlink_metadata().is_ok_and(|it| it.is_dir() && is_marked(it.mode()))
 }
 
 /// Creates a symbolic link, replacing the destination unless it is the same link.
