@@ -104,6 +104,21 @@ fn regression_write_follows_the_quotas_that_a_file_has_moved_to() {
 }
 
 #[test]
+fn regression_refused_file_fails_no_reader_and_replaces_nothing_from_the_recovery_area() {
+    with_mounts(
+        r#"
+        mkdir a/q; dfs quota set /q --size 1M; echo good > a/q/config
+        truncate -s 2000000 a/q/new; printf %2000000s x 1<> a/q/new
+        test "$(cat a/q/new | wc -c)" = 2000000; cp a/q/new copy
+        echo theirs >> b/q/new
+        eventually getfattr -n user.dfs.conflict a/q/new
+        refused 'quota exceeded' mv a/q/new a/q/config
+        test "$(cat b/q/config)" = good
+        echo again > a/q/new; mv a/q/new a/q/config"#,
+    );
+}
+
+#[test]
 fn wrong_limits_are_explained_and_change_nothing() {
     with_mounts(
         r#"

@@ -60,7 +60,7 @@ fn regression_purge_reaches_a_file_that_was_restored_elsewhere_and_reports_other
     with_mounts(
         r#"
         echo secret > a/f; echo linked > a/one; mkdir a/d; ln a/one a/d/two
-        while ! dfs cat --at '1s ago' /f; do sleep 0.2; done; before=$(($(date +%s) - 1))
+        before=$(moment)
         rm a/f; dfs trash restore /f --to /g; rm a/g; dfs trash purge /g
         dfs cat --at $before /f
         dfs trash purge /f | grep '1 purged'; refused 'no such' dfs cat --at $before /f
@@ -97,7 +97,7 @@ fn regression_copy_by_root_gives_the_group_no_permissions_of_the_mask() {
         getfattr -n system.posix_acl_default b/tree back
 
         head -c 2000000 /dev/urandom > a/tree/large
-        dfs get --bwlimit 100K /tree resumed & while ! test -d resumed; do sleep 0.05; done
+        dfs get --bwlimit 100K /tree resumed & eventually test -d resumed
         kill $!; if wait $!; then exit 1; fi
         refused 'Permission denied' as 1003 ls resumed
         dfs get /tree/. resumed

@@ -253,3 +253,6 @@ impl State {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -187,6 +187,7 @@ impl Committer {
             };
             let result = committer.commit_until_clean(&its, &purpose).await;
             if let Err(e) = &result {
+                committer.files.refusals().extend(lacks_room(e).then(|| (its.ino, e.clone())));
                 committer.give_up_if_hopeless(&its, e).await;
                 let mut state = its.lock();
                 state.failures += 1;
@@ -396,6 +397,7 @@ impl Committer {
             }
             manifest.commit(ver, job.snapshot.min_size, job.snapshot.size, extents);
         }
+        self.files.refusals().remove(&file.ino);
         let mut state = file.lock();
         (state.unsure, state.logged_no_space, state.own_version) = (false, false, 0);
         if job.content {
@@ -466,7 +468,7 @@ fn read_inline(view: &View, pieces: &[Piece]) -> Result<Vec<Extent>> {
     Ok(inline)
 }
 
-fn lacks_room(error: &FsError) -> bool {
+pub(super) fn lacks_room(error: &FsError) -> bool {
     matches!(error.code, Code::NoSpace | Code::QuotaExceeded)
 }
 

@@ -8,6 +8,7 @@
 mod create;
 mod hit_rate;
 
+use super::commit::lacks_room;
 use crate::cache::Cache;
 use crate::client::Client;
 use crate::config::{RdwrLease, Reads};
@@ -260,6 +261,9 @@ impl Opener {
             let mut state = handle.file.lock();
             state.mode.closing(fh);
             state.closed |= handle.flags.write;
+            if !handle.flags.write && settled.as_ref().is_err_and(lacks_room) {
+                return Ok(());
+            }
         }
         settled
     }

@@ -1,4 +1,4 @@
-//! Tests of passthrough reads and of stores through mappings.
+//! Tests of passthrough reads.
 
 use crate::cache::{Cache, ReadOutcome, WorkingFile};
 use dfs_core::Ino;
@@ -9,15 +9,15 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-const INO: Ino = Ino(6);
+pub(in crate::cache::working) const INO: Ino = Ino(6);
 const SIZE: u64 = 5 * CHECKSUM_BLOCK + 1000;
 const WHOLE: Range = Range { start: 0, end: SIZE };
 
-fn open(dir: &Path) -> Cache {
+pub(in crate::cache::working) fn open(dir: &Path) -> Cache {
     Cache::open(dir, u64::MAX / 2).unwrap()
 }
 
-fn base() -> Vec<u8> {
+pub(in crate::cache::working) fn base() -> Vec<u8> {
     (0..SIZE).map(|i| (i % 251) as u8 + 1).collect()
 }
 
@@ -28,7 +28,7 @@ fn full(cache: &Cache) -> Arc<WorkingFile> {
 }
 
 /// Simulates a store through a mapping.
-fn store(file: &WorkingFile, at: u64, bytes: &[u8]) {
+pub(in crate::cache::working) fn store(file: &WorkingFile, at: u64, bytes: &[u8]) {
     OpenOptions::new().write(true).open(file.path()).unwrap().write_all_at(bytes, at).unwrap();
 }
 
@@ -36,17 +36,22 @@ fn on_disk(file: &WorkingFile) -> Vec<u8> {
     std::fs::read(file.path()).unwrap()
 }
 
-fn read(file: &WorkingFile) -> Vec<u8> {
+pub(in crate::cache::working) fn read(file: &WorkingFile) -> Vec<u8> {
     let mut bytes = Vec::new();
     assert!(matches!(file.read(WHOLE, &mut bytes).unwrap(), ReadOutcome::Bytes(_)));
     bytes
 }
 
-#[test]
-fn passthrough_ends_when_no_process_has_the_file_open() {
+pub(in crate::cache::working) fn with_full_file() -> (tempfile::TempDir, Cache, Arc<WorkingFile>) {
     let dir = tempfile::tempdir().unwrap();
     let cache = open(dir.path());
     let file = full(&cache);
+    (dir, cache, file)
+}
+
+#[test]
+fn passthrough_ends_when_no_process_has_the_file_open() {
+    let (_dir, _cache, file) = with_full_file();
     assert!(file.enter_passthrough().unwrap());
     let reader = std::fs::File::open(file.path()).unwrap();
     file.leave_passthrough();
@@ -102,9 +107,7 @@ fn passthrough_file_has_zeros_on_disk_in_holes() {
 
 #[test]
 fn passthrough_file_keeps_old_bytes_until_they_are_overwritten() {
-    let dir = tempfile::tempdir().unwrap();
-    let cache = open(dir.path());
-    let file = full(&cache);
+    let (_dir, _cache, file) = with_full_file();
     assert!(file.enter_passthrough().unwrap());
     file.evict(WHOLE).unwrap();
     assert!(file.missing(WHOLE).is_empty(), "it is not evicted");
@@ -124,78 +127,4 @@ fn passthrough_file_keeps_old_bytes_until_they_are_overwritten() {
     file.reset(3, 1000).unwrap();
     assert!(on_disk(&file) == base()[..1000], "truncated, not emptied");
     assert_eq!(file.missing(Range::ALL), [Range::new(0, 1000)]);
-}
-
-#[test]
-fn stores_into_a_mapped_file_are_unsaved_work_not_corruption() {
-    let dir = tempfile::tempdir().unwrap();
-    let cache = open(dir.path());
-    let file = full(&cache);
-    assert!(file.enter_passthrough().unwrap());
-    file.expect_stores().unwrap();
-    assert!(file.find_stores().unwrap().is_empty());
-    let mut want = base();
-    store(&file, 70_000, b"stored");
-    want[70_000..70_006].copy_from_slice(b"stored");
-    assert!(read(&file) == want, "served, and not fetched again");
-    // A write that cuts the block with the store in it.
-    file.write(80_000, b"written").unwrap();
-    want[80_000..80_007].copy_from_slice(b"written");
-    store(&file, 10, b"too");
-    want[10..13].copy_from_slice(b"too");
-    let found = file.find_stores().unwrap();
-    assert_eq!(found, [Range::new(0, CHECKSUM_BLOCK)], "the other one is unsaved already");
-    file.take_stores(&found).unwrap();
-    let snapshot = file.dirty_snapshot().unwrap();
-    assert_eq!(snapshot.ranges, [Range::new(0, 2 * CHECKSUM_BLOCK)]);
-    // A store during the commit, which may miss it.
-    store(&file, 70_100, b"late");
-    want[70_100..70_104].copy_from_slice(b"late");
-    file.committed(&snapshot, 2).unwrap();
-    let found = file.find_stores().unwrap();
-    assert_eq!(found, [Range::new(CHECKSUM_BLOCK, 2 * CHECKSUM_BLOCK)]);
-    file.take_stores(&found).unwrap();
-    drop((file, cache));
-    let cache = open(dir.path());
-    let file = cache.get(INO).unwrap().unwrap();
-    assert_eq!(file.unsaved().unwrap().ranges, found, "the store is journaled");
-    assert!(file.read_dirty(&found).unwrap() == want[65_536..131_072]);
-}
-
-#[test]
-fn stores_are_expected_until_the_file_is_unused_and_all_are_found() {
-    let dir = tempfile::tempdir().unwrap();
-    let cache = open(dir.path());
-    let file = full(&cache);
-    assert!(file.enter_passthrough().unwrap());
-    file.expect_stores().unwrap();
-    let program = std::fs::File::open(file.path()).unwrap();
-    assert!(!file.try_end_stores().unwrap(), "a program may have it mapped");
-    drop(program);
-    assert!(file.try_end_stores().unwrap() && !file.expects_stores());
-    file.expect_stores().unwrap();
-    store(&file, 70_000, b"stored");
-    assert!(!file.try_end_stores().unwrap(), "the store is not found yet");
-    file.take_stores(&file.find_stores().unwrap()).unwrap();
-    assert!(!file.try_end_stores().unwrap(), "the store is not committed yet");
-}
-
-#[test]
-fn stores_that_a_killed_daemon_has_not_seen_are_found_by_the_next() {
-    let dir = tempfile::tempdir().unwrap();
-    let cache = open(dir.path());
-    let file = full(&cache);
-    assert!(file.enter_passthrough().unwrap());
-    file.expect_stores().unwrap();
-    cache.persist().unwrap();
-    store(&file, 70_000, b"stored");
-    drop((file, cache));
-    let cache = open(dir.path());
-    let mapped = cache.mapped_before().unwrap();
-    let found = mapped[0].find_stores().unwrap();
-    assert_eq!(found, [Range::new(CHECKSUM_BLOCK, 2 * CHECKSUM_BLOCK)]);
-    assert_eq!(read(&mapped[0])[70_000..70_006], *b"stored");
-    mapped[0].end_stores().unwrap();
-    drop((mapped, cache));
-    assert!(open(dir.path()).mapped_before().unwrap().is_empty(), "after a clean shutdown");
 }

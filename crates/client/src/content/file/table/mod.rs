@@ -34,6 +34,7 @@ pub(crate) struct FileTable {
     client: Arc<Client>,
     cache: Arc<Cache>,
     files: Mutex<Files>,
+    refusals: Mutex<HashMap<Ino, FsError>>,
     /// The open handles.
     pub(crate) handles: Table,
     /// Wakes the background task.
@@ -77,6 +78,7 @@ impl FileTable {
                 pages: PageStates::new(),
                 sweep_at: IDLE_FILES_MAX,
             }),
+            refusals: Mutex::default(),
             handles: Table::default(),
             wakeups: Arc::default(),
         })
@@ -94,6 +96,11 @@ impl FileTable {
     /// All known files.
     pub(crate) fn all(&self) -> Vec<Arc<File>> {
         self.lock().known.values().cloned().collect()
+    }
+
+    /// The files whose last commit was refused for space or quota, even if they left the cache.
+    pub(crate) fn refusals(&self) -> MutexGuard<'_, HashMap<Ino, FsError>> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes writes ask for their quotas again: to this file, or to all if it may be a directory.
