@@ -109,9 +109,10 @@ fn regression_refused_file_fails_no_reader_and_replaces_nothing_from_the_recover
         r#"
         mkdir a/q; dfs quota set /q --size 1M; echo good > a/q/config
         truncate -s 2000000 a/q/new; printf %2000000s x 1<> a/q/new
-        test "$(cat a/q/new | wc -c)" = 2000000; cp a/q/new copy
+        test "$(cat a/q/new | wc -c)" = 2000000; cp a/q/new a/copy; cmp a/q/new b/copy
         echo theirs >> b/q/new
         eventually getfattr -n user.dfs.conflict a/q/new
+        echo more >> a/q/new
         refused 'quota exceeded' mv a/q/new a/q/config
         test "$(cat b/q/config)" = good
         echo again > a/q/new; mv a/q/new a/q/config"#,

@@ -13,7 +13,11 @@ impl Content {
     /// Errors: `ReadOnly`; `IsDirectory`; those of waiting for the lease (`WouldBlock`, `Busy`,
     /// `Interrupted`); `AccessDenied` from the server.
     pub async fn open(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
-        self.opener.open(creds, ino, flags).await
+        let opened = self.opener.open(creds, ino, flags).await?;
+        if flags.truncate {
+            self.rescuer.supersede(ino);
+        }
+        Ok(opened)
     }
 
     /// The non-blocking path of [`open`](Content::open) for reading a small file. On `None` the

@@ -21,14 +21,13 @@ impl Content {
     }
 
     /// Commits a file that is about to replace another, if the server may have no room for its data.
-    /// Fails if refused data is in the recovery area, and the file was not written here since.
+    /// Fails if refused data is in the recovery area, and the file was not rewritten here since.
     pub(crate) async fn save_if_cramped(&self, ino: Ino) -> Result<()> {
         let is_cramped = self.files.find(ino).is_some_and(|file| file.lock().is_cramped());
         if is_cramped {
             self.save(ino).await?;
         }
-        let refusal = self.files.refusals().get(&ino).cloned();
-        refusal.filter(|_| self.conflict_of(ino).is_some()).map_or(Ok(()), Err)
+        self.rescuer.check_not_refused(ino)
     }
 
     /// Commits all unsaved work. Tries every file, and returns the first error.

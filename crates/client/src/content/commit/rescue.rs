@@ -25,12 +25,18 @@ use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Delay before a request to the server or a move to the recovery area is retried.
 const RETRY: Duration = Duration::from_secs(5);
+
+/// How the reason of a recovery entry ends if the server had refused its data.
+const REFUSALS: [(Code, &str); 2] = [
+    (Code::QuotaExceeded, "; a quota had kept it from being saved"),
+    (Code::NoSpace, "; a full server had kept it from being saved"),
+];
 
 /// Saves unsaved work that has no lease.
 pub(crate) struct Rescuer {
@@ -47,6 +53,8 @@ pub(crate) struct Rescuer {
     pub(crate) recovered: Arc<RecoveryArea>,
     /// Files whose unsaved bytes are in the recovery area, with the names of the entries there.
     conflicts: Mutex<HashMap<Ino, String>>,
+    /// The entries whose files were rewritten from the start since.
+    superseded: Mutex<HashSet<String>>,
 }
 
 impl Rescuer {
@@ -68,6 +76,7 @@ impl Rescuer {
             committer: Arc::clone(committer),
             recovered,
             conflicts: Mutex::default(),
+            superseded: Mutex::default(),
         })
     }
 
@@ -224,16 +233,19 @@ impl Rescuer {
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
         let known = self.client.metadata.last_path(file.ino);
+        let refusal = self.files.refusals().get(&file.ino).map(|error| error.code);
+        let ending = REFUSALS.iter().find(|(code, _)| Some(*code) == refusal);
         let meta = Meta {
             // A path known to this daemon is more recent than the journal's.
             path: if known.starts_with(b"/") { known } else { work.header.owner.path },
             uid: work.header.owner.uid,
-            reason: file.lock().loss_reason.to_string(),
+            reason: file.lock().loss_reason.to_string() + ending.map_or("", |(_, text)| text),
             time: self.client.clock.wall(),
         };
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
         self.conflicts().insert(file.ino, entry.name);
+        self.files.refusals().remove(&file.ino);
         file.lock().loss_reason = CONFLICT.into();
         Ok(())
     }
@@ -268,6 +280,26 @@ impl Rescuer {
         let entry = self.conflicts().get(&ino).cloned()?;
         // The user may have restored or discarded it.
         self.recovered.has(&entry).then_some(entry)
+    }
+
+    /// Fails as its commit did if a file lacks refused data that is in the recovery area.
+    pub(crate) fn check_not_refused(&self, ino: Ino) -> Result<()> {
+        let name = self.conflict_of(ino).filter(|name| !self.superseded().contains(name));
+        let Some(entry) = name.and_then(|name| self.recovered.get(&name).ok()) else {
+            return Ok(());
+        };
+        let refusal = REFUSALS.iter().find(|(_, text)| entry.meta.reason.ends_with(text));
+        refusal.map_or(Ok(()), |(code, _)| Err(FsError::new(*code, entry.meta.reason)))
+    }
+
+    /// Records that a program writes a file again from the start.
+    pub(crate) fn supersede(&self, ino: Ino) {
+        let entry = self.conflict_of(ino);
+        self.superseded().extend(entry);
+    }
+
+    fn superseded(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.superseded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the entries that the recovery area has at startup.

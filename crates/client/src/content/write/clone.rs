@@ -3,6 +3,7 @@
 
 use super::Writer;
 use crate::client::Client;
+use crate::content::commit::lacks_room;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::file::manifest::Manifest;
@@ -62,7 +63,11 @@ impl Writer {
             let kill_suid = !to.creds.may(Privilege::SetId);
             return Ok(self.write(dst, dst_off, &bytes, kill_suid).await? as u64);
         }
-        self.committer.commit(&from.file).await?;
+        match self.committer.commit(&from.file).await {
+            // The caller then falls back to reading and writing.
+            Err(error) if lacks_room(&error) => return Err(Code::NotSupported.into()),
+            committed => committed?,
+        };
         let lease_request = LeaseRequest::for_handle(&to);
         loop {
             self.leases.lease(&to.file, &lease_request).await?;

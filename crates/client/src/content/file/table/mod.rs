@@ -98,7 +98,7 @@ impl FileTable {
         self.lock().known.values().cloned().collect()
     }
 
-    /// The files whose last commit was refused for space or quota, even if they left the cache.
+    /// The files whose last commit was refused for space or quota.
     pub(crate) fn refusals(&self) -> MutexGuard<'_, HashMap<Ino, FsError>> {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
