@@ -56,11 +56,17 @@ impl CreatedNames {
             state.processes.clear();
         }
         let process = *state.processes.entry(tid).or_insert_with(|| task_status::process(tid));
-        state.lost.retain(|lost| lost.location != location);
+        state.lost.retain(|lost| lost.process != process || lost.location != location);
         if state.recent.len() >= RECENT_MAX {
             state.recent.pop_front();
         }
         state.recent.push_back(Creation { process, location, ino, first_refused: None });
+        // Its refusal may have overtaken this call.
+        self.vfs.with_lost_inodes(|inodes| {
+            if inodes.contains(&ino) {
+                state.losses_seen = 0;
+            }
+        });
     }
 
     /// Fails with `Io` if the process of `tid` is about to remove, replace or rename the winner of a
@@ -72,7 +78,7 @@ impl CreatedNames {
         name: &[u8],
     ) -> Result<()> {
         for lost in self.lost_by(tid) {
-            if Box::pin(self.concerns_winner(&lost, creds, (dir, name))).await {
+            if Box::pin(self.concerns_winner(&lost, creds, (dir, name))).await? {
                 for same in self.lock().lost.iter_mut().filter(|it| it.ino == lost.ino) {
                     same.first_refused.get_or_insert_with(Instant::now);
                 }
@@ -97,29 +103,35 @@ impl CreatedNames {
         lost: &Creation,
         creds: &Credentials,
         (mut dir, name): (Ino, &[u8]),
-    ) -> bool {
+    ) -> Result<bool> {
+        // After an error it is unknown whose file this is, so the call must not proceed.
         let find = async |dir, name| match self.vfs.lookup(creds, dir, name).await {
-            Ok(Found::Entry(entry)) => Some(entry.attr.ino),
-            Ok(Found::Absent { .. }) | Err(_) => None,
+            Ok(Found::Entry(entry)) => Ok(Some(entry.attr.ino)),
+            Ok(Found::Absent { .. }) => Ok(None),
+            // The directory is gone or closed, so no path leads to the winner.
+            Err(e) if matches!(e.code, Code::Stale | Code::NotFound | Code::AccessDenied) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
         };
         let (its_dir, its_name) = (lost.location.0, &lost.location.1[..]);
         // A creation that was refused for space succeeds later.
-        let Some(winner) = find(its_dir, its_name).await.filter(|ino| *ino != lost.ino) else {
-            return false;
+        let Some(winner) = find(its_dir, its_name).await?.filter(|ino| *ino != lost.ino) else {
+            return Ok(false);
         };
         if (dir, name) == (its_dir, its_name) {
-            return true;
+            return Ok(true);
         }
         // What the process has created there since is its own.
-        let Some(target) = find(dir, name).await else { return false };
+        let Some(target) = find(dir, name).await? else { return Ok(false) };
         if self.lock().recent.iter().any(|it| (it.ino, it.process) == (target, lost.process)) {
-            return false;
+            return Ok(false);
         }
         while ![winner, its_dir, self.vfs.root()].contains(&dir) {
-            let Some(parent) = find(dir, b"..").await.filter(|it| *it != dir) else { break };
+            let Some(parent) = find(dir, b"..").await?.filter(|it| *it != dir) else { break };
             dir = parent;
         }
-        dir == winner
+        Ok(dir == winner)
     }
 
     /// The state, with `lost` up to date.
