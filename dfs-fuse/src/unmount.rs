@@ -21,6 +21,10 @@ const ELSEWHERE: Duration = Duration::from_secs(5);
 const FREED_MAX: Duration = Duration::from_secs(5);
 /// Interval between unmount attempts during that wait.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Longest wait for a daemon that has released its cache. Its PID may be of another namespace.
+const EXIT_MAX: Duration = Duration::from_secs(5);
+/// Interval between checks during that wait.
+const EXIT_INTERVAL: Duration = Duration::from_millis(2);
 /// Longest wait for the daemon; longer than it tries to save.
 const WAIT_MAX: Duration = Duration::from_secs(660);
 
@@ -110,7 +114,10 @@ fn wait(found: &Found, mountpoint: &Path) -> Result<()> {
         end = found.wait(WAIT_MAX - NOTICE_AFTER);
     }
     let why = match end {
-        End::Saved => return Ok(()),
+        End::Saved => {
+            wait_for_exit(pid);
+            return Ok(());
+        }
         End::Left(left) => format!("not everything is saved: {left}"),
         End::Saving => {
             let waited = WAIT_MAX.as_secs();
@@ -118,4 +125,34 @@ fn wait(found: &Found, mountpoint: &Path) -> Result<()> {
         }
     };
     Err(Failure::mount(format!("{place} is unmounted, but {why}")))
+}
+
+/// The daemon releases its cache before it exits, and keeps the cache's file system busy until then.
+fn wait_for_exit(pid: u32) {
+    let begun = Instant::now();
+    let program = format!("/proc/{pid}/exe");
+    while std::fs::read_link(&program).is_ok() && begun.elapsed() < EXIT_MAX {
+        std::thread::sleep(EXIT_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::CacheLock;
+
+    #[test]
+    fn regression_umount_waits_for_a_daemon_that_has_released_its_cache_to_exit() {
+        let folder = tempfile::tempdir().unwrap();
+        let mountpoint = folder.path().join("mnt");
+        let mut daemon = std::process::Command::new("sleep").arg("0.3").spawn().unwrap();
+        let mut lock = CacheLock::take(folder.path(), Duration::ZERO).unwrap();
+        lock.announce(|holder| holder.pid = daemon.id());
+        lock.record(&mountpoint).unwrap();
+        let found = registry::find(&mountpoint).unwrap();
+        drop(lock);
+        wait(&found, &mountpoint).unwrap();
+        assert!(std::fs::read_link(format!("/proc/{}/exe", daemon.id())).is_err());
+        daemon.wait().unwrap();
+    }
 }
