@@ -7,7 +7,7 @@ use crate::task_status;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -38,14 +38,43 @@ struct State {
     processes: HashMap<u32, u32>,
 }
 
+/// What the guard needs to know about the file system.
+pub(super) trait Names {
+    /// The inode that has a name.
+    async fn find(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<Option<Ino>>;
+
+    /// The root of the mount.
+    fn root(&self) -> Ino;
+
+    /// Calls `read` with the inodes whose creation was refused.
+    fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>));
+}
+
+impl Names for Vfs {
+    async fn find(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<Option<Ino>> {
+        Ok(match self.lookup(creds, dir, name).await? {
+            Found::Entry(entry) => Some(entry.attr.ino),
+            Found::Absent { .. } => None,
+        })
+    }
+
+    fn root(&self) -> Ino {
+        Vfs::root(self)
+    }
+
+    fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>)) {
+        Vfs::with_lost_inodes(self, read);
+    }
+}
+
 /// The creations of a mount.
-pub(super) struct CreatedNames {
-    vfs: Arc<Vfs>,
+pub(super) struct CreatedNames<N = Vfs> {
+    vfs: Arc<N>,
     state: Mutex<State>,
 }
 
-impl CreatedNames {
-    pub(super) fn new(vfs: Arc<Vfs>) -> CreatedNames {
+impl<N: Names> CreatedNames<N> {
+    pub(super) fn new(vfs: Arc<N>) -> CreatedNames<N> {
         CreatedNames { vfs, state: Mutex::default() }
     }
 
@@ -105,14 +134,12 @@ impl CreatedNames {
         (mut dir, name): (Ino, &[u8]),
     ) -> Result<bool> {
         // After an error it is unknown whose file this is, so the call must not proceed.
-        let find = async |dir, name| match self.vfs.lookup(creds, dir, name).await {
-            Ok(Found::Entry(entry)) => Ok(Some(entry.attr.ino)),
-            Ok(Found::Absent { .. }) => Ok(None),
+        let find = async |dir, name| match self.vfs.find(creds, dir, name).await {
             // The directory is gone or closed, so no path leads to the winner.
             Err(e) if matches!(e.code, Code::Stale | Code::NotFound | Code::AccessDenied) => {
                 Ok(None)
             }
-            Err(error) => Err(error),
+            found => found,
         };
         let (its_dir, its_name) = (lost.location.0, &lost.location.1[..]);
         // A creation that was refused for space succeeds later.
@@ -146,5 +173,82 @@ impl CreatedNames {
         });
         lost.retain(|it| it.first_refused.is_none_or(|at| at.elapsed() < CLEANUP));
         state
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINE: Ino = Ino(10);
+    const WINNER: Ino = Ino(11);
+
+    /// A root directory whose only name is "lock".
+    struct Directory {
+        lock: Mutex<Result<Option<Ino>>>,
+        lost: Mutex<BTreeSet<Ino>>,
+    }
+
+    impl Names for Directory {
+        async fn find(&self, _: &Credentials, _: Ino, name: &[u8]) -> Result<Option<Ino>> {
+            if name == b"lock" { self.lock.lock().unwrap().clone() } else { Ok(None) }
+        }
+
+        fn root(&self) -> Ino {
+            Ino::ROOT
+        }
+
+        fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>)) {
+            read(&self.lost.lock().unwrap());
+        }
+    }
+
+    fn guard() -> CreatedNames<Directory> {
+        let lock = Mutex::new(Ok(Some(WINNER)));
+        CreatedNames::new(Arc::new(Directory { lock, lost: Mutex::default() }))
+    }
+
+    fn create(guard: &CreatedNames<Directory>, process: u32, ino: Ino) {
+        guard.add(process, (Ino::ROOT, b"lock".to_vec()), ino);
+    }
+
+    fn refuse(guard: &CreatedNames<Directory>) {
+        guard.vfs.lost.lock().unwrap().insert(MINE);
+    }
+
+    async fn remove(guard: &CreatedNames<Directory>, process: u32) -> Option<Code> {
+        let checked = guard.check((process, &Credentials::root()), Ino::ROOT, b"lock").await;
+        checked.err().map(|error| error.code)
+    }
+
+    #[tokio::test]
+    async fn regression_removal_does_not_proceed_after_a_failed_lookup() {
+        let (guard, own) = (guard(), std::process::id());
+        create(&guard, own, MINE);
+        refuse(&guard);
+        *guard.vfs.lock.lock().unwrap() = Err(FsError::new(Code::Unavailable, "timeout"));
+        assert_eq!(remove(&guard, own).await, Some(Code::Unavailable));
+        *guard.vfs.lock.lock().unwrap() = Ok(None);
+        assert_eq!(remove(&guard, own).await, None);
+    }
+
+    #[tokio::test]
+    async fn regression_only_a_creation_by_the_loser_itself_ends_the_guard() {
+        let (guard, own, other) = (guard(), std::process::id(), u32::MAX);
+        create(&guard, own, MINE);
+        refuse(&guard);
+        create(&guard, other, WINNER);
+        assert_eq!(remove(&guard, own).await, Some(Code::Io));
+        assert_eq!(remove(&guard, other).await, None);
+        create(&guard, own, WINNER);
+        assert_eq!(remove(&guard, own).await, None);
+    }
+
+    #[tokio::test]
+    async fn regression_refusal_that_precedes_the_record_of_its_creation_counts() {
+        let (guard, own) = (guard(), std::process::id());
+        refuse(&guard);
+        create(&guard, own, MINE);
+        assert_eq!(remove(&guard, own).await, Some(Code::Io));
     }
 }
