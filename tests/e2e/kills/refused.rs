@@ -266,3 +266,22 @@ fn regression_loser_of_a_rename_without_replacement_does_not_remove_the_winner()
         assert_eq!(fs::read(b.at("d/lock")).unwrap(), b"theirs");
     });
 }
+
+#[test]
+fn regression_recovery_entry_of_a_removed_file_says_so() {
+    world::run(LIMIT, |w| {
+        let (server, mut a, b) = w.two_mounts_with_short_sessions();
+        let mut file = File::create_new(a.at("f")).unwrap();
+        file.sync_all().unwrap();
+        fs::remove_file(a.at("f")).unwrap();
+        File::open(a.path()).unwrap().sync_all().unwrap();
+        file.write_all(b"unsaved").unwrap();
+        a.kill();
+        drop(file);
+        server.kill_and_restart();
+        // It returns after the session has lapsed.
+        fs::create_dir(b.at("theirs")).unwrap();
+        a.again();
+        assert_is_recovered(&a, b"unsaved", "the file is gone");
+    });
+}

@@ -79,7 +79,7 @@ impl Content {
         }
         let known = area.list()?;
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
-        content.rescuer.add_conflicts(known.into_iter().map(|entry| (entry.ino, entry.name)));
+        known.into_iter().for_each(|entry| content.rescuer.add_conflict(entry.ino, entry.name));
         client.set_hooks(Arc::<Content>::clone(&content));
         content.sender.open_journal(&content.cache)?;
         let queue = Arc::clone(&client.pending.queue);

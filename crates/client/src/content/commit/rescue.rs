@@ -25,7 +25,7 @@ use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -51,10 +51,8 @@ pub(crate) struct Rescuer {
     committer: Arc<Committer>,
     /// The destination of unsaved bytes that cannot be committed.
     pub(crate) recovered: Arc<RecoveryArea>,
-    /// Files whose unsaved bytes are in the recovery area, with the names of the entries there.
-    conflicts: Mutex<HashMap<Ino, String>>,
-    /// The entries whose files were rewritten from the start since.
-    superseded: Mutex<HashSet<String>>,
+    /// The entries of each file there, oldest first, and whether it was rewritten since each.
+    conflicts: Mutex<HashMap<Ino, Vec<(String, bool)>>>,
 }
 
 impl Rescuer {
@@ -76,7 +74,6 @@ impl Rescuer {
             committer: Arc::clone(committer),
             recovered,
             conflicts: Mutex::default(),
-            superseded: Mutex::default(),
         })
     }
 
@@ -180,8 +177,13 @@ impl Rescuer {
                 Err(error) if is_refusal(&error) => {
                     // The server may have the work already. Otherwise the recovery area reports it.
                     tracing::info!(path = self.client.metadata.named(file.ino), %error, "the lease is not granted again");
-                    self.dispatcher.step(file, Event::RescueRefused);
-                    return;
+                    let mut state = file.lock();
+                    if matches!(error.code, Code::NotFound | Code::Stale)
+                        && state.loss_reason == CONFLICT
+                    {
+                        state.loss_reason = "the write lease was lost, and the file is gone".into();
+                    }
+                    return self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
                 }
                 Err(error) => {
                     tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot reacquire a lost lease");
@@ -244,7 +246,7 @@ impl Rescuer {
         };
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
-        self.conflicts().insert(file.ino, entry.name);
+        self.add_conflict(file.ino, entry.name);
         self.files.refusals().remove(&file.ino);
         file.lock().loss_reason = CONFLICT.into();
         Ok(())
@@ -277,37 +279,37 @@ impl Rescuer {
 
     /// Implements [`Content::conflict_of`](crate::content::Content::conflict_of).
     pub(crate) fn conflict_of(&self, ino: Ino) -> Option<String> {
-        let entry = self.conflicts().get(&ino).cloned()?;
+        let mut names = self.conflicts().get(&ino).cloned()?.into_iter().map(|(name, _)| name);
         // The user may have restored or discarded it.
-        self.recovered.has(&entry).then_some(entry)
+        names.rfind(|name| self.recovered.has(name))
     }
 
     /// Fails as its commit did if a file lacks refused data that is in the recovery area.
     pub(crate) fn check_not_refused(&self, ino: Ino) -> Result<()> {
-        let name = self.conflict_of(ino).filter(|name| !self.superseded().contains(name));
-        let Some(entry) = name.and_then(|name| self.recovered.get(&name).ok()) else {
-            return Ok(());
-        };
-        let refusal = REFUSALS.iter().find(|(_, text)| entry.meta.reason.ends_with(text));
-        refusal.map_or(Ok(()), |(code, _)| Err(FsError::new(*code, entry.meta.reason)))
+        let entries = self.conflicts().get(&ino).cloned().unwrap_or_default();
+        for (name, _) in entries.into_iter().filter(|(_, is_rewritten)| !is_rewritten) {
+            let reason = match self.recovered.get(&name) {
+                Err(error) if error.code == Code::NotFound => continue,
+                entry => entry?.meta.reason,
+            };
+            if let Some((code, _)) = REFUSALS.iter().find(|(_, text)| reason.ends_with(text)) {
+                return Err(FsError::new(*code, reason));
+            }
+        }
+        Ok(())
     }
 
     /// Records that a program writes a file again from the start.
     pub(crate) fn supersede(&self, ino: Ino) {
-        let entry = self.conflict_of(ino);
-        self.superseded().extend(entry);
+        self.conflicts().get_mut(&ino).into_iter().flatten().for_each(|entry| entry.1 = true);
     }
 
-    fn superseded(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.superseded.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Records the newest entry of a file in the recovery area.
+    pub(crate) fn add_conflict(&self, ino: Ino, entry: String) {
+        self.conflicts().entry(ino).or_default().push((entry, false));
     }
 
-    /// Records the entries that the recovery area has at startup.
-    pub(crate) fn add_conflicts(&self, entries: impl Iterator<Item = (Ino, String)>) {
-        self.conflicts().extend(entries);
-    }
-
-    fn conflicts(&self) -> MutexGuard<'_, HashMap<Ino, String>> {
+    fn conflicts(&self) -> MutexGuard<'_, HashMap<Ino, Vec<(String, bool)>>> {
         self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
