@@ -1,6 +1,6 @@
 //! The supported namespaces of extended attributes (xattr(7)).
 
-use crate::access::{ACL_ACCESS, ACL_DEFAULT};
+use crate::access::is_acl;
 use crate::{Code, FsError, Result};
 
 /// Longest name in bytes (XATTR_NAME_MAX).
@@ -44,7 +44,7 @@ pub fn namespace(name: &[u8]) -> Result<Namespace> {
             None => {}
         }
     }
-    if name == ACL_ACCESS || name == ACL_DEFAULT {
+    if is_acl(name) {
         return Ok(Namespace::Acl);
     }
     let text = format!("unsupported attribute namespace in {}", name.escape_ascii());
@@ -54,6 +54,7 @@ pub fn namespace(name: &[u8]) -> Result<Namespace> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::access::{ACL_ACCESS, ACL_DEFAULT};
 
     #[test]
     fn namespace_is_derived_from_the_name() {

@@ -4,7 +4,7 @@ use super::{Paths, Place, Precondition, User, not_found};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{self, Exactly, XattrMode};
 use crate::nameserver::replies::{REREADS, busy};
-use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, EXEC, READ, WRITE};
+use dfs_core::access::{self, EXEC, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::identity::Identity;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -124,7 +124,7 @@ impl Paths {
             self.server.reader.extended_attributes(&caller, ino).await
         });
         let ((_, all), _) = found.await?;
-        let is_acl = |name: &[u8]| with_acls && [ACL_ACCESS, ACL_DEFAULT].contains(&name);
+        let is_acl = |name: &[u8]| with_acls && access::is_acl(name);
         Ok(all.into_iter().filter(|(name, _)| name.starts_with(USER) || is_acl(name)).collect())
     }
 

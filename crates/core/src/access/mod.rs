@@ -25,6 +25,11 @@ pub const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
 /// Name of the extended attribute that holds the default ACL, which new entries inherit.
 pub const ACL_DEFAULT: &[u8] = b"system.posix_acl_default";
 
+/// Whether an extended attribute of this name holds an ACL.
+pub fn is_acl(name: &[u8]) -> bool {
+    name == ACL_ACCESS || name == ACL_DEFAULT
+}
+
 /// Permission bits of the group class. They hold the mask if the inode has an ACL.
 const GROUP_CLASS: u32 = 0o070;
 

@@ -4,7 +4,7 @@ use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, xattr};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
-use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT};
+use dfs_core::access::{ACL_DEFAULT, is_acl};
 use dfs_core::attr::Kind;
 use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::xattr::CAPABILITY;
@@ -42,7 +42,7 @@ impl Op for RemoveXattr {
         if !no_default && !spent {
             xattr::permit_write(cx, view, &attr, &self.name)?;
         }
-        let is_list = self.name == ACL_ACCESS || self.name == ACL_DEFAULT;
+        let is_list = is_acl(&self.name);
         if !view.xattrs(self.ino)?.iter().any(|(name, _)| *name == self.name) {
             if is_list {
                 return Ok(Verdict::Done(Outcome { object: Some(attr), ..Outcome::default() }));

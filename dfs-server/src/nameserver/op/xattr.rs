@@ -3,7 +3,7 @@
 use super::{Context, Txn};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
-use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl, Privilege, WRITE};
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl, Privilege, WRITE, is_acl};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISVTX};
 use dfs_core::xattr::{CAPABILITY, Namespace, namespace};
 use dfs_core::{Code, FsError, Result};
@@ -93,7 +93,7 @@ pub(super) fn set(
 
 /// Rejects a malformed ACL. Fails as [`Acl::decode`].
 pub(super) fn check_value(name: &[u8], value: &[u8]) -> Result<()> {
-    match name == ACL_ACCESS || name == ACL_DEFAULT {
+    match is_acl(name) {
         true => Acl::decode(value).map(drop),
         false => Ok(()),
     }

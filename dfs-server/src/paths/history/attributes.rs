@@ -6,7 +6,7 @@ use crate::nameserver::op::Change;
 use crate::nameserver::resolve::{self, Place, Xattrs};
 use crate::storage::metadata::Read;
 use dfs_core::Result;
-use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, Credentials, Privilege};
+use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, Credentials, Privilege, is_acl};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr, SetTime};
 
 /// The attributes to restore.
@@ -84,7 +84,6 @@ impl Attributes {
 fn settable_xattrs(who: &Credentials, view: &dyn Read, attr: &Attr) -> Result<Xattrs> {
     let mut all =
         if attr.has_xattrs { resolve::visible_xattrs(view, attr.ino)? } else { Vec::new() };
-    let is_acl = |name: &[u8]| name == ACL_ACCESS || name == ACL_DEFAULT;
     all.retain(|(name, _)| who.may(Privilege::Admin) || name.starts_with(b"user.") || is_acl(name));
     Ok(all)
 }
