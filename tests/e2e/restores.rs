@@ -107,6 +107,31 @@ fn regression_copy_by_root_gives_the_group_no_permissions_of_the_mask() {
 }
 
 #[test]
+fn regression_repeated_copy_by_root_passes_on_no_default_acl_and_replaces_none() {
+    with_mounts(
+        r#"
+        # Users 1000 and 1003 may read.
+        head=0x0200000001000700ffffffff02000500; rest=04000500ffffffff10000500ffffffff20000000ffffffff
+        mkdir tree; setfattr -n system.posix_acl_default -v ${head}e8030000$rest tree
+        dfs put tree /tree; dfs get /tree back
+        mkdir -m 750 dir; install -m 640 /dev/null dir/f; install -m 640 /dev/null f; mv dir f tree
+        dfs put tree/. /tree; dfs get /tree/. back
+        for top in b/tree back; do
+            test "$(stat -c %a $top/dir $top/dir/f $top/f | xargs)" = '750 640 640'
+            test -z "$(getfattr -R -m posix_acl $top/dir $top/f)"
+            refused 'Permission denied' as 1000 cat $top/f
+        done
+        test "$(ls -A b/tree | xargs)" = 'dir f'
+
+        mkdir a/team; setfattr -n system.posix_acl_default -v ${head}eb030000$rest a/team
+        own=$(getfattr -e hex -n system.posix_acl_default b/team)
+        dfs put tree/. /team
+        test "$(getfattr -e hex -n system.posix_acl_default b/team)" = "$own"
+        dfs put tree/f /team/inherits; as 1003 cat b/team/inherits"#,
+    );
+}
+
+#[test]
 fn regression_copies_of_directories_keep_the_sticky_and_set_group_id_bits() {
     with_mounts(
         r#"

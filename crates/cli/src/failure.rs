@@ -216,6 +216,12 @@ pub struct ErrorReporter {
     last_hint: Option<String>,
 }
 
+impl Default for ErrorReporter {
+    fn default() -> ErrorReporter {
+        ErrorReporter::new()
+    }
+}
+
 impl ErrorReporter {
     /// Starts with no errors.
     pub fn new() -> ErrorReporter {

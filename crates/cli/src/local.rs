@@ -36,6 +36,11 @@ pub fn group() -> u32 {
     nix::unistd::getegid().as_raw()
 }
 
+/// Whether this process is in a group.
+pub(crate) fn is_member(gid: u32) -> bool {
+    gid == group() || nix::unistd::getgroups().is_ok_and(|all| all.contains(&Gid::from_raw(gid)))
+}
+
 /// The primary group of a user, if this machine knows the user.
 pub(crate) fn primary_group(uid: u32) -> Option<u32> {
     Some(User::from_uid(Uid::from_raw(uid)).ok()??.gid.as_raw())

@@ -109,12 +109,16 @@ impl Client {
         }
     }
 
-    /// Sets the ACLs that an inode lacks.
+    /// Sets the ACLs that an inode lacks. An empty value removes one.
     pub async fn set_acls(&self, attr: &Attr, acls: &Xattrs) -> Result<()> {
         let (has, mut all) = (self.xattrs_and_acls_of(attr).await?, Transaction::default());
         for (name, value) in acls.iter().filter(|acl| !has.contains(acl)).cloned() {
-            let acl = Xattr { name: name.into(), value: value.into() };
-            all.change(place_of(attr), change::What::SetXattr(acl));
+            if !value.is_empty() {
+                let acl = Xattr { name: name.into(), value: value.into() };
+                all.change(place_of(attr), change::What::SetXattr(acl));
+            } else if has.iter().any(|(other, _)| *other == name) {
+                all.change(place_of(attr), change::What::RemoveXattr(name.into()));
+            }
         }
         if all.is_empty() { Ok(()) } else { self.transact(all).await?.into_result().map(drop) }
     }

@@ -1,32 +1,30 @@
 //! `dfs get`: from the server to this machine.
 
-use super::attributes::{Attributes, owner};
+use super::attributes::{Applied, Attributes, owner};
 use super::download::{self, attrs_to_copy};
 use super::partial::{Abandoned, set_attrs};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, mtime, reading};
+use super::{CopyPool, mtime, reading, unfinished};
 use crate::client::{Bandwidth, Client, DELTA_MIN, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
-use crate::text;
+use crate::{text, xattrs};
 use clap::Args;
-use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID};
+use dfs_core::access::ACL_DEFAULT;
+use dfs_core::attr::{Attr, Kind};
 use dfs_core::sync::SyncedAttrs;
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::ffi::OsString;
-use std::fs::{DirBuilder, File, Metadata, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
-
-/// With a set-ID bit, the mode of a directory that is being filled. It admits no other user before
-/// the directory has its owner and its ACL, and shows a repeated copy that those are missing.
-const UNFINISHED: u32 = 0o1700;
 
 /// `dfs get`
 #[derive(Debug, Args)]
@@ -47,6 +45,7 @@ pub struct Get {
 }
 
 /// The pending copies. Their directories already exist.
+#[derive(Default)]
 struct Plan {
     files: Vec<(TreePath, PathBuf)>,
     /// Downloads into an existing device or pipe.
@@ -56,6 +55,8 @@ struct Plan {
     up_to_date: Vec<Original>,
     dirs: Vec<Original>,
     links: Vec<Original>,
+    /// Existing directories whose default ACL may be the copy of one.
+    copied_defaults: HashSet<PathBuf>,
     errors: ErrorReporter,
     targets: Targets,
     abandoned: Abandoned,
@@ -83,10 +84,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Get) -> Result<()> {
 }
 
 async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
-    let (files, streams, up_to_date, dirs, links, targets, abandoned) = Default::default();
-    let errors = ErrorReporter::new();
-    let mut plan =
-        Plan { files, streams, bytes: 0, up_to_date, dirs, links, errors, targets, abandoned };
+    let mut plan = Plan::default();
     let root = client.root_at(args.at.as_deref()).await?;
     for written in &args.remote {
         let planned =
@@ -97,7 +95,8 @@ async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
     plan.execute(client).await?;
     // Innermost first, because changes in a directory update its time.
     for original in plan.dirs.iter().rev() {
-        plan.errors.take(finish(client, original).await)?;
+        let finished = finish(client, original, plan.inherits(&original.to)).await;
+        plan.errors.take(finished)?;
     }
     plan.errors.end()
 }
@@ -108,9 +107,10 @@ impl Plan {
         let progress = Progress::with_total(std::mem::take(&mut self.bytes));
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::replace(&mut self.errors, ErrorReporter::new()));
-        for (from, to) in self.files.drain(..) {
-            pool.begin(Box::pin(download::file(client.clone(), from, to, progress.clone())))
-                .await?;
+        for (from, to) in std::mem::take(&mut self.files) {
+            let inherits = self.inherits(&to);
+            let file = download::file(client.clone(), (from, to), inherits, progress.clone());
+            pool.begin(Box::pin(file)).await?;
         }
         for (from, to) in self.streams.drain(..) {
             pool.begin(download::stream(client.clone(), from, to, progress.clone())).await?;
@@ -151,9 +151,10 @@ impl Plan {
         let to = name.map_or(args.local.clone(), |name| args.local.join(OsStr::from_bytes(name)));
         if is_dir {
             // A link to a directory that the user names is followed, those within are not.
-            if name.is_some() || !to.is_dir() || is_unfinished(&to) {
+            if name.is_some() || !to.is_dir() || unfinished::is_marked(&to) {
                 self.dir(from.clone(), to.clone(), &entry)?;
             }
+            self.check_default_acl(client, (&from, &to), &entry.attr).await;
             self.tree(client, &from, &to).await?;
         } else if name.is_none() && entry.attr.kind == Kind::File {
             self.named_file(from.clone(), to, &entry)?;
@@ -197,6 +198,7 @@ impl Plan {
             }
             let added = match entry.attr.kind {
                 Kind::Directory => {
+                    self.check_default_acl(client, (&from, &to), &entry.attr).await;
                     let made = self.dir(from, to.clone(), entry);
                     refused = made.is_err().then_some(to);
                     made
@@ -250,8 +252,7 @@ impl Plan {
 
     /// Creates a directory, unless it exists.
     fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
-        let created = DirBuilder::new().mode(UNFINISHED).create(&to).map(|()| mark_unfinished(&to));
-        match created.or_else(|error| if is_unfinished(&to) { Ok(()) } else { Err(error) }) {
+        match unfinished::create(&to) {
             Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
             Err(error) => return Err(Failure::of_local(&to, &error)),
             // An existing directory keeps its attributes, as with cp(1).
@@ -259,19 +260,28 @@ impl Plan {
         }
         Ok(())
     }
-}
 
-fn mark_unfinished(dir: &Path) {
-    // An inherited set-group-ID bit serves as well, and chmod(2) could clear it.
-    if !is_unfinished(dir) {
-        // Some file systems have no modes.
-        let _ = std::fs::set_permissions(dir, Permissions::from_mode(UNFINISHED | S_ISUID));
+    /// Records a directory if both it and its original have a default ACL.
+    async fn check_default_acl(
+        &mut self,
+        client: &Client,
+        (from, to): (&TreePath, &Path),
+        attr: &Attr,
+    ) {
+        let local = || xattrs::read_matching(&to.join("."), |name| name == ACL_DEFAULT);
+        if attr.has_xattrs
+            && local::is_root()
+            && local().is_ok_and(|found| !found.is_empty())
+            && Attributes::read_remote(client, from, attr).await.0.has_default_acl()
+        {
+            self.copied_defaults.insert(to.to_owned());
+        }
     }
-}
 
-fn is_unfinished(dir: &Path) -> bool {
-    let is_marked = |mode: u32| mode & 0o1777 == UNFINISHED && mode & (S_ISUID | S_ISGID) != 0;
-    dir.symlink_metadata().is_ok_and(|it| it.is_dir() && is_marked(it.mode()))
+    /// Whether a new entry keeps the ACLs that it inherits.
+    fn inherits(&self, to: &Path) -> bool {
+        !to.ancestors().skip(1).any(|dir| self.copied_defaults.contains(dir))
+    }
 }
 
 /// Creates a symbolic link, replacing the destination unless it is the same link.
@@ -289,23 +299,29 @@ fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
 /// Adds the missing attributes to a file whose data is up to date.
 async fn complete(client: Client, Original { from, to, attr }: Original) -> Result<()> {
     let (others, read) = Attributes::read_remote(&client, &from, &attr).await;
-    let given =
-        others.without_existing(&to).and_then(|others| others.apply_local(&local::open_path(&to)?));
-    let mode = attrs_to_copy(&attr).mode;
-    let permitted = to.metadata().and_then(|there| match there.mode() & PERMISSIONS == mode {
-        true => Ok(()),
-        false => std::fs::set_permissions(&to, Permissions::from_mode(mode)),
+    let given = others.without_existing(&to).and_then(|others| {
+        let Applied { lacks_acl, result } = others.apply(&local::open_path(&to)?);
+        let mode = attrs_to_copy(&attr).mode;
+        if lacks_acl || to.metadata()?.mode() & PERMISSIONS == mode {
+            return result;
+        }
+        result.and(std::fs::set_permissions(&to, Permissions::from_mode(mode)))
     });
-    given.and(permitted).map_err(|error| Failure::of_local(&to, &error)).and(read)
+    given.map_err(|error| Failure::of_local(&to, &error)).and(read)
 }
 
-/// Sets the final attributes of a directory after it has been filled.
-async fn finish(client: &Client, Original { from, to, attr }: &Original) -> Result<()> {
-    let (others, read) = Attributes::read_remote(client, from, attr).await;
+/// Sets the final attributes of a directory after it has been filled. Without its ACLs, it stays
+/// unfinished.
+async fn finish(client: &Client, original: &Original, inherits: bool) -> Result<()> {
+    let Original { from, to, attr } = original;
+    let (mut others, read) = Attributes::read_remote(client, from, attr).await;
+    if !inherits && read.is_ok() {
+        others.drop_inherited_acls(attr.mode, true);
+    }
     let set = File::open(to).and_then(|file| {
-        let given = others.apply_local(&file);
+        let Applied { lacks_acl, result } = others.apply(&file);
         let kept = SyncedAttrs { mode: attr.mode & DIRECTORY_BITS, ..attrs_to_copy(attr) };
-        set_attrs(&file, kept).and(given)
+        if lacks_acl { result } else { set_attrs(&file, kept).and(result) }
     });
     set.map_err(|error| Failure::of_local(to, &error)).and(read)
 }

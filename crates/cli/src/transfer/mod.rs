@@ -13,6 +13,7 @@ mod reading;
 pub mod replace;
 pub mod same_file;
 pub mod targets;
+mod unfinished;
 
 pub use crate::failure::joined;
 

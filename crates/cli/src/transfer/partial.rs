@@ -1,6 +1,6 @@
 //! Writes a downloaded file under a temporary name, and renames it once it is complete.
 
-use super::attributes::Attributes;
+use super::attributes::{Applied, Attributes, private};
 use super::reading;
 use crate::client::{DELTA_MIN, Piece};
 use dfs_core::sync::SyncedAttrs;
@@ -75,8 +75,9 @@ impl PartialFile {
 
     fn end(self, target: &Path, kept: SyncedAttrs, others: &Attributes) -> io::Result<()> {
         self.file.set_len(self.size)?;
-        let given = others.apply_local(&self.file);
-        set_attrs(&self.file, kept)?;
+        let Applied { lacks_acl, result: given } = others.apply(&self.file);
+        let mode = if lacks_acl { private(kept.mode) } else { kept.mode };
+        set_attrs(&self.file, SyncedAttrs { mode, ..kept })?;
         if !others.has_acl() {
             crate::xattrs::keep_acl(target, &self.temporary)?;
         }

@@ -1,10 +1,10 @@
 //! `dfs put`: from this machine to the server.
 
-use super::attributes::Attributes;
+use super::attributes::{Attributes, private};
 pub use crate::client::Pieces;
 
 use super::reading::Version;
-use super::replace::{self, NewNode, PERMISSIONS, Replacement};
+use super::replace::{self, NewNode, OWNER_ACCESS, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, PIECES_AHEAD, destination_kind, joined, mtime, reading};
 use crate::client::{
@@ -13,7 +13,7 @@ use crate::client::{
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::{Attempt, Progress};
-use crate::{mounts, text};
+use crate::{local, mounts, text};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
@@ -48,8 +48,6 @@ const READ_ATTEMPTS: usize = 3;
 struct Plan<'c> {
     client: &'c Client,
     files: Vec<PendingUpload>,
-    /// They are set when the files have been copied.
-    default_acls: Vec<(TreePath, Attributes)>,
     bytes: u64,
     errors: ErrorReporter,
     targets: Targets,
@@ -62,12 +60,14 @@ struct Dir {
     local: Metadata,
     /// Whether the destination directory exists.
     exists: bool,
+    /// Whether the copy keeps the ACLs that it inherits: no original above it has a default ACL.
+    inherits: bool,
 }
 
 impl Dir {
     fn new(from: PathBuf, local: Metadata, to: TreePath, exists: Option<&Entry>) -> Dir {
         let exists = exists.is_some_and(|entry| entry.attr.kind == Kind::Directory);
-        Dir { from, to, local, exists }
+        Dir { from, to, local, exists, inherits: true }
     }
 }
 
@@ -78,6 +78,8 @@ struct PendingUpload {
     local: Metadata,
     /// The existing destination, if any.
     old: Option<Attr>,
+    /// As in [`Dir`].
+    inherits: bool,
 }
 
 /// Copies files and trees. An interrupted upload leaves the destination unchanged.
@@ -85,16 +87,12 @@ pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
     let to = client.resolve(here, &args.remote).await?;
     let there = client.find(&to).await?;
     let (errors, targets) = (ErrorReporter::new(), Targets::default());
-    let mut plan = Plan { client, files: vec![], default_acls: vec![], bytes: 0, errors, targets };
+    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets };
     for from in &args.local {
         let planned = Box::pin(plan.add(from, &to, there.as_ref(), args.local.len())).await;
         plan.errors.take(planned)?;
     }
     plan.execute().await?;
-    for (dir, acl) in &plan.default_acls {
-        let set = async { acl.apply_remote(client, dir, &client.stat(dir).await?.attr).await };
-        plan.errors.take(Box::pin(set).await)?;
-    }
     plan.errors.end()
 }
 
@@ -176,7 +174,7 @@ impl Plan<'_> {
         there: Option<&Entry>,
     ) -> Result<()> {
         if !local.is_dir() {
-            return self.file(from, local, to, there).await;
+            return self.file(from, local, (to, there), true).await;
         }
         let mut dirs = vec![Dir::new(from, local, to, there)];
         while let Some(dir) = dirs.pop() {
@@ -191,19 +189,15 @@ impl Plan<'_> {
     /// Creates a directory if necessary, adds its files, and returns its subdirectories.
     async fn dir(&mut self, dir: Dir) -> Result<Vec<Dir>> {
         let inside = list_dir(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
-        let mut others = Attributes::read_local(&dir.from, &dir.local);
-        let default_acl = others.as_mut().ok().and_then(Attributes::take_default_acl);
-        self.default_acls.extend(default_acl.map(|acl| (dir.to.clone(), acl)));
+        let others = read_attributes(&dir.from, &dir.local, dir.inherits);
+        let inherits = dir.inherits && !others.as_ref().is_ok_and(Attributes::has_default_acl);
         let known: HashMap<Vec<u8>, Entry> = match dir.exists {
             true => {
                 let page = self.client.pages(&dir.to, Filter::default()).remaining().await?;
                 page.entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect()
             }
             false => {
-                let made = replace::create_dir(self.client, &dir.to, dir.local.mode()).await?;
-                let stored = async { others?.apply_remote(self.client, &dir.to, &made).await };
-                let stored = stored.await;
-                self.errors.take(stored)?;
+                self.create_dir(&dir, others).await?;
                 HashMap::new()
             }
         };
@@ -212,13 +206,27 @@ impl Plan<'_> {
             let there = known.get(name.as_bytes());
             let (from, to) = (dir.from.join(&name), dir.to.below(name.as_bytes()));
             if local.is_dir() {
-                dirs.push(Dir::new(from, local, to, there));
+                dirs.push(Dir { inherits, ..Dir::new(from, local, to, there) });
             } else {
-                let added = self.file(from, local, to, there).await;
+                let added = self.file(from, local, (to, there), inherits).await;
                 self.errors.take(added)?;
             }
         }
         Ok(dirs)
+    }
+
+    /// A repeated copy does not change an existing directory, so it gets its name after its ACLs.
+    async fn create_dir(&mut self, dir: &Dir, others: Result<Attributes>) -> Result<()> {
+        let target = match others.as_ref().is_ok_and(|it| it.has_acl() || it.has_default_acl()) {
+            true => Replacement::beside(&dir.to),
+            false => Replacement::at(&dir.to),
+        };
+        let mode =
+            if starts_private(&others) { private(dir.local.mode()) } else { dir.local.mode() };
+        let made = replace::create_dir(self.client, &target.path, mode).await?;
+        let stored = async { others?.apply_remote(self.client, &dir.to, &made).await };
+        self.errors.take(Box::pin(stored).await)?;
+        target.end(self.client, Ok(made)).await.map(drop)
     }
 
     /// Adds a file or creates a symbolic link, unless the destination is up to date.
@@ -226,12 +234,14 @@ impl Plan<'_> {
         &mut self,
         from: PathBuf,
         local: Metadata,
-        to: TreePath,
-        there: Option<&Entry>,
+        (to, there): (TreePath, Option<&Entry>),
+        inherits: bool,
     ) -> Result<()> {
         if local.is_symlink() {
             let link = self.link(&from, &to, there).await?;
-            return attributes(self.client, &from, &local, (&to, &link)).await;
+            return Attributes::read_local(&from, &local)?
+                .apply_remote(self.client, &to, &link)
+                .await;
         }
         if !local.is_file() {
             return Err(Failure::new(text::shown(&from), "skipped: it is a special file"));
@@ -248,7 +258,7 @@ impl Plan<'_> {
             Some(_) => {}
             None => self.bytes += local.len(),
         }
-        self.files.push(PendingUpload { from, to, local, old });
+        self.files.push(PendingUpload { from, to, local, old, inherits });
         Ok(())
     }
 
@@ -271,20 +281,27 @@ fn has_content(there: &Attr, local: &Metadata) -> bool {
     there.kind == Kind::File && there.size == local.len() && there.mtime == mtime(local)
 }
 
-/// Adds the missing attributes to the copy on the server.
-async fn attributes(
-    client: &Client,
-    from: &Path,
-    local: &Metadata,
-    (to, there): (&TreePath, &Attr),
-) -> Result<()> {
-    Attributes::read_local(from, local)?.apply_remote(client, to, there).await
+/// The attributes for the copy of a file or a directory.
+fn read_attributes(from: &Path, local: &Metadata, inherits: bool) -> Result<Attributes> {
+    let mut others = Attributes::read_local(from, local)?;
+    if !inherits {
+        let mode = local.mode() | if local.is_dir() { OWNER_ACCESS } else { 0 };
+        others.drop_inherited_acls(mode, local.is_dir());
+    }
+    Ok(others)
+}
+
+/// Whether a new copy admits only its owner until it has its ACL.
+fn starts_private(others: &Result<Attributes>) -> bool {
+    others.as_ref().map_or(local::is_root(), Attributes::has_acl)
 }
 
 async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Result<()> {
-    let PendingUpload { from, to, local, mut old } = offer;
+    let PendingUpload { from, to, local, mut old, inherits } = offer;
     let unreadable = |error| Failure::of_local(&from, &error);
+    let others = read_attributes(&from, &local, inherits);
     let there = match old.take_if(|old| has_content(old, &local)) {
+        Some(same) if starts_private(&others) => same,
         Some(mut same) => {
             replace::set_permissions(&client, &to, &mut same, local.mode() & PERMISSIONS).await?;
             same
@@ -294,11 +311,12 @@ async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Resul
             let mode = file.metadata().map_err(unreadable)?.mode() & PERMISSIONS;
             let new = NewNode::File(Some(mode));
             let target = Replacement::begin(&client, &to, old.as_ref(), new).await?;
-            let stored = content(&client, (&from, &file), &target.path, &progress).await;
+            let bits = if starts_private(&others) { private(PERMISSIONS) } else { PERMISSIONS };
+            let stored = content(&client, (&from, &file, bits), &target.path, &progress).await;
             target.end(&client, stored).await?
         }
     };
-    attributes(&client, &from, &local, (&to, &there)).await
+    others?.apply_remote(&client, &to, &there).await
 }
 
 /// Stores the data of a file descriptor. As with cp(1), an existing file keeps its permissions.
@@ -307,20 +325,21 @@ async fn stream(client: &Client, from: &Path, to: &TreePath, old: Option<Attr>) 
     let path = from.to_owned();
     let file = joined(tokio::task::spawn_blocking(move || reading::buffer(&path)).await);
     let file = Arc::new(file.map_err(|error| Failure::of_local(from, &error))?);
-    let stored = content(client, (from, &file), &target.path, &Progress::none()).await;
+    let stored = content(client, (from, &file, PERMISSIONS), &target.path, &Progress::none()).await;
     target.end(client, stored).await.map(drop)
 }
 
-/// Stores one version of a file, and returns the attributes of the copy.
+/// Stores one version of a file, and returns the attributes of the copy. A new file gets these
+/// `bits` of the mode.
 async fn content(
     client: &Client,
-    (from, file): (&Path, &Arc<File>),
+    (from, file, bits): (&Path, &Arc<File>, u32),
     to: &TreePath,
     progress: &Progress,
 ) -> Result<Attr> {
     let (retries, mut reads) = (Retries::default(), 0);
     while reads < READ_ATTEMPTS {
-        let attempt = || upload(client, file.clone(), to, progress.attempt(), &retries);
+        let attempt = || upload(client, (file.clone(), bits), to, progress.attempt(), &retries);
         match with_grace_retries(attempt).await {
             Ok(Ok(Some(stored))) => return Ok(stored),
             Ok(Ok(None)) => reads += 1,
@@ -338,7 +357,7 @@ async fn content(
 /// One attempt; the inner error is local. `None`: the file changed, and nothing was stored.
 async fn upload(
     client: &Client,
-    file: Arc<File>,
+    (file, bits): (Arc<File>, u32),
     to: &TreePath,
     mut progress: Attempt,
     retries: &Retries,
@@ -348,7 +367,7 @@ async fn upload(
         Ok(version) => version,
         Err(error) => return Ok(Err(error)),
     };
-    let mode = version.status.mode() & PERMISSIONS;
+    let mode = version.status.mode() & bits;
     let (size, mtime) = (version.status.len(), mtime(&version.status));
     let header = Header { size, mode, mtime, if_version: None, empty: None };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
