@@ -28,4 +28,13 @@ pub mod v1 {
 
     /// The file descriptors of the package, for gRPC reflection.
     pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("dfs.v1");
+
+    // Released versions have these, which are not derived for a message with a list.
+    impl Eq for HistoryStatusRep {}
+
+    impl std::hash::Hash for HistoryStatusRep {
+        fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+            (&self.fail, self.now, self.live_bytes, &self.retained).hash(state);
+        }
+    }
 }

@@ -47,6 +47,12 @@ impl Connector {
         Connector::new(config.with_client_cert_resolver(own), name)
     }
 
+    /// Identifies the client certificate that a new connection would present.
+    pub fn certificate(&self) -> Option<Pin> {
+        let own = self.0.config().client_auth_cert_resolver.resolve(&[], &[])?;
+        own.cert.first().map(Pin::of)
+    }
+
     fn named(identity: &Identity, name: &str) -> Result<Connector> {
         // A bundle may contain certificates that cannot be used.
         let mut roots = RootCertStore::empty();

@@ -3,12 +3,11 @@
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::{Link, MonitoredStream, PING_TIMEOUT_DISABLED, Route};
 use dfs_proto::v1::auth_client::AuthClient;
-use dfs_tls::{Connector, Invitation, Pin};
+use dfs_tls::{Connector, Invitation};
 use futures_util::future::select_ok;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -31,8 +30,6 @@ pub struct Encrypted {
     pub names: Connector,
     /// To file stores.
     pub stores: Connector,
-    /// Identifies the certificate that they present now.
-    pub(crate) certificate: Arc<dyn Fn() -> Pin + Send + Sync>,
 }
 
 /// A route to `host:port` that connects on first use and reconnects after a failure. A connection

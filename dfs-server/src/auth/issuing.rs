@@ -19,24 +19,23 @@ pub struct IssuedCertificate {
     pub certificate: CertificateDer<'static>,
     /// The CA certificate.
     pub authority: CertificateDer<'static>,
-    /// For a name server: the private key of the CA.
-    pub(crate) authority_key: Option<Vec<u8>>,
 }
 
 impl Security {
     /// Exchanges an invitation for a certificate. A client that lost the reply may retry with the
     /// same key. `store` says that the caller is a file store.
     pub fn join(&self, secret: &[u8], request: &[u8], store: bool) -> Result<IssuedCertificate> {
-        self.join_as(secret, request, (store, false))
+        self.join_as(secret, request, (store, false)).map(|(certified, _)| certified)
     }
 
-    /// Like [`join`](Security::join). A caller that `is_server` may also become a name server.
+    /// Like [`join`](Security::join). A caller that `is_server` may also become a name server,
+    /// and then gets the private key of the CA.
     pub(crate) fn join_as(
         &self,
         secret: &[u8],
         request: &[u8],
         (store, is_server): (bool, bool),
-    ) -> Result<IssuedCertificate> {
+    ) -> Result<(IssuedCertificate, Option<Vec<u8>>)> {
         let mut authority_key = None;
         let joined = self.certify(request, |key| {
             let member = self.members.redeem(&digest(secret), &digest(key.spki()), now())?;
@@ -58,8 +57,8 @@ impl Security {
             // Other stores must recognize its certificate as soon as it connects.
             self.reload_members();
         }
-        let joined = joined.map(|issued| IssuedCertificate { authority_key, ..issued });
-        self.audit.outcome("join", UNAUTHENTICATED, joined, |certified| certified.name.clone())
+        let joined = self.audit.outcome("join", UNAUTHENTICATED, joined, |it| it.name.clone());
+        Ok((joined?, authority_key))
     }
 
     /// Exchanges a Kerberos ticket, bound to this connection, for a certificate. Also returns the
@@ -121,6 +120,6 @@ impl Security {
         member.add_certificate(&Pin::of(&certificate), seconds(until), now());
         self.members.put(&member)?;
         let authority = self.authority.certificate().clone();
-        Ok(IssuedCertificate { name: member.name, certificate, authority, authority_key: None })
+        Ok(IssuedCertificate { name: member.name, certificate, authority })
     }
 }

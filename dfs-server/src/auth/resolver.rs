@@ -5,7 +5,7 @@ use super::channel::Encrypted;
 use super::tls_files;
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
-use dfs_tls::{Connector, IdentityDir, Pin, SERVER_NAME, STORE_NAME};
+use dfs_tls::{Connector, IdentityDir, SERVER_NAME, STORE_NAME};
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
@@ -60,9 +60,7 @@ impl CurrentCertificate {
     /// The connectors to other servers of this CA, using this certificate.
     pub fn encrypted(self: &Arc<Self>, authority: &CertificateDer<'_>) -> Result<Encrypted> {
         let to = |name| Connector::of_server(authority, self.clone(), name);
-        let own = self.clone();
-        let certificate = Arc::new(move || Pin::of(&own.get().cert[0]));
-        Ok(Encrypted { names: to(SERVER_NAME)?, stores: to(STORE_NAME)?, certificate })
+        Ok(Encrypted { names: to(SERVER_NAME)?, stores: to(STORE_NAME)? })
     }
 
     fn get(&self) -> Arc<CertifiedKey> {

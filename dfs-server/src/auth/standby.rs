@@ -9,7 +9,7 @@ use crate::storage::datadir::DataDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::v1::auth_client::AuthClient;
-use dfs_proto::v1::{Record, RecordsRep, RecordsReq};
+use dfs_proto::v1::{MergeRecordsReq, Record, RecordsRep, RecordsReq};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,16 +72,19 @@ impl AtLeader {
     pub(super) async fn connect(leader: &str, own: &Encrypted) -> Result<(AtLeader, RecordsRep)> {
         let client = Box::pin(channel::auth(leader, &own.names)).await?;
         let mut client = client.max_decoding_message_size(usize::MAX);
-        let reply = answer(ANSWER, client.records(RecordsReq::default())).await?;
+        let reply = answer(ANSWER, client.records(RecordsReq {})).await?;
         Ok((AtLeader { client, runtime: Handle::current() }, reply))
     }
 
     fn exchange(&self, changed: &[Member]) -> Result<List> {
         let records = changed.iter().map(members::encode).map(|(name, text)| Record { name, text });
         let (request, mut client) =
-            (RecordsReq { records: records.collect() }, self.client.clone());
+            (MergeRecordsReq { records: records.collect() }, self.client.clone());
         let reply =
-            wait_on(&self.runtime, async move { answer(ANSWER, client.records(request)).await });
+            wait_on(
+                &self.runtime,
+                async move { answer(ANSWER, client.merge_records(request)).await },
+            );
         Ok(members::decode_all(records_of(reply?)))
     }
 }

@@ -99,7 +99,7 @@ impl Peers {
 
     fn open(&self, service: Service, address: &str) -> Result<Route> {
         let encrypted = self.0.encrypted.as_ref();
-        let certificate = encrypted.map(|encrypted| (encrypted.certificate)());
+        let certificate = encrypted.and_then(|encrypted| encrypted.stores.certificate());
         let mut routes = self.0.routes.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::replace(&mut routes.certificate, certificate) != certificate {
             // A peer refuses a connection once the certificate that opened it has expired.

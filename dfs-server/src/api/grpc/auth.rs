@@ -40,7 +40,7 @@ fn certificate_rep(certified: IssuedCertificate, servers: Vec<String>) -> Certif
         authority: certified.authority.to_vec().into(),
         name: certified.name,
         servers,
-        authority_key: certified.authority_key.unwrap_or_default().into(),
+        authority_key: Default::default(),
     }
 }
 
@@ -69,7 +69,9 @@ impl Auth for Services {
             let JoinReq { secret, request, store, server } = req.into_inner();
             let servers = self.servers().await?;
             let joined = self.ask(move |its| its.join_as(&secret, &request, (store, server)));
-            Ok(certificate_rep(joined.await?, servers))
+            let (certified, key) = joined.await?;
+            let authority_key = key.unwrap_or_default().into();
+            Ok(CertificateRep { authority_key, ..certificate_rep(certified, servers) })
         })
         .await
     }
@@ -137,7 +139,11 @@ impl Auth for Services {
         .await
     }
 
-    async fn records(&self, req: Request<RecordsReq>) -> Answer<RecordsRep> {
+    async fn records(&self, _: Request<RecordsReq>) -> Answer<RecordsRep> {
+        self.merge_records(Request::new(v1::MergeRecordsReq::default())).await
+    }
+
+    async fn merge_records(&self, req: Request<v1::MergeRecordsReq>) -> Answer<RecordsRep> {
         self.answer("records", NOBODY, async {
             if !self.peer.is_name_server() {
                 return Err(FsError::new(Code::NotPermitted, "for name servers only"));

@@ -164,6 +164,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         | "NameServer.Drain"
         | "NameServer.SetMaintenance"
         | "Auth.Records"
+        | "Auth.MergeRecords"
         | "FileStore.Delete"
         | "FileStore.ListFilesAndTombstones"
         | "FileStore.CopyFile"

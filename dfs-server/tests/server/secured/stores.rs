@@ -188,7 +188,9 @@ fn revoked_store_loses_access_to_the_cluster() {
         };
         until(true).await;
         // A store's certificate grants no client or operator rights.
-        for method in ["Session.Establish", "Paths.Stat", "Auth.Records", "Auth.Invite"] {
+        for method in
+            ["Session.Establish", "Paths.Stat", "Auth.Records", "Auth.MergeRecords", "Auth.Invite"]
+        {
             let said = call(&names, &format!("dfs.v1.{method}"), Vec::new()).await;
             let refused = matches!(&said, Said::Refused(_))
                 || matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied);
