@@ -3,6 +3,7 @@
 use crate::auth::{MemberRows, Peer, SessionOwners, SubtreeResolver};
 use crate::nameserver::{Caller, NameServer};
 use crate::storage::metadata::Batch;
+use crate::storage::metadata::number_names::UPGRADE_EPOCH;
 use crate::storage::metadata::records::{Scan, Table};
 use dfs_core::name::Name;
 use dfs_core::{Ino, Result, SessionId};
@@ -36,6 +37,10 @@ impl MemberRows for NameServer {
             Ok(())
         })?;
         Ok(rows)
+    }
+
+    fn follows_earlier_release(&self) -> Result<bool> {
+        Ok(self.store.number(UPGRADE_EPOCH)? == Some(self.leader_epoch.into()))
     }
 
     fn put_member_rows(

@@ -187,6 +187,9 @@ impl Security {
         runtime: Handle,
     ) -> Result<()> {
         let authority = Pin::of(self.authority.certificate());
+        if rows.follows_earlier_release()? {
+            self.members.expect_unnumbered();
+        }
         self.members.attach(Box::new(members::InMetadata { rows, authority, runtime }))?;
         self.reload_members();
         Ok(())

@@ -10,6 +10,9 @@ pub(crate) trait MemberRows: Send + Sync {
     /// All rows. May block for long.
     fn member_rows(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
+    /// Whether the previous leader was of an earlier release, which does not update them.
+    fn follows_earlier_release(&self) -> Result<bool>;
+
     /// Stores rows durably.
     fn put_member_rows(
         self: Arc<Self>,

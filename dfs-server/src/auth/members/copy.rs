@@ -113,6 +113,11 @@ impl CopyDir {
         disk::sync_directory(&self.0)
     }
 
+    /// Whether a name server of an earlier release has used or sent the files since the last merge.
+    pub(super) fn is_of_earlier_release(&self) -> bool {
+        self.0.join(LEADER_BASE).exists()
+    }
+
     /// `None` before the first merge, or if the file is corrupt.
     pub(super) fn base(&self) -> Result<Option<Base>> {
         let merged = |text: Vec<u8>| {

@@ -4,6 +4,9 @@
 //! and revoke by removing the file. Their changes are found by comparing the copy with its state
 //! after the last merge, so that a copy that is merely old changes nothing. If both sides have
 //! changed a record since then, their order is unknown, and a revocation wins.
+//!
+//! A record without a position admits a member only if an earlier release has run since the last
+//! merge. Otherwise it is from before the upgrade, and may be of a member who was revoked then.
 
 use super::record::{Member, Position};
 use std::collections::BTreeMap;
@@ -25,7 +28,7 @@ pub(super) fn is_unchanged(copy: &BTreeMap<String, Option<Member>>, base: &Base)
 /// The record that applies until the next merge, given the `known` one and that of the copy.
 pub(super) fn newer(known: Member, copy: Member) -> Member {
     match copy.revision {
-        0 if is_former(&copy, &known) => known,
+        0 if !copy.revoked || is_former(&copy, &known) => known,
         0 => numbered(Member { retired: known.retired.clone(), ..copy }, known.position()),
         _ if copy.position() < known.position() => known,
         _ => copy,
@@ -33,10 +36,12 @@ pub(super) fn newer(known: Member, copy: Member) -> Member {
 }
 
 /// The list that results from the `stored` one and a `copy`, in which `None` is a corrupt record.
+/// It `adopts` the members that an earlier release has added or changed.
 pub(super) fn merge(
     stored: &List,
     copy: &BTreeMap<String, Option<Member>>,
     base: Option<&Base>,
+    adopts: bool,
 ) -> List {
     let mut merged = stored.clone();
     // An earlier release revokes one member at a time.
@@ -58,17 +63,15 @@ pub(super) fn merge(
         let member = match (member.revision, had) {
             (1.., _) => member,
             (0, Some(_)) if known.is_some_and(|known| is_former(&member, known)) => continue,
-            (0, Some(had)) => {
+            (0, Some(had)) if adopts || member.revoked => {
                 let retired = known.map(|known| known.retired.clone()).unwrap_or_default();
                 numbered(Member { retired, ..member }, had)
             }
             // The first merge after an upgrade.
             (0, None) if stored.is_empty() => Member { revision: 1, ..member },
             // A copy from before the upgrade, with a member that has been revoked since.
-            (0, None) if !stored.contains_key(&member.name) => {
-                Member { revision: 1, ..member.tombstone() }
-            }
-            (0, None) => continue,
+            (0, _) if known.is_none() => Member { revision: 1, ..member.tombstone() },
+            (0, _) => continue,
         };
         let member = match known.zip(had) {
             Some((known, had)) if had < known.position().min(member.position()) => {
@@ -127,7 +130,7 @@ mod tests {
         let copy = copy.map(member).map(|(name, member)| (name, Some(member)));
         let base = base.map(|position| Base::from([("a".to_owned(), position)]));
         let stored = List::from_iter(stored.map(member));
-        merge(&stored, &BTreeMap::from_iter(copy), base.as_ref())["a"].position()
+        merge(&stored, &BTreeMap::from_iter(copy), base.as_ref(), true)["a"].position()
     }
 
     #[test]
@@ -173,7 +176,7 @@ mod tests {
     fn overwritten(stored: &Member, copy: Member) -> Member {
         let stored = List::from([("a".to_owned(), stored.clone())]);
         let copy = BTreeMap::from([("a".to_owned(), Some(copy))]);
-        merge(&stored, &copy, Some(&base_of(&stored)))["a"].clone()
+        merge(&stored, &copy, Some(&base_of(&stored)), true)["a"].clone()
     }
 
     #[test]
@@ -191,6 +194,6 @@ mod tests {
     fn regression_emptied_copy_revokes_no_member() {
         let member = |name: &str| (name.to_owned(), Member { revision: 1, ..with_token(name) });
         let stored = List::from(["a", "b"].map(member));
-        assert_eq!(merge(&stored, &BTreeMap::new(), Some(&base_of(&stored))), stored);
+        assert_eq!(merge(&stored, &BTreeMap::new(), Some(&base_of(&stored)), true), stored);
     }
 }

@@ -48,6 +48,8 @@ struct Link {
     home: Option<Box<dyn Home>>,
     /// Whether the last merge was complete.
     is_merged: bool,
+    /// Whether a leader of an earlier release may have changed the copy since then.
+    expects_unnumbered: bool,
 }
 
 impl Members {
@@ -95,8 +97,8 @@ impl Members {
             return copy;
         };
         Ok(Some(match (known, copy) {
-            // It may be a foreign file.
-            (None, copy) => return Ok(copy.unwrap_or_default()),
+            // It may be a foreign file, or one from before the upgrade.
+            (None, copy) => return Ok(copy.unwrap_or_default().filter(|it| it.revision > 0)),
             (Some(known), Ok(Some(copy))) => merge::newer(known, copy),
             (Some(known), _) => known,
         }))
@@ -113,7 +115,11 @@ impl Members {
     }
 
     /// Replaces all records with those of a leader of an earlier release.
-    pub fn take(&self, records: Vec<(String, Bytes)>) -> Result<()> {
+    pub fn take(&self, mut records: Vec<(String, Bytes)>) -> Result<()> {
+        if records.iter().all(|(name, _)| name != copy::LEADER_BASE) {
+            // It shows the next merge where they came from.
+            records.extend(self.copy.base()?.as_ref().map(copy::leader_base));
+        }
         self.copy.replace_all(records)
     }
 
@@ -125,16 +131,25 @@ impl Members {
         self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Makes the next merge adopt the records that an earlier release has written.
+    pub(crate) fn expect_unnumbered(&self) {
+        self.link().expects_unnumbered = true;
+    }
+
     /// Merges this copy with `home`, to which every change goes first from now on.
     pub(crate) fn attach(&self, home: Box<dyn Home>) -> Result<()> {
-        *self.link() = Link { home: Some(home), is_merged: false };
+        let mut link = self.link();
+        (link.home, link.is_merged) = (Some(home), false);
+        drop(link);
         self.merge()
     }
 
     /// Merges this copy with its home, unless it is unchanged since the last merge. If either cannot
     /// be written, the result applies all the same, and the next call tries again.
     pub(crate) fn merge(&self) -> Result<()> {
-        let Link { home: Some(home), is_merged } = &mut *self.link() else { return Ok(()) };
+        let Link { home: Some(home), is_merged, expects_unnumbered } = &mut *self.link() else {
+            return Ok(());
+        };
         if *is_merged {
             let (list, base) = (self.copy.list().ok(), self.copy.base()?);
             let is_current =
@@ -153,18 +168,20 @@ impl Members {
         let stored = home.load()?;
         let files = self.copy.lock()?;
         let (copy, base) = (self.copy.list()?, self.copy.base()?);
-        let merged = merge::merge(&stored, &copy, base.as_ref());
+        let adopts = *expects_unnumbered || self.copy.is_of_earlier_release();
+        let merged = merge::merge(&stored, &copy, base.as_ref(), adopts);
         *self.known() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
         let copied = merged.values().filter(is_outdated).try_for_each(|it| self.copy.write(it));
-        let new_base = Some(merge::base_of(&merged)).filter(|new| base.as_ref() != Some(new));
+        let is_new = |new: &_| adopts || base.as_ref() != Some(new);
+        let new_base = Some(merge::base_of(&merged)).filter(is_new);
         let copied = copied.and_then(|()| new_base.map_or(Ok(()), |it| self.copy.set_base(&it)));
         drop(files);
         let changed = merged.into_values().filter(|it| stored.get(&it.name) != Some(it));
         let changed = Vec::from_iter(changed);
         let stored = if changed.is_empty() { Ok(()) } else { home.store(&changed) };
         match stored.and(copied) {
-            Ok(()) => *is_merged = true,
+            Ok(()) => (*is_merged, *expects_unnumbered) = (true, false),
             Err(error) => tracing::warn!(%error, "cannot store the merged member list"),
         }
         Ok(())

@@ -191,3 +191,44 @@ fn regression_older_copy_with_its_own_base_is_brought_up_to_date() {
     members.merge().unwrap();
     assert!(Members::new(folder.path()).get("new").is_ok());
 }
+
+/// Writes the file of a member as an earlier release does.
+fn write_unnumbered(members: &Members, name: &str, token: &str) {
+    let member = Member { name: name.into(), token: Some(token.into()), ..Member::default() };
+    members.copy.write(&member).unwrap();
+}
+
+#[test]
+fn regression_file_from_before_the_upgrade_admits_no_member() {
+    let ((folder, members), home) = (members(), InMemory::default());
+    write_unnumbered(&members, "replaced", "second");
+    members.expect_unnumbered();
+    members.attach(Box::new(home.clone())).unwrap();
+    for (name, is_restarted) in [("revoked", false), ("revoked-too", true)] {
+        write_unnumbered(&members, name, "old");
+        write_unnumbered(&members, "replaced", "first");
+        let check = |members: &Members| {
+            assert!(members.get(name).is_err());
+            assert_eq!(members.get("replaced").unwrap().token.unwrap(), "second");
+        };
+        check(&members);
+        let members = if is_restarted { Members::new(folder.path()) } else { members.clone() };
+        members.attach(Box::new(home.clone())).unwrap();
+        check(&members);
+    }
+}
+
+#[test]
+fn members_that_an_earlier_release_has_added_are_adopted() {
+    let ((_one, members), (_other, earlier), home) = (members(), members(), InMemory::default());
+    members.attach(Box::new(home.clone())).unwrap();
+    write_unnumbered(&members, "as-leader", "first");
+    members.expect_unnumbered();
+    members.attach(Box::new(home.clone())).unwrap();
+    write_unnumbered(&earlier, "by-leader", "second");
+    write_unnumbered(&earlier, "as-leader", "first");
+    members.take(earlier.records().unwrap()).unwrap();
+    members.attach(Box::new(home)).unwrap();
+    let names = members.all().unwrap().into_iter().map(|member| member.name);
+    assert_eq!(Vec::from_iter(names), ["as-leader", "by-leader"]);
+}

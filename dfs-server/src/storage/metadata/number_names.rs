@@ -22,6 +22,8 @@ pub const NAMED_EPOCH: &str = "named_epoch";
 pub const UNRECORDED_VERSIONS: &str = "unrecorded_versions";
 /// The last leader epoch of a release after aa3fa6a.
 pub(crate) const RECENT_EPOCH: &str = "recent_epoch";
+/// The last leader epoch that followed one of an earlier release.
+pub(crate) const UPGRADE_EPOCH: &str = "upgrade_epoch";
 /// Entries of the trash with a lower ID may be missing from its index by directory.
 pub(crate) const TRASH_INDEX_FROM: &str = "trash_index_from";
 /// When the snapshot of the last complete backup was taken, in seconds since the Unix epoch.
