@@ -127,6 +127,9 @@ fn regression_repeated_copy_by_root_passes_on_no_default_acl_and_replaces_none()
         own=$(getfattr -e hex -n system.posix_acl_default b/team)
         dfs put tree/. /team
         test "$(getfattr -e hex -n system.posix_acl_default b/team)" = "$own"
+        mkdir local; setfattr -n system.posix_acl_default -v ${head}eb030000$rest local
+        dfs mkdir /outer; dfs put tree /outer; dfs get /outer local
+        test -z "$(getfattr -m posix_acl local/outer/tree/f)"
         dfs put tree/f /team/inherits; as 1003 cat b/team/inherits"#,
     );
 }

@@ -55,7 +55,7 @@ struct Plan {
     up_to_date: Vec<Original>,
     dirs: Vec<Original>,
     links: Vec<Original>,
-    /// Existing directories whose default ACL may be the copy of one.
+    /// Directories that have a default ACL, as their originals do.
     copied_defaults: HashSet<PathBuf>,
     errors: ErrorReporter,
     targets: Targets,
@@ -198,8 +198,8 @@ impl Plan {
             }
             let added = match entry.attr.kind {
                 Kind::Directory => {
+                    let made = self.dir(from.clone(), to.clone(), entry);
                     self.check_default_acl(client, (&from, &to), &entry.attr).await;
-                    let made = self.dir(from, to.clone(), entry);
                     refused = made.is_err().then_some(to);
                     made
                 }
