@@ -86,6 +86,24 @@ pub(super) fn merge(
     merged
 }
 
+/// Applies the revocations that no later record has replaced.
+pub(super) fn add_revocations(list: &mut List, revoked: List) {
+    for (name, member) in revoked {
+        if list.get(&name).is_none_or(|known| known.position() < member.position()) {
+            list.insert(name, member);
+        }
+    }
+}
+
+/// The members that only a record without a position in the `copy` would admit.
+pub(super) fn not_admitted<'a>(
+    copy: &'a BTreeMap<String, Option<Member>>,
+    merged: &'a List,
+) -> impl Iterator<Item = &'a String> {
+    let unnumbered = copy.values().flatten().filter(|it| it.revision == 0 && !it.revoked);
+    unnumbered.map(|it| &it.name).filter(|name| merged.get(*name).is_some_and(|it| it.revoked))
+}
+
 /// The copy's record, or a revocation that supersedes both if one of them revokes an earlier member
 /// of the name than the other has admitted.
 fn resolve_conflict(known: &Member, copy: Member) -> Member {

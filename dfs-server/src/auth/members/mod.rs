@@ -8,6 +8,7 @@
 mod copy;
 mod home;
 mod merge;
+mod pending;
 mod record;
 
 pub(crate) use home::{Home, InMetadata, wait_on};
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use copy::CopyDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
+use pending::PendingRevocations;
 use record::{InvitationRecord, text};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -37,6 +39,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Members {
     copy: CopyDir,
+    pending: PendingRevocations,
     link: Arc<Mutex<Link>>,
     /// The list as of the last merge or change; `None` without a home.
     known: Arc<Mutex<Option<List>>>,
@@ -57,6 +60,7 @@ impl Members {
     pub fn new(folder: &Path) -> Members {
         Members {
             copy: CopyDir(folder.join("members")),
+            pending: PendingRevocations::of(folder),
             link: Arc::default(),
             known: Arc::default(),
         }
@@ -150,7 +154,7 @@ impl Members {
         let Link { home: Some(home), is_merged, expects_unnumbered } = &mut *self.link() else {
             return Ok(());
         };
-        if *is_merged {
+        if *is_merged && self.pending.list()?.is_empty() {
             let (list, base) = (self.copy.list().ok(), self.copy.base()?);
             let is_current =
                 |base: &_| self.known().as_ref().map(merge::base_of).as_ref() == Some(base);
@@ -169,7 +173,11 @@ impl Members {
         let files = self.copy.lock()?;
         let (copy, base) = (self.copy.list()?, self.copy.base()?);
         let adopts = *expects_unnumbered || self.copy.is_of_earlier_release();
-        let merged = merge::merge(&stored, &copy, base.as_ref(), adopts);
+        let mut merged = merge::merge(&stored, &copy, base.as_ref(), adopts);
+        merge::add_revocations(&mut merged, self.pending.list()?);
+        for name in merge::not_admitted(&copy, &merged) {
+            tracing::warn!(name, "this member's file predates the upgrade: invite it again");
+        }
         *self.known() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
         let copied = merged.values().filter(is_outdated).try_for_each(|it| self.copy.write(it));
@@ -177,9 +185,11 @@ impl Members {
         let new_base = Some(merge::base_of(&merged)).filter(is_new);
         let copied = copied.and_then(|()| new_base.map_or(Ok(()), |it| self.copy.set_base(&it)));
         drop(files);
-        let changed = merged.into_values().filter(|it| stored.get(&it.name) != Some(it));
-        let changed = Vec::from_iter(changed);
+        let changed = merged.values().filter(|it| stored.get(&it.name) != Some(it));
+        let changed = Vec::from_iter(changed.cloned());
         let stored = if changed.is_empty() { Ok(()) } else { home.store(&changed) };
+        let stored = stored
+            .and_then(|()| self.copy.lock().and_then(|_files| self.pending.remove_stored(&merged)));
         match stored.and(copied) {
             Ok(()) => (*is_merged, *expects_unnumbered) = (true, false),
             Err(error) => tracing::warn!(%error, "cannot store the merged member list"),
@@ -225,9 +235,14 @@ impl Members {
             if !is_newest(self.copy.read(&member.name)) {
                 return Ok(false);
             }
+            let base = self.copy.base()?;
+            // Before the first merge, an earlier release may still use the files.
+            if member.revoked && link.home.is_none() && base.is_some() {
+                self.pending.add(member)?;
+            }
             self.copy.write(member)?;
             // Only a change that the home has not seen differs from the base.
-            if let Some(mut base) = self.copy.base()?.filter(|_| link.home.is_some()) {
+            if let Some(mut base) = base.filter(|_| link.home.is_some()) {
                 base.insert(member.name.clone(), member.position());
                 self.copy.set_base(&base)?;
             }

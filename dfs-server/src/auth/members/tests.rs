@@ -232,3 +232,27 @@ fn members_that_an_earlier_release_has_added_are_adopted() {
     let names = members.all().unwrap().into_iter().map(|member| member.name);
     assert_eq!(Vec::from_iter(names), ["as-leader", "by-leader"]);
 }
+
+#[test]
+fn regression_revocation_on_a_stopped_server_outlasts_the_copy() {
+    let (data, home) = (tempfile::tempdir().unwrap(), InMemory::default());
+    let folder = data.path().join("security");
+    fs::create_dir(&folder).unwrap();
+    let start = || {
+        let members = Members::new(&folder);
+        members.attach(Box::new(home.clone())).unwrap();
+        members
+    };
+    for name in ["lost", "back"] {
+        start().invite(&[1; 32], name, Rights::default(), 100).unwrap();
+    }
+    let command = Members::new(&folder);
+    command.revoke("back").unwrap();
+    command.invite(&[2; 32], "back", Rights::default(), 100).unwrap();
+    assert!(start().get("back").is_ok());
+    command.revoke("lost").unwrap();
+    fs::remove_dir_all(folder.join("members")).unwrap();
+    let names = start().all().unwrap().into_iter().map(|member| member.name);
+    assert_eq!(Vec::from_iter(names), ["back"]);
+    assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1, "a stored revocation stays pending");
+}
