@@ -20,6 +20,7 @@ pub mod object_file;
 pub mod objects;
 pub mod replication;
 pub mod status;
+pub mod window;
 
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all)]

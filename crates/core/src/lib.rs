@@ -54,6 +54,7 @@ pub mod text;
 pub mod time;
 pub mod token;
 pub mod version;
+pub mod window;
 pub mod xattr;
 
 pub use code::Code;
