@@ -230,6 +230,7 @@ replies!(
     DownloadRep,
     DigestsRep,
     FilesRep,
+    SendPartRep,
     FileResult,
     DeleteRep,
     NamesRep,

@@ -40,3 +40,4 @@ mod sync;
 mod test_script;
 mod tokens;
 mod transactions;
+mod window;

@@ -51,7 +51,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that the core may use. Any other could introduce clocks, randomness or I/O.
-const CORE_USES: &[&str] = &["bytes", "humantime", "parse-size", "siphasher", "thiserror", "time"];
+const CORE_USES: &[&str] =
+    &["bytes", "humantime", "lru", "parse-size", "siphasher", "thiserror", "time"];
 const CORE_TESTS_USE: &[&str] = &["datadriven", "proptest"];
 
 /// Modules of `std` that perform I/O. The core's clippy.toml also forbids individual functions.

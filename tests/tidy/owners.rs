@@ -58,7 +58,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "dfs-server/src/nameserver/views.rs",
             "dfs-server/src/storage/metadata/recent/cache.rs",
             "crates/client/src/metadata/prefetch.rs",
-            "crates/client/src/content/read/prefetch/policy.rs",
+            "crates/core/src/prefetch/mod.rs",
             "crates/client/src/content/file/pages.rs",
             "crates/library/src/memory.rs",
             "dfs-server/src/storage/objects/once.rs",

@@ -5,7 +5,7 @@
 //! starts inside uploaded data indicates repeated overwrites, so early uploads stop until the next
 //! commit.
 
-use crate::limits::{EARLY_UPLOAD_STRIPES, EARLY_UPLOADS_PER_FILE};
+use crate::limits::EARLY_UPLOAD_STRIPES;
 use crate::range::Range;
 
 /// Tracks the write pattern of one file.
@@ -45,7 +45,7 @@ impl EarlyUploads {
         let stripe = Range::of_len(self.next, unit);
         let whole = stripe.len() == unit && stripe.end <= self.run.end;
         let long = self.run.len() / EARLY_UPLOAD_STRIPES >= unit;
-        if self.stopped || self.running >= EARLY_UPLOADS_PER_FILE || !long || !whole {
+        if self.stopped || !long || !whole {
             return None;
         }
         self.running += 1;
@@ -64,6 +64,11 @@ impl EarlyUploads {
     pub fn ended(&mut self) {
         assert!(self.running > 0, "an upload ended that was never begun");
         self.running -= 1;
+    }
+
+    /// Whether no upload is in flight.
+    pub fn is_idle(&self) -> bool {
+        self.running == 0
     }
 
     /// Stops early uploads until the next commit.
@@ -130,11 +135,7 @@ mod tests {
     fn ahead_is_bounded() {
         let mut ahead = EarlyUploads::default();
         ahead.wrote(Range::new(0, 100 * UNIT), UNIT);
-        let taken = std::iter::from_fn(|| ahead.take(UNIT)).count();
-        assert_eq!(taken, EARLY_UPLOADS_PER_FILE);
-        ahead.ended();
-        assert_eq!(ahead.take(UNIT).unwrap().start, EARLY_UPLOADS_PER_FILE as u64 * UNIT);
-        assert_eq!(ahead.take(UNIT), None);
+        assert_eq!(std::iter::from_fn(|| ahead.take(UNIT)).count(), 100);
         // The highest offset is not part of a complete stripe.
         ahead.wrote(Range::new(u64::MAX - 4 * UNIT, u64::MAX), UNIT);
         ahead.ended();

@@ -113,7 +113,7 @@ pub const COMPACT_INLINE: u64 = 64 * 1024;
 pub const STRIPE_UNIT: u64 = 4 * 1024 * 1024;
 /// A file written sequentially for this many stripes is uploaded while writing continues.
 pub const EARLY_UPLOAD_STRIPES: u64 = 2;
-/// Stripes of one file that are uploaded at a time before a commit; each is in memory meanwhile.
+/// Stripes of one file that earlier releases upload at a time before a commit.
 pub const EARLY_UPLOADS_PER_FILE: usize = 4;
 /// The same across all files of a client.
 pub const EARLY_UPLOADS_PER_CLIENT: usize = 8;
@@ -172,6 +172,8 @@ pub const PAGE_PATH_BYTES: usize = 512 * 1024;
 pub const ADMIN_PAGE_BYTES: usize = 1024 * 1024;
 /// Longest description of a client, in characters; the rest is dropped.
 pub const DESCRIPTION_MAX: usize = 256;
+/// Longest request of a mount to a file store, in bytes. Requests do not cross its multiples.
+pub const READ_MAX: u64 = 2 * 1024 * 1024;
 /// Piece of a content stream, in bytes.
 pub const CHUNK: usize = 256 * 1024;
 /// Objects of at least this size bypass the server's page cache on write and on first read, in

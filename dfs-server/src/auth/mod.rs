@@ -392,7 +392,7 @@ pub fn timestamp(seconds: u64) -> Timestamp {
     Timestamp { seconds: seconds as i64, nanos: 0 }
 }
 
-fn random<const N: usize>() -> Result<[u8; N]> {
+pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
     use rand::TryRng;
     let mut bytes = [0; N];
     let filled = rand::rngs::SysRng.try_fill_bytes(&mut bytes);

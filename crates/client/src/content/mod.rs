@@ -139,7 +139,6 @@ impl Content {
                 internals: tests::Internals {
                     versions: services.versions,
                     leases: services.leases,
-                    uploader,
                     fetcher,
                     prefetcher,
                 },

@@ -2,7 +2,8 @@
 
 use crate::client::Client;
 use dfs_core::{Code, FsError, Result};
-use tokio::task::JoinError;
+use dfs_proto::window::{Slot, Transfer};
+use tokio::task::{JoinError, JoinSet};
 
 /// Runs bulk work on a background thread, so that it delays no request.
 pub(crate) async fn off_thread<T: Send + 'static>(
@@ -23,5 +24,20 @@ pub(crate) fn joined<T>(
         None => Ok(None),
         Some(Ok(result)) => result.map(Some),
         Some(Err(e)) => Err(FsError::new(Code::Io, format!("a task failed: {e}"))),
+    }
+}
+
+/// Waits for a slot, unless one of the `running` requests of the transfer fails first.
+pub(crate) async fn slot_or_error(
+    transfer: &Transfer,
+    bytes: u64,
+    running: &mut JoinSet<Result<()>>,
+) -> Result<Slot> {
+    loop {
+        tokio::select! {
+            biased;
+            Some(ended) = running.join_next() => joined(Some(ended))?,
+            slot = transfer.slot(bytes) => return Ok(slot),
+        };
     }
 }

@@ -209,7 +209,9 @@ impl Rpc {
             _ => (INTERRUPTIBLE_AFTER, Some(READ)),
         };
         let (patient, begun) = (patient.min(grace), Instant::now());
-        let send = request.send(&self.channels);
+        let bulk = is_bulk(&request).then(|| Box::new(self.channels.bulk()));
+        let channels = bulk.as_deref().unwrap_or(&self.channels);
+        let send = request.send(channels);
         tokio::pin!(send);
         if !patient.is_zero()
             && let Ok(answer) = timeout(patient, &mut send).await
@@ -221,7 +223,7 @@ impl Rpc {
                 match limit {
                     None => Some(send.await),
                     Some(limit) => {
-                        self.channels.link().timeout(limit.saturating_sub(patient), send).await.ok()
+                        channels.link().timeout(limit.saturating_sub(patient), send).await.ok()
                     }
                 }
             };
@@ -250,6 +252,12 @@ impl Rpc {
             sleep(left.max(LIVENESS_INTERVAL)).await;
         }
     }
+}
+
+/// Whether a request or its reply has so much file data that it would delay other calls.
+fn is_bulk(request: &dyn Any) -> bool {
+    let commit = request.downcast_ref::<v1::CommitReq>();
+    request.is::<v1::GetContentsReq>() || commit.is_some_and(|it| it.pack_crc.is_some())
 }
 
 /// Refuses a request that exceeds the message limit. The transport reports that like a lost

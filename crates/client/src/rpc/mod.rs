@@ -24,6 +24,7 @@ use crate::transport::Channels;
 use crate::transport::direct::Direct;
 use dfs_core::{BootTime, Result};
 use dfs_proto::link::Link;
+use dfs_proto::window::SharedWindow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +44,8 @@ pub struct Rpc {
     channels: Channels,
     direct: Arc<Direct>,
     stores: Arc<stores::Stores>,
+    /// Limits the file data in flight.
+    pub(crate) window: SharedWindow,
     /// Per-user authentication, if each user has their own Kerberos ticket.
     users: Option<Arc<users::Users>>,
     session: Arc<Session>,
@@ -63,6 +66,7 @@ impl Rpc {
             channels: Channels::new(&config.server)?,
             direct: Arc::new(Direct::new(&config.server, config.threads)),
             stores: Arc::new(stores::Stores::new(config.server.clone())),
+            window: SharedWindow::default(),
             users: config.multiuser.then(|| Arc::new(users::Users::new(&config.server))),
             session,
             metrics,

@@ -10,6 +10,7 @@ use crate::transport::Verb;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::extent::ObjectName;
+use dfs_core::limits::READ_MAX;
 use dfs_core::stores::{Right, Stripes};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, objects, v1};
@@ -44,8 +45,13 @@ impl Refusals {
 
 impl Rpc {
     /// Whether objects are at file stores, and not at the name server.
-    fn has_stores(&self) -> bool {
+    pub(crate) fn has_stores(&self) -> bool {
         self.session.objects_at() != ObjectsAt::NameServer
+    }
+
+    /// How far ahead of a program data is fetched at most: half is in flight, and half is ready.
+    pub(crate) fn read_ahead_max(&self) -> u64 {
+        2 * (self.window.size(READ_MAX) + READ_MAX)
     }
 
     /// The name server's current list of file stores; empty if it stores all objects itself.

@@ -16,6 +16,7 @@ pub(super) struct ServerFeatures {
     delegates: bool,
     pub(super) defers_squashed: bool,
     prefetches: bool,
+    packs_commits: bool,
     last_lapse: u64,
 }
 
@@ -32,6 +33,7 @@ impl ServerFeatures {
             delegates: attached.delegates,
             defers_squashed: attached.defers_squashed,
             prefetches: attached.prefetches,
+            packs_commits: attached.packs_commits,
             last_lapse: attached.last_lapse,
         }
     }
@@ -81,6 +83,11 @@ impl Session {
     /// Whether the server can list a directory without recalling delegations.
     pub(crate) fn prefetches(&self) -> bool {
         self.state().features.prefetches
+    }
+
+    /// Whether the server turns the inline data of a commit into objects on request.
+    pub(crate) fn packs_commits(&self) -> bool {
+        self.state().features.packs_commits
     }
 
     /// Whether the server grants byte-range tokens.

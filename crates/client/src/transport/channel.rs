@@ -7,6 +7,7 @@ use super::stream::CallStream;
 use super::written::{CountingStream, WriteCounter};
 use crate::config::Address;
 use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
+use dfs_core::window::{COST_MAX, MEMORY_MAX};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::{Link, MonitoredStream, PING_TIMEOUT_DISABLED, Route};
 use dfs_proto::v1::calls_client::CallsClient;
@@ -49,20 +50,25 @@ pub enum Purpose {
 pub struct Channels {
     metadata: Route,
     data: Route,
-    calls: CallStream,
+    calls: Option<CallStream>,
 }
 
 impl Channels {
     /// Connections to `server`. Must be called inside the runtime that shall drive them.
     pub fn new(server: &Address) -> Result<Channels> {
         let metadata = connect(server, Purpose::Metadata)?;
-        let calls = call_stream(metadata.channel.clone(), Handle::current());
+        let calls = Some(call_stream(metadata.channel.clone(), Handle::current()));
         Ok(Channels { metadata, data: connect(server, Purpose::Data)?, calls })
     }
 
     /// The stream that small calls share, if the server has it.
     pub fn stream(&self) -> Option<&CallStream> {
-        (!self.calls.is_absent()).then_some(&self.calls)
+        self.calls.as_ref().filter(|calls| !calls.is_absent())
+    }
+
+    /// The same services over the data connection, for a request that would delay the others.
+    pub(crate) fn bulk(&self) -> Channels {
+        Channels { metadata: self.data(), data: self.data(), calls: None }
     }
 
     /// The namespace service.
@@ -214,8 +220,11 @@ fn endpoint(server: &Address, purpose: Purpose) -> Result<Endpoint> {
         Purpose::Control => endpoint.http2_keep_alive_interval(ping).keep_alive_while_idle(true),
         Purpose::Metadata => endpoint.http2_keep_alive_interval(ping),
         Purpose::Direct => endpoint,
-        Purpose::Data => {
-            endpoint.max_frame_size(DATA_FRAME).http2_keep_alive_interval(PING_TIMEOUT)
-        }
+        // The client's own window limits what it requests.
+        Purpose::Data => endpoint
+            .initial_stream_window_size(COST_MAX as u32)
+            .initial_connection_window_size(MEMORY_MAX as u32)
+            .max_frame_size(DATA_FRAME)
+            .http2_keep_alive_interval(PING_TIMEOUT),
     })
 }

@@ -10,6 +10,19 @@ mod map;
 mod patch;
 mod read;
 mod segment;
+/// The object that has the bytes of the inline `pieces` back to back, and their extents in it.
+pub fn pack(name: ObjectName, pieces: &[Extent]) -> (Bytes, Vec<Extent>) {
+    let (mut parts, mut extents, mut off) = (Vec::new(), Vec::new(), 0);
+    for Extent { range, source } in pieces {
+        let Source::Inline(bytes) = source else { continue };
+        parts.push(bytes.clone());
+        extents.push(Extent { range: *range, source: Source::Object(name, off) });
+        off += range.len();
+    }
+    let bytes = if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() };
+    (bytes, merge(extents))
+}
+
 #[cfg(test)]
 mod tests;
 

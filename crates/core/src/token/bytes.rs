@@ -83,7 +83,7 @@ impl ByteMap {
         }
     }
 
-    fn overlapping(&self, range: Range) -> impl Iterator<Item = (Range, &Bytes)> {
+    pub(super) fn overlapping(&self, range: Range) -> impl Iterator<Item = (Range, &Bytes)> {
         let first = self.segments.range(..=range.start).next_back();
         let first = first.map_or(range.start, |(off, _)| *off);
         let segments = self.segments.range(first..range.end.max(first));

@@ -55,6 +55,8 @@ pub struct TokenCache {
     surrendered: Option<Range>,
     clean: ByteMap,
     dirty: ByteMap,
+    /// Counts the writes and the returns of tokens.
+    changes: u64,
 }
 
 impl TokenCache {
@@ -129,6 +131,7 @@ impl TokenCache {
 
     /// Records that the server has committed a write of `range`, whose bytes are not cached.
     pub fn committed(&mut self, range: Range) {
+        self.changes += 1;
         self.clean.remove(range);
         self.size = self.size.max(range.end);
     }
@@ -153,6 +156,7 @@ impl TokenCache {
 
     /// Records that the server has committed all unsaved data.
     pub fn flushed(&mut self) {
+        self.changes += 1;
         self.clean.absorb(std::mem::take(&mut self.dirty));
     }
 
@@ -161,14 +165,39 @@ impl TokenCache {
         self.clean = ByteMap::default();
     }
 
+    /// Like [`evict`](Self::evict), but keeps the data of a range.
+    pub fn evict_except(&mut self, kept: Range) {
+        self.clean.remove(Range::new(0, kept.start));
+        self.clean.remove(Range::new(kept.end, u64::MAX));
+    }
+
+    /// The bytes of the file that are not here, as far as the tokens cover `range` without a gap.
+    pub fn uncached(&self, range: Range) -> Vec<Range> {
+        let held = self.readable.within(range).next().filter(|held| held.start == range.start);
+        let Some(held) = held else { return Vec::new() };
+        let held = held.intersect(Range::new(0, self.size));
+        let mut here = RangeSet::new();
+        for map in [&self.clean, &self.dirty] {
+            map.overlapping(held).for_each(|(span, _)| here.insert(span));
+        }
+        here.gaps(held)
+    }
+
+    /// A number that changes whenever data that was requested earlier may be outdated or not held.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
     /// Drops everything, and returns the tokens that were held.
     pub fn clear(&mut self) -> Vec<GrantId> {
-        std::mem::take(self).tokens.into_keys().collect()
+        let empty = TokenCache { changes: self.changes + 1, ..TokenCache::default() };
+        std::mem::replace(self, empty).tokens.into_keys().collect()
     }
 
     /// Gives up at least `wanted` of a token, and returns the range to release. There must be no
     /// unsaved data, because it may have moved the end of the file.
     pub fn surrender(&mut self, id: GrantId, wanted: Range) -> Range {
+        self.changes += 1;
         let mut range = self.spare(wanted);
         let Some(token) = self.tokens.get_mut(&id) else { return Range::ALL };
         token.parts.remove(range);

@@ -2,6 +2,7 @@
 
 use super::{Services, attr_of, mark, mark_of, name_of};
 use crate::nameserver::data::content::{ContentRequest, Found};
+use crate::nameserver::data::packed::Packer;
 use crate::nameserver::data::write::{FileChange, MountCommit, TokenCommit};
 use crate::nameserver::locks::leases::{self, guard};
 use crate::nameserver::locks::record::{self, held_to};
@@ -116,6 +117,13 @@ impl Services {
         let caller = self.caller(&req);
         let grant = guard(req.ino, req.grant, req.fence);
         let extents = extents_from(req.extents)?;
+        if req.pack_crc.is_some_and(|crc| inline_crc(&extents) != crc) {
+            // A refusal would be final for a new file.
+            return Err(FsError::new(
+                Code::Retry(limits::GRACE_RETRY),
+                "the data was corrupted in transit",
+            ));
+        }
         let inline = extents.iter().map(Extent::inline_len).sum();
         self.server.traffic.session(caller.sid).written(inline);
         let mut set = set_attr_from(req.set)?;
@@ -151,7 +159,15 @@ impl Services {
             }
         };
         let commit = MountCommit { grant, change, upload: req.upload_ver, release: req.release };
-        let (applied, roomy) = self.server.writer.commit(&caller, commit).await?;
+        let (applied, roomy) = match req.pack_crc {
+            None => self.server.writer.commit(&caller, commit).await?,
+            Some(_) => {
+                let (writer, uploads) = (self.server.writer.clone(), self.server.uploads.clone());
+                Packer { writer, uploads, objects: self.server.objects.clone() }
+                    .commit(caller, commit)
+                    .await?
+            }
+        };
         Ok(commit_rep(&applied, roomy))
     }
 

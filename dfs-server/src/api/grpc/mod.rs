@@ -19,6 +19,7 @@ mod gate;
 mod history;
 mod lock;
 mod meta;
+mod parts;
 mod paths;
 mod quotas;
 mod session;
@@ -83,6 +84,7 @@ pub struct Services {
     collector: Arc<Collector>,
     stopped: watch::Receiver<bool>,
     memory: RequestMemory,
+    inboxes: parts::Inboxes,
     /// Held by a check that repairs.
     repairing: Arc<tokio::sync::Mutex<()>>,
     /// Scans the replicas for health reports.
@@ -113,6 +115,7 @@ impl Services {
             collector,
             stopped,
             memory: RequestMemory::default(),
+            inboxes: parts::Inboxes::default(),
             repairing,
             monitor: Arc::default(),
             sharing: None,

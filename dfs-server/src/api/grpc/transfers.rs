@@ -1,4 +1,4 @@
-//! The `Transfers` service: block digests, and batches of small files.
+//! The `Transfers` service: block digests, batches of small files, and parts of uploads.
 
 use super::paths::{node, place_from};
 use super::{NOBODY, Services, log_refusal};
@@ -128,5 +128,14 @@ impl Transfers for Services {
     async fn store_files(&self, req: Request<StoreFilesReq>) -> Answer<FilesRep> {
         let work = Box::pin(self.store_batch(req.into_inner()));
         self.answer("transfers.store_files", NOBODY, work).await
+    }
+
+    async fn send_part(&self, req: Request<SendPartReq>) -> Answer<SendPartRep> {
+        self.metrics.rpc("transfers.send_part");
+        // The upload logs its own failure.
+        let taken = self.inboxes.deliver(req.into_inner()).await;
+        Ok(Response::new(
+            taken.map_or_else(|it| SendPartRep::refuse(&it), |()| SendPartRep::default()),
+        ))
     }
 }

@@ -12,6 +12,7 @@ pub(crate) mod compact;
 pub(crate) mod content;
 pub(crate) mod guards;
 pub(crate) mod interrupted;
+pub(crate) mod packed;
 pub(crate) mod references;
 pub(crate) mod snapshot;
 pub(crate) mod stream;

@@ -63,6 +63,13 @@ impl UploadManager {
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
 
+    /// A version number for objects that the server writes for a mount.
+    pub(super) async fn reserve_for(&self, caller: &Caller) -> Result<u64> {
+        self.state.may_change(caller)?;
+        self.state.lock().sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
+        self.reserve_version(caller.sid, None).await
+    }
+
     /// A version number whose objects are kept until a commit names them, or its grant or session
     /// ends.
     pub async fn reserve_version(&self, sid: SessionId, fence: Option<Fence>) -> Result<u64> {

@@ -199,6 +199,11 @@ impl Writer {
         Ok((applied, self.mutator.is_roomy()))
     }
 
+    /// The stored reply, if the call was executed before.
+    pub(super) fn answered(&self, caller: &Caller) -> Result<Option<Applied>> {
+        self.mutator.answered(caller)
+    }
+
     /// Commits ranges that a client has written under its tokens.
     pub async fn commit_ranges(&self, caller: Caller, commit: TokenCommit) -> Result<Applied> {
         let TokenCommit { tokens, write, upload, invalidate_caller } = commit;

@@ -116,6 +116,7 @@ impl Sessions {
             made_symlinks: true,
             delegates,
             prefetches: true,
+            packs_commits: true,
             defers_squashed: true,
             batched_releases: true,
             calls_in_turn: true,

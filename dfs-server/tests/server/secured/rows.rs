@@ -281,6 +281,8 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         // Each file has its own result; see `transfers.rs` for their permissions.
         "Transfers.FetchFiles" => ask!(no, FetchFilesReq { user }),
         "Transfers.StoreFiles" => ask!(no, StoreFilesReq { user }),
+        // It needs the secret of an upload.
+        "Transfers.SendPart" => ask!(all, SendPartReq { number: 1 }),
         "Paths.Unlock" => ask!(all, UnlockFileReq { user, lock: "x".to_owned() }),
         "Paths.Delete" => ask!(all, DeleteReq { user, place: file }),
         "Paths.MakeDir" => ask!(all, MakeDirReq { user, place: new }),

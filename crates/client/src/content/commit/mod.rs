@@ -39,6 +39,7 @@ use dfs_core::inode_state::{Event, HeldLease};
 use dfs_core::limits::{INLINE_MAX, MESSAGE_MAX};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::window::Slot;
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 
@@ -99,6 +100,8 @@ pub(crate) struct Job {
     inline: Vec<Extent>,
     /// Offset of the first change that did not fit into this commit.
     rest: Option<u64>,
+    /// Set if the commit carries data that the server is to store as objects.
+    attached: Option<Slot>,
 }
 
 impl Committer {
@@ -218,19 +221,22 @@ impl Committer {
             // Unsaved bytes without a lease are being rescued.
             file.wait_until(|s| s.machine.committable().is_some() || !s.machine.is_dirty()).await;
             let ahead = self.uploader.end_uploads(file).await;
-            let Some(job) = self.prepare(file, ahead, from).await? else {
+            let Some(mut job) = self.prepare(file, ahead, from).await? else {
                 file.wait_until(|state| !state.moving_to_recovery).await;
                 return match file.lock().last_loss <= losses {
                     true => Ok(false),
                     false => Err(FsError::new(Code::Io, "unsaved bytes are in the recovery area")),
                 };
             };
-            // Only the last part releases the lease, or needs to be durable.
-            let purpose = if job.rest.is_some() { &CommitPurpose::Show } else { purpose };
+            // Only the last part releases the lease, or needs to be durable. The close of a large
+            // file waits for the reply.
+            let waits = job.rest.is_some() || job.attached.is_some() && purpose.early().is_some();
+            let purpose = if waits { &CommitPurpose::Show } else { purpose };
             file.lock().leaving = matches!(purpose, CommitPurpose::Return);
             let sent = self.send(file, &job, purpose).await;
             if let Ok((attr, extents)) = &sent {
                 self.committed(file, &job, attr, extents).await;
+                job.attached.take().into_iter().for_each(Slot::complete);
             }
             file.lock().leaving = false;
             file.lock().is_sending = false;
@@ -294,6 +300,10 @@ impl Committer {
         uploaded.iter().for_each(|extent| data.remove(extent.range));
         let data: Vec<_> = data.iter().collect();
         let pieces = plan(&data, &snapshot.holes, unit, inline_max);
+        // After a refusal, the reservation of an upload fails before any data is sent.
+        let may_attach = ahead.is_none() && !self.files.refusals().contains_key(&file.ino);
+        let attached = may_attach.then(|| self.uploader.attach(&pieces, inline_max)).flatten();
+        let (pieces, attached) = attached.map_or((pieces, None), |(all, slot)| (all, Some(slot)));
         let inline = read_inline(&view, &pieces)?;
         let job = Job {
             held,
@@ -307,6 +317,7 @@ impl Committer {
             uploaded,
             inline,
             rest,
+            attached,
         };
         Ok(Some(job))
     }
@@ -354,6 +365,7 @@ impl Committer {
             release: matches!(purpose, CommitPurpose::Return),
             later: !matches!(purpose, CommitPurpose::Sync),
             create: None,
+            pack_crc: job.attached.as_ref().map(|_| convert::inline_crc(&extents)),
             // The RPC layer replaces the value at each attempt.
             sent_at: job.written_at.filter(|_| job.staged.mtime.is_none()).map(convert::time_to),
         };
@@ -396,6 +408,10 @@ impl Committer {
                 *manifest = Manifest::new(ver, 0);
             }
             manifest.commit(ver, job.snapshot.min_size, job.snapshot.size, extents);
+            if job.attached.is_some() {
+                // The server has made objects of them.
+                manifest.forget_inline();
+            }
         }
         self.files.refusals().remove(&file.ino);
         let mut state = file.lock();

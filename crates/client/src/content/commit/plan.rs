@@ -58,6 +58,22 @@ pub(crate) fn plan(data: &[Range], holes: &[Range], unit: u64, inline_max: u64) 
     pieces
 }
 
+/// The same pieces without objects, if there are any and all their data fits into the commit.
+pub(crate) fn attach(pieces: &[Piece], inline_max: u64) -> Option<Vec<Piece>> {
+    let bytes: u64 = pieces.iter().map(Piece::bytes).sum();
+    let is_short =
+        |piece: &Piece| !matches!(piece, Piece::Object(it) if it.len() > COMPACT_EXTENTS);
+    let has_objects = pieces.iter().any(|piece| matches!(piece, Piece::Object(_)));
+    let inline = |piece: &Piece| match piece {
+        Piece::Object(ranges) => {
+            Piece::Inline(ranges.iter().flat_map(|it| it.cut(inline_max)).collect())
+        }
+        other => other.clone(),
+    };
+    let fits = has_objects && bytes <= COMMIT_INLINE_MAX && pieces.iter().all(is_short);
+    fits.then(|| pieces.iter().map(inline).collect())
+}
+
 /// Restricts a snapshot to the changes from offset `from` on that fit into a message of
 /// `message_max` bytes. Returns the offset of the first change that needs a further commit.
 pub(crate) fn restrict(

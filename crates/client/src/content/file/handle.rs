@@ -9,15 +9,12 @@ use crate::types::OpenFlags;
 use dfs_core::access::Credentials;
 use dfs_core::open_mode::{Mode, OpenKind};
 use dfs_core::range::Range;
+use dfs_core::read_ahead::Sequence;
 use dfs_core::{Code, FsError, Result};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// Minimum read-ahead window.
-const AHEAD_MIN: u64 = 256 * 1024;
-/// Maximum read-ahead window.
-const AHEAD_MAX: u64 = 32 * 1024 * 1024;
 /// Distance behind a sequential reader at which pages are dropped.
 const BEHIND: u64 = 8 * 1024 * 1024;
 /// Granularity of dropping those pages.
@@ -47,9 +44,7 @@ pub(crate) struct Handle {
 struct Recent {
     /// Failures of the file this handle has reported.
     reported: u64,
-    /// The next offset of a sequential reader, and the length of its run.
-    next: u64,
-    run: u64,
+    sequence: Sequence,
     /// The furthest offset read since the last seek, and the end of the range already dropped.
     front: u64,
     left: u64,
@@ -150,7 +145,7 @@ impl Handle {
 
     /// How far to read ahead after a read from `off` to `end`.
     pub(crate) fn ahead(&self, off: u64, end: u64) -> u64 {
-        self.recent().ahead(off, end)
+        self.recent().sequence.ahead(off, end)
     }
 
     /// The range that a sequential reader has left behind after a read from `off` to `end`. Each
@@ -171,22 +166,6 @@ impl Handle {
 
     fn recent(&self) -> MutexGuard<'_, Recent> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Recent {
-    /// Zero unless the reader is sequential; then twice the length of its run.
-    fn ahead(&mut self, off: u64, end: u64) -> u64 {
-        let len = end - off;
-        // A sequential reader has several requests in flight, which arrive in any order.
-        let slack = if self.run > 0 { 2 * len } else { 0 };
-        let goes_on = off.abs_diff(self.next) <= slack;
-        if goes_on && end <= self.next {
-            return 0;
-        }
-        self.run = if goes_on { self.run + len } else { 0 };
-        self.next = end;
-        if goes_on { (2 * self.run).clamp(AHEAD_MIN, AHEAD_MAX) } else { 0 }
     }
 }
 
@@ -235,41 +214,5 @@ impl Table {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, Arc<Handle>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1024 * 1024;
-
-    /// The read-ahead windows after reads of `len` bytes at `offsets`, in units of `len`.
-    fn ahead<const N: usize>(len: u64, offsets: [u64; N]) -> [u64; N] {
-        let mut recent = Recent::default();
-        offsets.map(|off| recent.ahead(off * len, (off + 1) * len))
-    }
-
-    #[test]
-    fn read_ahead_window_is_twice_the_sequential_run() {
-        assert_eq!(ahead(MIB, [0, 1, 2]), [2 * MIB, 4 * MIB, 6 * MIB]);
-        assert_eq!(ahead(MIB, std::array::from_fn::<_, 40, _>(|n| n as u64))[39], AHEAD_MAX);
-        assert_eq!(ahead(4096, [0, 1]), [AHEAD_MIN, AHEAD_MIN]);
-        assert_eq!(ahead(4096, [7, 8, 9]), [0, AHEAD_MIN, AHEAD_MIN], "a run starts at any offset");
-        assert_eq!(Recent::default().ahead(0, 0), 0, "an empty file");
-    }
-
-    #[test]
-    fn read_ahead_tolerates_reordered_requests() {
-        let ahead = ahead(MIB, [0, 1, 3, 2, 4, 5]);
-        assert_eq!(ahead, [2, 4, 6, 0, 8, 10].map(|mib| mib * MIB));
-    }
-
-    #[test]
-    fn read_ahead_stops_on_random_access() {
-        assert_eq!(ahead(MIB, [0, 1, 9, 30, 3]), [2 * MIB, 4 * MIB, 0, 0, 0]);
-        assert_eq!(ahead(MIB, [0, 1, 9, 10]), [2 * MIB, 4 * MIB, 0, 2 * MIB]);
-        let back = ahead(4096, [9, 8, 7, 6, 5]);
-        assert_eq!(back, [0; 5], "backwards");
     }
 }

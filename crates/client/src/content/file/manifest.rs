@@ -110,7 +110,8 @@ impl Manifest {
         }
     }
 
-    fn forget_inline(&mut self) {
+    /// Makes the inline extents unknown, which frees their memory.
+    pub(crate) fn forget_inline(&mut self) {
         self.extents.retain(|_, extent| {
             let is_inline = matches!(extent.source, Source::Inline(_));
             if is_inline {

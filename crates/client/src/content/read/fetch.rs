@@ -13,17 +13,14 @@ use crate::content::version::{REFETCHES, VersionTracker};
 use crate::interrupt;
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source};
-use dfs_core::limits::CHECKSUM_BLOCK;
+use dfs_core::limits::{CHECKSUM_BLOCK, READ_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::BTreeMap;
+use dfs_proto::window::Slot;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
-/// Maximum size of a request to a file store. Requests do not cross its multiples.
-pub(crate) const PIECE: u64 = 2 * 1024 * 1024;
-/// Concurrent file store requests per fetch.
-const CONCURRENCY_MAX: usize = 4;
 /// Maximum attempts per fetch. A retry means that the version changed or that the bytes were
 /// evicted before they were read.
 pub(crate) const ROUNDS: usize = 16;
@@ -159,8 +156,11 @@ impl Fetcher {
             parts.extend(fill_inline(view, ver, extent)?);
         }
         let requests = coalesce(parts);
+        let transfer = self.client.rpc.window.transfer();
         if let [parts] = requests.as_slice() {
-            return self.fetch_parts(view, parts).await;
+            return self
+                .fetch_parts(view, parts, transfer.slot(hull(parts).range.len()).await)
+                .await;
         }
         // Wakes the readers of each part as soon as it is filled.
         let done = |claim: &Claim, ended| {
@@ -170,11 +170,16 @@ impl Fetcher {
         };
         let mut running: JoinSet<Result<Vec<Part>>> = JoinSet::new();
         for parts in requests {
-            if running.len() >= CONCURRENCY_MAX {
-                done(claim, running.join_next().await)?;
-            }
+            let slot = loop {
+                tokio::select! {
+                    biased;
+                    Some(ended) = running.join_next() => done(claim, Some(ended))?,
+                    slot = transfer.slot(hull(&parts).range.len()) => break slot,
+                }
+            };
             let (fetcher, view) = (self.dispatcher.retain(self), Arc::clone(view));
-            let task = async move { fetcher.fetch_parts(&view, &parts).await.map(|()| parts) };
+            let task =
+                async move { fetcher.fetch_parts(&view, &parts, slot).await.map(|()| parts) };
             running.spawn_on(task, &self.client.runtime);
         }
         while let Some(ended) = running.join_next().await {
@@ -184,10 +189,9 @@ impl Fetcher {
     }
 
     /// Fetches one group of [`coalesce`] with one request.
-    async fn fetch_parts(&self, view: &View, parts: &[Part]) -> Result<()> {
-        let (first, last) = (parts[0], parts[parts.len() - 1]);
-        let range = Range::of_len(first.range.start, last.end() - first.off);
-        let pieces = self.read_part(Part { range, ..first }).await?;
+    async fn fetch_parts(&self, view: &View, parts: &[Part], slot: Slot) -> Result<()> {
+        let first = hull(parts);
+        let pieces = slot.end(self.read_part(first).await)?;
         if let [part] = parts {
             return view
                 .working
@@ -216,36 +220,36 @@ impl Fetcher {
         view: &Arc<View>,
         pieces: Vec<(u64, Extent)>,
     ) -> Result<()> {
-        let mut parts = Vec::new();
+        let (transfer, mut running) = (self.client.rpc.window.transfer(), VecDeque::new());
         for (ver, extent) in pieces {
-            if !matches!(extent.source, Source::Object(..)) {
-                self.fill_parts(view, &mut parts).await?;
+            while !matches!(extent.source, Source::Object(..)) && !running.is_empty() {
+                fill_oldest(view, &mut running).await?;
             }
             for part in fill_inline(view, ver, extent)? {
-                parts.push(part);
-                if parts.len() == CONCURRENCY_MAX {
-                    self.fill_parts(view, &mut parts).await?;
+                // Parts that wait for an earlier one take memory too.
+                while running.len() as u64 > 1 + self.client.rpc.window.size(READ_MAX) / READ_MAX {
+                    fill_oldest(view, &mut running).await?;
                 }
+                let (slot, fetcher) =
+                    (transfer.slot(part.range.len()).await, self.dispatcher.retain(self));
+                let fetch = async move { Ok((part, slot.end(fetcher.read_part(part).await)?)) };
+                running.push_back(self.client.runtime.spawn(fetch));
             }
         }
-        self.fill_parts(view, &mut parts).await
-    }
-
-    /// Fetches parts concurrently and fills them in order.
-    async fn fill_parts(self: &Arc<Self>, view: &Arc<View>, parts: &mut Vec<Part>) -> Result<()> {
-        let mut running = Vec::new();
-        for part in parts.drain(..) {
-            let fetcher = self.dispatcher.retain(self);
-            let fetch = async move { Ok((part, fetcher.read_part(part).await?)) };
-            running.push(self.client.runtime.spawn(fetch));
-        }
-        for fetched in running {
-            if let Some((part, pieces)) = joined(Some(fetched.await))? {
-                view.working.fill_pieces(part.ver, part.range.start, &slices(&pieces))?;
-            }
+        while !running.is_empty() {
+            fill_oldest(view, &mut running).await?;
         }
         Ok(())
     }
+}
+
+/// The request for a part.
+type Fetching = JoinHandle<Result<(Part, Vec<Bytes>)>>;
+
+async fn fill_oldest(view: &View, running: &mut VecDeque<Fetching>) -> Result<()> {
+    let Some(oldest) = running.pop_front() else { return Ok(()) };
+    let Some((part, pieces)) = joined(Some(oldest.await))? else { return Ok(()) };
+    view.working.fill_pieces(part.ver, part.range.start, &slices(&pieces)).map(drop)
 }
 
 /// A part of an object.
@@ -265,6 +269,12 @@ impl Part {
     }
 }
 
+/// The part of the object from the first of a group to the last.
+fn hull(parts: &[Part]) -> Part {
+    let (first, last) = (parts[0], parts[parts.len() - 1]);
+    Part { range: Range::of_len(first.range.start, last.end() - first.off), ..first }
+}
+
 /// Groups parts that lie close together in one object, so that a stripe which scattered writes have
 /// fragmented takes few requests. A gap never contains a whole checksum block.
 fn coalesce(parts: Vec<Part>) -> Vec<Vec<Part>> {
@@ -273,7 +283,7 @@ fn coalesce(parts: Vec<Part>) -> Vec<Vec<Part>> {
     for part in parts {
         let fits = |group: &[Part]| {
             let gap = part.off.checked_sub(group[group.len() - 1].end());
-            gap.is_some_and(|gap| gap < CHECKSUM_BLOCK) && part.end() - group[0].off <= PIECE
+            gap.is_some_and(|gap| gap < CHECKSUM_BLOCK) && part.end() - group[0].off <= READ_MAX
         };
         match newest.get(&part.name).filter(|at| fits(&groups[**at])) {
             Some(at) => groups[*at].push(part),
@@ -300,7 +310,7 @@ fn fill_inline(view: &View, ver: u64, extent: Extent) -> Result<Vec<Part>> {
                 name,
                 off: off + part.start - range.start,
             };
-            return Ok(range.cut(PIECE).map(part).collect());
+            return Ok(range.cut(READ_MAX).map(part).collect());
         }
     };
     Ok(Vec::new())

@@ -19,12 +19,12 @@ use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
 use crate::content::kernel::PageCache;
 use crate::content::kernel::passthrough::Passthrough;
-use crate::content::read::fetch::{Fetcher, PIECE, ROUNDS};
+use crate::content::read::fetch::{Fetcher, ROUNDS};
 use crate::content::read::revalidate::Revalidator;
 use crate::content::remote::Remote;
 use crate::content::services::Services;
 use crate::content::version::VersionTracker;
-use dfs_core::limits::{CHUNK, REPLY_DATA_MAX};
+use dfs_core::limits::{CHECKSUM_BLOCK, CHUNK, READ_MAX, REPLY_DATA_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
@@ -143,6 +143,7 @@ impl Reader {
         if window == 0 {
             return;
         }
+        window = window.min(self.client.rpc.read_ahead_max());
         let whole_file = Range::new(0, view.working.size());
         let reserve = || self.cache.reserve_read_ahead(handle.file.ino);
         let next = handle.read_ahead.get_or_init(reserve).advance(Range::new(off, end), |most| {
@@ -207,17 +208,17 @@ impl Reader {
 /// The read-ahead range from `end`, aligned to whole file store requests once `window` is at least
 /// that long.
 fn whole_requests(end: u64, window: u64) -> Range {
-    let unit = if window < PIECE { CHUNK as u64 } else { PIECE };
+    let unit = if window < READ_MAX { CHUNK as u64 } else { READ_MAX };
     Range::of_len(end, window).align_out(unit)
 }
 
-/// A small file as a whole, else whole chunks.
+/// A small file as a whole, else whole checksum blocks.
 fn whole_pieces(view: &View, range: Range) -> Range {
     let size = view.working.size();
     if size <= u64::from(REPLY_DATA_MAX) {
         return Range::new(0, size);
     }
-    range.align_out(CHUNK as u64).intersect(Range::new(0, size))
+    range.align_out(CHECKSUM_BLOCK).intersect(Range::new(0, size))
 }
 
 #[cfg(test)]
@@ -235,8 +236,11 @@ mod tests {
             let next = whole_requests(read, 2 * read);
             let missing = Range::new(here, next.end);
             here = next.end;
-            assert!(missing.cut(PIECE).skip(1).all(|part| part.len() == PIECE), "{missing:?}");
-            assert!(here.is_multiple_of(PIECE) && here >= 3 * read);
+            assert!(
+                missing.cut(READ_MAX).skip(1).all(|part| part.len() == READ_MAX),
+                "{missing:?}"
+            );
+            assert!(here.is_multiple_of(READ_MAX) && here >= 3 * read);
         }
     }
 }

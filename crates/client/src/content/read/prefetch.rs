@@ -1,8 +1,6 @@
-//! Prefetches small files in batches (`docs/internals/design/client-cache.md`). [`policy`] selects
-//! them. A selected file is claimed immediately, so that its readers wait for the batch instead of
+//! Prefetches small files in batches (`docs/internals/design/client-cache.md`). [`dfs_core::prefetch`]
+//! selects them. A selected file is claimed immediately, so that its readers wait for the batch instead of
 //! fetching it again.
-
-mod policy;
 
 use crate::cache::Cache;
 use crate::client::Client;
@@ -11,22 +9,24 @@ use crate::content::file::File;
 use crate::content::file::table::FileTable;
 use crate::content::file::view::{Claim, View};
 use crate::content::read::fetch::Fetcher;
-use crate::content::remote::Remote;
+use crate::content::remote::{Remote, Update};
 use crate::content::services::Services;
 use crate::content::task::joined;
 use crate::content::version::VersionTracker;
 use crate::interrupt;
 use crate::metadata::Item;
-use dfs_core::limits::{CHECKSUM_BLOCK, CONTENTS_MAX};
+use dfs_core::attr::Kind;
+use dfs_core::limits::{CHECKSUM_BLOCK, CONTENTS_MAX, REPLY_DATA_MAX};
+use dfs_core::prefetch::{CachedTree, Read, ReadHistory};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
-use policy::{CachedTree, Read, ReadHistory};
+use dfs_proto::window::Slot;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::JoinSet;
 
-/// Maximum size of a prefetched file, in bytes.
-const FILE_MAX: u64 = 256 * 1024;
+/// Maximum size of a prefetched file, in bytes. Any read fetches all of such a file.
+const FILE_MAX: u64 = REPLY_DATA_MAX as u64;
 /// Bytes at which a batch ends, because an open of any of its files waits for all of it.
 const BATCH_BYTES: u64 = 256 * 1024;
 /// Minimum cache size for prefetching.
@@ -55,7 +55,7 @@ impl Prefetcher {
             dispatcher: Arc::clone(&services.dispatcher),
             versions: Arc::clone(&services.versions),
             fetcher: Arc::clone(fetcher),
-            history: Mutex::new(ReadHistory::new()),
+            history: Mutex::default(),
         })
     }
 
@@ -118,10 +118,11 @@ impl Prefetcher {
         let claimed = inos.into_iter().filter_map(|ino| self.claim_file(ino)).collect();
         let prefetcher = self.dispatcher.retain(self);
         async move {
-            let mut running = JoinSet::new();
+            let (transfer, mut running) = (prefetcher.client.rpc.window.transfer(), JoinSet::new());
             for batch in batches(claimed) {
+                let slot = transfer.slot(batch.iter().map(|one| one.size).sum()).await;
                 let worker = prefetcher.dispatcher.retain(&*prefetcher);
-                let task = async move { worker.fetch_batch(batch).await };
+                let task = async move { worker.fetch_batch(batch, slot).await };
                 running.spawn_on(task, &prefetcher.client.runtime);
             }
             join_all(running).await
@@ -144,8 +145,8 @@ impl Prefetcher {
 
     /// Fetches a batch from the name server, and concurrently from the file stores whatever data
     /// its replies do not contain.
-    async fn fetch_batch(self: &Arc<Self>, mut batch: Vec<ClaimedFile>) -> Result<()> {
-        let mut running = JoinSet::new();
+    async fn fetch_batch(self: &Arc<Self>, mut batch: Vec<ClaimedFile>, slot: Slot) -> Result<()> {
+        let (mut slot, mut running) = (Some(slot), JoinSet::new());
         // Files that did not fit into a reply are requested again.
         while !batch.is_empty() {
             let inos: Vec<Ino> = batch.iter().map(|one| one.file.ino).collect();
@@ -153,6 +154,11 @@ impl Prefetcher {
             if updates.is_empty() {
                 return Err(FsError::new(Code::Invalid, "reply without contents"));
             }
+            // Only a reply with all the data measures the link.
+            let has_data =
+                |update: &Result<Update>| update.as_ref().is_ok_and(|it| it.data.is_some());
+            let is_whole = updates.len() == batch.len() && updates.iter().all(has_data);
+            slot.take().filter(|_| is_whole).into_iter().for_each(Slot::complete);
             let rest = batch.split_off(updates.len().min(batch.len()));
             for (one, update) in std::mem::replace(&mut batch, rest).into_iter().zip(updates) {
                 let adopted = async { self.versions.adopt(&one.file, update?).await }.await;
@@ -175,6 +181,17 @@ impl Prefetcher {
 }
 
 impl CachedTree for Prefetcher {
+    type Entry = Item;
+
+    fn describe(item: &Item) -> (&[u8], Ino, Kind) {
+        (item.name.as_bytes(), item.ino, item.kind)
+    }
+
+    fn read_ahead(&self) -> u64 {
+        // With file stores, the extents take a round trip of their own.
+        (4 * self.client.rpc.window.size(BATCH_BYTES)).min(self.cache.limit() / 16)
+    }
+
     fn listing(&self, dir: Ino) -> Option<Arc<Vec<Item>>> {
         Some(self.client.metadata.listing(dir)?.items)
     }

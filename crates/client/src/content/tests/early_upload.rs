@@ -2,7 +2,7 @@
 
 use super::rig::{Rig, root, run};
 use crate::client::ContentHooks;
-use dfs_core::limits::{EARLY_UPLOAD_STRIPES, EARLY_UPLOADS_PER_FILE};
+use dfs_core::limits::EARLY_UPLOAD_STRIPES;
 use dfs_core::{Code, Ino};
 use dfs_proto::v1;
 
@@ -33,10 +33,7 @@ async fn write(rig: &Rig, fh: u64, from: u64, bytes: &[u8]) {
 
 async fn until_stored(rig: &Rig, objects: usize) {
     rig.until("objects are stored", |rig| rig.fake.lock().objects.len() >= objects).await;
-    let idle = |rig: &Rig| {
-        rig.content.internals.uploader.ahead_slots().available_permits()
-            == dfs_core::limits::EARLY_UPLOADS_PER_CLIENT
-    };
+    let idle = |rig: &Rig| rig.content.files.all().iter().all(|file| file.lock().ahead.is_idle());
     rig.until("uploads end", idle).await;
 }
 
@@ -134,7 +131,7 @@ fn early_upload_to_a_full_server_fails_the_commit_not_the_writes() {
         rig.until("an upload is refused", refused).await;
         assert_eq!(rig.content.fsync(fh).await.unwrap_err().code, Code::NoSpace);
         let refused = rig.fake.lock().refused;
-        assert!(refused <= 2 * EARLY_UPLOADS_PER_FILE as u64, "{refused} were tried");
+        assert!(refused <= 2 * 8, "{refused} were tried for 8 stripes");
         rig.fake.lock().full = false;
         rig.content.fsync(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(7) == want);

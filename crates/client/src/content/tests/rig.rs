@@ -6,7 +6,6 @@ use crate::client::{Client, ContentHooks};
 use crate::clock::{Clock, ManualClock, SystemClock};
 use crate::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use crate::content::Content;
-use crate::content::commit::upload::Uploader;
 use crate::content::lease::LeaseManager;
 use crate::content::read::fetch::Fetcher;
 use crate::content::read::prefetch::Prefetcher;
@@ -50,7 +49,6 @@ pub(super) struct Rig {
 pub(in crate::content) struct Internals {
     pub(in crate::content) versions: Arc<VersionTracker>,
     pub(in crate::content) leases: Arc<LeaseManager>,
-    pub(in crate::content) uploader: Arc<Uploader>,
     pub(in crate::content) fetcher: Arc<Fetcher>,
     pub(in crate::content) prefetcher: Arc<Prefetcher>,
 }

@@ -1,12 +1,11 @@
 //! Commits bytes under write tokens: inline, or as one object per stripe, written in parallel.
 
+use super::Tokens;
 use super::file::TokenFile;
-use super::{Tokens, transfers};
 use crate::client::Client;
 use crate::content::remote::system;
-use crate::content::task::joined;
+use crate::content::task::{joined, slot_or_error};
 use crate::metadata::Key;
-use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::extent::{self, Extent, ObjectName, Source};
 use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT};
@@ -91,16 +90,17 @@ impl Tokens {
         let (mut extents, mut running) = (Vec::new(), JoinSet::new());
         let stripe_of = |piece: &Extent| piece.range.start / STRIPE_UNIT;
         let by_stripe: Vec<_> = pieces.chunk_by(|a, b| stripe_of(a) == stripe_of(b)).collect();
+        let transfer = self.client.rpc.window.transfer();
         for (count, stripe) in (0..).zip(by_stripe) {
-            if running.len() >= transfers(stripes) {
-                joined(running.join_next().await)?;
-            }
+            let len = stripe.iter().map(Extent::inline_len).sum();
+            let slot = slot_or_error(&transfer, len, &mut running).await?;
             let n = stripes.map_or(count, |stripes| stripes.number(count, stripe[0].range.start));
             let name = ObjectName { ino, born, n };
-            let (bytes, packed) = pack(name, stripe);
+            let (bytes, packed) = extent::pack(name, stripe);
             extents.extend(packed);
             let client = Arc::clone(&self.client);
-            let write = async move { client.rpc.create_object(&system(), name, bytes).await };
+            let write =
+                async move { slot.end(client.rpc.create_object(&system(), name, bytes).await) };
             running.spawn_on(write, &self.client.runtime);
         }
         while joined(running.join_next().await)?.is_some() {}
@@ -117,17 +117,4 @@ fn cut_at_stripes(runs: Vec<Run>) -> Vec<Extent> {
         pieces.extend(extent::split_at_stripes(&whole, STRIPE_UNIT).map(|(_, piece)| piece));
     }
     pieces
-}
-
-/// The object that has the bytes of these inline extents back to back, and the extents in it.
-fn pack(name: ObjectName, pieces: &[Extent]) -> (Bytes, Vec<Extent>) {
-    let (mut parts, mut extents, mut off) = (Vec::new(), Vec::new(), 0);
-    for Extent { range, source } in pieces {
-        let Source::Inline(bytes) = source else { unreachable!("all pieces are inline") };
-        parts.push(bytes.clone());
-        extents.push(Extent { range: *range, source: Source::Object(name, off) });
-        off += range.len();
-    }
-    let bytes = if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() };
-    (bytes, extent::merge(extents))
 }

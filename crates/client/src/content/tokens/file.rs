@@ -2,6 +2,8 @@
 
 use super::range_lock::RangeLock;
 use dfs_core::access::Credentials;
+use dfs_core::range::{Range, RangeSet};
+use dfs_core::read_ahead::Sequence;
 use dfs_core::stores::Stripes;
 use dfs_core::time::Timestamp;
 use dfs_core::token::TokenCache;
@@ -19,6 +21,8 @@ pub(crate) struct TokenFile {
     pub(super) requests: tokio::sync::Mutex<()>,
     /// Notified when such a request ends.
     pub(super) answered: Notify,
+    /// Notified when a range is no longer being fetched ahead.
+    pub(super) fetched: Notify,
     pub(super) ranges: Arc<RangeLock>,
     state: Mutex<State>,
     usage: Arc<Usage>,
@@ -27,6 +31,11 @@ pub(crate) struct TokenFile {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) cache: TokenCache,
+    pub(super) sequence: Sequence,
+    /// What a sequential reader is expected to read next, and the version that was requested of it.
+    pub(super) wanted: Option<(Range, (u64, u64))>,
+    /// The ranges that are being fetched ahead.
+    pub(super) fetching: RangeSet,
     pub(super) handles: u32,
     /// One of the handles has had write-back.
     pub(super) buffers: bool,
@@ -88,8 +97,16 @@ impl Usage {
 
 impl TokenFile {
     pub(super) fn new(ino: Ino, usage: &Arc<Usage>) -> Arc<TokenFile> {
-        let (requests, answered, ranges, state) = Default::default();
-        Arc::new(TokenFile { ino, requests, answered, ranges, state, usage: Arc::clone(usage) })
+        let (requests, answered, fetched, ranges, state) = Default::default();
+        Arc::new(TokenFile {
+            ino,
+            requests,
+            answered,
+            fetched,
+            ranges,
+            state,
+            usage: Arc::clone(usage),
+        })
     }
 
     pub(super) fn state(&self) -> StateGuard<'_> {

@@ -12,6 +12,7 @@ mod commit;
 mod file;
 mod range_lock;
 mod read;
+mod read_ahead;
 mod recall;
 mod write;
 
@@ -23,16 +24,13 @@ use super::services::Services;
 use crate::client::Client;
 use dfs_core::attr::Attr;
 use dfs_core::limits::TOKEN_CACHE_MAX;
+use dfs_core::range::Range;
 use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use file::Usage;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// Bounds of the concurrent object transfers of one access. Each object is in memory meanwhile.
-const TRANSFERS_MIN: usize = 4;
-const TRANSFERS_MAX: usize = 32;
 
 /// The files that are open in strict mode.
 pub(crate) struct Tokens {
@@ -156,8 +154,13 @@ impl Tokens {
         }
         let mut files = self.all();
         files.sort_by_cached_key(|file| file.state().used_at);
-        for file in files.iter().take_while(|_| self.usage.cached() > TOKEN_CACHE_MAX / 2) {
-            file.state().cache.evict();
+        // What was fetched ahead of a reader goes last.
+        let passes =
+            [true, false].into_iter().flat_map(|it| files.iter().map(move |file| (file, it)));
+        for (file, spares) in passes.take_while(|_| self.usage.cached() > TOKEN_CACHE_MAX / 2) {
+            let mut state = file.state();
+            let kept = state.wanted.filter(|_| spares).map_or(Range::new(0, 0), |it| it.0);
+            state.cache.evict_except(kept);
         }
     }
 
@@ -184,9 +187,4 @@ impl Tokens {
             _ => error,
         })
     }
-}
-
-/// The number of concurrent object transfers that keeps all stores of a file busy.
-fn transfers(stripes: Option<Stripes>) -> usize {
-    (2 * stripes.map_or(1, |stripes| stripes.width as usize)).clamp(TRANSFERS_MIN, TRANSFERS_MAX)
 }

@@ -1,8 +1,8 @@
 //! Reads under tokens: from memory, or from the extents of the missing ranges.
 
+use super::Tokens;
 use super::acquire::{Access, Page};
 use super::file::TokenFile;
-use super::{TRANSFERS_MIN, Tokens, transfers};
 use crate::content::task::joined;
 use crate::interrupt;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use dfs_core::limits::{FILE_SIZE_MAX, TOKEN_CACHE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 use std::sync::Arc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 /// Longest access whose bytes are cached. A longer one would only evict other data.
 pub(super) const CACHED_MAX: u64 = TOKEN_CACHE_MAX / 2;
@@ -34,6 +34,8 @@ impl Tokens {
     ) -> Result<Option<usize>> {
         let range = Range::of_len(off.min(FILE_SIZE_MAX), buffer.len().max(1) as u64);
         let (access, mut attempts) = (Access { file, creds, mode: Mode::Read, range }, 0);
+        self.read_ahead(access);
+        file.wait_for_read_ahead(range).await?;
         loop {
             let mut permit = self.permit(access).await?;
             let len = permit.size.saturating_sub(off).min(buffer.len() as u64);
@@ -77,38 +79,37 @@ impl Tokens {
         let extents = self.extents(access, hull, page).await?;
         let pieces: Vec<Extent> =
             missing.iter().flat_map(|gap| extent::plan(&extents, *gap)).collect();
-        let objects = pieces.iter().filter(|piece| matches!(piece.source, Source::Object(..)));
-        let stripes = match objects.count() > TRANSFERS_MIN {
-            true => self.stripes(file).await?,
-            false => None,
-        };
-        let mut running = JoinSet::new();
+        let (transfer, mut running) = (self.client.rpc.window.transfer(), JoinSet::new());
         for Extent { range, source } in pieces {
             match source {
                 Source::Hole => part(buffer, off, range).fill(0),
                 Source::Inline(bytes) => part(buffer, off, range).copy_from_slice(&bytes),
                 Source::Object(name, from) => {
-                    if running.len() >= transfers(stripes) {
-                        receive(&mut running, buffer, off).await?;
-                    }
+                    let slot = loop {
+                        tokio::select! {
+                            biased;
+                            Some(ended) = running.join_next() => receive(ended, buffer, off)?,
+                            slot = interrupt::wait(transfer.slot(range.len())) => break slot?,
+                        }
+                    };
                     let (client, creds, ino) = (Arc::clone(&self.client), creds.clone(), file.ino);
                     let read = async move {
                         let read =
                             client.rpc.read_object_pieces(&creds, ino, name, from, range.len());
-                        Ok((range, read.await?))
+                        Ok((range, slot.end(read.await)?))
                     };
                     running.spawn_on(read, &self.client.runtime);
                 }
             }
         }
-        while !running.is_empty() {
-            receive(&mut running, buffer, off).await?;
+        while let Some(ended) = interrupt::wait(running.join_next()).await? {
+            receive(ended, buffer, off)?;
         }
         Ok(())
     }
 
     /// All extents of a range. `page` begins at or before it.
-    async fn extents(
+    pub(super) async fn extents(
         &self,
         access: Access<'_>,
         range: Range,
@@ -127,15 +128,13 @@ impl Tokens {
     }
 }
 
-/// Waits for one object read, and copies its bytes into the buffer, which begins at `off`.
-async fn receive(
-    running: &mut JoinSet<Result<(Range, Vec<Bytes>)>>,
+/// Copies the bytes of an object read into the buffer, which begins at `off`.
+fn receive(
+    ended: Result<Result<(Range, Vec<Bytes>)>, JoinError>,
     buffer: &mut [u8],
     off: u64,
 ) -> Result<()> {
-    let Some((range, pieces)) = joined(interrupt::wait(running.join_next()).await?)? else {
-        return Ok(());
-    };
+    let Some((range, pieces)) = joined(Some(ended))? else { return Ok(()) };
     let mut rest = part(buffer, off, range);
     for piece in pieces {
         let (filled, after) = rest.split_at_mut(piece.len().min(rest.len()));

@@ -5,6 +5,7 @@
 //! every object name, and each capability covers a single object.
 
 use super::{node, place_from, store_options};
+use crate::api::grpc::parts::Inbox;
 use crate::api::grpc::{NOBODY, Services, log_refusal};
 use crate::nameserver::data::stream::UploadStream;
 use crate::nameserver::session::traffic::Counts;
@@ -41,6 +42,7 @@ struct Uploader<'a> {
     requests: Streaming<UploadReq>,
     replies: &'a ReplySender<UploadRep>,
     link: Link,
+    inbox: Inbox,
     is_accepted: bool,
     /// The bytes per block of a resumable upload.
     block_bytes: u64,
@@ -59,6 +61,7 @@ impl ResumingFeeder for Uploader<'_> {
             block_bytes: self.block_bytes,
             base_bytes: len,
             resumed_bytes: resumed,
+            upload: self.inbox.secret.clone(),
             ..UploadRep::default()
         };
         self.reply(first).await?;
@@ -86,6 +89,13 @@ impl Feeder for Uploader<'_> {
             (Some(_), true) => rep.is_missing = !stream.confirm(object_from(req.object)?).await?,
             (Some(_), false) => stream.relay(object_from(req.object)?, req.data, req.crc).await?,
             (None, false) => stream.take(Piece::Data(req.data, Some(req.crc))).await?,
+            (None, true) if req.part > 0 => {
+                let part = tokio::select! {
+                    part = receive(&self.link, self.inbox.take(req.part)) => part??,
+                    () = self.replies.closed() => return Err(disconnected(())),
+                };
+                stream.take(part).await?;
+            }
             (None, true) => {}
         }
         self.counts.written(stream.end() - before);
@@ -177,6 +187,7 @@ impl Services {
             requests,
             replies,
             link,
+            inbox: self.inboxes.open()?,
             is_accepted: false,
             block_bytes: block.unwrap_or_default(),
             is_resuming,
@@ -270,6 +281,6 @@ async fn next<T>(requests: &mut Streaming<T>) -> Result<T> {
         .ok_or_else(|| FsError::new(Code::Invalid, "the stream ended early; nothing was changed"))
 }
 
-fn disconnected<T>(_: mpsc::error::SendError<T>) -> FsError {
+fn disconnected<T>(_: T) -> FsError {
     FsError::new(Code::Unavailable, "the client has disconnected")
 }

@@ -12,9 +12,9 @@ use crate::content::remote::system;
 use crate::content::task::off_thread;
 use dfs_core::range::Range;
 use dfs_core::{Code, Result};
+use dfs_proto::window::Slot;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::OwnedSemaphorePermit;
 
 impl Uploader {
     /// After a write, uploads the stripes that are unlikely to change again.
@@ -28,8 +28,7 @@ impl Uploader {
     fn begin_uploads(self: &Arc<Self>, file: &Arc<File>, state: &mut State, unit: u64) {
         let Some(held) = state.machine.writable().filter(|_| !state.committing) else { return };
         while let Some(stripe) = state.ahead.take(unit) {
-            // The slots bound the upload memory across all files.
-            let Ok(slot) = Arc::clone(&self.ahead_slots).try_acquire_owned() else {
+            let Some(slot) = self.client.rpc.window.try_slot(unit) else {
                 state.ahead.put_back(stripe);
                 return;
             };
@@ -45,7 +44,7 @@ impl Uploader {
             batch.progress().running += 1;
             let (uploader, file) = (self.dispatcher.retain(self), Arc::clone(file));
             self.client.runtime.spawn(async move {
-                uploader.upload_stripe(&file, &batch, stripe, slot).await;
+                Box::pin(uploader.upload_stripe(&file, &batch, stripe, slot)).await;
             });
         }
     }
@@ -55,10 +54,9 @@ impl Uploader {
         file: &Arc<File>,
         batch: &Arc<Batch>,
         stripe: Range,
-        slot: OwnedSemaphorePermit,
+        slot: Slot,
     ) {
-        let result = self.try_upload_stripe(file, batch, stripe).await;
-        drop(slot);
+        let result = self.try_upload_stripe(file, batch, stripe, slot).await;
         let mut state = file.lock();
         {
             let mut progress = batch.progress();
@@ -80,6 +78,7 @@ impl Uploader {
         file: &Arc<File>,
         batch: &Arc<Batch>,
         stripe: Range,
+        slot: Slot,
     ) -> Result<()> {
         let ver = *batch
             .ver
@@ -94,7 +93,7 @@ impl Uploader {
             progress.next - 1
         };
         let name = self.object_name(file.ino, ver, n, stripe.start).await;
-        self.client.rpc.create_object(&system(), name, bytes.into()).await?;
+        slot.end(self.client.rpc.create_object(&system(), name, bytes.into()).await)?;
         let sent = UploadedRange { range: stripe, id };
         batch.sent.fetch_add(stripe.len(), Ordering::Relaxed);
         batch.progress().done.push(UploadedObject { sent, name });

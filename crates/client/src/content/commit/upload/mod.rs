@@ -8,28 +8,28 @@ mod early;
 
 use super::{Job, or};
 use crate::client::Client;
-use crate::content::commit::plan::Piece;
+use crate::content::commit::plan::{Piece, attach};
 use crate::content::commit::sender::CommitSender;
 use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
 use crate::content::file::view::View;
 use crate::content::remote::system;
 use crate::content::services::Services;
-use crate::content::task::{joined, off_thread};
+use crate::content::task::{joined, off_thread, slot_or_error};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::HeldLease;
-use dfs_core::limits::{EARLY_UPLOADS_PER_CLIENT, STRIPE_UNIT};
+use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
 use dfs_core::{GrantId, Ino, Result};
 use dfs_proto::v1;
+use dfs_proto::window::Slot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Number of concurrent object uploads. Each object is held entirely in memory.
-const CONCURRENCY_MAX: usize = 4;
+/// Longest time that the data in a commit may take, because a recall waits for the commit.
+const ATTACHED_MAX: Duration = Duration::from_millis(250);
 /// Interval between progress reports during a recall.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
@@ -38,8 +38,6 @@ pub(crate) struct Uploader {
     client: Arc<Client>,
     dispatcher: Arc<Dispatcher>,
     sender: Arc<CommitSender>,
-    /// Limits the concurrent uploads ahead of commits.
-    ahead_slots: Arc<Semaphore>,
 }
 
 impl Uploader {
@@ -48,8 +46,16 @@ impl Uploader {
             client: Arc::clone(&services.client),
             dispatcher: Arc::clone(&services.dispatcher),
             sender: Arc::clone(sender),
-            ahead_slots: Arc::new(Semaphore::new(EARLY_UPLOADS_PER_CLIENT)),
         })
+    }
+
+    /// The pieces for a commit that carries its data, with its slot, if that is possible.
+    pub(crate) fn attach(&self, pieces: &[Piece], inline_max: u64) -> Option<(Vec<Piece>, Slot)> {
+        let (rpc, attached) = (&self.client.rpc, attach(pieces, inline_max)?);
+        let bytes = pieces.iter().map(Piece::bytes).sum();
+        let is_possible = self.client.session.packs_commits() && !rpc.has_stores();
+        let slot = || rpc.window.transfer().try_slot(bytes);
+        Some((attached, (is_possible && rpc.window.delivers(bytes, ATTACHED_MAX)).then(slot)??))
     }
 
     /// A version number for the objects of a commit.
@@ -102,13 +108,11 @@ impl Uploader {
         sent: &Arc<AtomicU64>,
     ) -> Result<Vec<Extent>> {
         let mut running: JoinSet<Result<()>> = JoinSet::new();
-        let mut extents = Vec::new();
+        let (transfer, mut extents) = (self.client.rpc.window.transfer(), Vec::new());
         let mut n = job.ahead.as_ref().map_or(0, |ahead| ahead.next);
         for piece in &job.pieces {
             let Piece::Object(ranges) = piece else { continue };
-            if running.len() >= CONCURRENCY_MAX {
-                joined(running.join_next().await)?;
-            }
+            let slot = slot_or_error(&transfer, piece.bytes(), &mut running).await?;
             let off = ranges.first().map_or(0, |range| range.start);
             let name = self.object_name(file.ino, ver, n, off).await;
             n += 1;
@@ -116,7 +120,8 @@ impl Uploader {
             let (uploader, view, sent) =
                 (self.dispatcher.retain(self), Arc::clone(&job.view), Arc::clone(sent));
             let ranges = ranges.clone();
-            let task = async move { uploader.upload_one(&view, name, ranges, &sent).await };
+            let task =
+                async move { slot.end(uploader.upload_one(&view, name, ranges, &sent).await) };
             running.spawn_on(task, &self.client.runtime);
         }
         while let Some(result) = running.join_next().await {
@@ -172,12 +177,6 @@ impl Uploader {
     /// No object crosses a multiple of this many bytes.
     pub(crate) fn stripe_unit(&self) -> u64 {
         or(self.client.session.limits().stripe_unit_bytes, STRIPE_UNIT)
-    }
-
-    /// The free slots for uploads ahead of commits.
-    #[cfg(test)]
-    pub(crate) fn ahead_slots(&self) -> &Arc<Semaphore> {
-        &self.ahead_slots
     }
 }
 

@@ -2,14 +2,16 @@
 //!
 //! Every byte that a program reads earns credit for two prefetched ones, and a prefetched file is
 //! refunded when it is read. So the unread bytes never exceed twice the bytes read. A program that
-//! reads in the order of the listings gets the next files of the tree. Any other program gets the
-//! smallest files of its directory, which save the most round trips per byte.
+//! reads in the order of the listings gets the next files of the tree, and one that reads in the order
+//! of the names gets the next files of its directory. Any other program gets the smallest
+//! files of its directory, which save the most round trips per byte.
 
-use crate::metadata::Item;
-use dfs_core::attr::Kind;
-use dfs_core::{BootTime, Ino};
+mod order;
+
+use crate::attr::Kind;
+use crate::{BootTime, Ino};
 use lru::LruCache;
-use std::collections::VecDeque;
+use order::{Order, Prediction, files_around};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,48 +21,50 @@ const READ_MIN: u32 = 3;
 const CREDIT_PER_USE: u64 = 2;
 /// Bytes that a file costs in addition to its data, for its attributes and extents.
 const FILE_COST: u64 = 256;
-/// Maximum credit, and maximum cost and number of the prefetched, unread files.
-const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
+/// The credit, and the cost of the prefetched, unread files, may always reach this much.
+const AHEAD_MIN: u64 = 4 * 1024 * 1024;
+/// Maximum number of those files.
 const AHEAD_FILES: usize = 512;
-/// Maximum cost and number of the files in one selection.
-const SELECTION_BYTES: u64 = 1024 * 1024;
-const SELECTION_FILES: usize = 128;
-/// Maximum number of listing entries in one scan.
-const SCAN_MAX: usize = 1024;
+/// One selection takes at most this part of those limits.
+const SELECTION_PART: u64 = 4;
+const SELECTION_FILES: usize = AHEAD_FILES / SELECTION_PART as usize;
 /// Hits without a scan after a scan that found nothing.
 const SCAN_PAUSE: u32 = 8;
-/// Number of predicted reads, and how many of them a program may skip and still be in order.
-const PREDICTED_MAX: usize = 32;
-const SKIPPED_MAX: usize = 2;
-/// Bounds of the score of a program that reads in order.
-const ORDER_MIN: u32 = 2;
-const ORDER_MAX: u32 = 8;
 /// Number of directories that are tracked.
 const DIRS_MAX: usize = 256;
 /// After a longer pause, the history is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The cached part of the directory tree.
-pub(super) trait CachedTree {
+pub trait CachedTree {
+    /// An entry of a directory.
+    type Entry;
+    /// The name of an entry, its inode and its type.
+    fn describe(entry: &Self::Entry) -> (&[u8], Ino, Kind);
     /// The entries of a directory.
-    fn listing(&self, dir: Ino) -> Option<Arc<Vec<Item>>>;
+    fn listing(&self, dir: Ino) -> Option<Arc<Vec<Self::Entry>>>;
     /// The parent of a directory.
     fn parent(&self, dir: Ino) -> Option<Ino>;
     /// The size of a small file whose current version is not cached.
     fn uncached_size(&self, ino: Ino) -> Option<u64>;
+    /// How many bytes must be requested ahead of a program to fill the link.
+    fn read_ahead(&self) -> u64;
 }
 
 /// The open of a small file for reading.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Read {
-    pub(super) dir: Ino,
-    pub(super) ino: Ino,
-    pub(super) size: u64,
+pub struct Read {
+    /// Its directory.
+    pub dir: Ino,
+    /// The file.
+    pub ino: Ino,
+    /// Its size in bytes.
+    pub size: u64,
 }
 
 /// The recent reads of files that were not cached or were prefetched.
 #[derive(Debug)]
-pub(super) struct ReadHistory {
+pub struct ReadHistory {
     last_active: BootTime,
     last_read: Option<Ino>,
     reads_per_dir: LruCache<Ino, u32>,
@@ -71,15 +75,12 @@ pub(super) struct ReadHistory {
     /// The cost of hits minus that of the files prefetched since. This much may be spent before a
     /// directory has had [`READ_MIN`] reads.
     earned: u64,
-    /// The next reads of a program that follows the listings.
-    predicted: VecDeque<Ino>,
-    /// Rises with each predicted read and falls with each other one.
-    order: u32,
+    predictions: [Prediction; 2],
     scan_pause: u32,
 }
 
-impl ReadHistory {
-    pub(super) fn new() -> ReadHistory {
+impl Default for ReadHistory {
+    fn default() -> ReadHistory {
         ReadHistory {
             last_active: BootTime::default(),
             last_read: None,
@@ -88,22 +89,23 @@ impl ReadHistory {
             unread_cost: 0,
             credit: 0,
             earned: 0,
-            predicted: VecDeque::new(),
-            order: 0,
+            predictions: [Order::Listings, Order::Names].map(Prediction::new),
             scan_pause: 0,
         }
     }
+}
 
+impl ReadHistory {
     /// Whether a file was prefetched and has not been read yet.
-    pub(super) fn is_unread(&self, ino: Ino) -> bool {
+    pub fn is_unread(&self, ino: Ino) -> bool {
         self.unread.contains(&ino)
     }
 
     /// Records the read of an uncached or [unread](Self::is_unread) file. Returns the files to
     /// prefetch now.
-    pub(super) fn read(&mut self, now: BootTime, tree: &impl CachedTree, read: Read) -> Vec<Ino> {
+    pub fn read(&mut self, now: BootTime, tree: &impl CachedTree, read: Read) -> Vec<Ino> {
         if now.since(self.last_active) > IDLE_MAX {
-            *self = ReadHistory::new();
+            *self = ReadHistory::default();
         }
         self.last_active = now;
         let refund = self.unread.pop(&read.ino);
@@ -111,25 +113,39 @@ impl ReadHistory {
             return Vec::new();
         }
         let earned = CREDIT_PER_USE * (FILE_COST + read.size);
-        self.credit = AHEAD_BYTES.min(self.credit + earned + refund.unwrap_or(0));
-        self.earned = SELECTION_BYTES.min(self.earned + refund.unwrap_or(0));
+        // A larger window is for a program whose next reads are known.
+        let ahead = self.order().map_or(AHEAD_MIN, |_| AHEAD_MIN.max(tree.read_ahead()));
+        let selection = ahead / SELECTION_PART;
+        self.credit = ahead.min(self.credit + earned + refund.unwrap_or(0));
+        self.earned = selection.min(self.earned + refund.unwrap_or(0));
         self.unread_cost -= refund.unwrap_or(0);
         let reads = self.count_read(read.dir);
-        self.score_order(tree, read);
-        if refund.is_none() {
-            self.make_room();
+        let is_cold = |ino| self.unread.contains(&ino) || tree.uncached_size(ino).is_some();
+        // While one order holds, the other is not worth a scan.
+        let is_known = self.predictions.iter().any(|it| it.order().is_some());
+        for prediction in self.predictions.iter_mut().filter(|it| !is_known || it.order().is_some())
+        {
+            prediction.score(tree, read, is_cold);
         }
-        let is_evident = reads >= READ_MIN || self.order >= ORDER_MIN;
+        if refund.is_none() {
+            self.make_room(ahead - selection);
+        }
+        let is_evident = reads >= READ_MIN || self.order().is_some();
         let credit = if is_evident { self.credit } else { self.credit.min(self.earned) };
-        let budget = credit.min(AHEAD_BYTES - self.unread_cost).min(SELECTION_BYTES);
+        let budget = credit.min(ahead.saturating_sub(self.unread_cost)).min(selection);
         let files = SELECTION_FILES.min(AHEAD_FILES - self.unread.len());
         // After a hit nothing is waiting, so the selection is postponed until it fills a request.
-        let is_full = budget >= self.unread_cost.min(SELECTION_BYTES / 4) && files >= 32;
+        let is_full = budget >= self.unread_cost.min(AHEAD_MIN / SELECTION_PART / 4) && files >= 32;
         self.scan_pause = self.scan_pause.saturating_sub(1);
         if budget == 0 || refund.is_some() && (!is_full || self.scan_pause > 0) {
             return Vec::new();
         }
         self.select(tree, read, budget, files)
+    }
+
+    /// The order in which the program reads, if it has one.
+    fn order(&self) -> Option<Order> {
+        self.predictions.iter().find_map(Prediction::order)
     }
 
     fn count_read(&mut self, dir: Ino) -> u32 {
@@ -141,28 +157,9 @@ impl ReadHistory {
         *reads
     }
 
-    fn score_order(&mut self, tree: &impl CachedTree, read: Read) {
-        match self.predicted.iter().take(SKIPPED_MAX + 1).position(|ino| *ino == read.ino) {
-            Some(position) => {
-                self.order = ORDER_MAX.min(self.order + 1);
-                self.predicted.drain(..=position);
-            }
-            None => {
-                self.order = self.order.saturating_sub(2);
-                self.predicted.clear();
-            }
-        }
-        if self.predicted.is_empty() {
-            let is_cold = |ino: &Ino| self.is_unread(*ino) || tree.uncached_size(*ino).is_some();
-            let count = if self.order == 0 { SKIPPED_MAX + 1 } else { PREDICTED_MAX };
-            self.predicted = files_after(tree, read).filter(is_cold).take(count).collect();
-        }
-    }
-
     /// After a miss, writes off the oldest unread files, so that they do not block prefetching.
-    fn make_room(&mut self) {
-        while (self.unread_cost > AHEAD_BYTES - SELECTION_BYTES
-            || self.unread.len() > AHEAD_FILES - SELECTION_FILES)
+    fn make_room(&mut self, cost_max: u64) {
+        while (self.unread_cost > cost_max || self.unread.len() > AHEAD_FILES - SELECTION_FILES)
             && let Some((_, cost)) = self.unread.pop_lru()
         {
             self.unread_cost -= cost;
@@ -181,8 +178,8 @@ impl ReadHistory {
             Some((FILE_COST + is_new.then(|| tree.uncached_size(ino))??, ino))
         };
         let mut candidates: Vec<(u64, Ino)>;
-        if self.order >= ORDER_MIN {
-            candidates = files_after(tree, read).filter_map(candidate).take(files).collect();
+        if let Some(order) = self.order() {
+            candidates = order.next(tree, read, files, candidate);
         } else {
             candidates = files_around(tree, read).into_iter().filter_map(candidate).collect();
             candidates.sort_by_key(|(cost, _)| *cost);
@@ -201,50 +198,6 @@ impl ReadHistory {
         }
         chosen
     }
-}
-
-/// A listing and the index of its next entry.
-struct Cursor {
-    dir: Ino,
-    items: Arc<Vec<Item>>,
-    next: usize,
-}
-
-impl Cursor {
-    fn after(tree: &impl CachedTree, dir: Ino, ino: Ino) -> Option<Cursor> {
-        let items = tree.listing(dir)?;
-        let next = items.iter().position(|item| item.ino == ino)? + 1;
-        Some(Cursor { dir, items, next })
-    }
-}
-
-/// The files that follow a read in a depth-first walk of the cached listings.
-fn files_after(tree: &impl CachedTree, read: Read) -> impl Iterator<Item = Ino> {
-    let mut stack = Vec::from_iter(Cursor::after(tree, read.dir, read.ino));
-    let step = move || {
-        let cursor = stack.last_mut()?;
-        let Some(&Item { ino, kind, .. }) = cursor.items.get(cursor.next) else {
-            let dir = stack.pop()?.dir;
-            if stack.is_empty() {
-                stack.extend(tree.parent(dir).and_then(|parent| Cursor::after(tree, parent, dir)));
-            }
-            return Some(None);
-        };
-        cursor.next += 1;
-        if kind == Kind::Directory {
-            stack.extend(tree.listing(ino).map(|items| Cursor { dir: ino, items, next: 0 }));
-        }
-        Some((kind == Kind::File).then_some(ino))
-    };
-    std::iter::from_fn(step).take(SCAN_MAX).flatten()
-}
-
-/// The files in the directory of a read, starting after it.
-fn files_around(tree: &impl CachedTree, read: Read) -> Vec<Ino> {
-    let Some(cursor) = Cursor::after(tree, read.dir, read.ino) else { return Vec::new() };
-    let (before, after) = cursor.items.split_at(cursor.next);
-    let items = after.iter().chain(before).take(SCAN_MAX);
-    items.filter(|item| item.kind == Kind::File).map(|item| item.ino).collect()
 }
 
 #[cfg(test)]

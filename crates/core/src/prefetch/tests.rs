@@ -1,8 +1,7 @@
 //! Tests of the selection of files, on a model of a cached tree.
 
 use super::*;
-use dfs_core::name::Name;
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 const ROOT: Ino = Ino(1);
 /// The inode numbers of the files of directory `n` start at `n * FILES_MAX`.
@@ -12,7 +11,7 @@ const FILES_MAX: u64 = 100_000;
 struct Tree {
     dirs: u64,
     files: u64,
-    cached: HashSet<Ino>,
+    cached: BTreeSet<Ino>,
 }
 
 fn size(ino: Ino) -> u64 {
@@ -20,9 +19,19 @@ fn size(ino: Ino) -> u64 {
 }
 
 impl CachedTree for Tree {
-    fn listing(&self, dir: Ino) -> Option<Arc<Vec<Item>>> {
-        let name = Name::new(b"x").unwrap();
-        let item = |n, kind| Item { name: name.clone(), ino: Ino(n), kind, cookie: 256 + n };
+    type Entry = (String, Ino, Kind);
+
+    fn describe((name, ino, kind): &Self::Entry) -> (&[u8], Ino, Kind) {
+        (name.as_bytes(), *ino, *kind)
+    }
+
+    fn read_ahead(&self) -> u64 {
+        0
+    }
+
+    fn listing(&self, dir: Ino) -> Option<Arc<Vec<Self::Entry>>> {
+        // The names have the reverse order of the listing.
+        let item = |n, kind| (format!("{:020}", u64::MAX - n), Ino(n), kind);
         Some(Arc::new(match dir {
             ROOT => (2..2 + self.dirs).map(|n| item(n, Kind::Directory)).collect(),
             _ => (0..self.files).map(|n| item(dir.0 * FILES_MAX + n, Kind::File)).collect(),
@@ -51,7 +60,8 @@ struct Model {
 
 impl Model {
     fn new(dirs: u64, files: u64) -> Model {
-        let (tree, history) = (Tree { dirs, files, cached: HashSet::new() }, ReadHistory::new());
+        let (tree, history) =
+            (Tree { dirs, files, cached: BTreeSet::new() }, ReadHistory::default());
         let now = BootTime::default();
         Model { tree, history, now, misses: 0, selections: 0, used: 0, wasted: 0 }
     }
@@ -85,12 +95,19 @@ fn directory_read_in_order_is_fetched_before_it_is_read() {
 }
 
 #[test]
+fn directory_read_in_the_order_of_its_names_is_fetched_before_it_is_read() {
+    let mut model = Model::new(1, 2000);
+    (0..2000).rev().for_each(|n| model.read(0, n));
+    assert_eq!((model.misses, model.wasted), (READ_MIN as usize, 0));
+}
+
+#[test]
 fn tree_read_in_order_is_fetched_across_directories() {
     for (dirs, files) in [(50, 14), (200, 1)] {
         let mut model = Model::new(dirs, files);
         for dir in 0..dirs {
             (0..files).for_each(|n| model.read(dir, n));
-            assert!(model.wasted <= AHEAD_BYTES);
+            assert!(model.wasted <= AHEAD_MIN);
         }
         assert_eq!((model.misses, model.wasted), (READ_MIN as usize, 0));
     }

@@ -1,0 +1,97 @@
+//! The requests that files above 64 KiB wait for (`docs/internals/design/window.md`).
+
+use crate::budgets::draw_numbers;
+use dfs_tests::budget::{self, Calls};
+use dfs_tests::server::Server;
+use dfs_tests::world::World;
+use dfs_tests::{sys, world};
+use nix::libc::{O_RDONLY, O_WRONLY};
+use rand::Rng;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(180);
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
+
+fn random(w: &World, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    w.random(len as u64).fill_bytes(&mut bytes);
+    bytes
+}
+
+fn count(calls: &Calls, verb: &str) -> u64 {
+    calls.get(verb).copied().unwrap_or(0)
+}
+
+/// The bytes of objects that the server has read or written.
+fn object_bytes(server: &Server, op: &str) -> usize {
+    let (text, name) = (server.metrics(), format!("dfs_object_io_bytes_total{{op=\"{op}\"}} "));
+    text.lines().find_map(|line| line.strip_prefix(&name)).map_or(0, |it| it.parse().unwrap())
+}
+
+#[test]
+fn commit_of_a_medium_file_carries_its_data_once_the_link_is_measured() {
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts();
+        draw_numbers(&server, &a);
+        let data = random(w, 65 * KIB);
+        let write = |n: u64| {
+            let before = object_bytes(&server, "write");
+            let ((), calls) =
+                budget::of(&server, || fs::write(a.at(n.to_string()), &data).unwrap());
+            assert!(object_bytes(&server, "write") >= before + data.len(), "it is an object");
+            calls
+        };
+        assert_eq!(count(&write(0), "object_create"), 1);
+        // On a busy machine, the first files may measure a slow link.
+        let last =
+            (1..200).find(|n| count(&write(*n), "newupload") == 0).expect("none was carried");
+        assert_eq!(count(&write(last + 1), "object_create"), 0);
+        (0..last + 2).for_each(|n| assert!(fs::read(b.at(n.to_string())).unwrap() == data));
+    });
+}
+
+#[test]
+fn random_read_fetches_one_checksum_block() {
+    world::run(LIMIT, |w| {
+        let ((server, a, b), data) = (w.two_mounts(), random(w, 8 * MIB));
+        fs::write(a.at("f"), &data).unwrap();
+        let (file, before) = (File::open(b.at("f")).unwrap(), object_bytes(&server, "read"));
+        for off in [7, 2, 5, 3].map(|mib| mib * MIB + 8 * KIB) {
+            let mut page = [0; 4 * KIB];
+            file.read_exact_at(&mut page, off as u64).unwrap();
+            assert!(page == data[off..][..4 * KIB]);
+        }
+        assert_eq!(object_bytes(&server, "read") - before, 4 * 64 * KIB);
+    });
+}
+
+#[test]
+fn strict_reader_fetches_ahead_and_sees_every_write() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let [a, b] =
+            ["a", "b"].map(|name| w.mount_builder(&server, name).option("mode=strict").start());
+        let mut data = random(w, 16 * MIB);
+        fs::write(a.at("f"), &data).unwrap();
+        let reader = sys::open(&b.at("f"), O_RDONLY).unwrap();
+        let read = |data: &[u8], off: usize| {
+            let mut part = vec![0; 64 * KIB];
+            reader.read_exact_at(&mut part, off as u64).unwrap();
+            assert!(part == data[off..][..64 * KIB], "at {off}");
+        };
+        let first_half = || (0..8 * MIB).step_by(64 * KIB).for_each(|off| read(&data, off));
+        let ((), calls) = budget::of(&server, first_half);
+        assert!(count(&calls, "getcontent") <= 16, "{calls:?} for 128 reads");
+        // Each write hits bytes that are being fetched, or have been.
+        let writers = [&a, &b].map(|mount| sys::open(&mount.at("f"), O_WRONLY).unwrap());
+        for (n, off) in (8 * MIB..15 * MIB).step_by(64 * KIB).enumerate() {
+            read(&data, off);
+            let at = off + [64, 192, 960][n % 3] * KIB;
+            data[at] = !data[at];
+            writers[n % 2].write_all_at(&data[at..=at], at as u64).unwrap();
+        }
+    });
+}
