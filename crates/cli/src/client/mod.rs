@@ -12,6 +12,7 @@ mod listings;
 mod local_file;
 mod locks;
 mod maintenance;
+mod parts;
 mod patch;
 mod piece;
 mod raw;
@@ -44,6 +45,7 @@ use dfs_client::rpc::transaction::Transaction;
 use dfs_client::transport::{self, reason};
 use dfs_core::attr::Attr;
 use dfs_core::limits::{GRACE, MESSAGE_MAX};
+use dfs_core::window::{COST_MAX, MEMORY_MAX};
 use dfs_core::{Code, FsError, Ino};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::admin_client::AdminClient;
@@ -69,8 +71,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The connection fails after this long without a reply or progress.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow control windows in bytes: per file, and for the whole connection.
-const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+const STREAM_WINDOW: u32 = COST_MAX as u32;
+const CONNECTION_WINDOW: u32 = MEMORY_MAX as u32;
 /// Longest time after a server start until it accepts changes.
 const GRACE_MAX: Duration = GRACE.saturating_add(Duration::from_secs(5));
 /// The hint for a missing parent directory.

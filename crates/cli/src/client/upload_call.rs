@@ -80,18 +80,26 @@ impl Call {
         reply(&mut self.replies).await
     }
 
+    /// Waits for the reason why the server has ended the upload.
+    pub async fn failure(&mut self) -> FsError {
+        unexpected(reply(&mut self.replies).await)
+    }
+
     /// Queues a request. No reply is due at this point, so one that arrives is a failure.
     pub async fn send(&mut self, request: UploadReq) -> Result<()> {
         self.keepalive_at = Instant::now() + KEEPALIVE;
         tokio::select! {
             biased;
             Ok(()) = self.requests.send(request) => Ok(()),
-            early = reply(&mut self.replies) => {
-                early?;
-                Err(FsError::new(Code::Invalid, "the server sent an unexpected reply"))
-            }
+            early = reply(&mut self.replies) => Err(unexpected(early)),
         }
     }
+}
+
+fn unexpected(reply: Result<UploadRep>) -> FsError {
+    reply
+        .err()
+        .unwrap_or_else(|| FsError::new(Code::Invalid, "the server sent an unexpected reply"))
 }
 
 /// Adds data and its checksum to a request.

@@ -156,7 +156,7 @@ impl Copier<'_> {
         }
         let (client, from, new) = (self.client.clone(), from.clone(), source.attr.clone());
         self.pool
-            .begin(Box::pin(copy(client, (from, new), to, there.map(|there| there.attr))))
+            .begin(0, Box::pin(copy(client, (from, new), to, there.map(|there| there.attr))))
             .await
     }
 }

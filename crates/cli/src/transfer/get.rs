@@ -47,7 +47,8 @@ pub struct Get {
 /// The pending copies. Their directories already exist.
 #[derive(Default)]
 struct Plan {
-    files: Vec<(TreePath, PathBuf)>,
+    /// Each with its size.
+    files: Vec<(TreePath, PathBuf, u64)>,
     /// Downloads into an existing device or pipe.
     streams: Vec<(TreePath, PathBuf)>,
     bytes: u64,
@@ -106,17 +107,17 @@ impl Plan {
     async fn execute(&mut self, client: &Client) -> Result<()> {
         let progress = Progress::with_total(std::mem::take(&mut self.bytes));
         self.errors.with_progress(progress.clone());
-        let mut pool = CopyPool::new(std::mem::replace(&mut self.errors, ErrorReporter::new()));
-        for (from, to) in std::mem::take(&mut self.files) {
+        let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
+        for (from, to, size) in std::mem::take(&mut self.files) {
             let inherits = self.inherits(&to);
             let file = download::file(client.clone(), (from, to), inherits, progress.clone());
-            pool.begin(Box::pin(file)).await?;
+            pool.begin(size, Box::pin(file)).await?;
         }
         for (from, to) in self.streams.drain(..) {
-            pool.begin(download::stream(client.clone(), from, to, progress.clone())).await?;
+            pool.begin(0, download::stream(client.clone(), from, to, progress.clone())).await?;
         }
         for known in self.up_to_date.drain(..) {
-            pool.begin(complete(client.clone(), known)).await?;
+            pool.begin(0, complete(client.clone(), known)).await?;
         }
         self.errors = pool.end().await?;
         progress.end();
@@ -237,7 +238,7 @@ impl Plan {
                     self.abandoned.adopt(&to);
                 }
                 self.bytes += attr.size;
-                self.files.push((from, to));
+                self.files.push((from, to, attr.size));
             }
             Some(there) => {
                 let has_owner = owner(there.uid(), there.gid()) == owner(attr.uid, attr.gid);

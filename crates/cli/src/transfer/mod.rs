@@ -23,14 +23,13 @@ use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use dfs_core::attr::Kind;
 use dfs_core::time::Timestamp;
+use dfs_proto::window::{SharedWindow, Transfer};
 use std::fs::Metadata;
 use std::future::Future;
 use std::os::unix::fs::MetadataExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Maximum number of concurrent file copies.
-const CONCURRENT_FILES_MAX: usize = 8;
 /// Most symbolic links on one path (Linux `MAXSYMLINKS`).
 const LINKS_MAX: usize = 40;
 /// Maximum number of pieces of one file buffered between network and disk.
@@ -39,23 +38,30 @@ pub const PIECES_AHEAD: usize = 4;
 /// A pool of copies in flight.
 struct CopyPool {
     copies: JoinSet<Result<()>>,
+    /// Each copy is one request.
+    transfer: Transfer,
     errors: ErrorReporter,
 }
 
 impl CopyPool {
     fn new(errors: ErrorReporter) -> CopyPool {
-        CopyPool { copies: JoinSet::new(), errors }
+        CopyPool { copies: JoinSet::new(), transfer: SharedWindow::default().transfer(), errors }
     }
 
-    /// Starts a copy once a slot is free. Fails after a fatal error.
+    /// Starts a copy that moves about `bytes`, once the window has room. Fails after a fatal error.
     async fn begin(
         &mut self,
+        bytes: u64,
         copy: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Result<()> {
-        while self.copies.len() >= CONCURRENT_FILES_MAX {
-            self.end_one().await?;
-        }
-        self.copies.spawn(copy);
+        let slot = loop {
+            tokio::select! {
+                biased;
+                Some(ended) = self.copies.join_next() => self.errors.take(joined(ended))?,
+                slot = self.transfer.slot(bytes) => break slot,
+            }
+        };
+        self.copies.spawn(async move { slot.end(copy.await) });
         Ok(())
     }
 

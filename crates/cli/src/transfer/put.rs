@@ -101,9 +101,11 @@ impl Plan<'_> {
     async fn execute(&mut self) -> Result<()> {
         let progress = Progress::with_total(std::mem::take(&mut self.bytes));
         self.errors.with_progress(progress.clone());
-        let mut pool = CopyPool::new(std::mem::replace(&mut self.errors, ErrorReporter::new()));
+        let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
         for offer in self.files.drain(..) {
-            pool.begin(Box::pin(file(self.client.clone(), offer, progress.clone()))).await?;
+            let is_there = offer.old.as_ref().is_some_and(|old| has_content(old, &offer.local));
+            let bytes = if is_there { 0 } else { offer.local.len() };
+            pool.begin(bytes, Box::pin(file(self.client.clone(), offer, progress.clone()))).await?;
         }
         self.errors = pool.end().await?;
         progress.end();

@@ -61,6 +61,26 @@ fn put_and_get_finish_on_a_link_that_keeps_dropping() {
 }
 
 #[test]
+fn large_put_sends_concurrent_parts_that_end_with_a_drop_or_a_refusal() {
+    let world = World::new();
+    let (link, file) = (Link::to(&world), File::create(world.folder.join("a")).unwrap());
+    // The holes make it large.
+    for (seed, off) in [(1, 1000), (2, 20 * MB), (3, 40 * MB)] {
+        file.write_all_at(&random(2 * MB, seed), off).unwrap();
+    }
+    world.ok("quota set / --size 1M");
+    let error = world.fails(&format!("put a /refused {}", link.option));
+    assert!(error.contains("quota"), "{error}");
+    world.ok("quota set / --size 1G");
+    for drop_after in [u64::MAX, 3 * MB] {
+        link.limit(drop_after, u64::MAX);
+        round_trip(&world, &link);
+        world.ok("rm /f");
+        fs::remove_file(world.folder.join("b")).unwrap();
+    }
+}
+
+#[test]
 fn repeated_put_and_get_resume_inside_the_file() {
     let world = World::new();
     let (link, mut data) = (Link::to(&world), random(10 * MB, 1));

@@ -136,7 +136,8 @@ impl Download {
                     let (direct, name) = (self.share.0.clone(), object_from(object)?);
                     self.objects += 1;
                     Part::Object(Task::spawn(async move {
-                        direct.stores.read(name, capability, object_off, len).await
+                        let slot = direct.window.transfer().slot(len).await;
+                        slot.end(direct.stores.read(name, capability, object_off, len).await)
                     }))
                 }
                 None if data.is_empty() => Part::Ready(Piece::Hole(len)),

@@ -11,14 +11,14 @@ pub use upload::Upload;
 
 use dfs_client::config::Address;
 use dfs_client::rpc::StoreClient;
+use dfs_core::limits::STRIPE_UNIT;
+use dfs_proto::window::SharedWindow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// Objects in flight for all transfers together. Each takes up to 4 MiB of memory.
-const OBJECTS_IN_FLIGHT: usize = 8;
 /// Objects in flight that each transfer may have regardless.
 const WINDOW_MIN: usize = 2;
 /// Time for which it is remembered whether the stores are usable.
@@ -32,12 +32,14 @@ pub struct Direct {
     /// Held during a probe, so that concurrent transfers share it.
     probing: tokio::sync::Mutex<()>,
     transfers: AtomicUsize,
+    /// Limits the objects and the parts of uploads.
+    pub window: SharedWindow,
 }
 
 impl Direct {
     pub fn new(server: Address, names: Channel) -> Direct {
-        let (usable, probing, transfers) = Default::default();
-        Direct { stores: StoreClient::new(server, names), usable, probing, transfers }
+        let (usable, probing, transfers, window) = Default::default();
+        Direct { stores: StoreClient::new(server, names), usable, probing, transfers, window }
     }
 
     /// Whether the stores have recently been found unusable.
@@ -81,7 +83,8 @@ impl Share {
 
     /// The number of objects that the transfer may have in flight now.
     fn window(&self) -> usize {
-        (OBJECTS_IN_FLIGHT / self.0.transfers.load(Ordering::Relaxed)).max(WINDOW_MIN)
+        let objects = (self.0.window.size(STRIPE_UNIT) / STRIPE_UNIT) as usize + WINDOW_MIN;
+        (objects / self.0.transfers.load(Ordering::Relaxed)).max(WINDOW_MIN)
     }
 }
 

@@ -95,7 +95,10 @@ impl Upload {
             None => call.round_trip(reserve).await?,
         };
         let (direct, name, data) = (self.share.0.clone(), object_from(object)?, bytes.clone());
-        let task = Task::spawn(async move { direct.stores.create(name, capability, data).await });
+        let task = Task::spawn(async move {
+            let slot = direct.window.transfer().slot(data.len() as u64).await;
+            slot.end(direct.stores.create(name, capability, data).await)
+        });
         self.writes.push_back(Write { object, bytes, task });
         Ok(())
     }

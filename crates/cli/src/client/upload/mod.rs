@@ -4,6 +4,7 @@
 mod delta;
 
 use super::direct::Upload;
+use super::parts::Parts;
 use super::upload_call::{Call, Part};
 use super::{Client, DELTA_MIN, Entry, Piece, Retries, entry_of};
 use crate::path::TreePath;
@@ -18,6 +19,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+
+/// A shorter file is sent in the stream of its upload.
+const PARTS_MIN: u64 = 32 << 20;
 
 /// The attributes and preconditions of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,9 +61,18 @@ impl Client {
         };
         let has_stores = started.as_ref().is_some_and(|(_, accepted)| !accepted.use_store);
         direct.filter(|_| !has_stores).inspect(|direct| direct.suspend());
+        // Parts fill a long link, but a lost connection loses all that are in flight.
+        let is_worthwhile = size >= PARTS_MIN && !retries.has_begun();
+        let secret = started.as_ref().map(|(_, accepted)| accepted.upload.clone());
+        let secret = secret.filter(|secret| is_worthwhile && !secret.is_empty());
+        let parts = self.direct.as_ref().zip(secret).map(|(direct, secret)| {
+            Parts::new(self.server.clone(), secret, direct.window.transfer())
+        });
         let upload = direct.filter(|_| has_stores).map(Upload::new);
         entry_of(match started.filter(|(_, accepted)| has_stores || accepted.block_bytes > 0) {
-            Some(started) => Box::pin(self.upload(started, upload, pieces, retries)).await?,
+            Some(started) => {
+                Box::pin(self.upload(started, (upload, parts), pieces, retries)).await?
+            }
             None => Box::pin(self.store_whole(header, pieces)).await?,
         })
     }
@@ -99,7 +112,7 @@ impl Client {
     async fn upload(
         &self,
         (mut call, accepted): (Call, UploadRep),
-        mut direct: Option<Upload>,
+        (mut direct, mut parts): (Option<Upload>, Option<Parts>),
         mut pieces: mpsc::Receiver<Piece>,
         retries: &Retries,
     ) -> Result<Option<Node>> {
@@ -117,9 +130,10 @@ impl Client {
                 if let Part::Data(data) = &part {
                     self.pacers.up.pace(data.len()).await;
                 }
-                match &mut direct {
-                    Some(direct) => Box::pin(direct.add(&mut call, part)).await?,
-                    None => call.relay(part).await?,
+                match (&mut direct, &mut parts) {
+                    (Some(direct), _) => Box::pin(direct.add(&mut call, part)).await?,
+                    (None, Some(parts)) => Box::pin(parts.add(&mut call, part)).await?,
+                    (None, None) => call.relay(part).await?,
                 }
             }
             if Instant::now() >= call.keepalive_at() {
@@ -130,7 +144,10 @@ impl Client {
         if let Some(direct) = direct {
             last.hole_bytes = Box::pin(direct.finish(&mut call)).await?;
         }
-        Ok(call.round_trip(last).await?.node)
+        match parts {
+            Some(parts) => Ok(Box::pin(parts.finish(&mut call, last)).await?.node),
+            None => Ok(call.round_trip(last).await?.node),
+        }
     }
 }
 
