@@ -187,10 +187,11 @@ impl Security {
         runtime: Handle,
     ) -> Result<()> {
         let authority = Pin::of(self.authority.certificate());
-        if rows.follows_earlier_release()? {
+        let home = members::InMetadata { rows, authority, runtime };
+        if home.rows.follows_earlier_release()? || home.is_unused()? {
             self.members.expect_unnumbered();
         }
-        self.members.attach(Box::new(members::InMetadata { rows, authority, runtime }))?;
+        self.members.attach(Box::new(home))?;
         self.reload_members();
         Ok(())
     }

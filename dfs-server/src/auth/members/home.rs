@@ -31,6 +31,13 @@ impl fmt::Debug for InMetadata {
     }
 }
 
+impl InMetadata {
+    /// Whether no list of this CA was ever stored, not even an empty one.
+    pub(crate) fn is_unused(&self) -> Result<bool> {
+        Ok(!self.rows.member_rows()?.iter().any(|(key, _)| key.starts_with(&self.authority.0)))
+    }
+}
+
 impl Home for InMetadata {
     fn load(&self) -> Result<List> {
         let (mut own, mut others) = (Vec::new(), Vec::new());
@@ -50,7 +57,8 @@ impl Home for InMetadata {
         let row = |(file, text): (String, bytes::Bytes)| {
             ([&self.authority.0, file.as_bytes()].concat(), text.to_vec())
         };
-        let rows = members.iter().map(encode).map(row).collect();
+        // The row without a name shows that there is a list.
+        let rows = members.iter().map(encode).chain([Default::default()]).map(row).collect();
         wait_on(&self.runtime, self.rows.clone().put_member_rows(rows))
     }
 }

@@ -68,7 +68,7 @@ pub(super) fn merge(
                 numbered(Member { retired, ..member }, had)
             }
             // The first merge after an upgrade.
-            (0, None) if stored.is_empty() => Member { revision: 1, ..member },
+            (0, None) if adopts && stored.is_empty() => Member { revision: 1, ..member },
             // A copy from before the upgrade, with a member that has been revoked since.
             (0, _) if known.is_none() => Member { revision: 1, ..member.tombstone() },
             (0, _) => continue,
@@ -86,11 +86,21 @@ pub(super) fn merge(
     merged
 }
 
-/// Applies the revocations that no later record has replaced.
-pub(super) fn add_revocations(list: &mut List, revoked: List) {
+/// Applies the revocations that no later record has replaced. `adopted` is the copy, if an earlier
+/// release may have changed it.
+pub(super) fn add_revocations(
+    list: &mut List,
+    revoked: &List,
+    adopted: Option<&BTreeMap<String, Option<Member>>>,
+) {
     for (name, member) in revoked {
-        if list.get(&name).is_none_or(|known| known.position() < member.position()) {
-            list.insert(name, member);
+        let unnumbered =
+            adopted.and_then(|copy| copy.get(name)?.as_ref()).filter(|it| it.revision == 0);
+        // An earlier release drops the position of a new invitation.
+        let is_invited_again = unnumbered.is_some_and(|it| !is_former(it, member));
+        let is_later = list.get(name).is_none_or(|known| known.position() < member.position());
+        if is_later && !is_invited_again {
+            list.insert(name.clone(), member.clone());
         }
     }
 }

@@ -174,9 +174,10 @@ impl Members {
         let (copy, base) = (self.copy.list()?, self.copy.base()?);
         let adopts = *expects_unnumbered || self.copy.is_of_earlier_release();
         let mut merged = merge::merge(&stored, &copy, base.as_ref(), adopts);
-        merge::add_revocations(&mut merged, self.pending.list()?);
+        let pending = self.pending.list()?;
+        merge::add_revocations(&mut merged, &pending, adopts.then_some(&copy));
         for name in merge::not_admitted(&copy, &merged) {
-            tracing::warn!(name, "this member's file predates the upgrade: invite it again");
+            tracing::warn!(name, "this member's file predates the upgrade and is ignored");
         }
         *self.known() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
@@ -187,9 +188,10 @@ impl Members {
         drop(files);
         let changed = merged.values().filter(|it| stored.get(&it.name) != Some(it));
         let changed = Vec::from_iter(changed.cloned());
-        let stored = if changed.is_empty() { Ok(()) } else { home.store(&changed) };
-        let stored = stored
-            .and_then(|()| self.copy.lock().and_then(|_files| self.pending.remove_stored(&merged)));
+        let is_stored = changed.is_empty() && !*expects_unnumbered;
+        let stored = if is_stored { Ok(()) } else { home.store(&changed) };
+        let stored =
+            stored.and_then(|()| self.copy.lock().and_then(|_files| self.pending.remove(&pending)));
         match stored.and(copied) {
             Ok(()) => (*is_merged, *expects_unnumbered) = (true, false),
             Err(error) => tracing::warn!(%error, "cannot store the merged member list"),
@@ -235,14 +237,12 @@ impl Members {
             if !is_newest(self.copy.read(&member.name)) {
                 return Ok(false);
             }
-            let base = self.copy.base()?;
-            // Before the first merge, an earlier release may still use the files.
-            if member.revoked && link.home.is_none() && base.is_some() {
+            if member.revoked && link.home.is_none() {
                 self.pending.add(member)?;
             }
             self.copy.write(member)?;
             // Only a change that the home has not seen differs from the base.
-            if let Some(mut base) = base.filter(|_| link.home.is_some()) {
+            if let Some(mut base) = self.copy.base()?.filter(|_| link.home.is_some()) {
                 base.insert(member.name.clone(), member.position());
                 self.copy.set_base(&base)?;
             }

@@ -43,11 +43,11 @@ impl PendingRevocations {
         Ok(list)
     }
 
-    /// Removes those that the `stored` list has, or has replaced.
-    pub(super) fn remove_stored(&self, stored: &List) -> Result<()> {
+    /// Removes those that were `merged`, unless a later one has replaced them.
+    pub(super) fn remove(&self, merged: &List) -> Result<()> {
         let Some(data) = &self.0 else { return Ok(()) };
         for (name, member) in self.list()? {
-            if stored.get(&name).is_some_and(|it| it.position() >= member.position()) {
+            if merged.get(&name) == Some(&member) {
                 let path = data.join(format!("{PREFIX}{}", file_name(&name)));
                 let failed = |error| disk::failed(format!("remove {}", path.display()), &error);
                 fs::remove_file(&path).map_err(failed)?;

@@ -256,3 +256,28 @@ fn regression_revocation_on_a_stopped_server_outlasts_the_copy() {
     assert_eq!(Vec::from_iter(names), ["back"]);
     assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1, "a stored revocation stays pending");
 }
+
+#[test]
+fn regression_older_copy_undoes_no_revocation_around_the_upgrade() {
+    let (data, home) = (tempfile::tempdir().unwrap(), InMemory::default());
+    let folder = data.path().join("security");
+    fs::create_dir_all(folder.join("members")).unwrap();
+    let members = Members::new(&folder);
+    for (name, token_afterwards) in [("restored", "first"), ("invited-again", "second")] {
+        write_unnumbered(&members, name, "first");
+        members.revoke(name).unwrap();
+        write_unnumbered(&members, name, token_afterwards);
+    }
+    members.expect_unnumbered();
+    members.attach(Box::new(home)).unwrap();
+    assert!(members.get("restored").is_err() && members.get("invited-again").is_ok());
+    assert!(members.pending.list().unwrap().is_empty());
+
+    // The only member was revoked before the upgrade, so the stored list is empty.
+    fs::remove_dir_all(folder.join("members")).unwrap();
+    let restarted = Members::new(&folder);
+    restarted.make().unwrap();
+    write_unnumbered(&restarted, "only", "first");
+    restarted.attach(Box::new(InMemory::default())).unwrap();
+    assert!(restarted.get("only").is_err());
+}
