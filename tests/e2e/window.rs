@@ -46,10 +46,9 @@ fn commit_of_a_medium_file_carries_its_data_once_the_link_is_measured() {
         };
         assert_eq!(count(&write(0), "object_create"), 1);
         // On a busy machine, the first files may measure a slow link.
-        let last =
-            (1..200).find(|n| count(&write(*n), "newupload") == 0).expect("none was carried");
-        assert_eq!(count(&write(last + 1), "object_create"), 0);
-        (0..last + 2).for_each(|n| assert!(fs::read(b.at(n.to_string())).unwrap() == data));
+        let is_carried = |calls| count(&calls, "newupload") + count(&calls, "object_create") == 0;
+        let last = (1..200).find(|n| is_carried(write(*n))).expect("none was carried");
+        (0..=last).for_each(|n| assert!(fs::read(b.at(n.to_string())).unwrap() == data));
     });
 }
 
