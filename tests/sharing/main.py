@@ -23,7 +23,7 @@ from pathlib import Path
 from measure import Run, expected_outputs, measure_all
 from network import connect_router, new_host, shell
 from report import Results, table
-from systems import SYSTEMS, BenchError, accepts_connections, find_program
+from systems import SYSTEMS, BenchError, System, accepts_connections, find_program
 from workloads import ROWS, Row, source_files, with_prerequisites, write_inputs
 
 NAMES = [row.name for row in ROWS]
@@ -83,12 +83,24 @@ def parse_arguments() -> argparse.Namespace:
     return args
 
 
-def usage_problem(args: argparse.Namespace) -> str | None:
-    for name in args.systems:
-        if name not in SYSTEMS:
+def systems_problem(names: list[str], known: dict[str, type[System]]) -> str | None:
+    for name in names:
+        if name not in known:
             return f"unknown system '{name}'"
-        if missing := [needed for needed in SYSTEMS[name].programs if not find_program(needed)]:
-            return f"{name} needs {', '.join(missing)}\nhint: {SYSTEMS[name].install_hint}"
+        if missing := [needed for needed in known[name].programs if not find_program(needed)]:
+            return f"{name} needs {', '.join(missing)}\nhint: {known[name].install_hint}"
+    return None
+
+
+def json_problem(path: Path | None) -> str | None:
+    if path and (path.is_dir() or not path.parent.is_dir()):
+        return f"--json must name a file in an existing directory: '{path}'"
+    return None
+
+
+def usage_problem(args: argparse.Namespace) -> str | None:
+    if problem := systems_problem(args.systems, SYSTEMS):
+        return problem
     if unknown := [name for name in args.only if name not in NAMES]:
         return f"unknown row '{unknown[0]}'"
     if args.rtt < 0 or args.rtt == 1:
@@ -97,9 +109,7 @@ def usage_problem(args: argparse.Namespace) -> str | None:
         return "--runs must be at least 1"
     if len(args.files) < 3:
         return f"--tree must be a directory with at least 3 source files: '{args.tree}'"
-    if args.json and (args.json.is_dir() or not args.json.parent.is_dir()):
-        return f"--json must name a file in an existing directory: '{args.json}'"
-    return None
+    return json_problem(args.json)
 
 
 def round_trip_ms() -> float:
@@ -145,19 +155,25 @@ def terminate(number: int, _frame: object) -> None:
     sys.exit(128 + number)
 
 
-def main() -> int:
-    args = parse_arguments()
-    if args.check:
-        return 0
+def enter_namespaces(command: str) -> Path:
+    """Prepare the new namespaces, and return the working directory."""
     if os.getpid() != 1:
-        sys.exit("this program changes its network namespace; run it with scripts/bench shared")
+        sys.exit(f"this program changes its network namespace; run it with scripts/bench {command}")
     signal.signal(signal.SIGTERM, terminate)
     os.umask(0o022)
-    work, rows = Path(os.environ["TMPDIR"]).resolve(), with_prerequisites(args.only)
+    work = Path(os.environ["TMPDIR"]).resolve()
     # PostgreSQL and the workloads of dfs-secure run as other users.
     work.chmod(0o755)
     # A mount that is killed leaves its record here.
     shell("mkdir -p /run/dfs && mount -t tmpfs dfs-bench /run/dfs")
+    return work
+
+
+def main() -> int:
+    args = parse_arguments()
+    if args.check:
+        return 0
+    work, rows = enter_namespaces("shared"), with_prerequisites(args.only)
     with contextlib.ExitStack() as stack:
         host = new_host(stack)
         # The link delays each direction by whole milliseconds, and adds up to 1 ms of its own.

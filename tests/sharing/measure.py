@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+import multiprocessing
+import os
+import pwd
 import subprocess
 import sys
 import time
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from systems import BenchError, System, as_user
 from workloads import Row, Step
 
 STEP_TIMEOUT_S = 1800
+CALL_TIMEOUT_S = 300
+FAILURES = (BenchError, OSError, subprocess.SubprocessError)
 # MooseFS and SeaweedFS cache attributes for 1 s, and dfs takes a reader for idle after 1 s.
 PAUSE_S = 1.1
 # The output of each step of each row.
 Outputs = dict[tuple[str, Step], Counter[str]]
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -44,6 +52,37 @@ def execute(step: Step, user: str, environment: dict[str, str]) -> Counter[str]:
         problem = f"exited with {process.returncode}: {errors.strip()[-500:]}"
         raise BenchError(f"`{step.command}` on {step.mount} {problem}")
     return Counter(output.splitlines())
+
+
+def call_as(user: str, function: Callable[[], T]) -> T:
+    """Call a function in a child process, so that a hung mount cannot block this one."""
+    receiver, sender = multiprocessing.Pipe(duplex=False)
+
+    def child() -> None:
+        account = pwd.getpwnam(user)
+        os.setgroups([])
+        os.setgid(account.pw_gid)
+        os.setuid(account.pw_uid)
+        try:
+            sender.send(function())
+        except FAILURES as error:
+            sender.send(BenchError(str(error)))
+
+    process = multiprocessing.get_context("fork").Process(target=child, daemon=True)
+    with receiver:
+        with sender:
+            process.start()
+        if not receiver.poll(CALL_TIMEOUT_S):
+            process.kill()
+            raise TimeoutError(f"a workload did not end within {CALL_TIMEOUT_S} s")
+        process.join(1)
+        try:
+            result: T | BenchError = receiver.recv()
+        except EOFError:
+            raise BenchError(f"a workload exited with {process.exitcode}") from None
+    if isinstance(result, BenchError):
+        raise result
+    return result
 
 
 def expected_outputs(rows: list[Row], local: Path, environment: dict[str, str]) -> Outputs:
@@ -126,10 +165,14 @@ def measure_all(label: str, run: Run, rows: list[Row]) -> dict[str, Sample]:
                 samples[row.name] = run.measure(row)
             except BenchError as error:
                 print(f"{label}: {row.name} failed: {error}", file=sys.stderr)
-    except (BenchError, OSError, subprocess.TimeoutExpired) as error:
+    except FAILURES as error:
         print(f"{label}: cannot continue: {error}", file=sys.stderr)
     if len(samples) < len(rows):
-        for log in sorted(run.system.logs.iterdir()):
-            tail = log.read_text(errors="replace").splitlines()[-10:]
-            print(f"--- last lines of {log.name}", *tail, sep="\n", file=sys.stderr)
+        print_logs(run.system)
     return samples
+
+
+def print_logs(system: System) -> None:
+    for log in sorted(system.logs.iterdir()):
+        tail = log.read_text(errors="replace").splitlines()[-10:]
+        print(f"--- last lines of {log.name}", *tail, sep="\n", file=sys.stderr)

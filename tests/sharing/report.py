@@ -33,6 +33,11 @@ def table(results: Results, rows: list[str]) -> str:
         best = min((found[name][0] for name in rivals if name in found), default=None)
         ratios = [f"{best / found[n][0]:.1f}x" if best and n in found else "-" for n in ours]
         lines.append([row, *cells.values(), *(ratios if rivals else [])])
+    return aligned(lines)
+
+
+def aligned(lines: list[list[str]]) -> str:
+    """Align the first column to the left, and the others to the right."""
     first, *widths = (max(map(len, column)) for column in zip(*lines, strict=True))
     return "\n".join(
         "  ".join([name.ljust(first), *map(str.rjust, rest, widths)]) for name, *rest in lines

@@ -58,13 +58,15 @@ class System:
     # The programs that it needs, and how to install them.
     programs: ClassVar[tuple[str, ...]] = ()
     install_hint = ""
+    # The ports that its clients connect to.
+    ports: ClassVar[tuple[int, ...]] = ()
     # The user who runs the workloads.
     user = "root"
     # Rows whose final checks it is known to fail, with the reason. Those checks are left out.
     defects: ClassVar[dict[str, str]] = {}
 
     def __init__(self, directory: Path, logs: Path, server_host: int) -> None:
-        self.directory, self.logs = directory, logs
+        self.directory, self.logs, self.server_host = directory, logs, server_host
         self.on_server: Command = ["nsenter", f"--net=/proc/{server_host}/ns/net"]
         self.environment = {
             "PATH": os.environ["PATH"],
@@ -73,6 +75,7 @@ class System:
             "DFS_IDENTITIES": str(directory / "identities"),
         }
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.caches: dict[str, str] = {}
 
     def start(self) -> None:
         """Start the servers."""
@@ -115,7 +118,12 @@ class System:
 
     def serve(self, name: str, port: int, *command: str | Path) -> None:
         """Start a server and wait until it listens."""
-        self.spawn(name, [*self.on_server, *command], lambda: accepts_connections(port))
+        self.spawn(name, [*self.on_server, *command], lambda: self.listens(port))
+
+    def listens(self, port: int) -> bool:
+        """Check the servers' socket table, because a relay would accept any connection."""
+        tables = Path(f"/proc/{self.server_host}/net").glob("tcp*")
+        return any(re.search(rf":{port:04X} 0+:0000 0A ", table.read_text()) for table in tables)
 
     def wait_until(self, what: str, condition: Callable[[], bool]) -> None:
         """Poll a condition for as long as all processes are running."""
@@ -128,15 +136,21 @@ class System:
                 raise BenchError(f"waited {WAIT_S} s for {what}")
             time.sleep(0.02)
 
-    def mount(self, side: str) -> None:
+    def mount(self, side: str, *flags: str) -> None:
         """Mount `a` or `b` with an empty cache, in place of its previous mount."""
-        point, name = self.directory / side, f"mount-{side}"
-        if name in self.processes:
-            self.run("umount", point)
-            self.processes[name].wait(WAIT_S)
+        self.unmount(side)
+        point = self.directory / side
         point.mkdir(exist_ok=True)
-        cache = tempfile.mkdtemp(prefix="cache-", dir=self.directory)
-        self.spawn(name, self.mount_command(point, cache), point.is_mount)
+        cache = self.caches[side] = tempfile.mkdtemp(prefix="cache-", dir=self.directory)
+        self.spawn(f"mount-{side}", [*self.mount_command(point, cache), *flags], point.is_mount)
+
+    def unmount(self, side: str) -> None:
+        """Unmount `a` or `b` if it is mounted, and remove its cache."""
+        if process := self.processes.get(f"mount-{side}"):
+            self.run("umount", self.directory / side)
+            process.wait(WAIT_S)
+            del self.processes[f"mount-{side}"]
+            shutil.rmtree(self.caches.pop(side), ignore_errors=True)
 
     def wait_until_writable(self) -> None:
         """Wait for the data servers to register, which they do after they start to listen."""
@@ -171,6 +185,8 @@ def dfs_program(name: str) -> Path:
 class Dfs(System):
     """A single dfs server without authentication."""
 
+    ports: ClassVar[tuple[int, ...]] = (7440,)
+
     def start(self) -> None:
         """Start the server."""
         self.start_server()
@@ -179,6 +195,15 @@ class Dfs(System):
         """Start the single server or the name server."""
         listen = (f"--listen={ROUTER}:7440", f"--metrics-listen={METRICS}")
         self.serve("server", 7440, dfs_program("dfs-server"), "--data=data", *listen, *flags)
+
+    def start_store(self, port: int) -> None:
+        """Start a file store."""
+        flags = (
+            f"--data=store-{port}",
+            f"--listen={ROUTER}:{port}",
+            f"--name-server={ROUTER}:7440",
+        )
+        self.serve(f"store-{port}", port, dfs_program("dfs-server"), "--role=store", *flags)
 
     def mount_command(self, point: Path, cache: str) -> Command:
         """Return the command of `dfs-fuse`."""
@@ -215,6 +240,18 @@ class DfsSecure(Dfs):
         self.run(dfs_program("dfs"), "login", f"--server={ROUTER}", invitation)
 
 
+class DfsStores(Dfs):
+    """A dfs name server and two separate file stores."""
+
+    ports = (7440, 7441, 7442)
+
+    def start(self) -> None:
+        """Start the three servers."""
+        self.start_server("--role=name", "--replicas=1", "--num-file-servers=2")
+        for port in self.ports[1:]:
+            self.start_store(port)
+
+
 class DfsPostgres(Dfs):
     """A dfs name server with its metadata in PostgreSQL, and a separate file store."""
 
@@ -237,8 +274,7 @@ class DfsPostgres(Dfs):
         )
         url = "postgresql://postgres@127.0.0.1/postgres"
         self.start_server("--role=name", "--replicas=1", f"--metadata={url}")
-        flags = ("--data=store", f"--listen={ROUTER}:7441", f"--name-server={ROUTER}:7440")
-        self.serve("store", 7441, dfs_program("dfs-server"), "--role=store", *flags)
+        self.start_store(7441)
 
 
 class MooseFs(System):
@@ -246,6 +282,7 @@ class MooseFs(System):
 
     programs = ("mfsmaster", "mfschunkserver", "mfsmount")
     install_hint = "apt install moosefs-master moosefs-chunkserver moosefs-client"
+    ports = (9421, 9422)
 
     def start(self) -> None:
         """Write the configuration and start both servers."""
@@ -273,6 +310,7 @@ class SeaweedFs(System):
 
     programs = ("weed",)
     install_hint = "install the conda-forge package seaweedfs and add its bin directory to PATH"
+    ports = (8080, 8888, 9333, 18080, 18888, 19333)
     defects: ClassVar = {"cp-a": "SeaweedFS 4.18 leaves the copies with modes 600 and 700"}
 
     def start(self) -> None:
