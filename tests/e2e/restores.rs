@@ -79,58 +79,35 @@ fn regression_restore_reports_the_owners_that_it_cannot_restore() {
 }
 
 #[test]
-fn regression_copy_by_root_gives_the_group_no_permissions_of_the_mask() {
+fn regression_copy_by_root_admits_no_user_that_an_acl_excludes() {
     with_mounts(
         r#"
-        mkdir tree; echo secret > tree/f; install -m 640 tree/f tree/plain; chown -R 1002:1001 tree
+        mkdir -m 750 tree; echo secret > tree/f; chown -R 1002:1001 tree
         # User 1000 may read, and the group may not.
-        acl=0x0200000001000600ffffffff02000400e803000004000000ffffffff10000400ffffffff20000000ffffffff
-        setfattr -n system.posix_acl_access -v $acl tree/f
-        setfattr -n system.posix_acl_default -v $acl tree
-        dfs put tree /tree; dfs get /tree back
-        touch replaced; dfs get /tree/f replaced
-        for file in b/tree/f back/f replaced; do
-            test "$(stat -c %u:%g:%a $file)" = 1002:1001:640
-            as 1000 grep secret $file; refused 'Permission denied' as 1001 cat $file
+        head=0x0200000001000700ffffffff02000500e8030000; tail=10000500ffffffff20000000ffffffff
+        setfattr -n system.posix_acl_access -v ${head}04000000ffffffff$tail tree tree/f
+        cp -a tree a/original; touch replaced
+        dfs put tree /tree; dfs get /original back; dfs get /original/f replaced
+        chmod 750 a/tree/f back/f
+        dfs put tree/. /tree; dfs get /original/. back
+        for copy in b/tree b/tree/f back back/f replaced; do
+            test "$(stat -c %u:%g:%a $copy)" = 1002:1001:700
         done
-        for file in b/tree/plain back/plain; do refused 'Permission denied' as 1000 cat $file; done
-        getfattr -n system.posix_acl_default b/tree back
+
+        # No earlier copy has left an ACL that outlives that of the source.
+        setfattr -x system.posix_acl_access tree/f a/original/f
+        echo new | tee tree/f > a/original/f; chmod 640 tree/f a/original/f; chmod 755 a/tree back
+        sync a/original/f; dfs put tree/. /tree; dfs get /original/. back
+        for file in b/tree/f back/f; do
+            as 1001 grep new $file; refused 'Permission denied' as 1000 cat $file
+        done
 
         head -c 2000000 /dev/urandom > a/tree/large
         dfs get --bwlimit 100K /tree resumed & eventually test -d resumed
         kill $!; if wait $!; then exit 1; fi
         refused 'Permission denied' as 1003 ls resumed
         dfs get /tree/. resumed
-        test "$(stat -c %u:%g:%a resumed)" = "$(stat -c %u:%g:%a tree)"
-        getfattr -n system.posix_acl_default resumed"#,
-    );
-}
-
-#[test]
-fn regression_repeated_copy_by_root_passes_on_no_default_acl_and_replaces_none() {
-    with_mounts(
-        r#"
-        # Users 1000 and 1003 may read.
-        head=0x0200000001000700ffffffff02000500; rest=04000500ffffffff10000500ffffffff20000000ffffffff
-        mkdir tree; setfattr -n system.posix_acl_default -v ${head}e8030000$rest tree
-        dfs put tree /tree; dfs get /tree back
-        mkdir -m 750 dir; install -m 640 /dev/null dir/f; install -m 640 /dev/null f; mv dir f tree
-        dfs put tree/. /tree; dfs get /tree/. back
-        for top in b/tree back; do
-            test "$(stat -c %a $top/dir $top/dir/f $top/f | xargs)" = '750 640 640'
-            test -z "$(getfattr -R -m posix_acl $top/dir $top/f)"
-            refused 'Permission denied' as 1000 cat $top/f
-        done
-        test "$(ls -A b/tree | xargs)" = 'dir f'
-
-        mkdir a/team; setfattr -n system.posix_acl_default -v ${head}eb030000$rest a/team
-        own=$(getfattr -e hex -n system.posix_acl_default b/team)
-        dfs put tree/. /team
-        test "$(getfattr -e hex -n system.posix_acl_default b/team)" = "$own"
-        mkdir local; setfattr -n system.posix_acl_default -v ${head}eb030000$rest local
-        dfs mkdir /outer; dfs put tree /outer; dfs get /outer local
-        test -z "$(getfattr -m posix_acl local/outer/tree/f)"
-        dfs put tree/f /team/inherits; as 1003 cat b/team/inherits"#,
+        test "$(stat -c %u:%g:%a resumed)" = 1002:1001:755"#,
     );
 }
 

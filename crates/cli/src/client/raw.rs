@@ -4,7 +4,6 @@ use super::path_of;
 use super::{Client, Entry, entry_of};
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
-use dfs_client::rpc::transaction::Transaction;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
@@ -12,7 +11,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::{
     ChangeReq, DeleteReq, MakeDirReq, MakeLinkReq, MoveReq, Place, TableRep, UserXattrsReq,
-    WatchTableReq, Xattr, change, place,
+    WatchTableReq, Xattr, place,
 };
 use dfs_proto::{convert, status};
 use tonic::Streaming;
@@ -107,20 +106,6 @@ impl Client {
             true => self.xattrs_and_acls_at(place_of(attr)).await,
             false => Ok(Xattrs::new()),
         }
-    }
-
-    /// Sets the ACLs that an inode lacks. An empty value removes one.
-    pub async fn set_acls(&self, attr: &Attr, acls: &Xattrs) -> Result<()> {
-        let (has, mut all) = (self.xattrs_and_acls_of(attr).await?, Transaction::default());
-        for (name, value) in acls.iter().filter(|acl| !has.contains(acl)).cloned() {
-            if !value.is_empty() {
-                let acl = Xattr { name: name.into(), value: value.into() };
-                all.change(place_of(attr), change::What::SetXattr(acl));
-            } else if has.iter().any(|(other, _)| *other == name) {
-                all.change(place_of(attr), change::What::RemoveXattr(name.into()));
-            }
-        }
-        if all.is_empty() { Ok(()) } else { self.transact(all).await?.into_result().map(drop) }
     }
 
     /// Adds extended attributes, overwriting those with the same names.

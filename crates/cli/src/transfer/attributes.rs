@@ -1,23 +1,24 @@
-//! Owners, ACLs and extended attributes of copies. If one cannot be set, the copy stays and an error
-//! is reported. The calls are boxed: few copies need them, but they would enlarge every future.
+//! Owners and extended attributes of copies. If they cannot be set, the copy stays and an error is
+//! reported. The calls are boxed: few copies need them, but they would enlarge every future.
+//!
+//! ACLs are not copied, because a later copy could not tell them from those of the destination.
 
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::path::TreePath;
 use crate::xattrs::{self, Xattrs};
-use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl, is_acl};
+use dfs_core::access::{ACL_ACCESS, Acl};
 use dfs_core::attr::Attr;
 use dfs_core::{Code, FsError, errno};
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const XATTRS: &str = "extended attributes";
 const OWNER: &str = "owner";
-const ACLS: &str = "ACL and owner";
 /// The permissions of the group and of others.
 const SHARED: u32 = 0o077;
 
@@ -26,12 +27,9 @@ const SHARED: u32 = 0o077;
 pub struct Attributes {
     /// The original's user extended attributes (`user.*`).
     xattrs: Xattrs,
-    /// They are copied with the owner and before it: without them, the group would get the
-    /// permissions of their mask. An empty one removes the ACL of the copy.
-    acls: Xattrs,
-    /// The ACLs should be copied, but could not be read.
-    has_unknown_acls: bool,
     owner: Option<Owner>,
+    /// The bits of the original's mode that its ACL denies to some of those they would apply to.
+    withheld: u32,
 }
 
 /// User and group.
@@ -43,63 +41,34 @@ pub fn owner(uid: u32, gid: u32) -> Option<Owner> {
     local::is_root().then_some((uid, gid))
 }
 
-/// `mode` without any permission for other users than the owner.
-pub(super) fn private(mode: u32) -> u32 {
-    mode & !SHARED
-}
-
-/// The outcome of applying attributes to a local file.
-pub(super) struct Applied {
-    /// Whether its mode could admit users that the original's ACL excludes.
-    pub(super) lacks_acl: bool,
-    /// The first error.
-    pub(super) result: io::Result<()>,
-}
-
 impl Attributes {
-    fn new(all: Xattrs, owner: Option<Owner>) -> Attributes {
-        let (acls, xattrs): (Xattrs, _) = all.into_iter().partition(|(name, _)| is_acl(name));
-        let acls = if owner.is_some() { acls } else { Xattrs::new() };
-        Attributes { xattrs, acls, has_unknown_acls: false, owner }
+    fn new(mut xattrs: Xattrs, owner: Option<Owner>) -> Attributes {
+        // The mode of a copy that keeps its creator's group applies to other users anyway.
+        let acl = xattrs.iter().find(|(name, _)| name == ACL_ACCESS && owner.is_some());
+        let withheld = acl.map_or(0, |(_, acl)| {
+            Acl::decode(acl).map_or(SHARED, |acl| SHARED & !acl.mode_without())
+        });
+        xattrs.retain(|(name, _)| name.starts_with(xattrs::USER));
+        Attributes { xattrs, owner, withheld }
     }
 
-    /// Makes the copy drop the ACLs that it inherits. That is for entries below a default ACL that
-    /// is itself a copy: the originals have inherited what they should have.
-    pub(super) fn drop_inherited_acls(&mut self, mode: u32, is_dir: bool) {
-        if !self.has(ACL_ACCESS) {
-            self.acls.push((ACL_ACCESS.to_vec(), Acl::of_mode(mode).encode()));
-        }
-        if is_dir && !self.has(ACL_DEFAULT) {
-            self.acls.push((ACL_DEFAULT.to_vec(), Vec::new()));
-        }
-    }
-
-    fn has(&self, acl: &[u8]) -> bool {
-        self.acls.iter().any(|(name, value)| name == acl && !value.is_empty())
-    }
-
-    /// Whether the copy gets an access ACL, which also sets its permissions.
-    pub(super) fn has_acl(&self) -> bool {
-        self.has(ACL_ACCESS)
-    }
-
-    /// Whether the copy gets a default ACL, or should.
-    pub(super) fn has_default_acl(&self) -> bool {
-        self.has(ACL_DEFAULT) || self.has_unknown_acls
+    /// The mode of the copy, given that of the original.
+    pub(super) fn mode(&self, original: u32) -> u32 {
+        original & !self.withheld
     }
 
     /// Only these extended attributes, and no owner.
     #[cfg(test)]
     pub fn of_users(xattrs: Xattrs) -> Attributes {
-        Attributes { xattrs, ..Attributes::default() }
+        Attributes::new(xattrs, None)
     }
 
     /// Reads the attributes of a local file.
     pub fn read_local(path: &Path, local: &Metadata) -> Result<Attributes> {
-        let all =
-            xattrs::read_matching(path, |name| name.starts_with(xattrs::USER) || is_acl(name))
-                .map_err(|error| Failure::of_local(path, &without(XATTRS, &error)))?;
-        Ok(Attributes::new(all, owner(local.uid(), local.gid())))
+        let is_wanted = |name: &[u8]| name.starts_with(xattrs::USER) || name == ACL_ACCESS;
+        let xattrs = xattrs::read_matching(path, is_wanted)
+            .map_err(|error| Failure::of_local(path, &without(XATTRS, &error)))?;
+        Ok(Attributes::new(xattrs, owner(local.uid(), local.gid())))
     }
 
     /// Reads the attributes of a server file. Returns what could be read, and any error.
@@ -111,18 +80,18 @@ impl Attributes {
         let owner = owner(attr.uid, attr.gid);
         match Box::pin(client.xattrs_and_acls_of(attr)).await {
             Ok(all) => (Attributes::new(all, owner), Ok(())),
-            Err(error) => {
-                let has_unknown_acls = owner.is_some();
-                let none = Attributes { has_unknown_acls, ..Attributes::default() };
-                (none, Err(refused(path, XATTRS, &error)))
-            }
+            Err(error) => (Attributes::unknown(owner), Err(refused(path, XATTRS, &error))),
         }
+    }
+
+    /// For an original whose extended attributes cannot be read. It may have an ACL.
+    pub(super) fn unknown(owner: Option<Owner>) -> Attributes {
+        Attributes { xattrs: Xattrs::new(), owner, withheld: owner.map_or(0, |_| SHARED) }
     }
 
     /// Whether the server's file may lack any of these attributes.
     pub fn may_lack(&self, there: &Attr) -> bool {
-        let has_any = !self.xattrs.is_empty() || !self.acls.is_empty();
-        has_any || self.owner != owner(there.uid, there.gid)
+        !self.xattrs.is_empty() || self.owner != owner(there.uid, there.gid)
     }
 
     /// Drops the extended attributes that a local file already has.
@@ -136,33 +105,20 @@ impl Attributes {
 
     /// Applies the attributes to a local file.
     pub fn apply_local(&self, to: &File) -> io::Result<()> {
-        self.apply(to).result
-    }
-
-    /// Like [`apply_local`](Self::apply_local), for a caller that sets the mode next.
-    pub(super) fn apply(&self, to: &File) -> Applied {
-        let path = PathBuf::from(format!("/proc/self/fd/{}", to.as_raw_fd()));
+        let path = format!("/proc/self/fd/{}", to.as_raw_fd());
         let added = match self.xattrs.is_empty() {
             true => Ok(()),
-            false => xattrs::add(&path, &self.xattrs).map_err(|error| without(XATTRS, &error)),
+            false => xattrs::add(path.as_ref(), &self.xattrs),
         };
-        match xattrs::set(&path, &self.acls) {
-            Ok(()) => {
-                let owned = self.set_owner(to, &path).map_err(|error| without(OWNER, &error));
-                Applied { lacks_acl: self.has_unknown_acls, result: added.and(owned) }
-            }
-            Err(error) => Applied { lacks_acl: true, result: Err(without(ACLS, &error)) },
-        }
-    }
-
-    fn set_owner(&self, to: &File, path: &Path) -> io::Result<()> {
         let has = to.metadata()?;
         let other = self.owner.filter(|owner| *owner != (has.uid(), has.gid()));
-        match other.map(|(uid, gid)| chown(path, Some(uid), Some(gid))) {
+        let owned = match other.map(|(uid, gid)| chown(&path, Some(uid), Some(gid))) {
             // Root may lack the privilege, for example in a container.
             Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
             _ => Ok(()),
-        }
+        };
+        added.map_err(|error| without(XATTRS, &error))?;
+        owned.map_err(|error| without(OWNER, &error))
     }
 
     /// Applies the attributes to a server file, whose current attributes are `there`.
@@ -171,10 +127,6 @@ impl Attributes {
             true => Ok(()),
             false => Box::pin(client.add_xattrs(there, &self.xattrs)).await,
         };
-        if !self.acls.is_empty() {
-            let set = Box::pin(client.set_acls(there, &self.acls)).await;
-            set.map_err(|error| refused(path, ACLS, &error))?;
-        }
         let owned = match self.owner.filter(|owner| *owner != (there.uid, there.gid)) {
             Some(other) => Box::pin(client.change_owner(there, other)).await,
             None => Ok(()),
@@ -203,27 +155,4 @@ fn refused(path: &TreePath, what: &str, error: &FsError) -> Failure {
 
 fn missing(what: &str) -> String {
     format!("copied without its {what}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::Piece;
-    use crate::transfer::partial;
-    use dfs_core::sync::SyncedAttrs;
-
-    #[test]
-    fn regression_download_whose_acl_is_unknown_or_refused_stays_private() {
-        let unknown = Attributes { has_unknown_acls: true, ..Attributes::default() };
-        let acls = vec![(ACL_ACCESS.to_vec(), b"not an ACL".to_vec())];
-        let refused = Attributes { acls, ..Attributes::default() };
-        for (others, is_written) in [(unknown, true), (refused, false)] {
-            let dir = tempfile::tempdir().unwrap();
-            let (target, mut end) = (dir.path().join("f"), Some(Piece::End));
-            let kept = SyncedAttrs { mode: 0o764, mtime: Default::default(), xattrs: 0 };
-            let written = partial::write(&target, (kept, &others), || end.take());
-            assert_eq!(written.is_ok(), is_written);
-            assert_eq!(target.metadata().unwrap().mode() & 0o777, 0o700);
-        }
-    }
 }

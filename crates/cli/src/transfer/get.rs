@@ -1,6 +1,6 @@
 //! `dfs get`: from the server to this machine.
 
-use super::attributes::{Applied, Attributes, owner};
+use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
 use super::partial::{Abandoned, set_attrs};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
@@ -11,12 +11,10 @@ use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
-use crate::{text, xattrs};
+use crate::text;
 use clap::Args;
-use dfs_core::access::ACL_DEFAULT;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::sync::SyncedAttrs;
-use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::ffi::OsString;
 use std::fs::{File, Metadata, Permissions};
@@ -56,8 +54,6 @@ struct Plan {
     up_to_date: Vec<Original>,
     dirs: Vec<Original>,
     links: Vec<Original>,
-    /// Directories that have a default ACL, as their originals do.
-    copied_defaults: HashSet<PathBuf>,
     errors: ErrorReporter,
     targets: Targets,
     abandoned: Abandoned,
@@ -96,7 +92,7 @@ async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
     plan.execute(client).await?;
     // Innermost first, because changes in a directory update its time.
     for original in plan.dirs.iter().rev() {
-        let finished = finish(client, original, plan.inherits(&original.to)).await;
+        let finished = finish(client, original).await;
         plan.errors.take(finished)?;
     }
     plan.errors.end()
@@ -109,8 +105,7 @@ impl Plan {
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
         for (from, to, size) in std::mem::take(&mut self.files) {
-            let inherits = self.inherits(&to);
-            let file = download::file(client.clone(), (from, to), inherits, progress.clone());
+            let file = download::file(client.clone(), (from, to), progress.clone());
             pool.begin(size, Box::pin(file)).await?;
         }
         for (from, to) in self.streams.drain(..) {
@@ -155,7 +150,6 @@ impl Plan {
             if name.is_some() || !to.is_dir() || unfinished::is_marked(&to) {
                 self.dir(from.clone(), to.clone(), &entry)?;
             }
-            self.check_default_acl(client, (&from, &to), &entry.attr).await;
             self.tree(client, &from, &to).await?;
         } else if name.is_none() && entry.attr.kind == Kind::File {
             self.named_file(from.clone(), to, &entry)?;
@@ -199,8 +193,7 @@ impl Plan {
             }
             let added = match entry.attr.kind {
                 Kind::Directory => {
-                    let made = self.dir(from.clone(), to.clone(), entry);
-                    self.check_default_acl(client, (&from, &to), &entry.attr).await;
+                    let made = self.dir(from, to.clone(), entry);
                     refused = made.is_err().then_some(to);
                     made
                 }
@@ -261,28 +254,6 @@ impl Plan {
         }
         Ok(())
     }
-
-    /// Records a directory if both it and its original have a default ACL.
-    async fn check_default_acl(
-        &mut self,
-        client: &Client,
-        (from, to): (&TreePath, &Path),
-        attr: &Attr,
-    ) {
-        let local = || xattrs::read_matching(&to.join("."), |name| name == ACL_DEFAULT);
-        if attr.has_xattrs
-            && local::is_root()
-            && local().is_ok_and(|found| !found.is_empty())
-            && Attributes::read_remote(client, from, attr).await.0.has_default_acl()
-        {
-            self.copied_defaults.insert(to.to_owned());
-        }
-    }
-
-    /// Whether a new entry keeps the ACLs that it inherits.
-    fn inherits(&self, to: &Path) -> bool {
-        !to.ancestors().skip(1).any(|dir| self.copied_defaults.contains(dir))
-    }
 }
 
 /// Creates a symbolic link, replacing the destination unless it is the same link.
@@ -301,9 +272,9 @@ fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
 async fn complete(client: Client, Original { from, to, attr }: Original) -> Result<()> {
     let (others, read) = Attributes::read_remote(&client, &from, &attr).await;
     let given = others.without_existing(&to).and_then(|others| {
-        let Applied { lacks_acl, result } = others.apply(&local::open_path(&to)?);
-        let mode = attrs_to_copy(&attr).mode;
-        if lacks_acl || to.metadata()?.mode() & PERMISSIONS == mode {
+        let result = others.apply_local(&local::open_path(&to)?);
+        let mode = others.mode(attrs_to_copy(&attr).mode);
+        if read.is_err() || to.metadata()?.mode() & PERMISSIONS == mode {
             return result;
         }
         result.and(std::fs::set_permissions(&to, Permissions::from_mode(mode)))
@@ -311,18 +282,15 @@ async fn complete(client: Client, Original { from, to, attr }: Original) -> Resu
     given.map_err(|error| Failure::of_local(&to, &error)).and(read)
 }
 
-/// Sets the final attributes of a directory after it has been filled. Without its ACLs, it stays
-/// unfinished.
-async fn finish(client: &Client, original: &Original, inherits: bool) -> Result<()> {
-    let Original { from, to, attr } = original;
-    let (mut others, read) = Attributes::read_remote(client, from, attr).await;
-    if !inherits && read.is_ok() {
-        others.drop_inherited_acls(attr.mode, true);
-    }
+/// Sets the final attributes of a directory after it has been filled. If they cannot be read, it
+/// stays unfinished.
+async fn finish(client: &Client, Original { from, to, attr }: &Original) -> Result<()> {
+    let (others, read) = Attributes::read_remote(client, from, attr).await;
+    read?;
+    let kept = SyncedAttrs { mode: others.mode(attr.mode) & DIRECTORY_BITS, ..attrs_to_copy(attr) };
     let set = File::open(to).and_then(|file| {
-        let Applied { lacks_acl, result } = others.apply(&file);
-        let kept = SyncedAttrs { mode: attr.mode & DIRECTORY_BITS, ..attrs_to_copy(attr) };
-        if lacks_acl { result } else { set_attrs(&file, kept).and(result) }
+        let given = others.apply_local(&file);
+        set_attrs(&file, kept).and(given)
     });
-    set.map_err(|error| Failure::of_local(to, &error)).and(read)
+    set.map_err(|error| Failure::of_local(to, &error))
 }

@@ -1,6 +1,6 @@
 //! Writes a downloaded file under a temporary name, and renames it once it is complete.
 
-use super::attributes::{Applied, Attributes, private};
+use super::attributes::Attributes;
 use super::reading;
 use crate::client::{DELTA_MIN, Piece};
 use dfs_core::sync::SyncedAttrs;
@@ -75,12 +75,9 @@ impl PartialFile {
 
     fn end(self, target: &Path, kept: SyncedAttrs, others: &Attributes) -> io::Result<()> {
         self.file.set_len(self.size)?;
-        let Applied { lacks_acl, result: given } = others.apply(&self.file);
-        let mode = if lacks_acl { private(kept.mode) } else { kept.mode };
-        set_attrs(&self.file, SyncedAttrs { mode, ..kept })?;
-        if !others.has_acl() {
-            crate::xattrs::keep_acl(target, &self.temporary)?;
-        }
+        let given = others.apply_local(&self.file);
+        set_attrs(&self.file, SyncedAttrs { mode: others.mode(kept.mode), ..kept })?;
+        crate::xattrs::keep_acl(target, &self.temporary)?;
         // After a power loss, the size and the time must not vouch for data that is missing.
         self.file.sync_all()?;
         std::fs::rename(&self.temporary, target)?;
@@ -200,6 +197,15 @@ mod tests {
         assert!(error.to_string().starts_with("copied without its extended attributes: "));
         assert_eq!(std::fs::read(&target).unwrap(), b"ab");
         assert_eq!(std::fs::metadata(&target).unwrap().mode() & 0o7777, 0o640);
+    }
+
+    #[test]
+    fn regression_download_whose_acl_is_unknown_stays_private() {
+        let folder = tempfile::tempdir().unwrap();
+        let (target, mut end) = (folder.path().join("a"), Some(Piece::End));
+        let others = Attributes::unknown(Some((crate::local::user(), crate::local::group())));
+        write(&target, (KEPT, &others), || end.take()).unwrap();
+        assert_eq!(target.metadata().unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! `dfs put`: from this machine to the server.
 
-use super::attributes::{Attributes, private};
+use super::attributes::{Attributes, owner};
 pub use crate::client::Pieces;
 
 use super::reading::Version;
-use super::replace::{self, NewNode, OWNER_ACCESS, PERMISSIONS, Replacement};
+use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, PIECES_AHEAD, destination_kind, joined, mtime, reading};
 use crate::client::{
@@ -13,7 +13,7 @@ use crate::client::{
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::{Attempt, Progress};
-use crate::{local, mounts, text};
+use crate::{mounts, text};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
@@ -60,14 +60,12 @@ struct Dir {
     local: Metadata,
     /// Whether the destination directory exists.
     exists: bool,
-    /// Whether the copy keeps the ACLs that it inherits: no original above it has a default ACL.
-    inherits: bool,
 }
 
 impl Dir {
     fn new(from: PathBuf, local: Metadata, to: TreePath, exists: Option<&Entry>) -> Dir {
         let exists = exists.is_some_and(|entry| entry.attr.kind == Kind::Directory);
-        Dir { from, to, local, exists, inherits: true }
+        Dir { from, to, local, exists }
     }
 }
 
@@ -78,8 +76,6 @@ struct PendingUpload {
     local: Metadata,
     /// The existing destination, if any.
     old: Option<Attr>,
-    /// As in [`Dir`].
-    inherits: bool,
 }
 
 /// Copies files and trees. An interrupted upload leaves the destination unchanged.
@@ -176,7 +172,7 @@ impl Plan<'_> {
         there: Option<&Entry>,
     ) -> Result<()> {
         if !local.is_dir() {
-            return self.file(from, local, (to, there), true).await;
+            return self.file(from, local, to, there).await;
         }
         let mut dirs = vec![Dir::new(from, local, to, there)];
         while let Some(dir) = dirs.pop() {
@@ -191,15 +187,13 @@ impl Plan<'_> {
     /// Creates a directory if necessary, adds its files, and returns its subdirectories.
     async fn dir(&mut self, dir: Dir) -> Result<Vec<Dir>> {
         let inside = list_dir(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
-        let others = read_attributes(&dir.from, &dir.local, dir.inherits);
-        let inherits = dir.inherits && !others.as_ref().is_ok_and(Attributes::has_default_acl);
         let known: HashMap<Vec<u8>, Entry> = match dir.exists {
             true => {
                 let page = self.client.pages(&dir.to, Filter::default()).remaining().await?;
                 page.entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect()
             }
             false => {
-                self.create_dir(&dir, others).await?;
+                self.create_dir(&dir).await?;
                 HashMap::new()
             }
         };
@@ -208,27 +202,20 @@ impl Plan<'_> {
             let there = known.get(name.as_bytes());
             let (from, to) = (dir.from.join(&name), dir.to.below(name.as_bytes()));
             if local.is_dir() {
-                dirs.push(Dir { inherits, ..Dir::new(from, local, to, there) });
+                dirs.push(Dir::new(from, local, to, there));
             } else {
-                let added = self.file(from, local, (to, there), inherits).await;
+                let added = self.file(from, local, to, there).await;
                 self.errors.take(added)?;
             }
         }
         Ok(dirs)
     }
 
-    /// A repeated copy does not change an existing directory, so it gets its name after its ACLs.
-    async fn create_dir(&mut self, dir: &Dir, others: Result<Attributes>) -> Result<()> {
-        let target = match others.as_ref().is_ok_and(|it| it.has_acl() || it.has_default_acl()) {
-            true => Replacement::beside(&dir.to),
-            false => Replacement::at(&dir.to),
-        };
-        let mode =
-            if starts_private(&others) { private(dir.local.mode()) } else { dir.local.mode() };
-        let made = replace::create_dir(self.client, &target.path, mode).await?;
-        let stored = async { others?.apply_remote(self.client, &dir.to, &made).await };
-        self.errors.take(Box::pin(stored).await)?;
-        target.end(self.client, Ok(made)).await.map(drop)
+    async fn create_dir(&mut self, dir: &Dir) -> Result<()> {
+        let (others, read) = read_attributes(&dir.from, &dir.local);
+        let made = replace::create_dir(self.client, &dir.to, others.mode(dir.local.mode())).await?;
+        let stored = Box::pin(others.apply_remote(self.client, &dir.to, &made)).await;
+        self.errors.take(read.and(stored))
     }
 
     /// Adds a file or creates a symbolic link, unless the destination is up to date.
@@ -236,8 +223,8 @@ impl Plan<'_> {
         &mut self,
         from: PathBuf,
         local: Metadata,
-        (to, there): (TreePath, Option<&Entry>),
-        inherits: bool,
+        to: TreePath,
+        there: Option<&Entry>,
     ) -> Result<()> {
         if local.is_symlink() {
             let link = self.link(&from, &to, there).await?;
@@ -251,16 +238,16 @@ impl Plan<'_> {
         let old = there.map(|there| there.attr.clone());
         match old.as_ref().filter(|old| has_content(old, &local)) {
             // An earlier copy may have been interrupted after the data.
-            Some(old)
-                if old.mode & PERMISSIONS == local.mode() & PERMISSIONS
-                    && !Attributes::read_local(&from, &local)?.may_lack(old) =>
-            {
-                return Ok(());
+            Some(old) => {
+                let others = Attributes::read_local(&from, &local)?;
+                let has_mode = (old.mode ^ others.mode(local.mode())) & PERMISSIONS == 0;
+                if has_mode && !others.may_lack(old) {
+                    return Ok(());
+                }
             }
-            Some(_) => {}
             None => self.bytes += local.len(),
         }
-        self.files.push(PendingUpload { from, to, local, old, inherits });
+        self.files.push(PendingUpload { from, to, local, old });
         Ok(())
     }
 
@@ -283,42 +270,34 @@ fn has_content(there: &Attr, local: &Metadata) -> bool {
     there.kind == Kind::File && there.size == local.len() && there.mtime == mtime(local)
 }
 
-/// The attributes for the copy of a file or a directory.
-fn read_attributes(from: &Path, local: &Metadata, inherits: bool) -> Result<Attributes> {
-    let mut others = Attributes::read_local(from, local)?;
-    if !inherits {
-        let mode = local.mode() | if local.is_dir() { OWNER_ACCESS } else { 0 };
-        others.drop_inherited_acls(mode, local.is_dir());
+/// The attributes for the copy of a file or a directory, and any error in reading them.
+fn read_attributes(from: &Path, local: &Metadata) -> (Attributes, Result<()>) {
+    match Attributes::read_local(from, local) {
+        Ok(others) => (others, Ok(())),
+        Err(failure) => (Attributes::unknown(owner(local.uid(), local.gid())), Err(failure)),
     }
-    Ok(others)
-}
-
-/// Whether a new copy admits only its owner until it has its ACL.
-fn starts_private(others: &Result<Attributes>) -> bool {
-    others.as_ref().map_or(local::is_root(), Attributes::has_acl)
 }
 
 async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Result<()> {
-    let PendingUpload { from, to, local, mut old, inherits } = offer;
+    let PendingUpload { from, to, local, mut old } = offer;
     let unreadable = |error| Failure::of_local(&from, &error);
-    let others = read_attributes(&from, &local, inherits);
+    let (others, read) = read_attributes(&from, &local);
+    let bits = others.mode(PERMISSIONS);
     let there = match old.take_if(|old| has_content(old, &local)) {
-        Some(same) if starts_private(&others) => same,
         Some(mut same) => {
-            replace::set_permissions(&client, &to, &mut same, local.mode() & PERMISSIONS).await?;
+            replace::set_permissions(&client, &to, &mut same, local.mode() & bits).await?;
             same
         }
         None => {
             let file = Arc::new(reading::open(&from).map_err(unreadable)?);
-            let mode = file.metadata().map_err(unreadable)?.mode() & PERMISSIONS;
+            let mode = file.metadata().map_err(unreadable)?.mode() & bits;
             let new = NewNode::File(Some(mode));
             let target = Replacement::begin(&client, &to, old.as_ref(), new).await?;
-            let bits = if starts_private(&others) { private(PERMISSIONS) } else { PERMISSIONS };
             let stored = content(&client, (&from, &file, bits), &target.path, &progress).await;
             target.end(&client, stored).await?
         }
     };
-    others?.apply_remote(&client, &to, &there).await
+    read.and(others.apply_remote(&client, &to, &there).await)
 }
 
 /// Stores the data of a file descriptor. As with cp(1), an existing file keeps its permissions.

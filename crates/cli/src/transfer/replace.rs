@@ -12,7 +12,7 @@ pub const PERMISSIONS: u32 = 0o777;
 /// files.
 pub const DIRECTORY_BITS: u32 = 0o3777;
 /// All permissions for the owner.
-pub(super) const OWNER_ACCESS: u32 = 0o700;
+const OWNER_ACCESS: u32 = 0o700;
 /// Read permission for the group and for others.
 const READ_BY_OTHERS: u32 = 0o044;
 
@@ -35,16 +35,6 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// The copy is made under its final name.
-    pub(super) fn at(to: &TreePath) -> Replacement {
-        Replacement { path: to.clone(), to: to.clone(), modes: None }
-    }
-
-    /// The copy is made under a temporary name.
-    pub(super) fn beside(to: &TreePath) -> Replacement {
-        Replacement { path: to.sibling(&temporary_name()), ..Replacement::at(to) }
-    }
-
     /// Prepares the target. A private file's data is never stored under wider read permissions.
     pub async fn begin(
         client: &Client,
@@ -52,7 +42,7 @@ impl Replacement {
         old: Option<&Attr>,
         new: NewNode,
     ) -> Result<Replacement> {
-        let mut replacement = Replacement::at(to);
+        let mut replacement = Replacement { path: to.clone(), to: to.clone(), modes: None };
         let Some(old) = old else { return Ok(replacement) };
         match (old.kind, new) {
             (Kind::Directory, _) => return Err(Failure::new(to, "is a directory")),
@@ -66,7 +56,7 @@ impl Replacement {
                 }
                 replacement.modes = Some([old.mode, current, mode]);
             }
-            (Kind::File | Kind::Symlink, _) => replacement = Replacement::beside(to),
+            (Kind::File | Kind::Symlink, _) => replacement.path = to.sibling(&temporary_name()),
             _ => return Err(Failure::new(to, "is a special file, which a copy does not replace")),
         }
         Ok(replacement)

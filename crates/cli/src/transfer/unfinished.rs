@@ -1,5 +1,5 @@
 //! Local directories that `dfs get` is filling. They admit no other user before they have their
-//! owner and their ACL, and their mode shows a repeated copy that those are missing.
+//! owner and their final mode, and their mode shows a repeated copy that those are missing.
 
 use crate::local;
 use dfs_core::attr::{S_ISGID, S_ISUID};
