@@ -39,8 +39,8 @@ impl MemberRows for NameServer {
         Ok(rows)
     }
 
-    fn follows_earlier_release(&self) -> Result<bool> {
-        Ok(self.store.number(UPGRADE_EPOCH)? == Some(self.leader_epoch.into()))
+    fn upgrade_epoch(&self) -> Result<Option<u64>> {
+        self.store.number(UPGRADE_EPOCH)
     }
 
     fn put_member_rows(

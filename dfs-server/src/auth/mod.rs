@@ -188,7 +188,7 @@ impl Security {
     ) -> Result<()> {
         let authority = Pin::of(self.authority.certificate());
         let home = members::InMetadata { rows, authority, runtime };
-        if home.rows.follows_earlier_release()? || home.is_unused()? {
+        if home.is_outdated()? {
             self.members.expect_unnumbered();
         }
         self.members.attach(Box::new(home))?;

@@ -10,8 +10,8 @@ pub(crate) trait MemberRows: Send + Sync {
     /// All rows. May block for long.
     fn member_rows(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
-    /// Whether the previous leader was of an earlier release, which does not update them.
-    fn follows_earlier_release(&self) -> Result<bool>;
+    /// The last leader epoch that followed one of an earlier release, which does not update them.
+    fn upgrade_epoch(&self) -> Result<Option<u64>>;
 
     /// Stores rows durably.
     fn put_member_rows(

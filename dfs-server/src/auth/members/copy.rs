@@ -113,8 +113,7 @@ impl CopyDir {
         disk::sync_directory(&self.0)
     }
 
-    /// Whether a name server of an earlier release has used or sent the files since the last merge.
-    pub(super) fn is_of_earlier_release(&self) -> bool {
+    pub(super) fn has_leader_base(&self) -> bool {
         self.0.join(LEADER_BASE).exists()
     }
 

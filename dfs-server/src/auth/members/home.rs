@@ -32,9 +32,15 @@ impl fmt::Debug for InMetadata {
 }
 
 impl InMetadata {
-    /// Whether no list of this CA was ever stored, not even an empty one.
-    pub(crate) fn is_unused(&self) -> Result<bool> {
-        Ok(!self.rows.member_rows()?.iter().any(|(key, _)| key.starts_with(&self.authority.0)))
+    /// Whether no list of this CA was stored since an earlier release has led, or ever.
+    pub(crate) fn is_outdated(&self) -> Result<bool> {
+        Ok(!self.rows.member_rows()?.contains(&self.stamp()?))
+    }
+
+    /// The row without a name, which shows that there is a list, and since which upgrade.
+    fn stamp(&self) -> Result<(Vec<u8>, Vec<u8>)> {
+        let epoch = self.rows.upgrade_epoch()?.map(u64::to_be_bytes);
+        Ok((self.authority.0.to_vec(), epoch.map(Vec::from).unwrap_or_default()))
     }
 }
 
@@ -57,8 +63,7 @@ impl Home for InMetadata {
         let row = |(file, text): (String, bytes::Bytes)| {
             ([&self.authority.0, file.as_bytes()].concat(), text.to_vec())
         };
-        // The row without a name shows that there is a list.
-        let rows = members.iter().map(encode).chain([Default::default()]).map(row).collect();
+        let rows = members.iter().map(encode).map(row).chain([self.stamp()?]).collect();
         wait_on(&self.runtime, self.rows.clone().put_member_rows(rows))
     }
 }

@@ -5,8 +5,8 @@
 //! after the last merge, so that a copy that is merely old changes nothing. If both sides have
 //! changed a record since then, their order is unknown, and a revocation wins.
 //!
-//! A record without a position admits a member only if an earlier release has run since the last
-//! merge. Otherwise it is from before the upgrade, and may be of a member who was revoked then.
+//! A record without a position admits a member only in the first merge after an earlier release
+//! has led. Otherwise it is from before the upgrade, and may be of a member who was revoked then.
 
 use super::record::{Member, Position};
 use std::collections::BTreeMap;

@@ -121,7 +121,7 @@ impl Members {
     /// Replaces all records with those of a leader of an earlier release.
     pub fn take(&self, mut records: Vec<(String, Bytes)>) -> Result<()> {
         if records.iter().all(|(name, _)| name != copy::LEADER_BASE) {
-            // It shows the next merge where they came from.
+            // The base that an earlier leader has sent would otherwise be removed.
             records.extend(self.copy.base()?.as_ref().map(copy::leader_base));
         }
         self.copy.replace_all(records)
@@ -172,7 +172,7 @@ impl Members {
         let stored = home.load()?;
         let files = self.copy.lock()?;
         let (copy, base) = (self.copy.list()?, self.copy.base()?);
-        let adopts = *expects_unnumbered || self.copy.is_of_earlier_release();
+        let adopts = *expects_unnumbered;
         let mut merged = merge::merge(&stored, &copy, base.as_ref(), adopts);
         let pending = self.pending.list()?;
         merge::add_revocations(&mut merged, &pending, adopts.then_some(&copy));
@@ -182,13 +182,13 @@ impl Members {
         *self.known() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
         let copied = merged.values().filter(is_outdated).try_for_each(|it| self.copy.write(it));
-        let is_new = |new: &_| adopts || base.as_ref() != Some(new);
+        let is_new = |new: &_| self.copy.has_leader_base() || base.as_ref() != Some(new);
         let new_base = Some(merge::base_of(&merged)).filter(is_new);
         let copied = copied.and_then(|()| new_base.map_or(Ok(()), |it| self.copy.set_base(&it)));
         drop(files);
         let changed = merged.values().filter(|it| stored.get(&it.name) != Some(it));
         let changed = Vec::from_iter(changed.cloned());
-        let is_stored = changed.is_empty() && !*expects_unnumbered;
+        let is_stored = changed.is_empty() && !adopts;
         let stored = if is_stored { Ok(()) } else { home.store(&changed) };
         let stored =
             stored.and_then(|()| self.copy.lock().and_then(|_files| self.pending.remove(&pending)));

@@ -228,9 +228,21 @@ fn members_that_an_earlier_release_has_added_are_adopted() {
     write_unnumbered(&earlier, "by-leader", "second");
     write_unnumbered(&earlier, "as-leader", "first");
     members.take(earlier.records().unwrap()).unwrap();
+    members.expect_unnumbered();
     members.attach(Box::new(home)).unwrap();
     let names = members.all().unwrap().into_iter().map(|member| member.name);
     assert_eq!(Vec::from_iter(names), ["as-leader", "by-leader"]);
+}
+
+#[test]
+fn regression_restored_copy_of_a_mixed_cluster_admits_no_member() {
+    let ((_one, members), (_other, earlier), home) = (members(), members(), InMemory::default());
+    members.attach(Box::new(home.clone())).unwrap();
+    // A standby of an earlier release takes over and invites a member, which it later revokes.
+    earlier.take(members.records().unwrap()).unwrap();
+    write_unnumbered(&earlier, "revoked", "old");
+    earlier.attach(Box::new(home)).unwrap();
+    assert!(earlier.get("revoked").is_err() && !earlier.copy.has_leader_base());
 }
 
 #[test]
