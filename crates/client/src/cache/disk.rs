@@ -6,7 +6,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::uio::pwritev;
 use std::fs::File;
-use std::io::{self, IoSlice, Read, Seek, SeekFrom};
+use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
@@ -94,16 +94,21 @@ fn write_all_vectored(file: &File, mut at: u64, mut left: &mut [IoSlice<'_>]) ->
     Ok(())
 }
 
-/// Appends `range` to `buf`; bytes past the end of the file are zero. Uses the file offset, which
-/// nothing else needs, because a positional read would have to zero the buffer first.
-pub fn append_zero_filled(mut file: &File, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
+/// Appends `range` to `buf`; bytes past the end of the file are zero.
+pub fn append_zero_filled(file: &File, range: Range, buf: &mut Vec<u8>) -> io::Result<()> {
     let len =
         usize::try_from(range.len()).map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?;
-    let end = buf.len() + len;
-    buf.reserve(len);
-    file.seek(SeekFrom::Start(range.start))?;
-    file.take(range.len()).read_to_end(buf)?;
-    buf.resize(end, 0);
+    let (start, mut filled) = (buf.len(), 0);
+    buf.resize(start + len, 0);
+    // One call, where `read_to_end` would make the disk serve several of growing length.
+    while filled < len {
+        match file.read_at(&mut buf[start + filled..], range.start + filled as u64) {
+            Ok(0) => break,
+            Ok(read) => filled += read,
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+            Err(e) => return Err(e),
+        }
+    }
     Ok(())
 }
 
