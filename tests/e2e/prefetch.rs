@@ -200,3 +200,26 @@ fn prefetch_recalls_no_delegation() {
         w.say("4 directories prefetched while the holder of their subdirectories was stopped");
     });
 }
+
+#[test]
+fn walk_through_the_work_of_another_client_recalls_ahead() {
+    world::run(LIMIT, |w| {
+        let (server, writer, reader) = w.two_mounts();
+        let parents = Vec::from_iter((0..6).map(|n| format!("t/{n}")));
+        for dir in parents.iter().flat_map(|dir| (0..3).map(move |n| format!("{dir}/{n}"))) {
+            std::fs::create_dir_all(writer.at(&dir)).unwrap();
+        }
+        (0..30).for_each(|n| symlink("x", writer.at(format!("t/link{n}"))).unwrap());
+        std::fs::File::open(writer.at("t")).unwrap().sync_all().unwrap();
+        let before = budget::calls(&server);
+        list(&reader, &["t", "t/0", "t/1", "t/2", "t/3"]);
+        // Only a listing that recalls makes the subdirectories of t/4 and t/5 candidates.
+        let mut settled = (0, 0);
+        wait::until_true(LIMIT, "the whole tree to be listed", || {
+            settled = (settled.1, count(&budget::since(&server, &before), "readdir"));
+            settled.0 == settled.1 && settled.0 >= 1 + 6 + 18 + 4
+        });
+        let ((), calls) = budget::of(&server, || list(&reader, &["t/4", "t/5"]));
+        assert_eq!(count(&calls, "lookup") + count(&calls, "readdir"), 0, "{calls:?}");
+    });
+}

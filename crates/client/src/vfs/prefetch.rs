@@ -38,7 +38,7 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trigger {
     /// A tree walk is approaching the directory.
-    Walk,
+    Walk(Purpose),
     /// A program looks up many of its names.
     Lookups(Purpose),
 }
@@ -106,6 +106,7 @@ impl ListingPrefetcher {
         if !self.is_worth_relisting(&rest[..rest.len().min(max)], entries) {
             return Ok(false);
         }
+        self.recalled(creds, dir, &[]);
         match Box::pin(Walk::through(&self.client, creds, dir, entries, Purpose::Demand)).await {
             Ok(()) => self.after_listing(creds, dir, &listing.items),
             Err(error) if matches!(error.code, Code::Interrupted | Code::Io) => return Err(error),
@@ -157,10 +158,16 @@ impl ListingPrefetcher {
     /// to another client any more.
     pub(super) fn found_subdirectory(self: &Arc<Self>, creds: &Credentials, dir: Ino, sub: Ino) {
         if self.client.metadata.listing(dir).is_some() {
-            let mut state = self.state();
-            state.walk.offer(&[sub]);
-            self.prefetch(&mut state, creds);
+            self.recalled(creds, dir, &[sub]);
         }
+    }
+
+    /// Records that a program needs attributes that the listing of `dir` lacks.
+    fn recalled(self: &Arc<Self>, creds: &Credentials, dir: Ino, candidates: &[Ino]) {
+        let mut state = self.state();
+        state.walk.recalled(dir);
+        state.walk.offer(candidates);
+        self.prefetch(&mut state, creds);
     }
 
     /// After a lookup at the server, lists `dir`, which has `entries` entries, if that is
@@ -203,17 +210,21 @@ impl ListingPrefetcher {
     /// Starts the listings that the walk's budget allows.
     fn prefetch(self: &Arc<Self>, state: &mut State, creds: &Credentials) {
         let metadata = &self.client.metadata;
+        let purpose = if state.walk.may_recall() { Purpose::Demand } else { Purpose::Prefetch };
+        let lacks_attrs = |items: &[Item]| items.iter().any(|it| metadata.attr(it.ino).is_none());
         let entries = |dir| {
             // A directory whose attributes are cached is not delegated to another client.
             let attr = metadata.attr(dir)?;
             let is_wanted = !state.in_flight.contains_key(&dir)
-                && metadata.listing(dir).is_none()
+                && metadata
+                    .listing(dir)
+                    .is_none_or(|it| purpose == Purpose::Demand && lacks_attrs(&it.items))
                 && access::permits(creds, &attr, None, access::READ | access::EXEC)
                 && self.client.session.prefetches();
             is_wanted.then_some(attr.size)
         };
         for dir in state.walk.select(state.in_flight.len(), entries) {
-            self.start(state, creds, dir, Trigger::Walk);
+            self.start(state, creds, dir, Trigger::Walk(purpose));
         }
     }
 
@@ -233,7 +244,7 @@ impl ListingPrefetcher {
     async fn list(&self, creds: &Credentials, dir: Ino, trigger: Trigger) -> Result<()> {
         let Some(attr) = self.client.metadata.attr(dir) else { return Ok(()) };
         let purpose = match trigger {
-            Trigger::Walk => Purpose::Prefetch,
+            Trigger::Walk(purpose) => purpose,
             Trigger::Lookups(purpose) => {
                 // Pending changes in the directory would make the listing uncacheable.
                 self.client.send_pending_changes().await;
@@ -249,13 +260,17 @@ impl ListingPrefetcher {
         if let Some(listing) = self.client.metadata.listing(dir) {
             let (entries, subdirs) = (listing.items.len() as u64, subdirs(listing.items.iter()));
             match trigger {
-                Trigger::Walk => state.walk.prefetched(&subdirs),
+                Trigger::Walk(Purpose::Prefetch) if state.walk.may_recall() => {
+                    state.walk.offer(&[dir]);
+                    state.walk.prefetched(&subdirs);
+                }
+                Trigger::Walk(_) => state.walk.prefetched(&subdirs),
                 Trigger::Lookups(_) => {
                     state.walk.listed(self.client.clock.now(), dir, entries, &subdirs);
                 }
             }
         }
-        if trigger != Trigger::Walk {
+        if matches!(trigger, Trigger::Lookups(_)) {
             self.client.metadata.end_siblings(dir);
         }
         self.prefetch(&mut state, creds);

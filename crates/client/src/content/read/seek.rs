@@ -2,6 +2,7 @@
 
 use super::Reader;
 use crate::types::Seek;
+use dfs_core::attr::Attr;
 use dfs_core::extent::Source;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
@@ -17,7 +18,13 @@ impl Reader {
         if off >= size {
             return Err(FsError::new(Code::NoDevice, format!("offset {off} is past the end")));
         }
-        self.versions.load_extents(&handle.file, &view, rest).await?;
+        // grep(1) asks this of every file above its buffer size.
+        let attr = self.client.metadata.attr(handle.file.ino);
+        let is_dense =
+            |it: Attr| it.content_ver == view.working.version() && it.blocks * 512 >= it.size;
+        if !attr.is_some_and(is_dense) {
+            self.versions.load_extents(&handle.file, &view, rest).await?;
+        }
         let _gate = handle.file.gate.read().await;
         let view = handle.view();
         let rest = Range::new(off, view.working.size());

@@ -3,6 +3,9 @@
 //! Costs are in directory entries. Every entry that a program uses earns credit for two prefetched
 //! ones, and a prefetched entry is refunded when it is used. So the unused entries never exceed
 //! twice the used ones.
+//!
+//! Prefetching leaves the delegations of other clients alone, until the program itself keeps
+//! recalling them.
 
 use dfs_core::{BootTime, Ino};
 use std::collections::{HashMap, VecDeque};
@@ -10,6 +13,8 @@ use std::time::Duration;
 
 /// Subdirectories of listed directories that a program enters before prefetching starts.
 const DESCENTS_MIN: u32 = 2;
+/// Directories in which a program needs delegated attributes before prefetching recalls them too.
+const RECALLS_MIN: u32 = 2;
 /// Credit for each entry used.
 const CREDIT_PER_USE: u64 = 2;
 const CREDIT_MAX: u64 = 4096;
@@ -36,6 +41,8 @@ pub(super) struct TreeWalk {
     last_active: BootTime,
     last_missed: Option<Ino>,
     descents: u32,
+    last_recalled: Option<Ino>,
+    recalls: u32,
     credit: u64,
     /// Subdirectories of directories that the program has entered, in depth-first order.
     near: VecDeque<Ino>,
@@ -86,6 +93,25 @@ impl TreeWalk {
         self.requested.retain(|other| *other != dir);
         self.earn(CREDIT_PER_USE * (DIR_COST + entries));
         self.offer(subdirs);
+    }
+
+    /// Records that a program needed attributes that the cached listing of `dir` came without.
+    pub(super) fn recalled(&mut self, dir: Ino) {
+        if self.last_recalled.replace(dir) == Some(dir) || self.may_recall() {
+            return;
+        }
+        self.recalls += 1;
+        if self.may_recall() {
+            let ahead = self.unused.iter().filter(|(_, unused)| !unused.is_entered);
+            let mut ahead = Vec::from_iter(ahead.map(|(dir, _)| *dir));
+            ahead.sort_unstable();
+            self.offer(&ahead);
+        }
+    }
+
+    /// Whether listings ahead of the program recall delegations.
+    pub(super) fn may_recall(&self) -> bool {
+        self.recalls >= RECALLS_MIN
     }
 
     /// Whether `dir` was prefetched and is not fully used yet.
@@ -147,6 +173,11 @@ impl TreeWalk {
                 continue;
             }
             let Some(entries) = entries(dir).filter(|n| *n <= ENTRIES_MAX) else { continue };
+            // It lacked attributes, and has been paid for.
+            if self.may_recall() && self.is_unused(dir) {
+                chosen.push(dir);
+                continue;
+            }
             // Far candidates leave half of the budget to the near ones that are still to come.
             let reserve = if is_near { 0 } else { self.unused_cost + DIR_COST + entries };
             if DIR_COST + entries + reserve <= self.credit {
@@ -285,6 +316,24 @@ mod tests {
         assert!(model.prefetched.is_empty(), "{:?}", model.prefetched);
         model.list(Ino(13));
         assert!(model.prefetched.contains(&Ino(14)), "{:?}", model.prefetched);
+    }
+
+    #[test]
+    fn walk_that_recalls_in_two_directories_lists_those_ahead_again() {
+        let mut model = Model::default();
+        [1, 10, 11].into_iter().for_each(|dir| model.list(Ino(dir)));
+        model.round_trip();
+        model.walk.far.clear();
+        model.walk.near.clear();
+        let credit = model.walk.credit;
+        let mut recall = |dir| {
+            model.walk.recalled(Ino(dir));
+            model.walk.select(0, |dir| Some(entries(dir)))
+        };
+        assert_eq!([recall(10), recall(10)], [[]; 2]);
+        let again = recall(11);
+        assert!(again.contains(&Ino(12)) && !again.contains(&Ino(11)), "{again:?}");
+        assert_eq!(model.walk.credit, credit);
     }
 
     #[test]
