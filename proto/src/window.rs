@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 /// The window of a client. Clones share it.
@@ -52,6 +53,11 @@ impl SharedWindow {
         self.lock().0.size(bytes)
     }
 
+    /// See [`Window::requests`].
+    pub fn requests(&self) -> usize {
+        self.lock().0.requests()
+    }
+
     /// See [`Window::delivers`].
     pub fn delivers(&self, bytes: u64, within: Duration) -> bool {
         let (window, now) = self.lock();
@@ -96,6 +102,23 @@ impl Transfer {
                 return slot;
             }
             ended.await;
+        }
+    }
+
+    /// Like [`slot`](Transfer::slot). Meanwhile, `ended` gets each result of the `running` requests,
+    /// and its first error ends the wait.
+    pub async fn slot_beside<T: 'static, E>(
+        &self,
+        bytes: u64,
+        running: &mut JoinSet<T>,
+        mut ended: impl FnMut(Result<T, JoinError>) -> Result<(), E>,
+    ) -> Result<Slot, E> {
+        loop {
+            tokio::select! {
+                biased;
+                Some(result) = running.join_next() => ended(result)?,
+                slot = self.slot(bytes) => return Ok(slot),
+            }
         }
     }
 }

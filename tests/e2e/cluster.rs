@@ -81,7 +81,7 @@ impl Engines {
 }
 
 /// How many objects with file data a store has on its disk.
-fn objects(store: &Server) -> usize {
+pub fn objects(store: &Server) -> usize {
     fn count(path: &Path) -> usize {
         if path.is_dir() {
             return fs::read_dir(path).unwrap().map(|entry| count(&entry.unwrap().path())).sum();

@@ -1,10 +1,12 @@
 //! The requests that files above 64 KiB wait for (`docs/internals/design/window.md`).
 
 use crate::budgets::draw_numbers;
+use crate::cluster;
 use dfs_tests::budget::{self, Calls};
+use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::world::World;
-use dfs_tests::{sys, world};
+use dfs_tests::{sys, wait, world};
 use nix::libc::{O_RDONLY, O_WRONLY};
 use rand::Rng;
 use std::fs::{self, File};
@@ -91,6 +93,41 @@ fn strict_reader_fetches_ahead_and_sees_every_write() {
             let at = off + [64, 192, 960][n % 3] * KIB;
             data[at] = !data[at];
             writers[n % 2].write_all_at(&data[at..=at], at as u64).unwrap();
+        }
+    });
+}
+
+#[test]
+fn objects_of_a_later_file_do_not_wait_for_the_name_server() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let names = w.server_builder().long_session().arg("--role=name");
+        let names = names.args(["--num-file-servers=1", "--replicas=1"]).start();
+        let store = cluster::store(w, &names, "store");
+        let [a, b] = ["a", "b"].map(|name| {
+            let line = administer(names.data(), &format!("invite {name} --host --root"));
+            w.mount_builder(&names, name).option(format!("invite={line}")).start()
+        });
+        let data = random(w, 200 * KIB);
+        draw_numbers(&names, &a);
+        fs::write(a.at("drawing/first"), &data).unwrap();
+        // Without it, the kernel would wait for a lookup.
+        assert!(!a.at("drawing/second").exists());
+
+        let (before, path, its) = (cluster::objects(&store), a.at("drawing/second"), data.clone());
+        names.process().stop();
+        let writing = wait::start("the second file", move || fs::write(path, its).unwrap());
+        wait::until_true(LIMIT / 3, "its object", || cluster::objects(&store) > before);
+        names.process().resume();
+        writing.within(LIMIT);
+
+        // A restarted server has forgotten the spare upload.
+        names.kill_and_restart();
+        for name in ["third", "fourth"] {
+            fs::write(a.at(format!("drawing/{name}")), &data).unwrap();
+        }
+        for name in ["first", "second", "third", "fourth"] {
+            assert!(fs::read(b.at(format!("drawing/{name}"))).unwrap() == data, "{name}");
         }
     });
 }

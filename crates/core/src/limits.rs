@@ -79,6 +79,8 @@ pub const RESERVED_PER_SESSION: usize = 1024;
 pub const RESERVED_PER_REQUEST: u32 = 128;
 /// Uploads per session that no commit refers to yet.
 pub const UPLOADS_PER_SESSION: usize = 4096;
+/// A session with this many uploads gets no spare one. A lost reply leaves one unused.
+pub const SPARE_UPLOADS_BELOW: usize = 256;
 /// Objects of old versions that all sessions reclaim after a restart; more are not recorded.
 pub const RECLAIMED_OBJECTS: usize = 1_000_000;
 /// Components of a path that is walked in one call (PATH_MAX, every other byte a slash).
@@ -113,9 +115,11 @@ pub const COMPACT_INLINE: u64 = 64 * 1024;
 pub const STRIPE_UNIT: u64 = 4 * 1024 * 1024;
 /// A file written sequentially for this many stripes is uploaded while writing continues.
 pub const EARLY_UPLOAD_STRIPES: u64 = 2;
-/// Stripes of one file that earlier releases upload at a time before a commit.
+#[deprecated = "the window limits uploads"]
+#[doc(hidden)]
 pub const EARLY_UPLOADS_PER_FILE: usize = 4;
-/// The same across all files of a client.
+#[deprecated = "the window limits uploads"]
+#[doc(hidden)]
 pub const EARLY_UPLOADS_PER_CLIENT: usize = 8;
 /// Pipelined calls in flight per client: calls that return before the server has replied.
 pub const PIPELINED_CALLS: usize = 64;
@@ -247,6 +251,7 @@ pub const COLLECT_GAP: Duration = Duration::from_secs(120);
 pub const COLLECT_CANDIDATES: usize = 1_000_000;
 
 // Names of earlier releases.
+#[allow(deprecated)]
 #[deprecated]
 #[doc(hidden)]
 pub use self::{

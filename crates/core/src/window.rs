@@ -18,7 +18,7 @@ const REQUESTS_MAX: usize = 64;
 const COST_MIN: u64 = 64 << 10;
 /// The first request of a transfer never waits if it has at most this many bytes.
 const URGENT_MAX: u64 = 256 << 10;
-/// A longer request counts as this many bytes: no more of one stream is in flight.
+/// A longer request counts as this many bytes. It is also the HTTP/2 window of a client's streams.
 pub const COST_MAX: u64 = 8 << 20;
 /// Latency is measured separately for requests up to these costs.
 const CLASSES: [u64; 3] = [512 << 10, 2 << 20, COST_MAX];
@@ -71,6 +71,11 @@ impl Window {
             return INITIAL_BYTES.max(INITIAL_REQUESTS * cost(bytes));
         };
         WINDOW_MAX.min((rate * (2 * latency + SLACK).as_secs_f64()) as u64)
+    }
+
+    /// The number of requests in flight.
+    pub fn requests(&self) -> usize {
+        self.requests
     }
 
     /// Whether the link is known to deliver this many bytes in this time.

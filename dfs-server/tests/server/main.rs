@@ -34,4 +34,5 @@ mod standing;
 mod standing_many;
 mod transactions;
 mod transfers;
+mod uploads;
 mod watch;

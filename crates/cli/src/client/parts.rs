@@ -54,13 +54,8 @@ impl Parts {
             return Ok(());
         }
         let data = Bytes::from(std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK)));
-        let slot = loop {
-            tokio::select! {
-                biased;
-                Some(ended) = self.running.join_next() => check(call, joined(ended)).await?,
-                slot = self.transfer.slot(data.len() as u64) => break slot,
-            }
-        };
+        let slot = self.transfer.slot_beside(data.len() as u64, &mut self.running, joined).await;
+        let slot = check(call, slot).await?;
         self.sent += 1;
         let (upload, crc) = (self.upload.clone(), crc32c::crc32c(&data));
         let request = SendPartReq { upload, number: self.sent, data, crc };
@@ -90,7 +85,7 @@ impl Parts {
 }
 
 /// If the upload has ended, its own reply has the reason.
-async fn check(call: &mut Call, sent: Result<()>) -> Result<()> {
+async fn check<T>(call: &mut Call, sent: Result<T>) -> Result<T> {
     match sent {
         Err(FsError { code: Code::Stale, .. }) => Err(call.failure().await),
         sent => sent,

@@ -54,13 +54,8 @@ impl CopyPool {
         bytes: u64,
         copy: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Result<()> {
-        let slot = loop {
-            tokio::select! {
-                biased;
-                Some(ended) = self.copies.join_next() => self.errors.take(joined(ended))?,
-                slot = self.transfer.slot(bytes) => break slot,
-            }
-        };
+        let ended = |ended| self.errors.take(joined(ended));
+        let slot = self.transfer.slot_beside(bytes, &mut self.copies, ended).await?;
         self.copies.spawn(async move { slot.end(copy.await) });
         Ok(())
     }

@@ -110,6 +110,7 @@ impl ContentHooks for Content {
     }
 
     fn session_replaced(&self) {
+        self.files.spares.clear();
         self.tokens.doubt_all();
         for file in self.files.all() {
             self.dispatcher.step(&file, Event::SessionGone);

@@ -33,11 +33,5 @@ pub(crate) async fn slot_or_error(
     bytes: u64,
     running: &mut JoinSet<Result<()>>,
 ) -> Result<Slot> {
-    loop {
-        tokio::select! {
-            biased;
-            Some(ended) = running.join_next() => joined(Some(ended))?,
-            slot = transfer.slot(bytes) => return Ok(slot),
-        };
-    }
+    transfer.slot_beside(bytes, running, |ended| joined(Some(ended)).map(drop)).await
 }

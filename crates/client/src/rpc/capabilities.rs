@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::{CAPABILITIES_MAX, CAPABILITY_TERM};
-use dfs_core::stores::{Right, to_create, to_read};
+use dfs_core::stores::{Right, to_create, to_create_any, to_read};
 use dfs_core::{Ino, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::object_to;
@@ -63,6 +63,13 @@ impl Capabilities {
         }
     }
 
+    /// Caches the capability for a spare upload, unless it is empty.
+    pub fn keep_for_spare(&self, born: u64, capability: Bytes, requested_at: Instant) {
+        if !capability.is_empty() {
+            self.keep(Right::Create, to_create_any(born), capability, requested_at);
+        }
+    }
+
     fn find(&self, right: Right, names: String) -> Option<Bytes> {
         let known = self.lock();
         let (capability, requested_at) = known.get(&(right, names))?;
@@ -73,7 +80,7 @@ impl Capabilities {
     pub async fn get(&self, wanted: &ObjectAccess<'_>, right: Right) -> Result<Bytes> {
         let Some(caller) = &wanted.caller else { return Ok(Bytes::new()) };
         let names = names_of(wanted, right);
-        let all = || self.find(right, String::new());
+        let all = || self.find(right, wider_names_of(wanted, right));
         if let Some(known) = self.find(right, names.clone()).or_else(all) {
             return Ok(known);
         }
@@ -94,7 +101,7 @@ impl Capabilities {
     pub fn forget(&self, wanted: &ObjectAccess<'_>, right: Right) {
         let mut known = self.lock();
         known.remove(&(right, names_of(wanted, right)));
-        known.remove(&(right, String::new()));
+        known.remove(&(right, wider_names_of(wanted, right)));
     }
 }
 
@@ -102,5 +109,13 @@ fn names_of(wanted: &ObjectAccess<'_>, right: Right) -> String {
     match right {
         Right::Read => to_read(wanted.file, wanted.name),
         Right::Create => to_create(wanted.name),
+    }
+}
+
+/// The names of a capability that covers other files too.
+fn wider_names_of(wanted: &ObjectAccess<'_>, right: Right) -> String {
+    match right {
+        Right::Read => String::new(),
+        Right::Create => to_create_any(wanted.name.born),
     }
 }

@@ -97,6 +97,11 @@ impl Rpc {
         self.stores.capabilities.keep_for_upload(name, capability, Instant::now());
     }
 
+    /// The same for a spare upload.
+    pub(crate) fn begun_spare(&self, born: u64, capability: Bytes) {
+        self.stores.capabilities.keep_for_spare(born, capability, Instant::now());
+    }
+
     /// Writes an object of 1 byte to the stripe unit and returns when it is durable. Errors:
     /// `NoSpace`; else as [`call`](Rpc::call).
     pub async fn create_object(

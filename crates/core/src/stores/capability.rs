@@ -27,7 +27,8 @@ pub struct Capability {
     pub right: Right,
     /// The name in the holder's certificate.
     pub holder: String,
-    /// One item's name. With a trailing dot, a prefix of object names; if empty, all objects.
+    /// One item's name. With a trailing dot, a prefix of object names, in which `*` stands for any
+    /// inode. If empty, all objects.
     pub names: String,
 }
 
@@ -43,6 +44,11 @@ pub fn to_read(file: Ino, object: ObjectName) -> String {
 /// The `names` that an upload needs: all objects of that upload.
 pub fn to_create(object: ObjectName) -> String {
     format!("{}.{}.", object.ino, object.born)
+}
+
+/// The `names` of a spare upload, whose file is not known yet.
+pub fn to_create_any(born: u64) -> String {
+    format!("*.{born}.")
 }
 
 impl Capability {
@@ -75,6 +81,9 @@ impl Capability {
         match name.starts_with('/') {
             true => self.names == name,
             false if self.names.is_empty() => true,
+            false if self.names.starts_with("*.") => {
+                name.split_once('.').is_some_and(|(_, rest)| rest.starts_with(&self.names[2..]))
+            }
             false if self.names.ends_with('.') => name.starts_with(&self.names),
             false => self.names == name,
         }
@@ -126,6 +135,7 @@ mod tests {
             (&to_read(Ino(12), OBJECT), &["12.7.3", "12.8.0"], &["123.7.3", "1.2.7", "/12."]),
             (&to_read(Ino(5), OBJECT), &["12.7.3"], &["12.7.4", "12.7.33", "5.7.3"]),
             (&to_create(OBJECT), &["12.7.3", "12.7.0"], &["12.70.3", "12.6.3"]),
+            (&to_create_any(7), &["12.7.3", "5.7.0"], &["12.70.3", "7.6.3", "1.2.7", "/a.7.3"]),
             ("/a b.", &["/a b."], &["/a b.c", "/a b", "12.7.3"]),
         ] {
             let given = capability(Right::Read, names);

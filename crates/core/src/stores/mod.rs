@@ -20,7 +20,7 @@ mod stripes;
 mod tests;
 
 pub use balance::{Balance, Load, Move};
-pub use capability::{Capability, Right, to_create, to_read};
+pub use capability::{Capability, Right, to_create, to_create_any, to_read};
 pub use clock::{Allocation, Clock, TICK};
 pub use digest::{Digest, part_of};
 pub use maintenance::{MAINTENANCE_MAX, Maintenance, can_await_return};

@@ -13,7 +13,7 @@ use dfs_core::attr::{NewMode, SetTime};
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::grant::Mode;
 use dfs_core::lock::{Owner, RecordLock, range_of};
-use dfs_core::stores::{Right, to_create};
+use dfs_core::stores::{Right, to_create, to_create_any};
 use dfs_core::{Code, Fence, FsError, Result, SessionId, limits, range};
 use dfs_proto::call::{Reply as _, Request as _};
 use dfs_proto::convert::{
@@ -171,6 +171,29 @@ impl Services {
         Ok(commit_rep(&applied, roomy))
     }
 
+    async fn begin_upload(&self, req: NewUploadReq) -> Result<NewUploadRep> {
+        let (caller, uploads) = (self.caller(&req), &self.server.uploads);
+        let guard = guard(req.ino, req.grant, req.fence);
+        let ver = match req.used_spare {
+            0 => uploads.new_upload(&caller, guard, req.size_hint_bytes).await?,
+            ver => uploads.use_spare(&caller, guard, ver)?,
+        };
+        let spare = if req.wants_spare { uploads.new_spare(&caller).await } else { None };
+        let capability = |names: Option<String>| {
+            let names = names.filter(|_| self.server.objects.is_shared());
+            names.map(|names| self.capability(Right::Create, names)).unwrap_or_default()
+        };
+        // The client has chosen the number of a used spare, and need not have that upload.
+        let named = (req.used_spare == 0).then_some(ObjectName { ino: guard.ino, born: ver, n: 0 });
+        Ok(NewUploadRep {
+            fail: None,
+            ver,
+            capability: capability(named.map(to_create)),
+            spare: spare.unwrap_or(0),
+            spare_capability: capability(spare.map(to_create_any)),
+        })
+    }
+
     async fn write_range(&self, mut req: WriteRangeReq) -> Result<CommitRep> {
         let (caller, data) = (self.caller(&req), std::mem::take(&mut req.data));
         if crc32c::crc32c(&data) != req.crc {
@@ -308,16 +331,7 @@ impl Coherence for Services {
 
     async fn new_upload(&self, req: Request<NewUploadReq>) -> Answer<NewUploadRep> {
         let req = req.into_inner();
-        self.answer("newupload", req.identity(), async {
-            let guard = guard(req.ino, req.grant, req.fence);
-            let caller = self.caller(&req);
-            let ver = self.server.uploads.new_upload(&caller, guard, req.size_hint_bytes).await?;
-            let named = ObjectName { ino: ino_from(req.ino), born: ver, n: 0 };
-            let at_stores = self.server.objects.is_shared();
-            let capability = at_stores.then(|| self.capability(Right::Create, to_create(named)));
-            Ok(NewUploadRep { fail: None, ver, capability: capability.unwrap_or_default() })
-        })
-        .await
+        self.answer("newupload", req.identity(), Box::pin(self.begin_upload(req))).await
     }
 
     async fn reserve(&self, req: Request<ReserveReq>) -> Answer<ReserveRep> {

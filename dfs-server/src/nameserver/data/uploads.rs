@@ -63,6 +63,24 @@ impl UploadManager {
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
 
+    /// Reserves a version number for a file that is not known yet, unless the session has many.
+    pub(crate) async fn new_spare(&self, caller: &Caller) -> Option<u64> {
+        let has_few = self.state.lock().uploads.count(caller.sid) < limits::SPARE_UPLOADS_BELOW;
+        if has_few { self.reserve_for(caller).await.ok() } else { None }
+    }
+
+    /// Makes a spare upload end with the grant under which it is used, so that its objects are
+    /// collected if no commit names them. The create of its file may have been postponed.
+    pub(crate) fn use_spare(&self, caller: &Caller, guard: Guard, ver: u64) -> Result<u64> {
+        let (mut machines, sid) = (self.state.lock(), caller.sid);
+        machines.sessions.check(sid, caller.epoch, self.state.clock.now())?;
+        match machines.has_grant(sid, guard) || machines.reserved.has(sid, guard.ino) {
+            true => machines.uploads.bind(ver, sid, guard.fence),
+            false => machines.uploads.committed(ver, sid),
+        }
+        Ok(ver)
+    }
+
     /// A version number for objects that the server writes for a mount.
     pub(super) async fn reserve_for(&self, caller: &Caller) -> Result<u64> {
         self.state.may_change(caller)?;

@@ -56,6 +56,12 @@ impl Uploads {
         }
     }
 
+    /// Makes an upload of this session last only as long as the grant with this fence.
+    pub(crate) fn bind(&mut self, ver: u64, sid: SessionId, fence: Fence) {
+        let uploads = self.live.range_mut(all_of(ver)).map(|(_, upload)| upload);
+        uploads.filter(|(owner, _)| *owner == sid).for_each(|(_, under)| *under = Some(fence));
+    }
+
     /// Uploads of a session.
     pub fn count(&self, sid: SessionId) -> usize {
         self.live.values().filter(|(owner, _)| *owner == sid).count()

@@ -11,15 +11,16 @@
 
 mod close;
 mod early;
+mod job;
 mod plan;
 mod recall;
 pub(super) mod rescue;
 pub(super) mod sender;
 pub(super) mod upload;
 
-use crate::cache::Snapshot;
 use crate::client::Client;
 use crate::content::commit::early::EarlyClose;
+use crate::content::commit::job::{Job, read_inline};
 use crate::content::commit::plan::{Piece, data_of, plan, restrict};
 use crate::content::commit::sender::CommitSender;
 use crate::content::commit::upload::Uploader;
@@ -27,17 +28,16 @@ use crate::content::dispatcher::Dispatcher;
 use crate::content::file::batch::FinishedUploads;
 use crate::content::file::manifest::Manifest;
 use crate::content::file::table::FileTable;
-use crate::content::file::view::View;
 use crate::content::file::{File, State};
 use crate::content::orphans::{OrphanReaper, is_unknown_inode};
 use crate::content::remote::{ContentRequest, Remote, system};
 use crate::content::services::Services;
 use crate::pending::queue::is_cancellation;
-use dfs_core::attr::{Attr, SetAttr, SetTime};
-use dfs_core::extent::{Extent, Source};
-use dfs_core::inode_state::{Event, HeldLease};
+use dfs_core::attr::Attr;
+use dfs_core::extent::Extent;
+use dfs_core::inode_state::Event;
 use dfs_core::limits::{INLINE_MAX, MESSAGE_MAX};
-use dfs_core::time::Timestamp;
+use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::window::Slot;
 use dfs_proto::{convert, v1};
@@ -78,30 +78,6 @@ impl CommitPurpose {
             CommitPurpose::Show | CommitPurpose::Return | CommitPurpose::Sync => None,
         }
     }
-}
-
-/// The inputs of one commit.
-#[derive(Debug)]
-pub(crate) struct Job {
-    pub(crate) held: HeldLease,
-    pub(crate) view: Arc<View>,
-    pub(crate) snapshot: Snapshot,
-    /// Whether the data changes, rather than only attributes.
-    content: bool,
-    staged: SetAttr,
-    written_at: Option<Timestamp>,
-    /// How the changes that are not yet uploaded will be sent.
-    pub(crate) pieces: Vec<Piece>,
-    /// Uploads started ahead of the commit.
-    pub(crate) ahead: Option<FinishedUploads>,
-    /// The extents of those uploads that are unchanged in the snapshot.
-    uploaded: Vec<Extent>,
-    /// Changes sent inline, with their bytes.
-    inline: Vec<Extent>,
-    /// Offset of the first change that did not fit into this commit.
-    rest: Option<u64>,
-    /// Set if the commit carries data that the server is to store as objects.
-    attached: Option<Slot>,
 }
 
 impl Committer {
@@ -330,12 +306,14 @@ impl Committer {
         purpose: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
         let uploads = job.pieces.iter().any(|piece| matches!(piece, Piece::Object(_)));
+        // While the create is in flight, the file's attributes would cost a request.
+        let stripes = if uploads { self.uploader.stripes_of(file.ino).await } else { None };
         let ver = match &job.ahead {
             Some(ahead) => ahead.ver,
             None if uploads => self.uploader.new_upload(file, job).await?,
             None => 0,
         };
-        let sent = self.send_under(file, job, ver, purpose).await;
+        let sent = self.send_under(file, job, (ver, stripes), purpose).await;
         file.lock().uploading.remove(&ver);
         sent
     }
@@ -344,11 +322,15 @@ impl Committer {
         &self,
         file: &Arc<File>,
         job: &Job,
-        upload_ver: u64,
+        (upload_ver, stripes): (u64, Option<Stripes>),
         purpose: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
         let mut extents = [job.inline.as_slice(), &job.uploaded].concat();
-        extents.extend(self.uploader.upload(file, job, upload_ver).await?);
+        extents.extend(self.uploader.upload(file, job, upload_ver, stripes).await?);
+        if upload_ver != 0 {
+            // Under a spare upload, it was sent beside the objects.
+            self.sender.send_create(file.ino).await?;
+        }
         extents.sort_by_key(|extent| extent.range.start);
         let mut request = v1::CommitReq {
             caller: None,
@@ -437,51 +419,6 @@ impl Committer {
         };
         self.give_up(file, reason).await;
     }
-}
-
-impl Job {
-    /// Attribute changes of the commit: a time set explicitly wins over that of the last write.
-    fn set(&self) -> SetAttr {
-        SetAttr { mtime: self.staged.mtime.or(self.written_at.map(SetTime::To)), ..self.staged }
-    }
-}
-
-impl State {
-    /// Forgets what the job has committed; what was staged since stays.
-    fn unstage(&mut self, job: &Job) {
-        fn unless_newer<T: PartialEq + Copy>(now: &mut Option<T>, then: Option<T>) {
-            if *now == then {
-                *now = None;
-            }
-        }
-        let (now, then) = (&mut self.staged, &job.staged);
-        unless_newer(&mut now.mode, then.mode);
-        unless_newer(&mut now.uid, then.uid);
-        unless_newer(&mut now.gid, then.gid);
-        unless_newer(&mut now.atime, then.atime);
-        unless_newer(&mut now.mtime, then.mtime);
-        unless_newer(&mut self.written_at, job.written_at);
-        // A later write needs the flag again in its own commit.
-        now.drop_suid &= self.written_at.is_some();
-    }
-}
-
-/// The extents of the holes and inline pieces.
-fn read_inline(view: &View, pieces: &[Piece]) -> Result<Vec<Extent>> {
-    let mut inline = Vec::new();
-    for piece in pieces {
-        match piece {
-            Piece::Hole(range) => inline.push(Extent { range: *range, source: Source::Hole }),
-            Piece::Inline(ranges) => {
-                for range in ranges {
-                    let bytes = view.working.read_dirty(&[*range])?;
-                    inline.push(Extent { range: *range, source: Source::Inline(bytes.into()) });
-                }
-            }
-            Piece::Object(_) => {}
-        }
-    }
-    Ok(inline)
 }
 
 pub(super) fn lacks_room(error: &FsError) -> bool {

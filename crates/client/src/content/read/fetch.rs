@@ -170,13 +170,8 @@ impl Fetcher {
         };
         let mut running: JoinSet<Result<Vec<Part>>> = JoinSet::new();
         for parts in requests {
-            let slot = loop {
-                tokio::select! {
-                    biased;
-                    Some(ended) = running.join_next() => done(claim, Some(ended))?,
-                    slot = transfer.slot(hull(&parts).range.len()) => break slot,
-                }
-            };
+            let (bytes, ended) = (hull(&parts).range.len(), |ended| done(claim, Some(ended)));
+            let slot = transfer.slot_beside(bytes, &mut running, ended).await?;
             let (fetcher, view) = (self.dispatcher.retain(self), Arc::clone(view));
             let task =
                 async move { fetcher.fetch_parts(&view, &parts, slot).await.map(|()| parts) };

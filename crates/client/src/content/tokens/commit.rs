@@ -81,7 +81,8 @@ impl Tokens {
         size_hint_bytes: u64,
     ) -> Result<(u64, Vec<Extent>)> {
         let (ino, grant, fence) = (file.ino, token.0, token.0);
-        let request = v1::NewUploadReq { caller: None, ino: ino.0, grant, fence, size_hint_bytes };
+        let request =
+            v1::NewUploadReq { ino: ino.0, grant, fence, size_hint_bytes, ..Default::default() };
         let creds = system();
         let (begun, stripes) =
             tokio::try_join!(self.client.call_about(&[], &creds, request), self.stripes(file))?;

@@ -85,13 +85,9 @@ impl Tokens {
                 Source::Hole => part(buffer, off, range).fill(0),
                 Source::Inline(bytes) => part(buffer, off, range).copy_from_slice(&bytes),
                 Source::Object(name, from) => {
-                    let slot = loop {
-                        tokio::select! {
-                            biased;
-                            Some(ended) = running.join_next() => receive(ended, buffer, off)?,
-                            slot = interrupt::wait(transfer.slot(range.len())) => break slot?,
-                        }
-                    };
+                    let ended = |ended| receive(ended, buffer, off);
+                    let slot = transfer.slot_beside(range.len(), &mut running, ended);
+                    let slot = interrupt::wait(slot).await??;
                     let (client, creds, ino) = (Arc::clone(&self.client), creds.clone(), file.ino);
                     let read = async move {
                         let read =

@@ -4,7 +4,7 @@
 //! This is only an optimization. The commit uploads whatever was skipped, failed or changed since,
 //! and the server collects unreferenced objects when their grant or session ends.
 
-use super::Uploader;
+use super::{Uploader, object_name};
 use crate::cache::UploadedRange;
 use crate::content::file::batch::{Batch, FinishedUploads, UploadedObject};
 use crate::content::file::{File, State};
@@ -74,7 +74,7 @@ impl Uploader {
     }
 
     async fn try_upload_stripe(
-        &self,
+        self: &Arc<Self>,
         file: &Arc<File>,
         batch: &Arc<Batch>,
         stripe: Range,
@@ -92,7 +92,7 @@ impl Uploader {
             progress.next += 1;
             progress.next - 1
         };
-        let name = self.object_name(file.ino, ver, n, stripe.start).await;
+        let name = object_name((file.ino, ver), self.stripes_of(file.ino).await, n, stripe.start);
         slot.end(self.client.rpc.create_object(&system(), name, bytes.into()).await)?;
         let sent = UploadedRange { range: stripe, id };
         batch.sent.fetch_add(stripe.len(), Ordering::Relaxed);

@@ -2,16 +2,18 @@
 //!
 //! Objects are named by a version number that the server reserves under the write lease. The number
 //! stays in the file's `uploading` set until its commit ends, so that it is reclaimed after a
-//! restart of the name server.
+//! restart of the name server. Each request for a number also brings a spare one for the next file.
 
 mod early;
 
-use super::{Job, or};
+use super::job::Job;
+use super::or;
 use crate::client::Client;
 use crate::content::commit::plan::{Piece, attach};
 use crate::content::commit::sender::CommitSender;
 use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
+use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
 use crate::content::remote::system;
 use crate::content::services::Services;
@@ -20,6 +22,7 @@ use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::HeldLease;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
+use dfs_core::stores::Stripes;
 use dfs_core::{GrantId, Ino, Result};
 use dfs_proto::v1;
 use dfs_proto::window::Slot;
@@ -36,6 +39,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Uploads the objects of commits.
 pub(crate) struct Uploader {
     client: Arc<Client>,
+    files: Arc<FileTable>,
     dispatcher: Arc<Dispatcher>,
     sender: Arc<CommitSender>,
 }
@@ -44,6 +48,7 @@ impl Uploader {
     pub(crate) fn new(services: &Services, sender: &Arc<CommitSender>) -> Arc<Uploader> {
         Arc::new(Uploader {
             client: Arc::clone(&services.client),
+            files: Arc::clone(&services.files),
             dispatcher: Arc::clone(&services.dispatcher),
             sender: Arc::clone(sender),
         })
@@ -59,28 +64,60 @@ impl Uploader {
     }
 
     /// A version number for the objects of a commit.
-    pub(crate) async fn new_upload(&self, file: &Arc<File>, job: &Job) -> Result<u64> {
+    pub(crate) async fn new_upload(self: &Arc<Self>, file: &Arc<File>, job: &Job) -> Result<u64> {
         let bytes = job.pieces.iter().map(Piece::bytes).sum();
         self.reserve_number(file, job.held, bytes).await
     }
 
     /// Reserves a version number for objects totalling `bytes`.
-    async fn reserve_number(&self, file: &Arc<File>, held: HeldLease, bytes: u64) -> Result<u64> {
+    async fn reserve_number(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        held: HeldLease,
+        bytes: u64,
+    ) -> Result<u64> {
+        let (ino, grant, fence) = (file.ino.0, held.grant.0, held.fence.0);
+        let request =
+            v1::NewUploadReq { ino, grant, fence, size_hint_bytes: bytes, ..Default::default() };
+        // After a refusal, the reservation fails before any data is sent.
+        let is_refused = self.files.refusals().contains_key(&file.ino);
+        if !is_refused && let Some(used_spare) = self.files.spares.take_for(file) {
+            let request = v1::NewUploadReq { used_spare, ..request };
+            let uploader = self.dispatcher.retain(self);
+            self.client.runtime.spawn(async move { uploader.report_spare(request).await });
+            return Ok(used_spare);
+        }
         // The server grants nothing for a file whose create is still deferred.
         self.sender.send_create(file.ino).await?;
-        let request = v1::NewUploadReq {
-            caller: None,
-            ino: file.ino.0,
-            grant: held.grant.0,
-            fence: held.fence.0,
-            size_hint_bytes: bytes,
-        };
-        let begun = self.client.call_about(&[file.ino], &system(), request).await?;
-        let ver = begun.ver;
-        let name = ObjectName { ino: file.ino, born: ver, n: 0 };
+        let begun = self.request(request).await?;
+        let name = ObjectName { ino: file.ino, born: begun.ver, n: 0 };
         self.client.rpc.begun_upload(name, begun.capability);
-        file.lock().uploading.insert(ver);
-        Ok(ver)
+        file.lock().uploading.insert(begun.ver);
+        Ok(begun.ver)
+    }
+
+    /// Creates the file while its objects are on their way, and tells the server of their upload.
+    async fn report_spare(&self, mut request: v1::NewUploadReq) {
+        let ino = Ino(request.ino);
+        if self.sender.send_create(ino).await.is_err() && !self.client.pending.creates.has(ino) {
+            // The file will never exist. Without it, the request ends the upload.
+            request.ino = 0;
+        }
+        if let Err(error) = self.request(request).await {
+            tracing::debug!(%ino, %error, "cannot report the use of a spare upload");
+        }
+    }
+
+    /// Sends a request, and keeps the spare upload of its reply.
+    async fn request(&self, mut request: v1::NewUploadReq) -> Result<v1::NewUploadRep> {
+        let generation = self.files.spares.wanted();
+        request.wants_spare = generation.is_some();
+        let reply = self.client.call_about(&[], &system(), request).await?;
+        if let Some(generation) = generation.filter(|_| reply.spare != 0) {
+            self.client.rpc.begun_spare(reply.spare, reply.spare_capability.clone());
+            self.files.spares.add(generation, reply.spare);
+        }
+        Ok(reply)
     }
 
     /// Uploads the objects of a commit under version number `ver`. Returns their extents.
@@ -89,13 +126,14 @@ impl Uploader {
         file: &Arc<File>,
         job: &Job,
         ver: u64,
+        stripes: Option<Stripes>,
     ) -> Result<Vec<Extent>> {
         if !job.pieces.iter().any(|piece| matches!(piece, Piece::Object(_))) {
             return Ok(Vec::new());
         }
         let sent = job.ahead.as_ref().map_or_else(Arc::default, |ahead| Arc::clone(&ahead.sent));
         let progress = self.report_progress(job.held.grant, Arc::clone(&sent));
-        let result = self.upload_all(file, job, ver, &sent).await;
+        let result = self.upload_all(file, job, (ver, stripes), &sent).await;
         progress.abort();
         result
     }
@@ -104,7 +142,7 @@ impl Uploader {
         self: &Arc<Self>,
         file: &Arc<File>,
         job: &Job,
-        ver: u64,
+        (ver, stripes): (u64, Option<Stripes>),
         sent: &Arc<AtomicU64>,
     ) -> Result<Vec<Extent>> {
         let mut running: JoinSet<Result<()>> = JoinSet::new();
@@ -114,7 +152,7 @@ impl Uploader {
             let Piece::Object(ranges) = piece else { continue };
             let slot = slot_or_error(&transfer, piece.bytes(), &mut running).await?;
             let off = ranges.first().map_or(0, |range| range.start);
-            let name = self.object_name(file.ino, ver, n, off).await;
+            let name = object_name((file.ino, ver), stripes, n, off);
             n += 1;
             extents.extend(packed(name, ranges));
             let (uploader, view, sent) =
@@ -130,17 +168,11 @@ impl Uploader {
         Ok(extents)
     }
 
-    /// The name of object `count` of a version, whose bytes begin at `off` of the file.
-    async fn object_name(&self, ino: Ino, born: u64, count: u32, off: u64) -> ObjectName {
-        let n = match self.client.rpc.stripes().await {
-            None => count,
-            Some(stripes) => {
-                // If the attributes cannot be read, the default stripe width applies.
-                let own = self.client.xattrs(ino).await.unwrap_or_default();
-                stripes.of_file(&*own).number(count, off)
-            }
-        };
-        ObjectName { ino, born, n }
+    /// How the objects of a file are striped, if there are file stores.
+    pub(crate) async fn stripes_of(&self, ino: Ino) -> Option<Stripes> {
+        let stripes = self.client.rpc.stripes().await?;
+        // If the attributes cannot be read, the default stripe width applies.
+        Some(stripes.of_file(&*self.client.xattrs(ino).await.unwrap_or_default()))
     }
 
     async fn upload_one(
@@ -178,6 +210,16 @@ impl Uploader {
     pub(crate) fn stripe_unit(&self) -> u64 {
         or(self.client.session.limits().stripe_unit_bytes, STRIPE_UNIT)
     }
+}
+
+/// The name of object `count` of a version, whose bytes begin at `off` of the file.
+fn object_name(
+    (ino, born): (Ino, u64),
+    stripes: Option<Stripes>,
+    count: u32,
+    off: u64,
+) -> ObjectName {
+    ObjectName { ino, born, n: stripes.map_or(count, |stripes| stripes.number(count, off)) }
 }
 
 /// The extents of an object that is the concatenation of `ranges`.

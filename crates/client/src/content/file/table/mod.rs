@@ -7,6 +7,7 @@
 //! table's lock, only the state of a file that no task refers to is locked.
 
 mod reclaim;
+mod spares;
 mod unsaved;
 
 use crate::cache::Cache;
@@ -37,6 +38,7 @@ pub(crate) struct FileTable {
     refusals: Mutex<HashMap<Ino, FsError>>,
     /// The open handles.
     pub(crate) handles: Table,
+    pub(crate) spares: spares::Spares,
     /// Wakes the background task.
     pub(crate) wakeups: Arc<Wakeups>,
 }
@@ -80,6 +82,7 @@ impl FileTable {
             }),
             refusals: Mutex::default(),
             handles: Table::default(),
+            spares: spares::Spares::default(),
             wakeups: Arc::default(),
         })
     }

@@ -11,6 +11,7 @@ use dfs_proto::{convert, v1};
 impl FileTable {
     /// Held grants, open inodes, pinned versions and uploads in flight.
     pub(crate) fn reclaim_state(&self) -> ReclaimState {
+        self.spares.clear();
         let files = self.all();
         let mut all = ReclaimState::default();
         for file in files {
