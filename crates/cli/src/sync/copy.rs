@@ -10,32 +10,46 @@ use crate::client::{Entry, Header, Retries};
 use crate::transfer::PIECES_AHEAD;
 use crate::xattrs;
 use dfs_core::Code;
+use dfs_core::limits::INLINE_MAX;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{EntryContent, RemoteState, State, Step, SyncedAttrs};
 use dfs_core::time::Timestamp;
+use dfs_proto::window::Slot;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
 use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc};
 
-/// A larger file needs one of [`Sides::large_transfers`].
+/// A larger file needs room in the window, or one of [`Sides::large_transfers`].
 const LARGE: u64 = 1 << 20;
 
+/// What a step holds while it copies a file.
+pub type CopyPermit<'a> = (Option<Slot>, Option<SemaphorePermit<'a>>);
+
 impl Sides {
-    /// The permit for a step, if it copies a large file. Fails if none is free.
+    /// The permit for a step. Fails if it copies a large file and must wait.
     pub fn slot_for(
         &self,
         step: Step,
         here: Option<&Local>,
         there: Option<&RemoteState>,
-    ) -> Result<Option<SemaphorePermit<'_>>, TryAcquireError> {
+    ) -> Result<CopyPermit<'_>, TryAcquireError> {
         let source = match step {
             Step::Store => here.map(|here| &here.state.thing),
             Step::Fetch => there.map(|there| &there.state.thing),
             _ => None,
         };
-        let is_large = matches!(source, Some(EntryContent::File { size, .. }) if *size > LARGE);
-        is_large.then(|| self.large_transfers.try_acquire()).transpose()
+        let Some(&EntryContent::File { size, .. }) = source else { return Ok((None, None)) };
+        // A smaller file would measure only the round trip.
+        let slot = (size > INLINE_MAX).then(|| self.window.try_slot(size)).flatten();
+        let needs_permit = size > LARGE && (slot.is_none() || !self.is_link_fast());
+        Ok((slot, needs_permit.then(|| self.large_transfers.try_acquire()).transpose()?))
+    }
+
+    /// Whether the window may add copies. On a slow link, each one delays the small changes.
+    pub fn is_link_fast(&self) -> bool {
+        self.window.delivers(LARGE, Duration::from_secs(1))
     }
 
     /// Downloads the server's entry, replacing the local entry `here`.

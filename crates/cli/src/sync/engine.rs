@@ -19,8 +19,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Maximum number of steps and batches in flight.
-const CONCURRENCY_MAX: usize = 8;
 /// Delay before retrying a rename whose source or destination has a step in flight.
 const RENAME_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Deletions wait for paths that are due within this time, so that the old name of a renamed file
@@ -230,7 +228,7 @@ impl Engine {
 
     /// Waits until a step or a scan finishes, or a path becomes due.
     pub async fn next(&mut self) -> Result<(), StepError> {
-        let due = self.queue.next_deadline().filter(|_| self.tasks.len() < CONCURRENCY_MAX);
+        let due = self.queue.next_deadline().filter(|_| self.free_steps() > 0);
         let due = due.map(|due| due.max(self.paused_until).since(self.now()));
         let retry = self.retries.first().map(|(due, _)| due.since(self.now()));
         let pause =

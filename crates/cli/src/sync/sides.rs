@@ -52,7 +52,9 @@ pub struct Sides {
     pub log: Log,
     /// Held while modes are temporarily changed.
     pub mode_changes: tokio::sync::Mutex<()>,
-    /// Permits for the transfers of large files.
+    /// Each copy of a file is one request.
+    pub window: dfs_proto::window::SharedWindow,
+    /// Permits for large files that do not fit the window, so that none waits for a much larger one.
     pub large_transfers: tokio::sync::Semaphore,
     journal: Mutex<Journal>,
     retention: Mutex<Retention>,
@@ -125,6 +127,7 @@ impl Sides {
             host,
             log,
             mode_changes: tokio::sync::Mutex::default(),
+            window: Default::default(),
             large_transfers: tokio::sync::Semaphore::new(LARGE_TRANSFERS_MAX),
             journal: Mutex::new(journal),
             retention: Mutex::new(retention),

@@ -138,9 +138,23 @@ async fn execute(
     if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
         return Ok(Outcome::Restore);
     }
-    let Ok(_slot) = sides.slot_for(step, local.as_ref(), remote.as_ref()) else {
+    let Ok((slot, _permit)) = sides.slot_for(step, local.as_ref(), remote.as_ref()) else {
         return Ok(Outcome::Deferred);
     };
+    let outcome = act(sides, path, step, (local, remote, record), turn).await;
+    if let (Some(slot), Ok(Outcome::Synchronized)) = (slot, &outcome) {
+        slot.complete();
+    }
+    outcome
+}
+
+async fn act(
+    sides: &Arc<Sides>,
+    path: &[u8],
+    step: Step,
+    (local, remote, record): (Option<Local>, Option<RemoteState>, Option<Record>),
+    turn: StepContext,
+) -> Result<Outcome, StepError> {
     match (step, local, remote) {
         (Step::Nothing, Some(local), _) => {
             if let Some(record) = record.filter(|record| record.stamp != local.stamp) {

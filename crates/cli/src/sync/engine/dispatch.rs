@@ -1,27 +1,34 @@
 //! Starts the paths that are due: as single steps, or together if there are many.
 
-use super::{CONCURRENCY_MAX, Engine};
+use super::Engine;
 use crate::sync::error::StepError;
 use crate::sync::step::{Outcome, StepContext, sync_path};
 use dfs_core::BootTime;
 use std::collections::HashSet;
 use std::time::Duration;
 
+/// The steps and batches that may be in flight beside the window.
+const STEPS_BESIDE: usize = 8;
 /// Fewer paths are not worth a batch, which flushes the whole file system.
 const BATCH_MIN: usize = 4;
 /// The paths of a full batch.
 const BATCH_MAX: usize = dfs_core::limits::BATCH_FILES;
 
 impl Engine {
+    /// How many more steps may start. For each copy in the window, one step examines the next file.
+    pub(super) fn free_steps(&self) -> usize {
+        let copies = if self.sides.is_link_fast() { self.sides.window.requests() } else { 0 };
+        (STEPS_BESIDE + 2 * copies).saturating_sub(self.tasks.len())
+    }
+
     /// Fills the free slots.
     pub(super) fn dispatch(&mut self, now: BootTime) {
-        let free = CONCURRENCY_MAX.saturating_sub(self.tasks.len());
-        for _ in 0..free.min(self.sides.large_transfers.available_permits()) {
+        for _ in 0..self.free_steps().min(self.sides.large_transfers.available_permits()) {
             let Some(path) = self.deferred.pop_front() else { break };
             self.start_step(path, false, now);
         }
         let mut batch = Vec::new();
-        while self.tasks.len() < CONCURRENCY_MAX
+        while self.free_steps() > 0
             && let Some((path, last)) = self.queue.begin(now)
         {
             if last || self.attempts.get(&path).is_some_and(|attempts| !attempts.may_batch) {
