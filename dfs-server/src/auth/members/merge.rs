@@ -62,7 +62,15 @@ pub(super) fn merge(
         let had = base.map(|base| base.get(&member.name).copied().unwrap_or_default());
         let member = match (member.revision, had) {
             (1.., _) => member,
-            (0, Some(_)) if known.is_some_and(|known| is_former(&member, known)) => continue,
+            (0, Some(had))
+                if let Some(known) = known
+                    && (is_former(&member, known) || !(adopts || member.revoked)) =>
+            {
+                if had.0 != known.enrollment || !may_replace(&member, known) {
+                    continue;
+                }
+                Member { revision: known.revision + 1, ..known.clone().tombstone() }
+            }
             (0, Some(had)) if adopts || member.revoked => {
                 let retired = known.map(|known| known.retired.clone()).unwrap_or_default();
                 numbered(Member { retired, ..member }, had)
@@ -131,6 +139,15 @@ fn is_former(member: &Member, known: &Member) -> bool {
     member.credential().map_or(known.revoked || !known.is_external(), |credential| {
         known.retired.contains(credential)
     })
+}
+
+/// Whether an earlier release may have revoked the `known` member and invited this one. The new
+/// invitation cannot be told from one before the upgrade, so only the revocation counts.
+fn may_replace(member: &Member, known: &Member) -> bool {
+    let is_retired = member.credential().is_some_and(|it| known.retired.contains(it));
+    let is_same = member.credential() == known.credential() && member.rights == known.rights;
+    let is_new = member.is_invited() && !member.revoked && !is_retired && !is_same;
+    is_new && !known.revoked && !known.is_name_server
 }
 
 /// A change by an earlier release, as the successor of the record that it has replaced.

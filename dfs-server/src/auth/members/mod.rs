@@ -177,7 +177,7 @@ impl Members {
         let pending = self.pending.list()?;
         merge::add_revocations(&mut merged, &pending, adopts.then_some(&copy));
         for name in merge::not_admitted(&copy, &merged) {
-            tracing::warn!(name, "this member's file predates the upgrade and is ignored");
+            tracing::warn!(name, "not admitted: an earlier release wrote this member's file");
         }
         *self.known() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);

@@ -246,6 +246,18 @@ fn regression_restored_copy_of_a_mixed_cluster_admits_no_member() {
 }
 
 #[test]
+fn regression_earlier_command_that_invites_a_revoked_name_again_has_revoked_it() {
+    for invitation in [Some(InvitationRecord { secret: "new".into(), until: 9, key: None }), None] {
+        let ((_folder, members), home) = (members(), InMemory::default());
+        members.attach(Box::new(home.clone())).unwrap();
+        members.invite(&[1; 32], "x", Rights { root: true, ..Rights::default() }, 100).unwrap();
+        members.copy.write(&Member { name: "x".into(), invitation, ..Member::default() }).unwrap();
+        members.attach(Box::new(home.clone())).unwrap();
+        assert!(members.get("x").is_err() && home.load().unwrap()["x"].revoked);
+    }
+}
+
+#[test]
 fn regression_revocation_on_a_stopped_server_outlasts_the_copy() {
     let (data, home) = (tempfile::tempdir().unwrap(), InMemory::default());
     let folder = data.path().join("security");
