@@ -33,6 +33,44 @@ impl FileStore {
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
         let mut writing = ReplicaWriter::start(self, name, header.len, (version, 0))?;
+        let is_complete = match self.take_all(first, stream, (&mut writing, is_file)).await {
+            Ok(is_complete) => is_complete,
+            Err(error) => {
+                // An object may be whole nonetheless. Outside the index it would never be collected.
+                if !is_file
+                    && let Ok(copy) = writing.finish().await
+                    && self.put(&copy, false).await.is_ok()
+                {
+                    self.reporter.report(copy);
+                }
+                return Err(error);
+            }
+        };
+        let copy = writing.finish().await?;
+        if !is_complete {
+            let text = format!("the next store replied before it had all of {}", copy.name);
+            return Err(FsError::new(Code::NoCopy(1), text));
+        }
+        // Only the first store of the chain asks for the file's directory entry.
+        let is_new = is_file && !passed_on;
+        self.put(&copy, is_new).await?;
+        match is_new {
+            true => Box::pin(self.announce(&copy)).await,
+            false => {
+                self.reporter.report(copy);
+                Ok(())
+            }
+        }
+    }
+
+    /// Passes all messages to the disk and to the next store. Returns whether the stream has ended.
+    async fn take_all(
+        &self,
+        first: CreateObjectReq,
+        stream: &mut MessageReader<CreateObjectReq>,
+        (writing, is_file): (&mut ReplicaWriter, bool),
+    ) -> Result<bool> {
+        let header = first.header.clone().unwrap_or_default();
         let chain: Vec<_> =
             header.chain.iter().filter(|to| **to != self.address).cloned().collect();
         // An object announces its length, so the next store notices an early end by itself.
@@ -69,21 +107,7 @@ impl FileStore {
                 })?;
             }
         }
-        let copy = writing.finish().await?;
-        if !is_complete.load(Ordering::Acquire) {
-            let text = format!("the next store replied before it had all of {}", copy.name);
-            return Err(FsError::new(Code::NoCopy(1), text));
-        }
-        // Only the first store of the chain asks for the file's directory entry.
-        let is_new = is_file && !passed_on;
-        self.put(&copy, is_new).await?;
-        match is_new {
-            true => Box::pin(self.announce(&copy)).await,
-            false => {
-                self.reporter.report(copy);
-                Ok(())
-            }
-        }
+        Ok(is_complete.load(Ordering::Acquire))
     }
 
     /// Starts forwarding messages to the next store. Unless `is_complete` is set when they end, a

@@ -140,7 +140,11 @@ impl file_store_server::FileStore for StoreService {
             let first = first.filter(|first| first.header.is_some());
             let first = first.ok_or_else(|| FsError::new(Code::Invalid, "missing header"))?;
             may_create(&self.0, &peer, first.header.as_ref().unwrap_or(&ObjectHeader::default()))?;
-            Box::pin(self.0.receive(first, &mut stream)).await?;
+            // In a task: if the client goes away, a written replica must still enter the index.
+            let store = self.0.clone();
+            let task =
+                tokio::spawn(async move { Box::pin(store.receive(first, &mut stream)).await });
+            task.await.map_err(|_| FsError::new(Code::Unavailable, "the store is stopping"))??;
             Ok(CreateObjectRep::default())
         };
         answer("file_create", Box::pin(work)).await

@@ -151,7 +151,7 @@ impl Timeline {
                 counting.spawn(self.clone().count_and_pause());
             }
             if let Err(error) = Box::pin(self.maintain()).await
-                && !matches!(error.code, Code::Grace(_) | Code::Retry(_))
+                && !matches!(error.code, Code::Grace(_) | Code::Retry(_) | Code::NotSupported)
             {
                 tracing::warn!(%error, "cannot maintain history");
             }

@@ -167,3 +167,21 @@ async fn regression_next_name_server_waits_for_the_last_members_and_keeps_draini
     stores[3].begin();
     until("all stores have reported", async || find(&names).await.ok()).await;
 }
+
+#[tokio::test]
+async fn regression_object_whose_chain_fails_is_listed_so_that_it_can_be_collected() {
+    let folder = tempfile::tempdir().unwrap();
+    let (names, stores) = site(folder.path(), 3).await;
+    let version = put(&names, "/f", b"one").await.version;
+    // The next store fails only after the data has arrived at the first.
+    let next = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (name, chain) = (ObjectName { ino: 77, born: 5, n: 0 }, next.local_addr().unwrap());
+    let header = ObjectHeader { name: Some(name), len: 1, version, ..ObjectHeader::default() };
+    let header = Some(ObjectHeader { chain: vec![chain.to_string()], ..header });
+    let piece = tokio_stream::iter([CreateObjectReq { header, data: "x".into(), crc: 0 }]);
+    let sending = dfs_proto::objects::send(site::to(&stores[0].address), piece);
+    let (sent, ()) = tokio::join!(sending, async move { drop(next.accept().await) });
+    assert!(sent.is_err());
+    let is_listed = async || stores[0].listed().await.into_iter().find(|it| it.name == "77.5.0");
+    until("the object is listed", is_listed).await;
+}
