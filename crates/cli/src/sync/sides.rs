@@ -15,6 +15,7 @@ use crate::path::TreePath;
 use crate::xattrs;
 use dfs_core::attr::Kind;
 use dfs_core::sync::{Direction, EntryContent, RemoteState, State, SyncedAttrs};
+use dfs_proto::window::SharedWindow;
 use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -31,6 +32,8 @@ const GROWING_DELAY: Duration = Duration::from_secs(4);
 const GROWING_BYTES_PER_SECOND: u64 = 20 << 20;
 /// Fewer than the engine has steps in flight, so that other changes never wait for large files.
 const LARGE_TRANSFERS_MAX: usize = 6;
+/// Batches hold their data in memory, and are not in the window.
+const BATCHES_MAX: usize = 8;
 
 /// The two sides and their last synchronized state.
 pub struct Sides {
@@ -53,7 +56,9 @@ pub struct Sides {
     /// Held while modes are temporarily changed.
     pub mode_changes: tokio::sync::Mutex<()>,
     /// Each copy of a file is one request.
-    pub window: dfs_proto::window::SharedWindow,
+    pub window: SharedWindow,
+    /// Permits for batches.
+    pub batches: tokio::sync::Semaphore,
     /// Permits for large files that do not fit the window, so that none waits for a much larger one.
     pub large_transfers: tokio::sync::Semaphore,
     journal: Mutex<Journal>,
@@ -127,7 +132,8 @@ impl Sides {
             host,
             log,
             mode_changes: tokio::sync::Mutex::default(),
-            window: Default::default(),
+            window: SharedWindow::default(),
+            batches: tokio::sync::Semaphore::new(BATCHES_MAX),
             large_transfers: tokio::sync::Semaphore::new(LARGE_TRANSFERS_MAX),
             journal: Mutex::new(journal),
             retention: Mutex::new(retention),

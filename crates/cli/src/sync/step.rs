@@ -141,7 +141,7 @@ async fn execute(
     let Ok((slot, _permit)) = sides.slot_for(step, local.as_ref(), remote.as_ref()) else {
         return Ok(Outcome::Deferred);
     };
-    let outcome = act(sides, path, step, (local, remote, record), turn).await;
+    let outcome = Box::pin(act(sides, path, step, (local, remote, record), turn)).await;
     if let (Some(slot), Ok(Outcome::Synchronized)) = (slot, &outcome) {
         slot.complete();
     }

@@ -60,7 +60,7 @@ impl Engine {
     fn start_batch(&mut self, paths: Vec<Vec<u8>>) {
         let sides = self.sides.clone();
         self.tasks.spawn(async move {
-            let mut done = HashSet::new();
+            let (_permit, mut done) = (sides.batches.acquire().await, HashSet::new());
             let mut error = Box::pin(sides.sync_batch(&paths, &mut done)).await.err();
             let is_unreachable = matches!(error, Some(StepError::Unreachable));
             let mut end =
