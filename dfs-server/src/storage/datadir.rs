@@ -24,7 +24,7 @@ use dfs_core::{Code, FsError, Result};
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The layout version that this program writes.
@@ -358,11 +358,18 @@ fn make_layout(path: &Path) -> Result<()> {
     replace(path, FORMAT_FILE, format().as_bytes())
 }
 
-/// Writes a file atomically and durably.
+/// Writes a file atomically and durably. One that root writes belongs to the directory's owner, who
+/// runs the server and could not read it under every umask.
 pub(crate) fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let temp = path.join(format!("{name}{NEW}"));
-    File::create(&temp)
+    // There is normally none. A link in its place must not be followed.
+    let _ = fs::remove_file(&temp);
+    File::create_new(&temp)
         .and_then(|mut file| {
+            let (made, directory) = (file.metadata()?, fs::metadata(path)?);
+            if made.uid() == 0 && directory.uid() != 0 {
+                std::os::unix::fs::fchown(&file, Some(directory.uid()), Some(directory.gid()))?;
+            }
             file.write_all(bytes)?;
             file.sync_all()
         })
@@ -380,6 +387,18 @@ mod tests {
         assert!(!err.message.contains('\n'), "{err}");
         assert!(err.message.contains(path.to_str().unwrap()), "{err}");
         (err.code, err.message)
+    }
+
+    #[test]
+    fn regression_written_file_belongs_to_the_owner_of_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        if nix::unistd::geteuid().is_root() {
+            std::os::unix::fs::chown(dir.path(), Some(4001), None).unwrap();
+        }
+        std::os::unix::fs::symlink("other", dir.path().join(format!("f{NEW}"))).unwrap();
+        replace(dir.path(), "f", b"text").unwrap();
+        let owner = |name| dir.path().join(name).symlink_metadata().map(|it| it.uid()).ok();
+        assert_eq!([owner("f"), owner("other")], [owner("."), None]);
     }
 
     #[test]

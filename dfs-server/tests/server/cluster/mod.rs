@@ -178,10 +178,11 @@ async fn regression_object_whose_chain_fails_is_listed_so_that_it_can_be_collect
     let (name, chain) = (ObjectName { ino: 77, born: 5, n: 0 }, next.local_addr().unwrap());
     let header = ObjectHeader { name: Some(name), len: 1, version, ..ObjectHeader::default() };
     let header = Some(ObjectHeader { chain: vec![chain.to_string()], ..header });
-    let piece = tokio_stream::iter([CreateObjectReq { header, data: "x".into(), crc: 0 }]);
+    let crc = crc32c::crc32c(b"x");
+    let piece = tokio_stream::iter([CreateObjectReq { header, data: "x".into(), crc }]);
     let sending = dfs_proto::objects::send(site::to(&stores[0].address), piece);
     let (sent, ()) = tokio::join!(sending, async move { drop(next.accept().await) });
-    assert!(sent.is_err());
+    assert_eq!(sent.map_err(|error| error.code), Err(Code::NoCopy(1)));
     let is_listed = async || stores[0].listed().await.into_iter().find(|it| it.name == "77.5.0");
     until("the object is listed", is_listed).await;
 }
