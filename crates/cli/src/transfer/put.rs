@@ -43,6 +43,8 @@ pub struct Put {
 
 /// Attempts to read a file that is being changed.
 const READ_ATTEMPTS: usize = 3;
+/// The permissions that a new file can get from a file descriptor.
+const PRIVATE: u32 = 0o600;
 
 /// The pending copies. Their directories already exist.
 struct Plan<'c> {
@@ -306,7 +308,7 @@ async fn stream(client: &Client, from: &Path, to: &TreePath, old: Option<Attr>) 
     let path = from.to_owned();
     let file = joined(tokio::task::spawn_blocking(move || reading::buffer(&path)).await);
     let file = Arc::new(file.map_err(|error| Failure::of_local(from, &error))?);
-    let stored = content(client, (from, &file, PERMISSIONS), &target.path, &Progress::none()).await;
+    let stored = content(client, (from, &file, PRIVATE), &target.path, &Progress::none()).await;
     target.end(client, stored).await.map(drop)
 }
 

@@ -69,7 +69,8 @@ fn regression_descriptors_are_read_and_written_not_copied_as_links() {
         dfs put /proc/version /version; dfs cat /version | cmp - /proc/version
         dfs cat /f /new /rest; cat log";
     assert_eq!(script(&world, text), "piped\nthird\nrest\nfirst\npiped\n");
-    assert_eq!([mode(&world, "f"), mode(&world, "new")], ["-rw-r-----", "-rw-------"]);
+    let modes = ["f", "new", "rest"].map(|name| mode(&world, name));
+    assert_eq!(modes, ["-rw-r-----", "-rw-------", "-rw-------"]);
 }
 
 #[test]
