@@ -5,7 +5,7 @@ use dfs_core::Result;
 use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -32,6 +32,14 @@ impl Audit {
     /// The path of the file; empty if there is none.
     pub fn path(&self) -> &Path {
         &self.0
+    }
+
+    /// Creates the file if it was rotated away. The server runs as the owner of `folder`, and could
+    /// not append to one of root.
+    pub(super) fn create_for_owner_of(&self, folder: &Path) -> io::Result<()> {
+        let owner = folder.metadata()?;
+        let file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(&self.0)?;
+        fchown(&file, Some(owner.uid()), Some(owner.gid()))
     }
 
     /// Opened for each event, so that the file can be rotated without signalling the server.
@@ -73,6 +81,17 @@ impl Audit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn regression_command_creates_a_rotated_file_for_the_user_of_the_server() {
+        let folder = tempfile::tempdir().unwrap();
+        if disk::own_user() == 0 {
+            std::os::unix::fs::chown(folder.path(), Some(4001), None).unwrap();
+        }
+        let audit = Audit::at(folder.path().join("audit"));
+        audit.create_for_owner_of(folder.path()).unwrap();
+        assert_eq!(audit.path().metadata().unwrap().uid(), folder.path().metadata().unwrap().uid());
+    }
 
     #[test]
     fn audit_has_a_line_for_each_event() {

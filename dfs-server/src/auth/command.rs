@@ -208,6 +208,8 @@ fn secure(path: &Path) -> Result<String> {
 /// Appends to the server's audit log. The server itself sees only the result of a command.
 fn audited<T>(event: &'static str, folder: &Path, name: &str, done: Result<T>) -> Result<T> {
     let audit = Audit::at(recorded(folder, AUDIT).unwrap_or_default().into());
+    // The outcome reports a file that cannot be written.
+    let _ = audit.create_for_owner_of(folder);
     audit.outcome(event, &format!("uid:{}", disk::own_user()), done, |_| name.into())
 }
 

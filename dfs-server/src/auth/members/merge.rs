@@ -44,8 +44,7 @@ pub(super) fn merge(
     adopts: bool,
 ) -> List {
     let mut merged = stored.clone();
-    // An earlier release revokes one member at a time.
-    let is_emptied = copy.is_empty() && base.is_some_and(|base| base.len() > 1);
+    let is_emptied = !adopts && base.is_some_and(|base| is_emptied(copy, base));
     for (name, member) in stored.iter().filter(|_| !is_emptied) {
         let had = base.and_then(|base| base.get(name));
         // It has revoked the member that it knew, not a later one of that name.
@@ -92,6 +91,14 @@ pub(super) fn merge(
         }
     }
     merged
+}
+
+/// Whether all files of the last merge were removed, although commands may have invited members
+/// since. The command of an earlier release revokes one member at a time.
+fn is_emptied(copy: &BTreeMap<String, Option<Member>>, base: &Base) -> bool {
+    let is_new =
+        |it: &Member| it.revision > 0 && base.get(&it.name).is_none_or(|had| it.position() < *had);
+    base.len() > 1 && copy.values().all(|member| member.as_ref().is_some_and(is_new))
 }
 
 /// Applies the revocations that no later record has replaced. `adopted` is the copy, if an earlier
@@ -237,8 +244,16 @@ mod tests {
 
     #[test]
     fn regression_emptied_copy_revokes_no_member() {
-        let member = |name: &str| (name.to_owned(), Member { revision: 1, ..with_token(name) });
+        let member = |name: &str| {
+            (name.to_owned(), Member { name: name.into(), revision: 1, ..with_token(name) })
+        };
         let stored = List::from(["a", "b"].map(member));
-        assert_eq!(merge(&stored, &BTreeMap::new(), Some(&base_of(&stored)), true), stored);
+        let (base, (name, new)) = (base_of(&stored), member("new"));
+        assert_eq!(merge(&stored, &BTreeMap::new(), Some(&base), false), stored);
+        let merged = merge(&stored, &BTreeMap::from([(name, Some(new))]), Some(&base), false);
+        assert_eq!(merged.values().filter(|member| !member.revoked).count(), 3);
+        // An earlier release has served meanwhile, and may have revoked them all.
+        let merged = merge(&stored, &BTreeMap::new(), Some(&base), true);
+        assert!(merged.values().all(|member| member.revoked));
     }
 }

@@ -179,6 +179,12 @@ impl Members {
         for name in merge::not_admitted(&copy, &merged) {
             tracing::warn!(name, "not admitted: an earlier release wrote this member's file");
         }
+        let is_removed = |it: &&Member| it.revoked && !copy.contains_key(&it.name);
+        for Member { name, .. } in merged.values().filter(is_removed) {
+            if stored.get(name).is_some_and(|it| !it.revoked) && !pending.contains_key(name) {
+                tracing::warn!(name, "revoked, because this member's file was removed");
+            }
+        }
         *self.known() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
         let copied = merged.values().filter(is_outdated).try_for_each(|it| self.copy.write(it));
