@@ -13,6 +13,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 pub use arguments::{Arguments, allow_hyphens, usage_error};
@@ -151,7 +152,9 @@ impl Command {
     }
 
     fn access(&self) -> Result<Access> {
-        Access::open(&self.data, &self.folder()?)
+        let folder = self.folder()?;
+        check_owners(&folder)?;
+        Access::open(&self.data, &folder)
     }
 
     /// The security directory. Fails if authentication is not enabled.
@@ -168,6 +171,20 @@ impl Command {
             Err(_) => format!("the data directory {data} does not exist"),
         };
         Err(FsError::new(Code::Invalid, text))
+    }
+}
+
+/// Fails if the server cannot keep its copy of the member list current, which commands read.
+fn check_owners(folder: &Path) -> Result<()> {
+    let members = folder.join("members");
+    match (folder.metadata(), members.metadata()) {
+        (Ok(outer), Ok(inner)) if outer.uid() != 0 && inner.uid() != outer.uid() => {
+            let (user, members) = (outer.uid(), members.display());
+            let text =
+                format!("the server cannot write {members}: run `chown -R {user} {members}`");
+            Err(FsError::new(Code::Invalid, text))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -308,5 +325,16 @@ mod tests {
             assert!(error.contains(wanted), "{args:?}: {error}");
         }
         assert!(Command::parse(&["--data".into()]).is_none());
+    }
+
+    #[test]
+    fn regression_commands_refuse_a_member_list_that_the_server_cannot_write() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("members")).unwrap();
+        check_owners(folder.path()).unwrap();
+        if disk::own_user() == 0 {
+            std::os::unix::fs::chown(folder.path(), Some(4001), None).unwrap();
+            assert!(check_owners(folder.path()).unwrap_err().message.contains("chown -R 4001"));
+        }
     }
 }
