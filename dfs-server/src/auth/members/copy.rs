@@ -12,18 +12,17 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 /// The file with the state of the copy after the last merge.
-const BASE: &str = ".merged";
+///
+/// An earlier release takes it for a revoked member. Its standby thus copies the file after the
+/// others, and its `revoke` leaves the file, whereas `rm *` removes it.
+pub(super) const BASE: &str = "zz.merged@dfs";
 
-/// The same, as the leader sends it to a standby of an earlier release. That one takes it for a
-/// revoked member, and writes it after the others.
-pub(super) const LEADER_BASE: &str = "zz.merged@dfs";
-
-/// The file [`LEADER_BASE`].
-pub(super) fn leader_base(base: &Base) -> (String, Bytes) {
+/// The name and the contents of the file [`BASE`].
+pub(super) fn base_file(base: &Base) -> (String, Bytes) {
     let record = Member { revoked: true, ..Member::default() }.encode();
     let mut value: serde_json::Value = serde_json::from_slice(&record).expect("a record is JSON");
     value["merged"] = serde_json::json!(base);
-    (LEADER_BASE.into(), value.to_string().into())
+    (BASE.into(), value.to_string().into())
 }
 
 /// The directory `security/members`.
@@ -101,9 +100,9 @@ impl CopyDir {
     pub(super) fn replace_all(&self, files: Vec<(String, Bytes)>) -> Result<()> {
         self.create_if_missing()?;
         let (mut had, files) = (BTreeMap::from_iter(self.files()?), BTreeMap::from_iter(files));
-        had.extend(self.contents(LEADER_BASE)?.map(|text| (LEADER_BASE.into(), text.into())));
+        had.extend(self.contents(BASE)?.map(|text| (BASE.into(), text.into())));
         for (name, text) in &files {
-            if had.get(name) != Some(text) && (member_name(name).is_some() || name == LEADER_BASE) {
+            if had.get(name) != Some(text) && (member_name(name).is_some() || name == BASE) {
                 datadir::replace(&self.0, name, text)?;
             }
         }
@@ -113,28 +112,16 @@ impl CopyDir {
         disk::sync_directory(&self.0)
     }
 
-    pub(super) fn has_leader_base(&self) -> bool {
-        self.0.join(LEADER_BASE).exists()
-    }
-
     /// `None` before the first merge, or if the file is corrupt.
     pub(super) fn base(&self) -> Result<Option<Base>> {
         let merged = |text: Vec<u8>| {
             let mut record: serde_json::Value = serde_json::from_slice(&text).ok()?;
             serde_json::from_value(record.get_mut("merged")?.take()).ok()
         };
-        if let Some(base) = self.contents(LEADER_BASE)?.and_then(merged) {
-            return Ok(Some(base));
-        }
-        Ok(self.contents(BASE)?.and_then(|text| serde_json::from_slice(&text).ok()))
+        Ok(self.contents(BASE)?.and_then(merged))
     }
 
     pub(super) fn set_base(&self, base: &Base) -> Result<()> {
-        datadir::replace(&self.0, BASE, serde_json::json!(base).to_string().as_bytes())?;
-        match fs::remove_file(self.0.join(LEADER_BASE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(self.failed("remove a file in", &error)),
-            Ok(()) => disk::sync_directory(&self.0),
-        }
+        datadir::replace(&self.0, BASE, &base_file(base).1)
     }
 }

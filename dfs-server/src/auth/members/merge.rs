@@ -44,9 +44,10 @@ pub(super) fn merge(
     adopts: bool,
 ) -> List {
     let mut merged = stored.clone();
-    let is_emptied = !adopts && base.is_some_and(|base| is_emptied(copy, base));
-    for (name, member) in stored.iter().filter(|_| !is_emptied) {
-        let had = base.and_then(|base| base.get(name));
+    // The list of a leader of an earlier release that has never had a base is complete.
+    let removal_base = base.cloned().or_else(|| adopts.then(|| base_of(stored)));
+    for (name, member) in stored {
+        let had = removal_base.as_ref().and_then(|base| base.get(name));
         // It has revoked the member that it knew, not a later one of that name.
         if !copy.contains_key(name)
             && had.is_some_and(|had| (had.0, had.1) == (member.enrollment, false))
@@ -91,14 +92,6 @@ pub(super) fn merge(
         }
     }
     merged
-}
-
-/// Whether all files of the last merge were removed, although commands may have invited members
-/// since. The command of an earlier release revokes one member at a time.
-fn is_emptied(copy: &BTreeMap<String, Option<Member>>, base: &Base) -> bool {
-    let is_new =
-        |it: &Member| it.revision > 0 && base.get(&it.name).is_none_or(|had| it.position() < *had);
-    base.len() > 1 && copy.values().all(|member| member.as_ref().is_some_and(is_new))
 }
 
 /// Applies the revocations that no later record has replaced. `adopted` is the copy, if an earlier
@@ -206,7 +199,7 @@ mod tests {
     #[test]
     fn copy_that_is_merely_old_changes_nothing() {
         let (member, revoked, unnumbered) = ((0, false, 3), (0, true, 4), (0, false, 0));
-        assert_eq!(merged(Some(member), None, None), member);
+        assert_eq!(merged(Some(member), None, Some((0, true, 1))), member);
         assert_eq!(merged(Some(revoked), Some(unnumbered), None), revoked);
         assert_eq!(merged(Some(revoked), Some(unnumbered), Some(member)), revoked);
     }
@@ -217,6 +210,7 @@ mod tests {
         assert_eq!(merged(None, Some(unnumbered), None), (0, false, 1));
         assert_eq!(merged(Some(member), Some(unnumbered), Some(member)), (0, false, 4));
         assert_eq!(merged(Some(member), None, Some(member)), revoked);
+        assert_eq!(merged(Some(member), None, None), revoked);
     }
 
     /// The record "a" of an earlier release.
@@ -240,20 +234,5 @@ mod tests {
         let invited_again = overwritten(&revoked, with_token("second"));
         assert_eq!(invited_again.position(), (1, false, 5));
         assert_eq!(overwritten(&invited_again, with_token("first")), invited_again);
-    }
-
-    #[test]
-    fn regression_emptied_copy_revokes_no_member() {
-        let member = |name: &str| {
-            (name.to_owned(), Member { name: name.into(), revision: 1, ..with_token(name) })
-        };
-        let stored = List::from(["a", "b"].map(member));
-        let (base, (name, new)) = (base_of(&stored), member("new"));
-        assert_eq!(merge(&stored, &BTreeMap::new(), Some(&base), false), stored);
-        let merged = merge(&stored, &BTreeMap::from([(name, Some(new))]), Some(&base), false);
-        assert_eq!(merged.values().filter(|member| !member.revoked).count(), 3);
-        // An earlier release has served meanwhile, and may have revoked them all.
-        let merged = merge(&stored, &BTreeMap::new(), Some(&base), true);
-        assert!(merged.values().all(|member| member.revoked));
     }
 }

@@ -23,7 +23,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
 use pending::PendingRevocations;
 use record::{InvitationRecord, text};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -115,14 +115,14 @@ impl Members {
         }
         let intact = self.names()?.into_iter().filter_map(|name| self.find(&name).ok().flatten());
         let list = List::from_iter(intact.map(|member| (member.name.clone(), member)));
-        Ok(list.values().map(encode).chain([copy::leader_base(&merge::base_of(&list))]).collect())
+        Ok(list.values().map(encode).chain([copy::base_file(&merge::base_of(&list))]).collect())
     }
 
     /// Replaces all records with those of a leader of an earlier release.
     pub fn take(&self, mut records: Vec<(String, Bytes)>) -> Result<()> {
-        if records.iter().all(|(name, _)| name != copy::LEADER_BASE) {
+        if records.iter().all(|(name, _)| name != copy::BASE) {
             // The base that an earlier leader has sent would otherwise be removed.
-            records.extend(self.copy.base()?.as_ref().map(copy::leader_base));
+            records.extend(self.copy.base()?.as_ref().map(copy::base_file));
         }
         self.copy.replace_all(records)
     }
@@ -176,20 +176,11 @@ impl Members {
         let mut merged = merge::merge(&stored, &copy, base.as_ref(), adopts);
         let pending = self.pending.list()?;
         merge::add_revocations(&mut merged, &pending, adopts.then_some(&copy));
-        for name in merge::not_admitted(&copy, &merged) {
-            tracing::warn!(name, "not admitted: an earlier release wrote this member's file");
-        }
-        let is_removed = |it: &&Member| it.revoked && !copy.contains_key(&it.name);
-        for Member { name, .. } in merged.values().filter(is_removed) {
-            if stored.get(name).is_some_and(|it| !it.revoked) && !pending.contains_key(name) {
-                tracing::warn!(name, "revoked, because this member's file was removed");
-            }
-        }
+        warn_of_changed_files(&stored, &copy, &merged, &pending);
         *self.known() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
         let copied = merged.values().filter(is_outdated).try_for_each(|it| self.copy.write(it));
-        let is_new = |new: &_| self.copy.has_leader_base() || base.as_ref() != Some(new);
-        let new_base = Some(merge::base_of(&merged)).filter(is_new);
+        let new_base = Some(merge::base_of(&merged)).filter(|new| base.as_ref() != Some(new));
         let copied = copied.and_then(|()| new_base.map_or(Ok(()), |it| self.copy.set_base(&it)));
         drop(files);
         let changed = merged.values().filter(|it| stored.get(&it.name) != Some(it));
@@ -401,6 +392,26 @@ impl Members {
     }
 }
 
+/// Names the members whose files were written or removed by anything but this release.
+fn warn_of_changed_files(
+    stored: &List,
+    copy: &BTreeMap<String, Option<Member>>,
+    merged: &List,
+    pending: &List,
+) {
+    for name in merge::not_admitted(copy, merged) {
+        tracing::warn!(name, "not admitted: an earlier release wrote this member's file");
+    }
+    let lacks_file = |it: &&Member| !it.revoked && !copy.contains_key(&it.name);
+    for Member { name, .. } in stored.values().filter(lacks_file) {
+        if !merged[name].revoked {
+            tracing::info!(name, "restored this member's file from the metadata");
+        } else if !pending.contains_key(name) {
+            tracing::warn!(name, "revoked, because this member's file was removed");
+        }
+    }
+}
+
 /// The file of a member. No name contains `+`.
 fn file_name(name: &str) -> String {
     name.replace('/', "+")
@@ -419,7 +430,7 @@ fn is_name(name: &str) -> bool {
         && name.bytes().all(good)
         && name.as_bytes()[0].is_ascii_alphanumeric()
         && !name.ends_with(datadir::NEW)
-        && name != copy::LEADER_BASE
+        && name != copy::BASE
 }
 
 /// The intact ones of these records, which are given by file name.

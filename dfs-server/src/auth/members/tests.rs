@@ -184,12 +184,39 @@ fn regression_older_copy_with_its_own_base_is_brought_up_to_date() {
     let (folder, members) = members();
     members.attach(Box::new(InMemory::default())).unwrap();
     let dir = folder.path().join("members");
-    let base = fs::read(dir.join(".merged")).unwrap();
+    let base = fs::read(dir.join(copy::BASE)).unwrap();
     members.invite(&[1; 32], "new", Rights::default(), 100).unwrap();
     fs::remove_file(dir.join("new")).unwrap();
-    fs::write(dir.join(".merged"), base).unwrap();
+    fs::write(dir.join(copy::BASE), base).unwrap();
     members.merge().unwrap();
     assert!(Members::new(folder.path()).get("new").is_ok());
+}
+
+/// The members that remain after these files were removed while the server was stopped.
+fn members_without(files: &[&str]) -> Vec<String> {
+    let ((folder, members), home) = (members(), InMemory::default());
+    members.attach(Box::new(home.clone())).unwrap();
+    for name in ["a", "b"] {
+        members.invite(&[1; 32], name, Rights::default(), 100).unwrap();
+    }
+    for file in files {
+        fs::remove_file(folder.path().join("members").join(file)).unwrap();
+    }
+    let members = Members::new(folder.path());
+    members.invite(&[2; 32], "new", Rights::default(), 100).unwrap();
+    members.attach(Box::new(home)).unwrap();
+    members.all().unwrap().into_iter().map(|member| member.name).collect()
+}
+
+#[test]
+fn regression_earlier_command_can_revoke_all_members() {
+    assert_eq!(members_without(&["a", "b"]), ["new"]);
+}
+
+#[test]
+fn regression_emptied_copy_revokes_no_member() {
+    assert!(!copy::BASE.starts_with('.'), "`rm *` must remove it");
+    assert_eq!(members_without(&["a", "b", copy::BASE]), ["a", "b", "new"]);
 }
 
 /// Writes the file of a member as an earlier release does.
@@ -242,7 +269,7 @@ fn regression_restored_copy_of_a_mixed_cluster_admits_no_member() {
     earlier.take(members.records().unwrap()).unwrap();
     write_unnumbered(&earlier, "revoked", "old");
     earlier.attach(Box::new(home)).unwrap();
-    assert!(earlier.get("revoked").is_err() && !earlier.copy.has_leader_base());
+    assert!(earlier.get("revoked").is_err());
 }
 
 #[test]
