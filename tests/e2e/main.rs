@@ -6,6 +6,7 @@ mod budgets;
 mod cache;
 mod cluster;
 mod contention;
+mod copies;
 mod daemons;
 mod data;
 mod edges;

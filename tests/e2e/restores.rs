@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
 
-fn with_mounts(script: &'static str) {
+pub(crate) fn with_mounts(script: &'static str) {
     world::run(LIMIT, move |w| {
         let (server, _a, _b) = w.two_mounts();
         sh(w, &server, &format!("chmod 777 a; {script}\ndfs fsck"));
@@ -75,66 +75,6 @@ fn regression_restore_reports_the_owners_that_it_cannot_restore() {
         as 1000 mkdir -m 777 a/p; as 1001 sh -c 'echo theirs > a/p/f'; as 1000 touch a/p/own
         as 1000 dfs snapshot create /p s; as 1000 rm -f a/p/f a/p/own
         as 1000 dfs snapshot restore /p s | grep '^1 entries now belong to you'"#,
-    );
-}
-
-#[test]
-fn regression_copy_by_root_admits_no_user_that_an_acl_excludes() {
-    with_mounts(
-        r#"
-        mkdir -m 750 tree; echo secret > tree/f; chown -R 1002:1001 tree
-        # User 1000 may read, and the group may not.
-        head=0x0200000001000700ffffffff02000500e8030000; tail=10000500ffffffff20000000ffffffff
-        setfattr -n system.posix_acl_access -v ${head}04000000ffffffff$tail tree tree/f
-        cp -a tree a/original; touch replaced
-        dfs put tree /tree; dfs get /original back; dfs get /original/f replaced
-        chmod 750 a/tree/f back/f
-        dfs put tree/. /tree; dfs get /original/. back
-        for copy in b/tree b/tree/f back back/f replaced; do
-            test "$(stat -c %u:%g:%a $copy)" = 1002:1001:700
-        done
-
-        # No earlier copy has left an ACL that outlives that of the source.
-        setfattr -x system.posix_acl_access tree/f a/original/f
-        echo new | tee tree/f > a/original/f; chmod 640 tree/f a/original/f; chmod 755 a/tree back
-        sync a/original/f; dfs put tree/. /tree; dfs get /original/. back
-        for file in b/tree/f back/f; do
-            as 1001 grep new $file; refused 'Permission denied' as 1000 cat $file
-        done
-
-        head -c 2000000 /dev/urandom > a/tree/large
-        dfs get --bwlimit 100K /tree resumed & eventually test -d resumed
-        kill $!; if wait $!; then exit 1; fi
-        refused 'Permission denied' as 1003 ls resumed
-        dfs get /tree/. resumed
-        test "$(stat -c %u:%g:%a resumed)" = 1002:1001:755"#,
-    );
-}
-
-#[test]
-fn regression_copies_of_directories_keep_the_sticky_and_set_group_id_bits() {
-    with_mounts(
-        r#"
-        mkdir tree; mkdir -m 1777 tree/public; mkdir -m 3770 tree/team; chgrp 1001 tree/team
-        dfs put tree /tree; dfs get /tree back; dfs cp -r /tree /copy
-        for top in b/tree back b/copy; do test "$(stat -c %a $top/* | xargs)" = '1777 3770'; done"#,
-    );
-}
-
-#[test]
-fn regression_download_keeps_the_acl_of_the_local_file_that_it_replaces() {
-    with_mounts(
-        r#"
-        mkdir local; echo one > local/synced; echo one > got; chmod 644 local/synced got
-        # The owner may write, user 1000 has no access, and all others may read.
-        acl=0x0200000001000600ffffffff02000000e803000004000400ffffffff10000400ffffffff20000400ffffffff
-        setfattr -n system.posix_acl_access -v $acl local/synced got
-        dfs sync local --remote /local --once
-        echo two >> a/local/synced
-        dfs sync local --once; dfs get /local/synced got
-        for file in local/synced got; do
-            as 1001 grep two $file; refused 'Permission denied' as 1000 cat $file
-        done"#,
     );
 }
 

@@ -1,6 +1,7 @@
-//! User extended attributes (`user.*`) of local files.
+//! User extended attributes (`user.*`) and ACLs of local files.
 
-use rustix::fs::{XattrFlags, lgetxattr, listxattr, llistxattr, removexattr, setxattr};
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
+use rustix::fs::{XattrFlags, getxattr, lgetxattr, listxattr, llistxattr, removexattr, setxattr};
 use rustix::io::Errno;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::ffi::OsStr;
@@ -58,22 +59,40 @@ pub fn add(file: &Path, more: &Xattrs) -> io::Result<()> {
     while_writable(file, || set(file, more))
 }
 
-/// Gives `new` the access ACL of the regular file `old` that it is about to replace, or none if that
-/// has none. Its mode stays, and limits the ACL as after chmod(2).
-pub(crate) fn keep_acl(old: &Path, new: &Path) -> io::Result<()> {
-    const ACL: &str = "system.posix_acl_access";
-    let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|meta| meta.is_file());
-    if !is_file(old) || !is_file(new) {
-        return Ok(());
+/// Gives an existing copy the mode of its source; see [`Acl::with_copied_mode`]. Follows links.
+pub(crate) fn set_copied_mode(copy: &Path, mode: u32) -> io::Result<()> {
+    set_mode_and_acl(copy, mode, read_acl(copy, ACL_ACCESS)?)
+}
+
+/// Gives a new copy the mode of its source, and the ACL of the regular file `target` that it is
+/// about to replace. Without such a file, it gets the default ACL of its directory.
+pub(crate) fn set_first_mode(copy: &Path, mode: u32, target: &Path) -> io::Result<()> {
+    let has_acl = read_acl(copy, ACL_ACCESS)?.is_some();
+    let acl = match target.symlink_metadata().is_ok_and(|meta| meta.is_file()) {
+        true => read_acl(target, ACL_ACCESS)?,
+        false if has_acl => read_acl(&copy.with_file_name("."), ACL_DEFAULT)?,
+        false => None,
+    };
+    if has_acl && acl.is_none() {
+        removexattr(copy, ACL_ACCESS)?;
     }
-    let acl = |file| Ok::<_, io::Error>(read_matching(file, |name| name == ACL.as_bytes())?.pop());
-    let permissions = new.metadata()?.permissions();
-    match (acl(old)?, acl(new)?) {
-        (None, None) => return Ok(()),
-        (None, Some(_)) => removexattr(new, ACL)?,
-        (Some((_, entries)), _) => setxattr(new, ACL, &entries, XattrFlags::empty())?,
+    set_mode_and_acl(copy, mode, acl)
+}
+
+fn set_mode_and_acl(file: &Path, mode: u32, acl: Option<Acl>) -> io::Result<()> {
+    if let Some(acl) = acl {
+        setxattr(file, ACL_ACCESS, &acl.with_copied_mode(mode).encode(), XattrFlags::empty())?;
     }
-    std::fs::set_permissions(new, permissions)
+    std::fs::set_permissions(file, Permissions::from_mode(mode))
+}
+
+/// `None` if the file has no such ACL. Follows links.
+fn read_acl(file: &Path, name: &[u8]) -> io::Result<Option<Acl>> {
+    let mut value = vec![0; BYTES_MAX];
+    match getxattr(file, name, &mut value[..]) {
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        len => Acl::decode(&value[..len?]).map(Some).map_err(io::Error::other),
+    }
 }
 
 fn while_writable(file: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {

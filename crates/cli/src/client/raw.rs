@@ -4,11 +4,14 @@ use super::path_of;
 use super::{Client, Entry, entry_of};
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
+use dfs_client::rpc::transaction::Transaction;
+use dfs_core::access::{ACL_ACCESS, Acl};
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
+use dfs_proto::v1::change::What;
 use dfs_proto::v1::{
     ChangeReq, DeleteReq, MakeDirReq, MakeLinkReq, MoveReq, Place, TableRep, UserXattrsReq,
     WatchTableReq, Xattr, place,
@@ -134,6 +137,20 @@ impl Client {
         self.set_at(path.place(), SetAttr { mode: Some(mode), ..SetAttr::default() }).await
     }
 
+    /// Gives a copy the mode of its source; see [`Acl::with_copied_mode`].
+    pub async fn set_copied_mode(&self, path: &TreePath, mode: u32) -> Result<()> {
+        let all = self.xattrs_and_acls(path).await?;
+        let Some((_, acl)) = all.iter().find(|(name, _)| name == ACL_ACCESS) else {
+            return self.set_mode(path, mode).await;
+        };
+        let value = Acl::decode(acl)?.with_copied_mode(mode).encode().into();
+        let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+        let mut changes = Transaction::default();
+        changes.change(path.place(), What::SetXattr(Xattr { name: ACL_ACCESS.into(), value }));
+        changes.change(path.place(), What::Set(convert::set_attr_to(&set)));
+        self.transact(changes).await?.into_result().map(drop)
+    }
+
     /// Changes attributes of an inode, even if it has been renamed.
     pub async fn set_attrs(&self, attr: &Attr, set: SetAttr) -> Result<()> {
         self.set_at(place_of(attr), set).await
@@ -186,14 +203,18 @@ impl Client {
 
     /// Sets the mode and modification time, where `to` differs from `from`.
     pub async fn change(&self, path: &TreePath, from: SyncedAttrs, to: SyncedAttrs) -> Result<()> {
-        if (from.mode, from.mtime) == (to.mode, to.mtime) {
-            return Ok(());
+        let widens_group = to.mode & !from.mode & 0o070 != 0;
+        if widens_group {
+            Box::pin(self.set_copied_mode(path, to.mode)).await?;
         }
         let set = SetAttr {
-            mode: (from.mode != to.mode).then_some(to.mode),
+            mode: (from.mode != to.mode && !widens_group).then_some(to.mode),
             mtime: (from.mtime != to.mtime).then_some(SetTime::To(to.mtime)),
             ..SetAttr::default()
         };
+        if set == SetAttr::default() {
+            return Ok(());
+        }
         self.set_at(path.place(), set).await
     }
 

@@ -10,11 +10,11 @@ use nix::fcntl::{AT_FDCWD, OFlag, RenameFlags, renameat2};
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use std::ffi::{OsStr, OsString};
-use std::fs::{File, Metadata, OpenOptions, Permissions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -218,7 +218,7 @@ impl Location {
             crate::xattrs::write(&path, xattrs)?;
         }
         if meta.mode() & 0o777 != kept.mode {
-            std::fs::set_permissions(&path, Permissions::from_mode(kept.mode))?;
+            crate::xattrs::set_copied_mode(&path, kept.mode)?;
         }
         if !meta.is_dir() && expected.mtime != kept.mtime {
             set_mtime(&path, kept.mtime)?;

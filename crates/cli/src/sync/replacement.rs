@@ -13,7 +13,9 @@ use crate::failure::Result as Done;
 use crate::path::split;
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
+use std::fs::Metadata;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// The prefix of the private names.
@@ -34,7 +36,9 @@ impl Sides {
         if location.meta()?.map(|meta| Stamp::of(&meta)) != Some(*expected) {
             return Err(StepError::Changed);
         }
-        crate::xattrs::keep_acl(&location.at(), new)?;
+        if let Some(file) = Some(new.symlink_metadata()?).filter(Metadata::is_file) {
+            crate::xattrs::set_first_mode(new, file.mode() & 0o777, &location.at())?;
+        }
         let held =
             self.begin_replacement(path, expected, Some(Stamp::of(&new.symlink_metadata()?)))?;
         let own = self.root.work_path(&held.name);

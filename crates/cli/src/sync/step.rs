@@ -12,7 +12,6 @@ use dfs_core::sync::{
     Direction, EntryContent, Follow, OneWay, RemoteState, State, Step, SyncedAttrs, above,
 };
 use dfs_core::time::Timestamp;
-use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -446,7 +445,7 @@ impl Sides {
             SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
         let state = State { thing: EntryContent::Directory, kept };
         let stored = RemoteState { state, ..*there };
-        std::fs::set_permissions(location.at(), Permissions::from_mode(kept.mode))?;
+        crate::xattrs::set_copied_mode(&location.at(), kept.mode)?;
         location.open()?.sync_all()?;
         location.sync()?;
         Ok(self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?)

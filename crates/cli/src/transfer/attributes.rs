@@ -3,6 +3,7 @@
 //!
 //! ACLs are not copied, because a later copy could not tell them from those of the destination.
 
+use super::exposure::SHARED;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::local;
@@ -19,8 +20,6 @@ use std::path::Path;
 
 const XATTRS: &str = "extended attributes";
 const OWNER: &str = "owner";
-/// The permissions of the group and of others.
-const SHARED: u32 = 0o077;
 
 /// The attributes of a copy other than its mode and modification time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +27,7 @@ pub struct Attributes {
     /// The original's user extended attributes (`user.*`).
     xattrs: Xattrs,
     owner: Option<Owner>,
-    /// The bits of the original's mode that its ACL denies to some of those they would apply to.
+    /// The bits of the original's mode that would admit users who cannot access the original.
     withheld: u32,
 }
 
@@ -55,6 +54,11 @@ impl Attributes {
     /// The mode of the copy, given that of the original.
     pub(super) fn mode(&self, original: u32) -> u32 {
         original & !self.withheld
+    }
+
+    /// Also withholds these permissions from the copy.
+    pub(super) fn withholding(self, withheld: u32) -> Attributes {
+        Attributes { withheld: self.withheld | withheld, ..self }
     }
 
     /// Only these extended attributes, and no owner.

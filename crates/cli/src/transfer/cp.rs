@@ -1,8 +1,9 @@
 //! `dfs cp`: server-side copies. No file data passes through this machine.
 
+use super::exposure::{Exposure, key};
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, destination_kind, is_directory, same_file};
+use super::{CopyPool, destination_kind, directory_mode, is_directory, same_file};
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
@@ -28,9 +29,10 @@ pub struct Cp {
 pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
     let to = client.resolve(here, &args.to).await?;
     let there = client.find(&to).await?;
-    let mut copying =
-        Copier { client, pool: CopyPool::new(ErrorReporter::new()), targets: Targets::default() };
+    let (pool, targets) = (CopyPool::new(ErrorReporter::new()), Targets::default());
+    let mut copying = Copier { client, pool, targets, exposure: Exposure::default() };
     for written in &args.from {
+        copying.exposure = Exposure::default();
         let copied = copying.add((here, written), (&to, there.as_ref()), args).await;
         copying.pool.errors.take(copied)?;
     }
@@ -41,6 +43,7 @@ struct Copier<'c> {
     client: &'c Client,
     pool: CopyPool,
     targets: Targets,
+    exposure: Exposure,
 }
 
 impl Copier<'_> {
@@ -95,12 +98,13 @@ impl Copier<'_> {
         }
         let all = Filter { recursive: true, glob: "" };
         let mut known = HashMap::new();
-        match is_directory(there.as_ref()) {
-            true => {
-                let found = self.client.pages(to, all).remaining().await?.entries;
-                known.extend(found.into_iter().map(|entry| (entry.path.clone(), entry)));
-            }
-            false => self.create_dir(to, source).await?,
+        let exists = is_directory(there.as_ref());
+        if exists {
+            let found = self.client.pages(to, all).remaining().await?.entries;
+            known.extend(found.into_iter().map(|entry| (entry.path.clone(), entry)));
+        }
+        if !exists || path::last_name(&from.written).is_some() {
+            self.dir(to, source, there.as_ref()).await?;
         }
         // Finish the listing first: it could otherwise include the new copies.
         let mut page = self.client.pages(from, all).remaining().await?;
@@ -125,9 +129,8 @@ impl Copier<'_> {
             }
             let there = known.remove(&entry.path);
             let copied = match entry.attr.kind {
-                Kind::Directory if is_directory(there.as_ref()) => Ok(()),
                 Kind::Directory => {
-                    self.create_dir(&to, entry).await.inspect_err(|_| refused.push(to))
+                    self.dir(&to, entry, there.as_ref()).await.inspect_err(|_| refused.push(to))
                 }
                 _ => self.one(&from, entry, to, there).await,
             };
@@ -136,8 +139,14 @@ impl Copier<'_> {
         Ok(())
     }
 
-    async fn create_dir(&self, to: &TreePath, source: &Entry) -> Result<()> {
-        replace::create_dir(self.client, to, source.attr.mode).await.map(drop)
+    /// Creates a directory, unless it exists.
+    async fn dir(&mut self, to: &TreePath, source: &Entry, there: Option<&Entry>) -> Result<()> {
+        let (key, source, copy) = (key(to), source.attr.mode, directory_mode(there));
+        if copy.is_none() {
+            replace::create_dir(self.client, to, source & !self.exposure.withheld(&key)).await?;
+        }
+        self.exposure.enter(&key, to, source, copy);
+        Ok(())
     }
 
     /// Starts copying a file or a symbolic link, unless the destination is up to date.
@@ -154,20 +163,20 @@ impl Copier<'_> {
         if let Some(there) = &there {
             same_file::refuse(self.client, (from, source), (&to, there)).await?;
         }
+        let mode = source.attr.mode & !self.exposure.withheld(&key(&to));
         let (client, from, new) = (self.client.clone(), from.clone(), source.attr.clone());
-        self.pool
-            .begin(0, Box::pin(copy(client, (from, new), to, there.map(|there| there.attr))))
-            .await
+        let copy = copy(client, (from, new), (to, mode), there.map(|there| there.attr));
+        self.pool.begin(0, Box::pin(copy)).await
     }
 }
 
 async fn copy(
     client: Client,
     (from, new): (TreePath, Attr),
-    to: TreePath,
+    (to, mode): (TreePath, u32),
     mut old: Option<Attr>,
 ) -> Result<()> {
-    let (is_link, mode) = (new.kind == Kind::Symlink, new.mode & PERMISSIONS);
+    let (is_link, mode) = (new.kind == Kind::Symlink, mode & PERMISSIONS);
     let is_same = |old: &mut Attr| {
         (old.kind, old.size, &old.link_target) == (new.kind, new.size, &new.link_target)
             && (is_link || old.mtime == new.mtime)
@@ -177,7 +186,10 @@ async fn copy(
         Some(mut same) => replace::set_permissions(&client, &to, &mut same, mode).await,
         None => {
             let node = if is_link { NewNode::Link } else { NewNode::File(Some(mode)) };
-            let target = Replacement::begin(&client, &to, old.as_ref(), node).await?;
+            let mut target = Replacement::begin(&client, &to, old.as_ref(), node).await?;
+            if !is_link && mode != new.mode & PERMISSIONS {
+                target = target.with_mode(&client, mode).await?;
+            }
             let copied = client.copy(&from, &target.path).await.map(|entry| entry.attr);
             target.end(&client, copied).await.map(drop)
         }

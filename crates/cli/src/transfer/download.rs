@@ -18,10 +18,11 @@ use tokio::sync::mpsc;
 const ATTEMPTS: usize = 3;
 
 /// Replaces `to`. The old file, and the data of an interrupted download, supply the blocks that
-/// they have.
+/// they have. The copy does not get the `withheld` permissions.
 pub async fn file(
     client: Client,
     (from, to): (TreePath, PathBuf),
+    withheld: u32,
     progress: Progress,
 ) -> Result<()> {
     let (retries, leftover, mut attempts) = (Retries::default(), partial::leftover(&to), 1);
@@ -29,7 +30,7 @@ pub async fn file(
         let bases = [&leftover, &to].into_iter().filter_map(|base| reading::open(base).ok());
         // Without a base, the server holds one version for the whole download.
         let bases = bases.filter(|_| attempts == 1).collect();
-        match Box::pin(attempt(&client, (&from, &to), bases, &progress)).await {
+        match Box::pin(attempt(&client, (&from, &to), withheld, bases, &progress)).await {
             Ok(written) => {
                 // There is normally none.
                 let _ = written.is_ok().then(|| std::fs::remove_file(&leftover));
@@ -46,12 +47,14 @@ pub async fn file(
 async fn attempt(
     client: &Client,
     (from, to): (&TreePath, &Path),
+    withheld: u32,
     bases: Vec<File>,
     progress: &Progress,
 ) -> dfs_core::Result<Result<()>> {
     let mut content = Box::pin(client.content_like(from, bases)).await?;
     let kept = attrs_to_copy(&content.entry.attr);
     let (others, read) = Attributes::read_remote(client, from, &content.entry.attr).await;
+    let others = others.withholding(withheld);
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.to_owned();
     let write = move || partial::write(&target, (kept, &others), || arrived.blocking_recv());

@@ -2,7 +2,8 @@
 
 use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
-use super::partial::{Abandoned, set_attrs};
+use super::exposure::Exposure;
+use super::partial::{Abandoned, set_mtime};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, mtime, reading, unfinished};
@@ -11,16 +12,15 @@ use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
-use crate::text;
+use crate::{text, xattrs};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::sync::SyncedAttrs;
 use std::ffi::OsStr;
 use std::ffi::OsString;
-use std::fs::{File, Metadata, Permissions};
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -45,8 +45,7 @@ pub struct Get {
 /// The pending copies. Their directories already exist.
 #[derive(Default)]
 struct Plan {
-    /// Each with its size.
-    files: Vec<(TreePath, PathBuf, u64)>,
+    files: Vec<Original>,
     /// Downloads into an existing device or pipe.
     streams: Vec<(TreePath, PathBuf)>,
     bytes: u64,
@@ -57,6 +56,7 @@ struct Plan {
     errors: ErrorReporter,
     targets: Targets,
     abandoned: Abandoned,
+    exposure: Exposure,
 }
 
 /// A server entry and its local destination.
@@ -64,6 +64,8 @@ struct Original {
     from: TreePath,
     to: PathBuf,
     attr: Attr,
+    /// The permissions that the copy must not have.
+    withheld: u32,
 }
 
 /// Copies files and trees. On a signal, removes the partial files.
@@ -84,6 +86,7 @@ async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
     let mut plan = Plan::default();
     let root = client.root_at(args.at.as_deref()).await?;
     for written in &args.remote {
+        plan.exposure = Exposure::default();
         let planned =
             async { plan.add(client, client.resolve_in(&root, here, written).await?, args).await };
         let planned = Box::pin(planned).await;
@@ -104,9 +107,9 @@ impl Plan {
         let progress = Progress::with_total(std::mem::take(&mut self.bytes));
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
-        for (from, to, size) in std::mem::take(&mut self.files) {
-            let file = download::file(client.clone(), (from, to), progress.clone());
-            pool.begin(size, Box::pin(file)).await?;
+        for Original { from, to, attr, withheld } in std::mem::take(&mut self.files) {
+            let file = download::file(client.clone(), (from, to), withheld, progress.clone());
+            pool.begin(attr.size, Box::pin(file)).await?;
         }
         for (from, to) in self.streams.drain(..) {
             pool.begin(0, download::stream(client.clone(), from, to, progress.clone())).await?;
@@ -117,7 +120,7 @@ impl Plan {
         self.errors = pool.end().await?;
         progress.end();
         // Create links last, so that nothing is written through one.
-        for Original { from, to, attr } in self.links.drain(..) {
+        for Original { from, to, attr, .. } in self.links.drain(..) {
             let (others, read) = Attributes::read_remote(client, &from, &attr).await;
             let made = link(&to, &attr, &others).map_err(|error| Failure::of_local(&to, &error));
             self.errors.take(made.and(read))?;
@@ -148,7 +151,9 @@ impl Plan {
         if is_dir {
             // A link to a directory that the user names is followed, those within are not.
             if name.is_some() || !to.is_dir() || unfinished::is_marked(&to) {
-                self.dir(from.clone(), to.clone(), &entry)?;
+                self.dir(client, from.clone(), to.clone(), &entry).await?;
+            } else if path::last_name(&from.written).is_some() {
+                self.enter_existing(client, &from, &to, &entry.attr).await?;
             }
             self.tree(client, &from, &to).await?;
         } else if name.is_none() && entry.attr.kind == Kind::File {
@@ -193,7 +198,7 @@ impl Plan {
             }
             let added = match entry.attr.kind {
                 Kind::Directory => {
-                    let made = self.dir(from, to.clone(), entry);
+                    let made = self.dir(client, from, to.clone(), entry).await;
                     refused = made.is_err().then_some(to);
                     made
                 }
@@ -219,8 +224,9 @@ impl Plan {
         if there.as_ref().is_some_and(Metadata::is_dir) {
             return Err(Failure::new(text::shown(&to), "is a directory"));
         }
+        let withheld = self.exposure.withheld(&to);
         if attr.kind == Kind::Symlink {
-            self.links.push(Original { from, to, attr: attr.clone() });
+            self.links.push(Original { from, to, attr: attr.clone(), withheld });
             return Ok(());
         }
         let there = there.filter(|there| there.is_file());
@@ -231,13 +237,13 @@ impl Plan {
                     self.abandoned.adopt(&to);
                 }
                 self.bytes += attr.size;
-                self.files.push((from, to, attr.size));
+                self.files.push(Original { from, to, attr: attr.clone(), withheld });
             }
             Some(there) => {
                 let has_owner = owner(there.uid(), there.gid()) == owner(attr.uid, attr.gid);
-                let has_mode = there.mode() & PERMISSIONS == attrs_to_copy(attr).mode;
+                let has_mode = there.mode() & PERMISSIONS == attrs_to_copy(attr).mode & !withheld;
                 if attr.has_xattrs || !has_owner || !has_mode {
-                    self.up_to_date.push(Original { from, to, attr: attr.clone() });
+                    self.up_to_date.push(Original { from, to, attr: attr.clone(), withheld });
                 }
             }
         }
@@ -245,13 +251,39 @@ impl Plan {
     }
 
     /// Creates a directory, unless it exists.
-    fn dir(&mut self, from: TreePath, to: PathBuf, entry: &Entry) -> Result<()> {
+    async fn dir(
+        &mut self,
+        client: &Client,
+        from: TreePath,
+        to: PathBuf,
+        entry: &Entry,
+    ) -> Result<()> {
         match unfinished::create(&to) {
-            Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {}
-            Err(error) => return Err(Failure::of_local(&to, &error)),
             // An existing directory keeps its attributes, as with cp(1).
-            Ok(()) => self.dirs.push(Original { from, to, attr: entry.attr.clone() }),
+            Err(_) if to.symlink_metadata().is_ok_and(|there| there.is_dir()) => {
+                self.enter_existing(client, &from, &to, &entry.attr).await
+            }
+            Err(error) => Err(Failure::of_local(&to, &error)),
+            Ok(()) => {
+                let (attr, withheld) = (entry.attr.clone(), self.exposure.withheld(&to));
+                self.exposure.enter(&to, text::shown(&to), attr.mode, None);
+                self.dirs.push(Original { from, to, attr, withheld });
+                Ok(())
+            }
         }
+    }
+
+    async fn enter_existing(
+        &mut self,
+        client: &Client,
+        from: &TreePath,
+        to: &Path,
+        source: &Attr,
+    ) -> Result<()> {
+        let copy = to.metadata().map_err(|error| Failure::of_local(to, &error))?.mode();
+        // An ACL that cannot be read counts as closed.
+        let source = Attributes::read_remote(client, from, source).await.0.mode(source.mode);
+        self.exposure.enter(to, text::shown(to), source, Some(copy));
         Ok(())
     }
 }
@@ -269,28 +301,29 @@ fn link(to: &Path, attr: &Attr, others: &Attributes) -> io::Result<()> {
 }
 
 /// Adds the missing attributes to a file whose data is up to date.
-async fn complete(client: Client, Original { from, to, attr }: Original) -> Result<()> {
+async fn complete(client: Client, Original { from, to, attr, withheld }: Original) -> Result<()> {
     let (others, read) = Attributes::read_remote(&client, &from, &attr).await;
     let given = others.without_existing(&to).and_then(|others| {
         let result = others.apply_local(&local::open_path(&to)?);
-        let mode = others.mode(attrs_to_copy(&attr).mode);
+        let mode = others.mode(attrs_to_copy(&attr).mode) & !withheld;
         if read.is_err() || to.metadata()?.mode() & PERMISSIONS == mode {
             return result;
         }
-        result.and(std::fs::set_permissions(&to, Permissions::from_mode(mode)))
+        result.and(xattrs::set_copied_mode(&to, mode))
     });
     given.map_err(|error| Failure::of_local(&to, &error)).and(read)
 }
 
 /// Sets the final attributes of a directory after it has been filled. If they cannot be read, it
 /// stays unfinished.
-async fn finish(client: &Client, Original { from, to, attr }: &Original) -> Result<()> {
+async fn finish(client: &Client, Original { from, to, attr, withheld }: &Original) -> Result<()> {
     let (others, read) = Attributes::read_remote(client, from, attr).await;
     read?;
-    let kept = SyncedAttrs { mode: others.mode(attr.mode) & DIRECTORY_BITS, ..attrs_to_copy(attr) };
+    let mode = others.mode(attr.mode) & DIRECTORY_BITS & !withheld;
     let set = File::open(to).and_then(|file| {
         let given = others.apply_local(&file);
-        set_attrs(&file, kept).and(given)
+        xattrs::set_first_mode(to, mode, to)?;
+        set_mtime(&file, attr.mtime).and(given)
     });
     set.map_err(|error| Failure::of_local(to, &error))
 }

@@ -6,6 +6,7 @@
 pub mod attributes;
 pub mod cp;
 mod download;
+mod exposure;
 pub mod get;
 pub mod partial;
 pub mod put;
@@ -101,7 +102,12 @@ pub fn destination_kind(
 }
 
 fn is_directory(entry: Option<&Entry>) -> bool {
-    entry.is_some_and(|entry| entry.attr.kind == Kind::Directory)
+    directory_mode(entry).is_some()
+}
+
+/// The mode of an entry that exists and is a directory.
+fn directory_mode(entry: Option<&Entry>) -> Option<u32> {
+    entry.filter(|entry| entry.attr.kind == Kind::Directory).map(|entry| entry.attr.mode)
 }
 
 /// Forwards a download to its writer. A writer that stops early reports its own error.

@@ -20,7 +20,11 @@ const PREFIX: &str = ".dfs-get-";
 /// Sets the mode and modification time of a copy.
 pub fn set_attrs(file: &File, kept: SyncedAttrs) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(kept.mode))?;
-    file.set_times(FileTimes::new().set_modified(system_time(kept.mtime)?))
+    set_mtime(file, kept.mtime)
+}
+
+pub(super) fn set_mtime(file: &File, mtime: Timestamp) -> io::Result<()> {
+    file.set_times(FileTimes::new().set_modified(system_time(mtime)?))
 }
 
 fn system_time(t: Timestamp) -> io::Result<SystemTime> {
@@ -76,8 +80,8 @@ impl PartialFile {
     fn end(self, target: &Path, kept: SyncedAttrs, others: &Attributes) -> io::Result<()> {
         self.file.set_len(self.size)?;
         let given = others.apply_local(&self.file);
-        set_attrs(&self.file, SyncedAttrs { mode: others.mode(kept.mode), ..kept })?;
-        crate::xattrs::keep_acl(target, &self.temporary)?;
+        set_mtime(&self.file, kept.mtime)?;
+        crate::xattrs::set_first_mode(&self.temporary, others.mode(kept.mode), target)?;
         // After a power loss, the size and the time must not vouch for data that is missing.
         self.file.sync_all()?;
         std::fs::rename(&self.temporary, target)?;

@@ -3,10 +3,11 @@
 use super::attributes::{Attributes, owner};
 pub use crate::client::Pieces;
 
+use super::exposure::{Exposure, key};
 use super::reading::Version;
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, PIECES_AHEAD, destination_kind, joined, mtime, reading};
+use super::{CopyPool, PIECES_AHEAD, destination_kind, directory_mode, joined, mtime, reading};
 use crate::client::{
     Bandwidth, Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries,
 };
@@ -53,6 +54,7 @@ struct Plan<'c> {
     bytes: u64,
     errors: ErrorReporter,
     targets: Targets,
+    exposure: Exposure,
 }
 
 /// A local directory and its destination.
@@ -60,14 +62,16 @@ struct Dir {
     from: PathBuf,
     to: TreePath,
     local: Metadata,
-    /// Whether the destination directory exists.
-    exists: bool,
+    /// The mode of the destination directory, if that exists.
+    existing_mode: Option<u32>,
+    /// Whether the user has named only its contents, as in `dir/.`.
+    is_contents: bool,
 }
 
 impl Dir {
     fn new(from: PathBuf, local: Metadata, to: TreePath, exists: Option<&Entry>) -> Dir {
-        let exists = exists.is_some_and(|entry| entry.attr.kind == Kind::Directory);
-        Dir { from, to, local, exists }
+        let is_contents = path::last_name(from.as_os_str().as_bytes()).is_none();
+        Dir { from, to, local, existing_mode: directory_mode(exists), is_contents }
     }
 }
 
@@ -78,6 +82,8 @@ struct PendingUpload {
     local: Metadata,
     /// The existing destination, if any.
     old: Option<Attr>,
+    /// The permissions that the copy must not have.
+    withheld: u32,
 }
 
 /// Copies files and trees. An interrupted upload leaves the destination unchanged.
@@ -85,8 +91,10 @@ pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
     let to = client.resolve(here, &args.remote).await?;
     let there = client.find(&to).await?;
     let (errors, targets) = (ErrorReporter::new(), Targets::default());
-    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets };
+    let exposure = Exposure::default();
+    let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets, exposure };
     for from in &args.local {
+        plan.exposure = Exposure::default();
         let planned = Box::pin(plan.add(from, &to, there.as_ref(), args.local.len())).await;
         plan.errors.take(planned)?;
     }
@@ -189,12 +197,14 @@ impl Plan<'_> {
     /// Creates a directory if necessary, adds its files, and returns its subdirectories.
     async fn dir(&mut self, dir: Dir) -> Result<Vec<Dir>> {
         let inside = list_dir(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
-        let known: HashMap<Vec<u8>, Entry> = match dir.exists {
-            true => {
-                let page = self.client.pages(&dir.to, Filter::default()).remaining().await?;
-                page.entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect()
+        let known: HashMap<Vec<u8>, Entry> = match dir.existing_mode {
+            Some(_) if dir.is_contents => self.list(&dir.to).await?,
+            Some(copy) => {
+                let source = read_attributes(&dir.from, &dir.local).0.mode(dir.local.mode());
+                self.exposure.enter(&key(&dir.to), &dir.to, source, Some(copy));
+                self.list(&dir.to).await?
             }
-            false => {
+            None => {
                 self.create_dir(&dir).await?;
                 HashMap::new()
             }
@@ -213,9 +223,17 @@ impl Plan<'_> {
         Ok(dirs)
     }
 
+    async fn list(&self, dir: &TreePath) -> Result<HashMap<Vec<u8>, Entry>> {
+        let page = self.client.pages(dir, Filter::default()).remaining().await?;
+        Ok(page.entries.into_iter().map(|entry| (entry.path.clone(), entry)).collect())
+    }
+
     async fn create_dir(&mut self, dir: &Dir) -> Result<()> {
         let (others, read) = read_attributes(&dir.from, &dir.local);
-        let made = replace::create_dir(self.client, &dir.to, others.mode(dir.local.mode())).await?;
+        let (source, key) = (others.mode(dir.local.mode()), key(&dir.to));
+        let mode = source & !self.exposure.withheld(&key);
+        let made = replace::create_dir(self.client, &dir.to, mode).await?;
+        self.exposure.enter(&key, &dir.to, source, None);
         let stored = Box::pin(others.apply_remote(self.client, &dir.to, &made)).await;
         self.errors.take(read.and(stored))
     }
@@ -238,10 +256,11 @@ impl Plan<'_> {
             return Err(Failure::new(text::shown(&from), "skipped: it is a special file"));
         }
         let old = there.map(|there| there.attr.clone());
+        let withheld = self.exposure.withheld(&key(&to));
         match old.as_ref().filter(|old| has_content(old, &local)) {
             // An earlier copy may have been interrupted after the data.
             Some(old) => {
-                let others = Attributes::read_local(&from, &local)?;
+                let others = Attributes::read_local(&from, &local)?.withholding(withheld);
                 let has_mode = (old.mode ^ others.mode(local.mode())) & PERMISSIONS == 0;
                 if has_mode && !others.may_lack(old) {
                     return Ok(());
@@ -249,7 +268,7 @@ impl Plan<'_> {
             }
             None => self.bytes += local.len(),
         }
-        self.files.push(PendingUpload { from, to, local, old });
+        self.files.push(PendingUpload { from, to, local, old, withheld });
         Ok(())
     }
 
@@ -281,10 +300,10 @@ fn read_attributes(from: &Path, local: &Metadata) -> (Attributes, Result<()>) {
 }
 
 async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Result<()> {
-    let PendingUpload { from, to, local, mut old } = offer;
+    let PendingUpload { from, to, local, mut old, withheld } = offer;
     let unreadable = |error| Failure::of_local(&from, &error);
     let (others, read) = read_attributes(&from, &local);
-    let bits = others.mode(PERMISSIONS);
+    let bits = others.mode(PERMISSIONS) & !withheld;
     let there = match old.take_if(|old| has_content(old, &local)) {
         Some(mut same) => {
             replace::set_permissions(&client, &to, &mut same, local.mode() & bits).await?;

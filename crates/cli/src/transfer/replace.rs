@@ -1,9 +1,11 @@
 //! Replaces an existing entry on the server with a copy.
 
-use crate::client::{Client, Entry};
+use crate::client::{Client, Entry, NewFile};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
+use bytes::Bytes;
 use dfs_core::attr::{Attr, Kind, S_ISGID};
+use dfs_core::sync::SyncedAttrs;
 use std::hash::{BuildHasher, RandomState};
 
 /// The permission bits that copies keep.
@@ -62,6 +64,22 @@ impl Replacement {
         Ok(replacement)
     }
 
+    /// Makes the copy overwrite a file of this `mode`, for a writer that cannot choose the mode of a
+    /// new file.
+    pub async fn with_mode(mut self, client: &Client, mode: u32) -> Result<Replacement> {
+        if self.modes.is_none() {
+            self.path = self.to.sibling(&temporary_name());
+            let attrs = SyncedAttrs { mode: mode | OWNER_ACCESS, ..SyncedAttrs::default() };
+            let empty = NewFile { path: self.path.clone(), attrs, data: Bytes::new() };
+            let created = Box::pin(client.store_files(vec![empty])).await;
+            let created =
+                created.and_then(|results| results.into_iter().try_for_each(|it| it.map(drop)));
+            created.map_err(|error| Failure::of_server(&self.to, &error))?;
+            self.modes = Some([mode; 3]);
+        }
+        Ok(self)
+    }
+
     /// Completes the replacement if the copy was `written`, else leaves the target as it was.
     pub async fn end(self, client: &Client, written: Result<Attr>) -> Result<Attr> {
         let mut attr = match (written, self.modes) {
@@ -70,6 +88,11 @@ impl Replacement {
             (Err(failure), Some([old, current, _])) if old != current && !failure.is_fatal() => {
                 // The first failure is the one to report.
                 let _ = Box::pin(client.set_mode(&self.to, old)).await;
+                return Err(failure);
+            }
+            (Err(failure), Some(_)) if self.path != self.to && !failure.is_fatal() => {
+                // As above.
+                let _ = Box::pin(client.delete(&self.path, false)).await;
                 return Err(failure);
             }
             (Err(failure), _) => return Err(failure),
@@ -97,7 +120,7 @@ pub async fn set_permissions(
 ) -> Result<()> {
     if attr.mode & PERMISSIONS != mode {
         let subject = format!("{path}: copied without its permissions");
-        let set = Box::pin(client.set_mode(path, mode)).await;
+        let set = Box::pin(client.set_copied_mode(path, mode)).await;
         set.map_err(|error| Failure::of_server(subject, &error))?;
         attr.mode = mode;
     }

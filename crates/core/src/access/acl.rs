@@ -181,6 +181,19 @@ impl Acl {
         }
     }
 
+    /// This ACL with the `mode` that a copy takes from its source. Unlike chmod(2), a wider mask
+    /// gives nothing to the users and groups that the ACL names, because the source does not know
+    /// them.
+    pub fn with_copied_mode(&self, mode: u32) -> Acl {
+        let raised = mode >> 3 & 0o7 & !self.mask().unwrap_or(0o7);
+        let mut acl = self.clone();
+        for entry in acl.0.iter_mut().filter(|it| matches!(it.tag, Tag::User(_) | Tag::Group(_))) {
+            entry.perm &= !raised;
+        }
+        acl.set_mode(mode);
+        acl
+    }
+
     /// The access ACL that an inode created with `mode` inherits from this default ACL.
     pub fn inherited(&self, mode: u32) -> Acl {
         let mut acl = self.clone();
