@@ -7,8 +7,8 @@ use crate::source::{File, files, line_of, read, root};
 
 const SEMANTICS: &str = "docs/reference/semantics.md";
 const PROTOCOL: &str = "docs/internals/protocol.md";
-/// The last heading of the semantics page. A paragraph for each promise follows it.
-const TEST_INDEX: &str = "\n## Test index\n";
+/// Has a paragraph for each promise of the semantics page.
+const TEST_INDEX: &str = "docs/internals/test-index.md";
 
 #[test]
 fn docs_links_lead_somewhere() {
@@ -68,12 +68,11 @@ fn is_data(name: &str) -> bool {
 
 #[test]
 fn docs_promises_name_their_tests() {
-    let text = read(SEMANTICS);
+    let (body, index) = (read(SEMANTICS), read(TEST_INDEX));
     let names: Vec<String> = files(".rs").iter().flat_map(|f| function_names(&f.text)).collect();
     let mut findings = Vec::new();
-    let (body, index) = text.split_once(TEST_INDEX).expect("the semantics page has a test index");
-    let promises = numbered(body, "**P", '.');
-    let entries = numbered(index, "P", ':');
+    let promises = numbered(&body, "**P", '.');
+    let entries = numbered(&index, "P", ':');
     assert!(promises.len() >= 20, "{SEMANTICS} holds {} promises", promises.len());
     for (at, (number, _)) in promises.iter().enumerate() {
         if *number != at + 1 {
