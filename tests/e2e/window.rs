@@ -2,6 +2,7 @@
 
 use crate::budgets::draw_numbers;
 use crate::cluster;
+use crate::history::sh;
 use dfs_tests::budget::{self, Calls};
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
@@ -33,24 +34,46 @@ fn object_bytes(server: &Server, op: &str) -> usize {
     text.lines().find_map(|line| line.strip_prefix(&name)).map_or(0, |it| it.parse().unwrap())
 }
 
-#[test]
-fn commit_of_a_medium_file_carries_its_data_once_the_link_is_measured() {
-    world::run(LIMIT, |w| {
+/// Once the link is measured, a new file of this length costs one request.
+fn assert_one_request_per_file(len: usize) {
+    world::run(LIMIT, move |w| {
         let (server, a, b) = w.two_mounts();
         draw_numbers(&server, &a);
-        let data = random(w, 65 * KIB);
+        let (data, name) = (random(w, len), |n: u64| format!("drawing/{n}"));
         let write = |n: u64| {
+            // Without it, the kernel may wait for a lookup.
+            assert!(!a.at(name(n)).exists());
             let before = object_bytes(&server, "write");
-            let ((), calls) =
-                budget::of(&server, || fs::write(a.at(n.to_string()), &data).unwrap());
+            let ((), calls) = budget::of(&server, || fs::write(a.at(name(n)), &data).unwrap());
             assert!(object_bytes(&server, "write") >= before + data.len(), "it is an object");
             calls
         };
         assert_eq!(count(&write(0), "object_create"), 1);
         // On a busy machine, the first files may measure a slow link.
-        let is_carried = |calls| count(&calls, "newupload") + count(&calls, "object_create") == 0;
-        let last = (1..200).find(|n| is_carried(write(*n))).expect("none was carried");
-        (0..=last).for_each(|n| assert!(fs::read(b.at(n.to_string())).unwrap() == data));
+        let is_single = |calls: Calls| count(&calls, "commit") == 1 && budget::total(&calls) == 1;
+        let last = (1..200).find(|n| is_single(write(*n))).expect("each took several requests");
+        (0..=last).for_each(|n| assert!(fs::read(b.at(name(n))).unwrap() == data));
+    });
+}
+
+#[test]
+fn commit_of_a_medium_file_carries_its_data_once_the_link_is_measured() {
+    assert_one_request_per_file(65 * KIB);
+}
+
+#[test]
+fn commit_carries_more_data_than_may_stay_inline() {
+    assert_one_request_per_file(MIB + 65 * KIB);
+}
+
+#[test]
+fn large_upload_by_the_command_sends_its_data_in_concurrent_calls() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        fs::write(w.dir().join("f"), random(w, 32 * MIB)).unwrap();
+        let (_, calls) = budget::of(&server, || sh(w, &server, "dfs put f /f"));
+        assert!(count(&calls, "transfers.send_part") >= 32, "{calls:?}");
+        sh(w, &server, "dfs cat /f | cmp - f");
     });
 }
 

@@ -26,6 +26,8 @@ use tonic::transport::Channel;
 
 /// Lifetime of the cached store list. Its replica version number stays valid much longer.
 const FRESH: Duration = Duration::from_secs(20);
+/// The same if it has fewer stores than an object has replicas, so that a new store is used soon.
+const FRESH_IF_INCOMPLETE: Duration = Duration::from_secs(1);
 /// Delay before a hedged request to another store; doubles with each attempt.
 const HEDGE: Duration = Duration::from_millis(40);
 /// The same for each further piece.
@@ -53,6 +55,12 @@ struct StoreList {
 impl StoreList {
     fn ranked(&self, name: ObjectName) -> Vec<&Store> {
         ranked(&self.stores, key_of(name, self.rep.width))
+    }
+
+    fn is_fresh(&self) -> bool {
+        let is_complete = self.stores.len() >= self.rep.replicas.max(1) as usize;
+        let lifetime = if is_complete { FRESH } else { FRESH_IF_INCOMPLETE };
+        !self.stores.is_empty() && self.requested_at.is_some_and(|at| at.elapsed() < lifetime)
     }
 
     /// Whether all stores were full. If only draining ones are left, the others are unreachable.
@@ -107,7 +115,7 @@ impl Stores {
 
     /// Fetches the store list if it is missing or expired.
     pub(super) async fn refresh(&self, names: &Channel) -> Result<()> {
-        if self.lock().requested_at.is_some_and(|requested_at| requested_at.elapsed() < FRESH) {
+        if self.lock().is_fresh() {
             return Ok(());
         }
         let mut names = NameServerClient::new(names.clone());
@@ -116,9 +124,7 @@ impl Stores {
         self.capabilities.keep_for_all(rep.capability.clone(), now);
         let mut known = self.lock();
         known.stores = rep.stores.iter().map(store_from).collect();
-        // An incomplete list is not cached.
-        let enough = known.stores.len() >= rep.replicas.max(1) as usize;
-        known.requested_at = enough.then(Instant::now);
+        known.requested_at = Some(Instant::now());
         known.rep = rep;
         Ok(())
     }
