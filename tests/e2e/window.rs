@@ -70,10 +70,10 @@ fn commit_carries_more_data_than_may_stay_inline() {
 fn large_upload_by_the_command_sends_its_data_in_concurrent_calls() {
     world::run(LIMIT, |w| {
         let server = w.server();
-        fs::write(w.dir().join("f"), random(w, 32 * MIB)).unwrap();
-        let (_, calls) = budget::of(&server, || sh(w, &server, "dfs put f /f"));
+        fs::write(w.dir().join("large"), random(w, 32 * MIB)).unwrap();
+        let (_, calls) = budget::of(&server, || sh(w, &server, "dfs put large /f"));
         assert!(count(&calls, "transfers.send_part") >= 32, "{calls:?}");
-        sh(w, &server, "dfs cat /f | cmp - f");
+        sh(w, &server, "dfs cat /f | cmp - large");
     });
 }
 
