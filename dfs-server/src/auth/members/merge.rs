@@ -25,6 +25,12 @@ pub(super) fn is_unchanged(copy: &BTreeMap<String, Option<Member>>, base: &Base)
     positions.eq(base.iter().map(|(name, position)| (name, Some(*position))))
 }
 
+/// The revocation of a member of the last merge whose file is missing.
+pub(super) fn removed(name: &str, base: &Base) -> Option<Member> {
+    let (enrollment, _, revision) = *base.get(name)?;
+    Some(Member { name: name.into(), enrollment, revision, revoked: true, ..Member::default() })
+}
+
 /// The record that applies until the next merge, given the `known` one and that of the copy.
 pub(super) fn newer(known: Member, copy: Member) -> Member {
     match copy.revision {
@@ -36,11 +42,13 @@ pub(super) fn newer(known: Member, copy: Member) -> Member {
 }
 
 /// The list that results from the `stored` one and a `copy`, in which `None` is a corrupt record.
-/// It `adopts` the members that an earlier release has added or changed.
+/// It `adopts` the members that an earlier release has added or changed. `pending` has the
+/// revocations that commands have written to the copy since its last merge.
 pub(super) fn merge(
     stored: &List,
     copy: &BTreeMap<String, Option<Member>>,
     base: Option<&Base>,
+    pending: &List,
     adopts: bool,
 ) -> List {
     let mut merged = stored.clone();
@@ -60,6 +68,9 @@ pub(super) fn merge(
     for member in copy.values().flatten().cloned() {
         let known = stored.get(&member.name);
         let had = base.map(|base| base.get(&member.name).copied().unwrap_or_default());
+        // An older copy can have a revocation that its base lacks, although it was merged later.
+        let is_merged =
+            member.revoked && member.revision > 0 && !pending.contains_key(&member.name);
         let member = match (member.revision, had) {
             (1.., _) => member,
             (0, Some(had))
@@ -82,7 +93,7 @@ pub(super) fn merge(
             (0, _) => continue,
         };
         let member = match known.zip(had) {
-            Some((known, had)) if had < known.position().min(member.position()) => {
+            Some((known, had)) if !is_merged && had < known.position().min(member.position()) => {
                 resolve_conflict(known, member)
             }
             _ => member,
@@ -172,10 +183,11 @@ mod tests {
                 Member { name: "a".into(), enrollment, revoked, revision, ..Member::default() },
             )
         };
+        let pending = List::from_iter(copy.map(member).filter(|(_, it)| it.revoked));
         let copy = copy.map(member).map(|(name, member)| (name, Some(member)));
         let base = base.map(|position| Base::from([("a".to_owned(), position)]));
         let stored = List::from_iter(stored.map(member));
-        merge(&stored, &BTreeMap::from_iter(copy), base.as_ref(), true)["a"].position()
+        merge(&stored, &BTreeMap::from_iter(copy), base.as_ref(), &pending, true)["a"].position()
     }
 
     #[test]
@@ -222,7 +234,7 @@ mod tests {
     fn overwritten(stored: &Member, copy: Member) -> Member {
         let stored = List::from([("a".to_owned(), stored.clone())]);
         let copy = BTreeMap::from([("a".to_owned(), Some(copy))]);
-        merge(&stored, &copy, Some(&base_of(&stored)), true)["a"].clone()
+        merge(&stored, &copy, Some(&base_of(&stored)), &List::new(), true)["a"].clone()
     }
 
     #[test]

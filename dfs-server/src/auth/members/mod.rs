@@ -98,7 +98,9 @@ impl Members {
     fn find(&self, name: &str) -> Result<Option<Member>> {
         let copy = self.copy.read(name);
         let Some(known) = self.known().as_ref().map(|known| known.get(name).cloned()) else {
-            return copy;
+            // An earlier release revokes by removing the file.
+            let removed = || Ok(self.copy.base()?.and_then(|base| merge::removed(name, &base)));
+            return copy?.map_or_else(removed, |member| Ok(Some(member)));
         };
         Ok(Some(match (known, copy) {
             // It may be a foreign file, or one from before the upgrade.
@@ -173,8 +175,8 @@ impl Members {
         let files = self.copy.lock()?;
         let (copy, base) = (self.copy.list()?, self.copy.base()?);
         let adopts = *expects_unnumbered;
-        let mut merged = merge::merge(&stored, &copy, base.as_ref(), adopts);
         let pending = self.pending.list()?;
+        let mut merged = merge::merge(&stored, &copy, base.as_ref(), &pending, adopts);
         merge::add_revocations(&mut merged, &pending, adopts.then_some(&copy));
         warn_of_changed_files(&stored, &copy, &merged, &pending);
         *self.known() = Some(merged.clone());

@@ -219,6 +219,33 @@ fn regression_emptied_copy_revokes_no_member() {
     assert_eq!(members_without(&["a", "b", copy::BASE]), ["a", "b", "new"]);
 }
 
+#[test]
+fn regression_invitation_does_not_cancel_the_revocation_by_an_earlier_command() {
+    let ((folder, members), home) = (members(), InMemory::default());
+    members.attach(Box::new(home.clone())).unwrap();
+    members.invite(&[1; 32], "a", Rights { root: true, ..Rights::default() }, 100).unwrap();
+    members.put(&members.redeem(&[1; 32], &[7; 32], 50).unwrap()).unwrap();
+    fs::remove_file(folder.path().join("members/a")).unwrap();
+    Members::new(folder.path()).invite(&[2; 32], "a", Rights::default(), 100).unwrap();
+    members.attach(Box::new(home)).unwrap();
+    assert!(!members.redeem(&[2; 32], &[8; 32], 50).unwrap().rights.root);
+}
+
+#[test]
+fn regression_older_copy_with_a_revocation_spares_the_next_member_of_that_name() {
+    let ((folder, members), home) = (members(), InMemory::default());
+    members.attach(Box::new(home.clone())).unwrap();
+    members.invite(&[1; 32], "a", Rights::default(), 100).unwrap();
+    Members::new(folder.path()).revoke("a").unwrap();
+    let files = ["a", copy::BASE].map(|name| folder.path().join("members").join(name));
+    let older = files.clone().map(|file| fs::read(file).unwrap());
+    members.merge().unwrap();
+    members.invite(&[2; 32], "a", Rights::default(), 100).unwrap();
+    files.iter().zip(older).for_each(|(file, text)| fs::write(file, text).unwrap());
+    members.attach(Box::new(home)).unwrap();
+    assert!(members.get("a").is_ok());
+}
+
 /// Writes the file of a member as an earlier release does.
 fn write_unnumbered(members: &Members, name: &str, token: &str) {
     let member = Member { name: name.into(), token: Some(token.into()), ..Member::default() };
