@@ -112,3 +112,26 @@ fn regression_closed_directory_stays_private_in_a_copy_that_is_still_open() {
         dfs put tree/. /tree; as 1000 cat b/tree/new"#,
     );
 }
+
+#[test]
+fn regression_download_has_the_group_and_the_acl_of_its_own_place() {
+    with_mounts(
+        r#"
+        # User 1000 may read new files in the top directory, whose group they inherit.
+        acl=0x0200000001000700ffffffff02000500e803000004000500ffffffff10000500ffffffff20000500ffffffff
+        mkdir -p local/plain a/local/plain; chgrp 1001 local; chmod g+s local
+        setfattr -n system.posix_acl_default -v $acl local
+        dfs sync local --remote /local --once
+        for n in $(seq 20); do echo secret > a/local/plain/$n; done
+        head -c 100000 /dev/zero > a/local/plain/large; chmod 640 a/local/plain/*; sync a/local/plain
+        dfs sync local --once
+        for file in local/plain/1 local/plain/large; do
+            for user in 1000 1001; do refused 'Permission denied' as $user cat $file; done
+        done
+
+        as 1002 mkdir -m 777 a/own; as 1002 sh -c 'echo new > a/own/f; chmod 640 a/own/f; sync a/own/f'
+        mkdir shared; echo older > shared/f; chown -R 1002:1002 shared; chgrp 1001 shared; chmod g+s shared
+        as 1002 dfs get /own/f shared/f
+        test "$(cat shared/f) $(stat -c %g shared/f)" = 'new 1002'"#,
+    );
+}

@@ -12,6 +12,7 @@ mod backup;
 mod cli;
 mod client;
 mod command;
+mod copy_access;
 mod failure;
 mod help;
 mod local;

@@ -1,7 +1,6 @@
-//! User extended attributes (`user.*`) and ACLs of local files.
+//! User extended attributes (`user.*`) of local files.
 
-use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
-use rustix::fs::{XattrFlags, getxattr, lgetxattr, listxattr, llistxattr, removexattr, setxattr};
+use rustix::fs::{XattrFlags, lgetxattr, listxattr, llistxattr, removexattr, setxattr};
 use rustix::io::Errno;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::ffi::OsStr;
@@ -57,42 +56,6 @@ pub fn write(file: &Path, wanted: &Xattrs) -> io::Result<()> {
 /// Adds as many of the attributes as possible, and returns the first error. Follows links.
 pub fn add(file: &Path, more: &Xattrs) -> io::Result<()> {
     while_writable(file, || set(file, more))
-}
-
-/// Gives an existing copy the mode of its source; see [`Acl::with_copied_mode`]. Follows links.
-pub(crate) fn set_copied_mode(copy: &Path, mode: u32) -> io::Result<()> {
-    set_mode_and_acl(copy, mode, read_acl(copy, ACL_ACCESS)?)
-}
-
-/// Gives a new copy the mode of its source, and the ACL of the regular file `target` that it is
-/// about to replace. Without such a file, it gets the default ACL of its directory.
-pub(crate) fn set_first_mode(copy: &Path, mode: u32, target: &Path) -> io::Result<()> {
-    let has_acl = read_acl(copy, ACL_ACCESS)?.is_some();
-    let acl = match target.symlink_metadata().is_ok_and(|meta| meta.is_file()) {
-        true => read_acl(target, ACL_ACCESS)?,
-        false if has_acl => read_acl(&copy.with_file_name("."), ACL_DEFAULT)?,
-        false => None,
-    };
-    if has_acl && acl.is_none() {
-        removexattr(copy, ACL_ACCESS)?;
-    }
-    set_mode_and_acl(copy, mode, acl)
-}
-
-fn set_mode_and_acl(file: &Path, mode: u32, acl: Option<Acl>) -> io::Result<()> {
-    if let Some(acl) = acl {
-        setxattr(file, ACL_ACCESS, &acl.with_copied_mode(mode).encode(), XattrFlags::empty())?;
-    }
-    std::fs::set_permissions(file, Permissions::from_mode(mode))
-}
-
-/// `None` if the file has no such ACL. Follows links.
-fn read_acl(file: &Path, name: &[u8]) -> io::Result<Option<Acl>> {
-    let mut value = vec![0; BYTES_MAX];
-    match getxattr(file, name, &mut value[..]) {
-        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
-        len => Acl::decode(&value[..len?]).map(Some).map_err(io::Error::other),
-    }
 }
 
 fn while_writable(file: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {

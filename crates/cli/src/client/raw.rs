@@ -2,6 +2,7 @@
 
 use super::path_of;
 use super::{Client, Entry, entry_of};
+use crate::copy_access::acl_with_mode;
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
 use dfs_client::rpc::transaction::Transaction;
@@ -143,7 +144,7 @@ impl Client {
         let Some((_, acl)) = all.iter().find(|(name, _)| name == ACL_ACCESS) else {
             return self.set_mode(path, mode).await;
         };
-        let value = Acl::decode(acl)?.with_copied_mode(mode).encode().into();
+        let value = acl_with_mode(&Acl::decode(acl)?, mode, path).into();
         let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
         let mut changes = Transaction::default();
         changes.change(path.place(), What::SetXattr(Xattr { name: ACL_ACCESS.into(), value }));

@@ -180,6 +180,7 @@ impl Sides {
 
     fn install_new(&self, temp: &TempFile, path: Path, new: Record) -> Option<(Path, Record)> {
         let location = self.root.locate(&path).ok()??;
+        crate::copy_access::prepare_for(&temp.path, &location.at()).ok()?;
         rename_new(&temp.path, &location.at()).ok()?;
         // The rename changed the ctime. If anything else changed too, the file is read again.
         let placed = location.meta().ok().flatten().map(|meta| Stamp::of(&meta));

@@ -218,7 +218,7 @@ impl Location {
             crate::xattrs::write(&path, xattrs)?;
         }
         if meta.mode() & 0o777 != kept.mode {
-            crate::xattrs::set_copied_mode(&path, kept.mode)?;
+            crate::copy_access::set_copied_mode(&path, kept.mode)?;
         }
         if !meta.is_dir() && expected.mtime != kept.mtime {
             set_mtime(&path, kept.mtime)?;

@@ -13,9 +13,7 @@ use crate::failure::Result as Done;
 use crate::path::split;
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
-use std::fs::Metadata;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// The prefix of the private names.
@@ -32,12 +30,10 @@ impl Sides {
         path: &[u8],
         expected: Option<&Stamp>,
     ) -> Result<(), StepError> {
+        crate::copy_access::prepare_for(new, &location.at())?;
         let Some(expected) = expected else { return Ok(rename_new(new, &location.at())?) };
         if location.meta()?.map(|meta| Stamp::of(&meta)) != Some(*expected) {
             return Err(StepError::Changed);
-        }
-        if let Some(file) = Some(new.symlink_metadata()?).filter(Metadata::is_file) {
-            crate::xattrs::set_first_mode(new, file.mode() & 0o777, &location.at())?;
         }
         let held =
             self.begin_replacement(path, expected, Some(Stamp::of(&new.symlink_metadata()?)))?;

@@ -126,6 +126,7 @@ fn copy_back(root: &Root, kept: &Path, path: &[u8], id: u64) -> io::Result<Vec<u
     io::copy(&mut File::open(kept)?, copy.as_file_mut())?;
     crate::xattrs::add(copy.path(), &crate::xattrs::read(kept)?)?;
     copy.as_file().set_permissions(meta.permissions())?;
+    crate::copy_access::prepare_for(copy.path(), kept)?;
     copy.as_file().set_modified(meta.modified()?)?;
     copy.as_file().sync_all()?;
     create_at(&location, |at| rename_new(copy.path(), at))?;

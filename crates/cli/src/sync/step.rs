@@ -445,7 +445,7 @@ impl Sides {
             SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
         let state = State { thing: EntryContent::Directory, kept };
         let stored = RemoteState { state, ..*there };
-        crate::xattrs::set_copied_mode(&location.at(), kept.mode)?;
+        crate::copy_access::set_copied_mode(&location.at(), kept.mode)?;
         location.open()?.sync_all()?;
         location.sync()?;
         Ok(self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?)

@@ -1,7 +1,7 @@
 //! Keeps the contents of a private directory private if its existing copy is more open.
 //!
 //! That copy may hold the files of others, so it keeps its mode. The files and directories that are
-//! copied into it lose the permissions of the group or of others instead.
+//! copied into it lose the permissions of others, and if necessary of the group, instead.
 
 use crate::path::TreePath;
 use std::collections::HashMap;
@@ -26,7 +26,12 @@ struct Access {
 
 impl Access {
     fn withheld(self) -> u32 {
-        self.copy & !self.source
+        // Members of the group count as others if the file has another group. So do the users that
+        // its ACL excludes, once the mask is empty.
+        match self.copy & !self.source {
+            exposed @ (0 | 0o007) => exposed,
+            _ => SHARED,
+        }
     }
 }
 
@@ -43,9 +48,8 @@ impl Exposure {
         let copy = copy.unwrap_or(source & !above.withheld());
         let access =
             Access { source: above.source & classes(source), copy: above.copy & classes(copy) };
-        let users = match access.withheld() & !above.withheld() {
-            0 => None,
-            0o070 => Some("the group"),
+        let users = match access.withheld() {
+            same if same & !above.withheld() == 0 => None,
             0o007 => Some("others"),
             _ => Some("the group and others"),
         };
@@ -92,7 +96,7 @@ mod tests {
     fn file_is_closed_to_those_that_can_reach_its_copy_but_not_its_source() {
         assert_eq!(withheld(&[(0o700, Some(0o755))]), 0o077);
         assert_eq!(withheld(&[(0o750, Some(0o755)), (0o755, Some(0o755))]), 0o007);
-        assert_eq!(withheld(&[(0o755, Some(0o777)), (0o700, Some(0o710))]), 0o070);
+        assert_eq!(withheld(&[(0o755, Some(0o777)), (0o700, Some(0o710))]), 0o077);
     }
 
     #[test]

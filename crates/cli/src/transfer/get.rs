@@ -12,7 +12,7 @@ use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
-use crate::{text, xattrs};
+use crate::{copy_access, text};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::ffi::OsStr;
@@ -309,7 +309,7 @@ async fn complete(client: Client, Original { from, to, attr, withheld }: Origina
         if read.is_err() || to.metadata()?.mode() & PERMISSIONS == mode {
             return result;
         }
-        result.and(xattrs::set_copied_mode(&to, mode))
+        result.and(copy_access::set_copied_mode(&to, mode))
     });
     given.map_err(|error| Failure::of_local(&to, &error)).and(read)
 }
@@ -322,7 +322,7 @@ async fn finish(client: &Client, Original { from, to, attr, withheld }: &Origina
     let mode = others.mode(attr.mode) & DIRECTORY_BITS & !withheld;
     let set = File::open(to).and_then(|file| {
         let given = others.apply_local(&file);
-        xattrs::set_first_mode(to, mode, to)?;
+        copy_access::set_first_mode(to, mode, to)?;
         set_mtime(&file, attr.mtime).and(given)
     });
     set.map_err(|error| Failure::of_local(to, &error))

@@ -3,6 +3,7 @@
 use super::attributes::Attributes;
 use super::reading;
 use crate::client::{DELTA_MIN, Piece};
+use crate::copy_access;
 use dfs_core::sync::SyncedAttrs;
 use dfs_core::time::Timestamp;
 use std::collections::HashMap;
@@ -79,9 +80,10 @@ impl PartialFile {
 
     fn end(self, target: &Path, kept: SyncedAttrs, others: &Attributes) -> io::Result<()> {
         self.file.set_len(self.size)?;
+        copy_access::set_first_group(&self.temporary, target)?;
         let given = others.apply_local(&self.file);
         set_mtime(&self.file, kept.mtime)?;
-        crate::xattrs::set_first_mode(&self.temporary, others.mode(kept.mode), target)?;
+        copy_access::set_first_mode(&self.temporary, others.mode(kept.mode), target)?;
         // After a power loss, the size and the time must not vouch for data that is missing.
         self.file.sync_all()?;
         std::fs::rename(&self.temporary, target)?;
