@@ -8,6 +8,7 @@ use dfs_core::limits::{HANDSHAKE_MAX, UNAUTHENTICATED_PER_ADDRESS, UNAUTHENTICAT
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::MonitoredStream;
 use dfs_tls::BINDING;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::collections::HashMap;
@@ -15,7 +16,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -62,7 +63,7 @@ pub struct UnauthenticatedSlot(Arc<Mutex<HashMap<IpAddr, usize>>>, IpAddr);
 
 impl Drop for UnauthenticatedSlot {
     fn drop(&mut self) {
-        let mut unauthenticated = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unauthenticated = self.0.lock();
         if let Some(count) = unauthenticated.get_mut(&self.1) {
             *count -= 1;
             if *count == 0 {
@@ -127,8 +128,7 @@ impl Acceptor {
 
     /// Counts an unauthenticated connection; `None` if its address has too many.
     pub fn unauthenticated(&self, address: IpAddr) -> Option<UnauthenticatedSlot> {
-        let mut unauthenticated =
-            self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unauthenticated = self.unauthenticated.lock();
         let count = unauthenticated.entry(address).or_default();
         (*count < UNAUTHENTICATED_PER_ADDRESS).then(|| {
             *count += 1;
@@ -154,8 +154,8 @@ impl Acceptor {
         let Some(chain) = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec) else {
             return Ok((Box::new(stream), Peer::unauthenticated(binding).into()));
         };
-        let its = authenticator.clone();
-        let known = tokio::task::spawn_blocking(move || its.know(&chain, binding));
+        let verifier = authenticator.clone();
+        let known = tokio::task::spawn_blocking(move || verifier.know(&chain, binding));
         match known.await.map_err(|e| FsError::new(Code::Io, e.to_string()))? {
             // A server with a file store of its own calls itself.
             Ok(peer) if peer.is_name_server() => Ok((Box::new(stream), peer)),

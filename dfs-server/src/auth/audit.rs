@@ -34,10 +34,10 @@ impl Audit {
         &self.0
     }
 
-    /// Creates the file if it was rotated away. The server runs as the owner of `folder`, and could
+    /// Creates the file if it was rotated away. The server runs as the owner of `directory`, and could
     /// not append to one of root.
-    pub(super) fn create_for_owner_of(&self, folder: &Path) -> io::Result<()> {
-        let owner = folder.metadata()?;
+    pub(super) fn create_for_owner_of(&self, directory: &Path) -> io::Result<()> {
+        let owner = directory.metadata()?;
         let file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(&self.0)?;
         fchown(&file, Some(owner.uid()), Some(owner.gid()))
     }
@@ -84,23 +84,26 @@ mod tests {
 
     #[test]
     fn regression_command_creates_a_rotated_file_for_the_user_of_the_server() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         if disk::own_user() == 0 {
-            std::os::unix::fs::chown(folder.path(), Some(4001), None).unwrap();
+            std::os::unix::fs::chown(directory.path(), Some(4001), None).unwrap();
         }
-        let audit = Audit::at(folder.path().join("audit"));
-        audit.create_for_owner_of(folder.path()).unwrap();
-        assert_eq!(audit.path().metadata().unwrap().uid(), folder.path().metadata().unwrap().uid());
+        let audit = Audit::at(directory.path().join("audit"));
+        audit.create_for_owner_of(directory.path()).unwrap();
+        assert_eq!(
+            audit.path().metadata().unwrap().uid(),
+            directory.path().metadata().unwrap().uid()
+        );
     }
 
     #[test]
     fn audit_has_a_line_for_each_event() {
-        let folder = tempfile::tempdir().unwrap();
-        let audit = Audit::open(Some(folder.path().join("audit"))).unwrap();
-        assert!(Audit::open(Some(folder.path().join("no/audit"))).is_err());
+        let directory = tempfile::tempdir().unwrap();
+        let audit = Audit::open(Some(directory.path().join("audit"))).unwrap();
+        assert!(Audit::open(Some(directory.path().join("no/audit"))).is_err());
         audit.note("login", "alice\n", "from 127.0.0.1:1");
         audit.note("revoke", "root", "alice");
-        let text = std::fs::read_to_string(folder.path().join("audit")).unwrap();
+        let text = std::fs::read_to_string(directory.path().join("audit")).unwrap();
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!(

@@ -90,20 +90,20 @@ fn failed(error: rcgen::Error) -> FsError {
 
 impl CertificateAuthority {
     /// Creates a CA in a directory. Fails if the directory already has one.
-    pub fn make(folder: &Path) -> Result<()> {
+    pub fn make(directory: &Path) -> Result<()> {
         let key = KeyPair::generate().map_err(failed)?;
         let mut params = named("dfs authority", SystemTime::now() + LASTS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         let certificate = params.self_signed(&key).map_err(failed)?;
-        CertificateAuthority::install(folder, key.serialized_der(), certificate.der())
+        CertificateAuthority::install(directory, key.serialized_der(), certificate.der())
     }
 
     /// Writes the files of a CA into a directory that has none.
-    pub(super) fn install(folder: &Path, key: &[u8], certificate: &[u8]) -> Result<()> {
-        write(&folder.join(KEY), key)?;
-        write(&folder.join(CERTIFICATE), certificate)?;
-        disk::sync_directory(folder)
+    pub(super) fn install(directory: &Path, key: &[u8], certificate: &[u8]) -> Result<()> {
+        write(&directory.join(KEY), key)?;
+        write(&directory.join(CERTIFICATE), certificate)?;
+        disk::sync_directory(directory)
     }
 
     /// Its private key, for a name server that joins.
@@ -112,9 +112,9 @@ impl CertificateAuthority {
     }
 
     /// Loads the CA of a directory.
-    pub fn open(folder: &Path) -> Result<CertificateAuthority> {
+    pub fn open(directory: &Path) -> Result<CertificateAuthority> {
         let read = |name: &str| {
-            let path = folder.join(name);
+            let path = directory.join(name);
             fs::read(&path).map_err(|e| disk::failed(format!("read {}", path.display()), &e))
         };
         let certificate = CertificateDer::from(read(CERTIFICATE)?);
@@ -219,9 +219,9 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
 
 #[test]
 fn certificate_identifies_its_role() {
-    let folder = tempfile::tempdir().unwrap();
-    CertificateAuthority::make(folder.path()).unwrap();
-    let authority = CertificateAuthority::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    CertificateAuthority::make(directory.path()).unwrap();
+    let authority = CertificateAuthority::open(directory.path()).unwrap();
     let request = dfs_tls::Key::generate().unwrap().request().unwrap();
     let (key, until) = (key_of(&request).unwrap(), SystemTime::now() + SKEW);
     for kind in [Kind::Client, Kind::Store] {

@@ -73,10 +73,10 @@ impl Command {
         match &self.act {
             Action::Secure => secure(&self.data),
             Action::Invite { name, rights, days, address, home } => {
-                let folder = self.folder()?;
+                let directory = self.directory()?;
                 if let Some(home) = home {
                     check(rights)?;
-                    owner::make_home(&folder, home, &machine::user(&rights.user)?)?;
+                    owner::make_home(&directory, home, &machine::user(&rights.user)?)?;
                 }
                 self.invite(name, address.as_deref(), |members, pin, address| {
                     invite(members, pin, address, name, rights.clone(), *days)
@@ -93,26 +93,26 @@ impl Command {
                 let access = self.access()?;
                 let known =
                     check(rights).and_then(|()| access.members.expect(name, rights.clone()));
-                audited("invite", &self.folder()?, name, known)?;
+                audited("invite", &self.directory()?, name, known)?;
                 Ok(format!("{name} can now authenticate with a certificate or a Kerberos ticket\n"))
             }
             Action::Join(invitation) => join(&self.data, invitation),
             Action::Clients => listed(&self.access()?.members),
             Action::Token => {
-                let folder = self.folder()?;
-                Ok(format!("{}{}\n", link(&folder)?, tokens::of_operator(&folder)?))
+                let directory = self.directory()?;
+                Ok(format!("{}{}\n", link(&directory)?, tokens::of_operator(&directory)?))
             }
             Action::UserToken { name, rights, days } => {
-                let folder = self.folder()?;
-                let link = link(&folder)?;
+                let directory = self.directory()?;
+                let link = link(&directory)?;
                 let name = name.clone().map_or_else(tokens::random_name, Ok)?;
                 let token = tokens::create(&self.access()?.members, &name, rights.clone(), *days);
-                Ok(format!("{link}{}\n", audited("token", &folder, &name, token)?))
+                Ok(format!("{link}{}\n", audited("token", &directory, &name, token)?))
             }
             Action::Revoke { name } => {
-                let folder = self.folder()?;
+                let directory = self.directory()?;
                 let revoked = self.access()?.members.revoke(name);
-                audited("revoke", &folder, name, revoked).map(|()| String::new())
+                audited("revoke", &directory, name, revoked).map(|()| String::new())
             }
         }
     }
@@ -126,7 +126,7 @@ impl Command {
             return None;
         };
         let path = Some(&rights.path[..]).filter(|path| path.iter().any(|byte| *byte != b'/'))?;
-        match self.folder().and_then(|folder| owner::is_directory(&folder, path)) {
+        match self.directory().and_then(|directory| owner::is_directory(&directory, path)) {
             Ok(exists) => (!exists).then(|| missing_path(path)),
             Err(error) => {
                 let path = String::from_utf8_lossy(path);
@@ -142,28 +142,28 @@ impl Command {
         address: Option<&str>,
         record: impl FnOnce(&Members, Pin, &str) -> Result<Invitation>,
     ) -> Result<String> {
-        let (folder, access) = (self.folder()?, self.access()?);
-        let pin = Pin::of(CertificateAuthority::open(&folder)?.certificate());
+        let (directory, access) = (self.directory()?, self.access()?);
+        let pin = Pin::of(CertificateAuthority::open(&directory)?.certificate());
         let address = address.map(str::to_owned).or(access.address.clone());
-        let address = address.or_else(|| recorded(&folder, ADDRESS));
+        let address = address.or_else(|| recorded(&directory, ADDRESS));
         let address = address.unwrap_or_else(|| format!("{}:7440", machine::host()));
         let invited = record(&access.members, pin, &address);
-        Ok(format!("{}\n", audited("invite", &folder, name, invited)?))
+        Ok(format!("{}\n", audited("invite", &directory, name, invited)?))
     }
 
     fn access(&self) -> Result<Access> {
-        let folder = self.folder()?;
-        check_owners(&folder)?;
-        Access::open(&self.data, &folder)
+        let directory = self.directory()?;
+        check_owners(&directory)?;
+        Access::open(&self.data, &directory)
     }
 
     /// The security directory. Fails if authentication is not enabled.
-    fn folder(&self) -> Result<PathBuf> {
-        let (folder, data) = (self.data.join(datadir::SECURITY), self.data.display());
-        let text = match fs::metadata(&folder) {
-            Ok(_) => return Ok(folder),
+    fn directory(&self) -> Result<PathBuf> {
+        let (directory, data) = (self.data.join(datadir::SECURITY), self.data.display());
+        let text = match fs::metadata(&directory) {
+            Ok(_) => return Ok(directory),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(disk::failed(format_args!("read {}", folder.display()), &error));
+                return Err(disk::failed(format_args!("read {}", directory.display()), &error));
             }
             Err(_) if self.data.is_dir() => format!(
                 "{data} is not secured: `dfs-server secure --data {data}` enables authentication"
@@ -175,9 +175,9 @@ impl Command {
 }
 
 /// Fails if the server cannot keep its copy of the member list current, which commands read.
-fn check_owners(folder: &Path) -> Result<()> {
-    let members = folder.join("members");
-    match (folder.metadata(), members.metadata()) {
+fn check_owners(directory: &Path) -> Result<()> {
+    let members = directory.join("members");
+    match (directory.metadata(), members.metadata()) {
         (Ok(outer), Ok(inner)) if outer.uid() != 0 && inner.uid() != outer.uid() => {
             let (user, members) = (outer.uid(), members.display());
             let text =
@@ -189,9 +189,9 @@ fn check_owners(folder: &Path) -> Result<()> {
 }
 
 /// The URL of the console, without the token.
-fn link(folder: &Path) -> Result<String> {
+fn link(directory: &Path) -> Result<String> {
     let text = "the server was never started with --http-listen";
-    let page = recorded(folder, PAGE).ok_or_else(|| FsError::new(Code::NotFound, text))?;
+    let page = recorded(directory, PAGE).ok_or_else(|| FsError::new(Code::NotFound, text))?;
     // An earlier release recorded a loopback address without a scheme.
     let scheme = if page.contains("://") { "" } else { "http://" };
     Ok(format!("{scheme}{page}/?token="))
@@ -223,16 +223,16 @@ fn secure(path: &Path) -> Result<String> {
 }
 
 /// Appends to the server's audit log. The server itself sees only the result of a command.
-fn audited<T>(event: &'static str, folder: &Path, name: &str, done: Result<T>) -> Result<T> {
-    let audit = Audit::at(recorded(folder, AUDIT).unwrap_or_default().into());
+fn audited<T>(event: &'static str, directory: &Path, name: &str, done: Result<T>) -> Result<T> {
+    let audit = Audit::at(recorded(directory, AUDIT).unwrap_or_default().into());
     // The outcome reports a file that cannot be written.
-    let _ = audit.create_for_owner_of(folder);
+    let _ = audit.create_for_owner_of(directory);
     audit.outcome(event, &format!("uid:{}", disk::own_user()), done, |_| name.into())
 }
 
 /// A setting that the server has recorded in the security directory.
-fn recorded(folder: &Path, what: &str) -> Option<String> {
-    fs::read_to_string(folder.join(what)).ok().filter(|address| !address.is_empty())
+fn recorded(directory: &Path, what: &str) -> Option<String> {
+    fs::read_to_string(directory.join(what)).ok().filter(|address| !address.is_empty())
 }
 
 fn listed(members: &Members) -> Result<String> {
@@ -295,8 +295,9 @@ mod tests {
             (["--as", "no such"], "no user 'no such'"),
             (["--path", "/a/../b"], "not a plain path"),
         ] {
-            let said = run(&[&["invite", "b", "--data", data][..], &rights].concat()).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let response =
+                run(&[&["invite", "b", "--data", data][..], &rights].concat()).unwrap_err();
+            assert!(response.contains(why), "{response}");
         }
     }
 
@@ -329,12 +330,12 @@ mod tests {
 
     #[test]
     fn regression_commands_refuse_a_member_list_that_the_server_cannot_write() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("members")).unwrap();
-        check_owners(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("members")).unwrap();
+        check_owners(directory.path()).unwrap();
         if disk::own_user() == 0 {
-            std::os::unix::fs::chown(folder.path(), Some(4001), None).unwrap();
-            assert!(check_owners(folder.path()).unwrap_err().message.contains("chown -R 4001"));
+            std::os::unix::fs::chown(directory.path(), Some(4001), None).unwrap();
+            assert!(check_owners(directory.path()).unwrap_err().message.contains("chown -R 4001"));
         }
     }
 }

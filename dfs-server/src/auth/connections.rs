@@ -10,7 +10,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_tls::Pin;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// The pause after a merge of the member list that has failed.
 const MERGE_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
@@ -25,12 +25,12 @@ pub struct MemberCache {
     /// The users that each host may act for, by their Kerberos tickets.
     pub introduced: HostUsers,
     /// The members whose capabilities are revoked.
-    pub leavers: RevocationList,
+    pub revoked: RevocationList,
 }
 
 impl Security {
     /// Authenticates the first certificate of a chain. Fails with `NotPermitted`.
-    fn whose(&self, chain: &[CertificateDer<'_>]) -> Result<AuthenticatedMember> {
+    fn authenticate(&self, chain: &[CertificateDer<'_>]) -> Result<AuthenticatedMember> {
         let text = "the connection has no client certificate";
         let certificate = chain.first().ok_or_else(|| FsError::new(Code::NotPermitted, text))?;
         let (name, until) = authority::subject_of(certificate)?;
@@ -41,7 +41,7 @@ impl Security {
             return current.ok_or_else(|| revoked(text.into()));
         }
         let is_external =
-            || self.external_ca.as_ref().is_some_and(|external_ca| external_ca.know(chain));
+            || self.external_ca.as_ref().is_some_and(|external_ca| external_ca.verifies(chain));
         match self.members.get(&name) {
             Ok(member) if member.until_when(&pin, now()).is_some() => {
                 return self.admit(member, &pin);
@@ -55,7 +55,7 @@ impl Security {
                 return Err(revoked(text));
             }
         }
-        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
+        let _exclusive = self.member_changes.lock();
         let mut member = self.members.enter(&name, &name)?;
         if member.rights.user == name && machine::user(&name)?.uid == 0 {
             let text = "root needs an invitation: `dfs-server invite NAME --certified --root`";
@@ -95,22 +95,22 @@ impl Security {
     /// Reloads the members, and closes connections whose access has ended or changed.
     pub fn reload_members(&self) {
         // Serialized, so that an older check cannot overwrite a newer one.
-        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
+        let _exclusive = self.member_changes.lock();
         match self.members.all() {
             Ok(all) => {
                 let stores = all.iter().filter(|member| member.rights.store);
                 let stores = stores.flat_map(|store| store.certified(now())).collect();
                 let introduced = HostUsers::of(&all, now());
-                let mut known = self.known();
+                let mut known = self.known.lock();
                 (known.stores, known.introduced) = (stores, introduced);
             }
             Err(error) => {
                 tracing::error!(%error, "cannot read the member list");
                 // Fail closed: otherwise users would outlast their tickets and `revoke`.
-                self.known().introduced = HostUsers::default();
+                self.known.lock().introduced = HostUsers::default();
             }
         }
-        let peers = self.known().peers.clone();
+        let peers = self.known.lock().peers.clone();
         for peer in peers.iter().filter_map(Weak::upgrade) {
             let Some(was) = peer.admitted().filter(|was| was.name != owner::NAME) else { continue };
             let is = self.members.get(&was.name).and_then(|is| self.admit(is, &was.pin));
@@ -119,7 +119,7 @@ impl Security {
             }
             self.audit.note("ended", peer.name(), "access was revoked, expired or changed");
             peer.end();
-            self.known().leavers.add(peer.name(), now());
+            self.known.lock().revoked.add(peer.name(), now());
         }
     }
 }
@@ -138,16 +138,16 @@ impl Authenticator for Security {
     }
 
     fn know(&self, chain: &[CertificateDer<'_>], binding: Option<[u8; 32]>) -> Result<Arc<Peer>> {
-        let is_ours = self.ours.as_ref().is_some_and(|ours| ours.know(chain));
+        let is_ours = self.ours.as_ref().is_some_and(|ours| ours.verifies(chain));
         let certificate = chain.first().filter(|_| is_ours);
         if certificate.is_some_and(|certificate| Kind::of(certificate) == Kind::NameServer) {
             return Ok(Arc::new(Peer::name_server()));
         }
-        let admitted = self.whose(chain)?;
+        let admitted = self.authenticate(chain)?;
         // The owner's identity is found by the name server's address, so its data goes through here.
         let is_at_stores = is_ours && admitted.name != owner::NAME;
         let peer = Arc::new(Peer::member(admitted, is_at_stores, binding));
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.peers.retain(|peer| peer.strong_count() > 0);
         known.peers.push(Arc::downgrade(&peer));
         Ok(peer)

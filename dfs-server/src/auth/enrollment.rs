@@ -38,9 +38,9 @@ pub(crate) fn secure(data: &DataDir) -> Result<bool> {
 
 /// Creates the `security` directory of a name server, which appears atomically.
 fn create_security(data: &DataDir, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let folder = data.security();
-    let new = folder.with_extension("ca");
-    let failed = |e| disk::failed(format_args!("create {}", folder.display()), &e);
+    let directory = data.security();
+    let new = directory.with_extension("ca");
+    let failed = |e| disk::failed(format_args!("create {}", directory.display()), &e);
     if new.exists() {
         fs::remove_dir_all(&new).map_err(failed)?;
     }
@@ -48,19 +48,21 @@ fn create_security(data: &DataDir, fill: impl FnOnce(&Path) -> Result<()>) -> Re
     fill(&new)?;
     Members::new(&new).make()?;
     data.set_secured()?;
-    fs::rename(&new, &folder).map_err(failed)?;
+    fs::rename(&new, &directory).map_err(failed)?;
     disk::sync_directory(data.path())
 }
 
 /// What a directory is, if it has already used this invitation or is a name server of its cluster.
 pub(crate) fn joined(data: &Path, invitation: &Invitation) -> Option<Joined> {
-    let folder = data.join(datadir::SECURITY);
-    if let Ok(authority) = CertificateAuthority::open(&folder) {
+    let directory = data.join(datadir::SECURITY);
+    if let Ok(authority) = CertificateAuthority::open(&directory) {
         let joined = Joined { is_name_server: true, oracle: failover::recorded_oracle(data) };
         return (Pin::of(authority.certificate()) == invitation.pin).then_some(joined);
     }
-    fs::read(folder.join(INVITATION)).ok().filter(|used| *used == digest(&invitation.secret.0))?;
-    let identity = IdentityDir::new(folder).find().ok()??;
+    fs::read(directory.join(INVITATION))
+        .ok()
+        .filter(|used| *used == digest(&invitation.secret.0))?;
+    let identity = IdentityDir::new(directory).find().ok()??;
     Some(Joined { is_name_server: false, oracle: oracle_in(&identity.servers) })
 }
 
@@ -70,8 +72,8 @@ pub(crate) fn join(data: &Path, invitation: &Invitation) -> Result<(Joined, Stri
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| disk::failed("start", &e))?;
     let data = DataDir::open(data)?;
-    let (folder, place) = (data.security(), IdentityDir::new(data.security()));
-    if folder.join(authority::KEY).exists() {
+    let (directory, place) = (data.security(), IdentityDir::new(data.security()));
+    if directory.join(authority::KEY).exists() {
         let text =
             format!("{} belongs to a name server: use another directory", data.path().display());
         return Err(FsError::new(Code::Exists, text));
@@ -87,7 +89,7 @@ pub(crate) fn join(data: &Path, invitation: &Invitation) -> Result<(Joined, Stri
             CertificateAuthority::install(new, &reply.authority_key, &reply.authority)
         })?;
         // It holds only the key of the request, and is harmless if it stays.
-        let _ = fs::remove_dir_all(folder.with_extension("new"));
+        let _ = fs::remove_dir_all(directory.with_extension("new"));
     } else {
         let (authority, certificate) = (reply.authority.to_vec(), reply.certificate.to_vec());
         let identity = Identity::new(SERVER_NAME, authority.into(), certificate.into(), key);
@@ -95,7 +97,7 @@ pub(crate) fn join(data: &Path, invitation: &Invitation) -> Result<(Joined, Stri
         Connector::of(&identity)?;
         // Next to the key, so that it appears with the identity.
         let used = digest(&invitation.secret.0);
-        datadir::replace(&folder.with_extension("new"), INVITATION, &used)?;
+        datadir::replace(&directory.with_extension("new"), INVITATION, &used)?;
         place.put(&Identity { servers: reply.servers, ..identity })?;
         data.set_secured()?;
     }

@@ -42,8 +42,8 @@ impl Access {
     /// Goes through the leader if the cluster has one. Without one, only the directory of a stopped
     /// name server is used, and its next start merges the changes. Must not be called inside a
     /// runtime.
-    pub(super) fn open(data: &Path, folder: &Path) -> Result<Access> {
-        let mut access = Access { members: Members::new(folder), address: None, _runtime: None };
+    pub(super) fn open(data: &Path, directory: &Path) -> Result<Access> {
+        let mut access = Access { members: Members::new(directory), address: None, _runtime: None };
         let Some(cluster) = recorded_oracle(data) else { return Ok(access) };
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|e| disk::failed("start a runtime", &e))?;
@@ -51,14 +51,14 @@ impl Access {
             Ok(Some(leader)) => leader,
             other => return access.without_leader(data, other.err()),
         };
-        let own = encrypted(folder)?;
+        let own = encrypted(directory)?;
         let connected = runtime.block_on(Box::pin(AtLeader::connect(&leader, &own)));
         let (at_leader, reply) = connected.map_err(|error| {
             FsError::new(error.code, format!("cannot reach the leader: {}", error.message))
         })?;
         if !reply.merged {
             // It watches its own directory, and takes changes in no other way.
-            let is_own = fs::read_to_string(folder.join(ADDRESS)).is_ok_and(|own| own == leader);
+            let is_own = fs::read_to_string(directory.join(ADDRESS)).is_ok_and(|own| own == leader);
             let text = format!("the leader {leader} runs an earlier release: run this there");
             let is_here = is_own && datadir::is_in_use(data);
             return if is_here { Ok(access) } else { Err(FsError::new(Code::TooOld, text)) };

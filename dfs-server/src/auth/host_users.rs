@@ -9,7 +9,7 @@ use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::{Ticket, VerifiedTicket};
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The users of each host, by the host's member name.
@@ -55,7 +55,7 @@ impl Security {
     ) -> Result<Introduction> {
         let introduced =
             VerifiedTicket::verify(token, binding).map_err(no_program).and_then(|shown| {
-                let user = self.note_user(by, &shown)?;
+                let user = self.record_user(by, &shown)?;
                 if !self.users_of(&by.name).contains(&user) {
                     self.reload_members();
                 }
@@ -75,8 +75,8 @@ impl Security {
         self.members.enter_principal(&shown.principal, &shown.user)
     }
 
-    fn note_user(&self, by: &AuthenticatedMember, shown: &VerifiedTicket) -> Result<Credentials> {
-        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
+    fn record_user(&self, by: &AuthenticatedMember, shown: &VerifiedTicket) -> Result<Credentials> {
+        let _exclusive = self.member_changes.lock();
         let mut member = self.member_of(shown)?;
         let (own, host) = (&member.rights, &by.rights);
         // All users of a host share its cache and its leases.
@@ -98,7 +98,7 @@ impl Security {
 
     /// The users that a host may act on behalf of.
     pub fn users_of(&self, machine: &str) -> Arc<[Credentials]> {
-        self.known().introduced.0.get(machine).cloned().unwrap_or_default()
+        self.known.lock().introduced.0.get(machine).cloned().unwrap_or_default()
     }
 }
 

@@ -1,11 +1,14 @@
-//! Issues certificates to members: for an invitation, for a Kerberos ticket, and as renewals.
+//! Issues and checks the credentials of members: HTTP tokens, and certificates for an invitation, for
+//! a Kerberos ticket and as renewals.
 
 use super::authority::{self, Kind};
-use super::{HttpUser, Member, Security, UNAUTHENTICATED, machine, no_program, now, seconds};
+use super::{
+    HttpUser, Member, Security, UNAUTHENTICATED, machine, no_program, now, seconds, tokens,
+};
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::v1::Rights;
 use dfs_tls::{Pin, VerifiedTicket, digest};
 use rustls::pki_types::CertificateDer;
-use std::sync::PoisonError;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The lifetime of client certificates. Clients renew them earlier.
@@ -87,7 +90,7 @@ impl Security {
     pub fn over_http(&self, token: &[u8]) -> Result<(HttpUser, Vec<u8>)> {
         let shown = VerifiedTicket::verify_http(token).map_err(no_program)?;
         let Member { name, rights, .. } = self.member_of(&shown)?;
-        let (speaker, reach) = self.reach(&rights)?;
+        let (speaker, reach) = self.trust_and_scope(&rights)?;
         let who = speaker.admit(machine::user(&shown.user)?, reach);
         Ok((HttpUser { name, who, admin: rights.admin }, shown.token))
     }
@@ -112,7 +115,7 @@ impl Security {
         request: &[u8],
         find: impl FnOnce(&authority::Key) -> Result<(Member, SystemTime)>,
     ) -> Result<IssuedCertificate> {
-        let _alone = self.joining.lock().unwrap_or_else(PoisonError::into_inner);
+        let _exclusive = self.member_changes.lock();
         let key = authority::key_of(request)?;
         let (mut member, until) = find(&key)?;
         let kind = if member.rights.store { Kind::Store } else { Kind::Client };
@@ -121,5 +124,42 @@ impl Security {
         self.members.put(&member)?;
         let authority = self.authority.certificate().clone();
         Ok(IssuedCertificate { name: member.name, certificate, authority })
+    }
+
+    /// Creates a user's token on behalf of the administrator `by`, and audits that. Fails with
+    /// `Invalid` unless `rights` are those of one user. An empty name becomes a random one.
+    pub fn create_token(&self, by: &str, name: &str, rights: Rights, days: u32) -> Result<String> {
+        let name = if name.is_empty() { tokens::random_name()? } else { name.into() };
+        let invalid = |text| Err(FsError::new(Code::Invalid, text));
+        let created = if rights.user.is_empty() {
+            invalid("a token acts as one user: 'user' is missing")
+        } else if rights.admin || rights.root || rights.store {
+            invalid("a token cannot be combined with 'admin', 'root' or 'store'")
+        } else {
+            tokens::create(&self.members, &name, rights, days)
+        };
+        self.audit.outcome("token", by, created, |_| name)
+    }
+
+    /// Whether this is the operator's token.
+    pub fn is_token(&self, token: &str) -> bool {
+        // Digests are compared, so that timing reveals nothing about the token.
+        digest(token.as_bytes()) == digest(self.token.as_bytes())
+    }
+
+    /// The caller that a user's token stands for. Waits for the disk. Fails with `NotPermitted`.
+    pub fn user_of_token(&self, token: &str) -> Result<HttpUser> {
+        let refused = |text: &str| FsError::new(Code::NotPermitted, text);
+        let member = match self.members.get(token.rsplit_once('.').unwrap_or_default().0) {
+            Ok(member) if member.has_token(&digest(token.as_bytes())) => member,
+            Err(error) if error.code != Code::NotPermitted => return Err(error),
+            _ => return Err(refused("the token is unknown or was revoked")),
+        };
+        if member.until() <= now() {
+            return Err(refused("the token has expired"));
+        }
+        let (speaker, reach) = self.trust_and_scope(&member.rights)?;
+        let who = speaker.admit(machine::user(&member.rights.user)?, reach);
+        Ok(HttpUser { name: member.name, who, admin: member.rights.admin })
     }
 }

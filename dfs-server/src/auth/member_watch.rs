@@ -14,34 +14,34 @@ const CHECK: Duration = Duration::from_secs(1);
 /// out.
 pub struct MemberWatch {
     inotify: Option<Inotify>,
-    folder: PathBuf,
+    directory: PathBuf,
     inode: Option<u64>,
 }
 
-fn inode_of(folder: &Path) -> Option<u64> {
-    folder.metadata().ok().map(|meta| meta.ino())
+fn inode_of(directory: &Path) -> Option<u64> {
+    directory.metadata().ok().map(|meta| meta.ino())
 }
 
 impl MemberWatch {
     /// Starts watching a directory.
-    pub fn of(folder: &Path) -> MemberWatch {
-        let inode = inode_of(folder);
+    pub fn of(directory: &Path) -> MemberWatch {
+        let inode = inode_of(directory);
         let watching = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
         let watching = watching.and_then(|inotify| {
             let changes = AddWatchFlags::IN_MOVED_TO
                 | AddWatchFlags::IN_CLOSE_WRITE
                 | AddWatchFlags::IN_DELETE;
-            inotify.add_watch(folder, changes).map(|_| inotify)
+            inotify.add_watch(directory, changes).map(|_| inotify)
         });
         if let Err(error) = &watching {
             tracing::warn!(%error, "cannot watch the member list; revocations will be delayed");
         }
-        MemberWatch { inotify: watching.ok(), folder: folder.into(), inode }
+        MemberWatch { inotify: watching.ok(), directory: directory.into(), inode }
     }
 
     /// Waits for the next change or until the directory is replaced, at most for `most`.
     pub fn wait(&self, mut most: Duration) {
-        while !most.is_zero() && inode_of(&self.folder) == self.inode {
+        while !most.is_zero() && inode_of(&self.directory) == self.inode {
             let step = most.min(CHECK);
             most -= step;
             // Errors and spurious wakeups are harmless: the caller rereads the files.
@@ -57,15 +57,15 @@ impl MemberWatch {
 
 #[test]
 fn added_and_removed_files_wake_the_watcher() {
-    let folder = tempfile::tempdir().unwrap();
-    let (news, begun) = (MemberWatch::of(folder.path()), std::time::Instant::now());
-    let (new, file) = (folder.path().join("a.new"), folder.path().join("a"));
+    let directory = tempfile::tempdir().unwrap();
+    let (news, begun) = (MemberWatch::of(directory.path()), std::time::Instant::now());
+    let (new, file) = (directory.path().join("a.new"), directory.path().join("a"));
     std::fs::write(&new, "").unwrap();
     std::fs::rename(&new, &file).unwrap();
     news.wait(Duration::from_secs(60));
     std::fs::remove_file(&file).unwrap();
     news.wait(Duration::from_secs(60));
-    let inner = folder.path().join("inner");
+    let inner = directory.path().join("inner");
     std::fs::create_dir(&inner).unwrap();
     let replaced = MemberWatch::of(&inner);
     std::fs::rename(&inner, &new).unwrap();

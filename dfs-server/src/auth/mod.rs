@@ -56,12 +56,13 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::backup::SECURED_MARKER;
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin, Secret, digest};
+use parking_lot::Mutex;
 use resolver::CurrentCertificate;
 use rustls::ServerConfig;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tls_files::ClientCaVerifier;
 use tokio::runtime::Handle;
@@ -78,7 +79,7 @@ const AUDIT: &str = "audit";
 /// The CA, member list and audit log of a running name server.
 pub struct Security {
     subtrees: Arc<dyn SubtreeResolver>,
-    folder: PathBuf,
+    directory: PathBuf,
     members: Members,
     /// The operator's HTTP token.
     token: String,
@@ -95,7 +96,7 @@ pub struct Security {
     external_ca: Option<ClientCaVerifier>,
     known: Mutex<MemberCache>,
     /// Held while a member is changed or all members are checked.
-    joining: Mutex<()>,
+    member_changes: Mutex<()>,
 }
 
 /// The authenticated user of one HTTP request.
@@ -112,29 +113,29 @@ impl Security {
     /// Opens the `security` directory of a server whose advertised address is `address`.
     pub fn open(
         subtrees: Arc<dyn SubtreeResolver>,
-        folder: &Path,
+        directory: &Path,
         address: &str,
         tls_files: &TlsFiles,
         audit: Option<PathBuf>,
     ) -> Result<Arc<Security>> {
-        let authority = Arc::new(CertificateAuthority::open(folder)?);
+        let authority = Arc::new(CertificateAuthority::open(directory)?);
         let external_roots = tls_files.roots()?;
         let own = CurrentCertificate::of_authority(&authority, Kind::NameServer.names())?;
         let ours = vec![authority.certificate().clone()];
         let authorities = [&ours[..], &external_roots].concat();
         let tls = resolver::config(own.clone(), tls_files.server.clone(), &authorities)?;
         let audit = Audit::open(audit)?;
-        datadir::replace(folder, ADDRESS, address.as_bytes())?;
-        datadir::replace(folder, AUDIT, audit.path().as_os_str().as_bytes())?;
-        let owner = owner::issue(folder, &authority);
+        datadir::replace(directory, ADDRESS, address.as_bytes())?;
+        datadir::replace(directory, AUDIT, audit.path().as_os_str().as_bytes())?;
+        let owner = owner::issue(directory, &authority);
         if let Err(error) = &owner {
             tracing::warn!(%error, "cannot write the identity of the data directory's owner");
         }
         let security = Arc::new(Security {
             subtrees,
-            folder: folder.into(),
-            members: Members::new(folder),
-            token: tokens::of_operator(folder)?,
+            directory: directory.into(),
+            members: Members::new(directory),
+            token: tokens::of_operator(directory)?,
             owner: owner.ok(),
             address: address.into(),
             authority,
@@ -144,14 +145,10 @@ impl Security {
             ours: ClientCaVerifier::of(ours)?,
             external_ca: ClientCaVerifier::of(external_roots)?,
             known: Mutex::default(),
-            joining: Mutex::default(),
+            member_changes: Mutex::default(),
         });
         security.reload_members();
         Ok(security)
-    }
-
-    fn known(&self) -> MutexGuard<'_, MemberCache> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The connectors to file stores and other name servers.
@@ -169,9 +166,14 @@ impl Security {
         Ok(Arc::new(config).into())
     }
 
+    /// Tells local clients of this TCP address where the owner's identity is.
+    pub fn announce_owner(&self, address: SocketAddr) {
+        owner::announce(&self.directory, address);
+    }
+
     /// Records the address of the console.
     pub fn note_page(&self, address: &str) -> Result<()> {
-        datadir::replace(&self.folder, PAGE, address.as_bytes())
+        datadir::replace(&self.directory, PAGE, address.as_bytes())
     }
 
     /// The member list.
@@ -198,7 +200,7 @@ impl Security {
 
     /// The `HOST:PORT,HOST:PORT[/PATH]` of ZooKeeper, if the cluster has failover.
     pub(crate) fn oracle(&self) -> Option<String> {
-        failover::recorded_oracle(self.folder.parent()?)
+        failover::recorded_oracle(self.directory.parent()?)
     }
 
     /// The audit log.
@@ -240,13 +242,13 @@ impl Security {
         let text = || format!("the certificate of {} has expired", member.name);
         let until = member.until_when(pin, now());
         let until = until.ok_or_else(|| FsError::new(Code::NotPermitted, text()))?;
-        let (speaker, reach) = self.reach(&member.rights)?;
+        let (speaker, reach) = self.trust_and_scope(&member.rights)?;
         let Member { name, rights, .. } = member;
         Ok(AuthenticatedMember { name, rights, pin: *pin, until, speaker, reach })
     }
 
     /// The users that a member with these rights may act as, and its access scope.
-    fn reach(&self, rights: &Rights) -> Result<(TrustLevel, AccessScope)> {
+    fn trust_and_scope(&self, rights: &Rights) -> Result<(TrustLevel, AccessScope)> {
         let Rights { user, root, read_only, .. } = rights;
         let speaker = match user.as_str() {
             "" if *root => TrustLevel::Everybody,
@@ -265,19 +267,19 @@ impl Security {
 
 /// The `security` directory of a name server's data directory. Fails with `NotFound`.
 pub fn check_directory(data: &DataDir) -> Result<PathBuf> {
-    let (folder, path) = (data.security(), data.path().display());
-    let text = if !folder.is_dir() || has_only_backup_marker(data) {
+    let (directory, path) = (data.security(), data.path().display());
+    let text = if !directory.is_dir() || has_only_backup_marker(data) {
         format!(
             "{path} requires authentication, but its directory 'security' is missing: restore it, \
              or create a new one with `dfs-server secure`"
         )
-    } else if !folder.join(authority::KEY).exists() {
+    } else if !directory.join(authority::KEY).exists() {
         format!(
             "{path} has no 'security/{}': restore it, or use --role store for a file store",
             authority::KEY
         )
     } else {
-        return Ok(folder);
+        return Ok(directory);
     };
     Err(FsError::new(Code::NotFound, text))
 }

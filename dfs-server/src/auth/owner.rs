@@ -4,7 +4,7 @@
 //! CA key beside it does.
 
 use super::authority::{self, CertificateAuthority, Kind};
-use super::{AuthenticatedMember, Security, channel, seconds};
+use super::{AuthenticatedMember, channel, seconds};
 use crate::storage::datadir;
 use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::{Code, FsError, Result};
@@ -33,13 +33,13 @@ const REPLY_WAIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Replaces the identity. Returns what its certificate permits.
-pub fn issue(folder: &Path, authority: &CertificateAuthority) -> Result<AuthenticatedMember> {
+pub fn issue(directory: &Path, authority: &CertificateAuthority) -> Result<AuthenticatedMember> {
     let (key, until) = (Key::generate()?, SystemTime::now() + authority::LASTS);
     let public = authority::key_of(&key.request()?)?;
     let certificate = authority.certify((NAME, Kind::Client), &public, until)?;
     let pin = Pin::of(&certificate);
     let identity = Identity::new(SERVER_NAME, authority.certificate().clone(), certificate, key);
-    IdentityDir::new(folder.join(IDENTITY)).put(&identity)?;
+    IdentityDir::new(directory.join(IDENTITY)).put(&identity)?;
     Ok(AuthenticatedMember {
         name: NAME.into(),
         rights: Rights { root: true, admin: true, ..Rights::default() },
@@ -50,26 +50,26 @@ pub fn issue(folder: &Path, authority: &CertificateAuthority) -> Result<Authenti
     })
 }
 
-impl Security {
-    /// Tells local clients of this TCP address where the identity is, until the runtime ends.
-    /// Other clients do not depend on it, so a failure is only logged.
-    pub fn announce_owner(&self, address: SocketAddr) {
-        let noted = datadir::replace(&self.folder, LOCAL_ADDRESS, address.to_string().as_bytes());
-        if let Err(error) = noted {
-            tracing::warn!(%error, "cannot record the address for `dfs-server invite`");
+/// Tells local clients of this TCP address where the identity is, until the runtime ends.
+/// Other clients do not depend on it, so a failure is only logged.
+pub(super) fn announce(directory: &Path, address: SocketAddr) {
+    let noted = datadir::replace(directory, LOCAL_ADDRESS, address.to_string().as_bytes());
+    if let Err(error) = noted {
+        tracing::warn!(%error, "cannot record the address for `dfs-server invite`");
+    }
+    let bound = std::path::absolute(directory.join(IDENTITY)).and_then(|identity| {
+        let listener = UnixListener::bind(dfs_tls::owner::socket_name(address))?;
+        Ok((listener, dfs_tls::owner::announcement(&identity)))
+    });
+    match bound {
+        Ok((listener, announcement)) => {
+            drop(tokio::spawn(serve_announcement(listener, announcement)))
         }
-        let bound = std::path::absolute(self.folder.join(IDENTITY)).and_then(|identity| {
-            let listener = UnixListener::bind(dfs_tls::owner::socket_name(address))?;
-            Ok((listener, dfs_tls::owner::announcement(&identity)))
-        });
-        match bound {
-            Ok((listener, announcement)) => drop(tokio::spawn(announce(listener, announcement))),
-            Err(error) => tracing::warn!(%error, %address, "cannot announce the owner's identity"),
-        }
+        Err(error) => tracing::warn!(%error, %address, "cannot announce the owner's identity"),
     }
 }
 
-async fn announce(listener: UnixListener, announcement: Vec<u8>) {
+async fn serve_announcement(listener: UnixListener, announcement: Vec<u8>) {
     loop {
         match listener.accept().await {
             // It fits into the buffer of a new socket. A client that has left does not need it.
@@ -84,11 +84,11 @@ async fn announce(listener: UnixListener, announcement: Vec<u8>) {
 }
 
 /// Runs `work` with a connection to the running server. Must not be called inside a runtime.
-fn as_owner<T>(folder: &Path, work: impl AsyncFnOnce(Channel) -> Result<T>) -> Result<T> {
+fn as_owner<T>(directory: &Path, work: impl AsyncFnOnce(Channel) -> Result<T>) -> Result<T> {
     let never_started = || FsError::new(Code::Unavailable, "the server has not been started");
     let address =
-        std::fs::read_to_string(folder.join(LOCAL_ADDRESS)).map_err(|_| never_started())?;
-    let identity = IdentityDir::new(folder.join(IDENTITY)).find()?.ok_or_else(never_started)?;
+        std::fs::read_to_string(directory.join(LOCAL_ADDRESS)).map_err(|_| never_started())?;
+    let identity = IdentityDir::new(directory.join(IDENTITY)).find()?.ok_or_else(never_started)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| crate::storage::disk::failed("start a runtime", &e))?;
     runtime
@@ -113,15 +113,15 @@ async fn stat(server: Channel, path: &[u8]) -> Result<Option<v1::Attr>> {
 }
 
 /// Asks the running server whether a path is a directory. Must not be called inside a runtime.
-pub fn is_directory(folder: &Path, path: &[u8]) -> Result<bool> {
-    let found = as_owner(folder, async |server| stat(server, path).await)?;
+pub fn is_directory(directory: &Path, path: &[u8]) -> Result<bool> {
+    let found = as_owner(directory, async |server| stat(server, path).await)?;
     Ok(found.is_some_and(|attr| attr.kind() == v1::Kind::Directory))
 }
 
 /// Has the running server create a private directory of a user, unless the user owns it already.
 /// Must not be called inside a runtime.
-pub(super) fn make_home(folder: &Path, path: &str, user: &Credentials) -> Result<()> {
-    let made = as_owner(folder, async |server| {
+pub(super) fn make_home(directory: &Path, path: &str, user: &Credentials) -> Result<()> {
+    let made = as_owner(directory, async |server| {
         match stat(server.clone(), path.as_bytes()).await? {
             Some(found) if found.kind() == v1::Kind::Directory && found.uid == user.uid => {
                 return Ok(());

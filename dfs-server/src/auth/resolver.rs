@@ -6,6 +6,7 @@ use super::tls_files;
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::{Connector, IdentityDir, SERVER_NAME, STORE_NAME};
+use parking_lot::Mutex;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
@@ -13,7 +14,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig, SignatureScheme};
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The lifetime of a self-issued server certificate. It is reissued after half of that.
@@ -64,7 +65,7 @@ impl CurrentCertificate {
     }
 
     fn get(&self) -> Arc<CertifiedKey> {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         let now = SystemTime::now();
         if now > made.1 {
             match (self.make)() {
@@ -187,9 +188,9 @@ pub fn for_browsers(
 
 #[test]
 fn certificate_is_refreshed_when_due_and_kept_on_failure() {
-    let folder = tempfile::tempdir().unwrap();
-    CertificateAuthority::make(folder.path()).unwrap();
-    let authority = CertificateAuthority::open(folder.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    CertificateAuthority::make(directory.path()).unwrap();
+    let authority = CertificateAuthority::open(directory.path()).unwrap();
     let (answers, asked) = std::sync::mpsc::channel();
     let later = SystemTime::now() + LASTS;
     for until in [Some(SystemTime::UNIX_EPOCH), Some(SystemTime::UNIX_EPOCH), None, Some(later)] {

@@ -31,8 +31,8 @@ impl StandbyMembers {
         if !data.is_secured()? {
             return Ok(None);
         }
-        let folder = check_directory(data)?;
-        let (members, encrypted) = (Members::new(&folder), encrypted(&folder)?);
+        let directory = check_directory(data)?;
+        let (members, encrypted) = (Members::new(&directory), encrypted(&directory)?);
         Ok(Some(StandbyMembers { members, encrypted }))
     }
 
@@ -110,8 +110,8 @@ fn records_of(reply: RecordsRep) -> Vec<(String, bytes::Bytes)> {
 }
 
 /// The connectors to other servers, from the CA in a `security` directory.
-pub fn encrypted(folder: &Path) -> Result<Encrypted> {
-    let authority = Arc::new(CertificateAuthority::open(folder)?);
+pub fn encrypted(directory: &Path) -> Result<Encrypted> {
+    let authority = Arc::new(CertificateAuthority::open(directory)?);
     let own = CurrentCertificate::of_authority(&authority, Kind::NameServer.names())?;
     own.encrypted(authority.certificate())
 }

@@ -57,7 +57,7 @@ impl ClientCaVerifier {
     }
 
     /// Whether the chain's first certificate is valid and signed by one of the CAs.
-    pub fn know(&self, chain: &[CertificateDer<'_>]) -> bool {
+    pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some((certificate, between)) = chain.split_first() else { return false };
         self.0.verify_client_cert(certificate, between, UnixTime::now()).is_ok()
     }

@@ -37,9 +37,9 @@ impl Security {
 
     /// The authorization data that stores use until the next update.
     pub fn trust(&self) -> Trust {
-        let (now, known) = (now(), self.known());
+        let (now, known) = (now(), self.known.lock());
         let number = now / KEY_TERM;
-        let ended = known.leavers.0.iter().map(|(name, at)| Ended { name: name.clone(), at: *at });
+        let ended = known.revoked.0.iter().map(|(name, at)| Ended { name: name.clone(), at: *at });
         Trust {
             now,
             keys: (number - 1..=number + 1).map(|n| self.key(n).to_vec().into()).collect(),

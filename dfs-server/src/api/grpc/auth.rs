@@ -68,7 +68,8 @@ impl Auth for Services {
         self.answer("join", NOBODY, async {
             let JoinReq { secret, request, store, server } = req.into_inner();
             let servers = self.servers().await?;
-            let joined = self.ask(move |its| its.join_as(&secret, &request, (store, server)));
+            let joined =
+                self.ask(move |security| security.join_as(&secret, &request, (store, server)));
             let (certified, key) = joined.await?;
             let authority_key = key.unwrap_or_default().into();
             Ok(CertificateRep { authority_key, ..certificate_rep(certified, servers) })
@@ -80,7 +81,7 @@ impl Auth for Services {
         self.answer("ticket", NOBODY, async {
             let TicketReq { token, request } = req.into_inner();
             let binding = self.peer.binding()?;
-            let shown = self.ask(move |its| its.ticket(&token, &binding, &request)).await;
+            let shown = self.ask(move |security| security.ticket(&token, &binding, &request)).await;
             let (certified, token) = shown?;
             let certificate = Some(certificate_rep(certified, self.servers().await?));
             Ok(TicketRep { fail: None, token: token.into(), certificate })
@@ -90,12 +91,12 @@ impl Auth for Services {
 
     async fn introduce(&self, req: Request<IntroduceReq>) -> Answer<IntroduceRep> {
         let (token, peer) = (req.into_inner().token, self.peer.clone());
-        let work = self.ask(move |its| {
+        let work = self.ask(move |security| {
             let machine = peer.admitted().ok_or_else(no_certificate)?;
             if token.is_empty() {
-                return its.takes_tickets().map(|()| IntroduceRep::default());
+                return security.takes_tickets().map(|()| IntroduceRep::default());
             }
-            let proven = its.introduce(machine, &token, &peer.binding()?)?;
+            let proven = security.introduce(machine, &token, &peer.binding()?)?;
             Ok(IntroduceRep {
                 fail: None,
                 token: proven.token.into(),
@@ -110,7 +111,10 @@ impl Auth for Services {
         self.answer("renew", NOBODY, async {
             let name = self.peer.admitted().ok_or_else(no_certificate)?.name.clone();
             let request = req.into_inner().request;
-            Ok(certificate_rep(self.ask(move |its| its.renew(&name, &request)).await?, Vec::new()))
+            Ok(certificate_rep(
+                self.ask(move |security| security.renew(&name, &request)).await?,
+                Vec::new(),
+            ))
         })
         .await
     }
@@ -119,11 +123,11 @@ impl Auth for Services {
         self.answer("invite", NOBODY, async {
             let (InviteReq { name, rights, days }, peer) = (req.into_inner(), self.peer.clone());
             let rights = rights.unwrap_or_default();
-            let invite = move |its: &Security| {
-                if let Some(warning) = its.path_warning(&rights) {
+            let invite = move |security: &Security| {
+                if let Some(warning) = security.path_warning(&rights) {
                     tracing::warn!(member = name, "{warning}");
                 }
-                its.invite(peer.name(), &name, rights, days)
+                security.invite(peer.name(), &name, rights, days)
             };
             let invited = self.ask(invite).await;
             Ok(InviteRep { fail: None, line: invited?.to_string() })
@@ -133,7 +137,7 @@ impl Auth for Services {
 
     async fn members(&self, _: Request<MembersReq>) -> Answer<MembersRep> {
         self.answer("members", NOBODY, async {
-            let members = self.ask(|its| its.members().all()).await?;
+            let members = self.ask(|security| security.members().all()).await?;
             Ok(MembersRep { fail: None, members: members.iter().map(member_to).collect() })
         })
         .await
@@ -150,12 +154,12 @@ impl Auth for Services {
             }
             let offered = req.into_inner().records.into_iter();
             let offered = Vec::from_iter(offered.map(|record| (record.name, record.text)));
-            let records = self.ask(|its| {
+            let records = self.ask(|security| {
                 if !offered.is_empty() {
-                    its.members().accept(offered)?;
-                    its.reload_members();
+                    security.members().accept(offered)?;
+                    security.reload_members();
                 }
-                its.members().records()
+                security.members().records()
             });
             let records = records.await?.into_iter().map(|(name, text)| Record { name, text });
             let servers = self.servers().await?;
@@ -167,7 +171,7 @@ impl Auth for Services {
     async fn revoke(&self, req: Request<RevokeReq>) -> Answer<RevokeRep> {
         self.answer("revoke", NOBODY, async {
             let (name, peer) = (req.into_inner().name, self.peer.clone());
-            self.ask(move |its| its.revoke(peer.name(), &name)).await?;
+            self.ask(move |security| security.revoke(peer.name(), &name)).await?;
             Ok(RevokeRep::default())
         })
         .await

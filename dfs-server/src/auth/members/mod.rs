@@ -21,11 +21,12 @@ use bytes::Bytes;
 use copy::CopyDir;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
+use parking_lot::Mutex;
 use pending::PendingRevocations;
 use record::{InvitationRecord, text};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The default lifetime of an invitation, in days.
@@ -57,10 +58,10 @@ struct Link {
 
 impl Members {
     /// The member list in a `security` directory.
-    pub fn new(folder: &Path) -> Members {
+    pub fn new(directory: &Path) -> Members {
         Members {
-            copy: CopyDir(folder.join("members")),
-            pending: PendingRevocations::of(folder),
+            copy: CopyDir(directory.join("members")),
+            pending: PendingRevocations::of(directory),
             link: Arc::default(),
             known: Arc::default(),
         }
@@ -84,7 +85,7 @@ impl Members {
 
     fn names(&self) -> Result<BTreeSet<String>> {
         let listed = self.copy.names();
-        let Some(known) = &*self.known() else { return listed };
+        let Some(known) = &*self.known.lock() else { return listed };
         Ok(known.keys().cloned().chain(listed.unwrap_or_default()).collect())
     }
 
@@ -97,7 +98,7 @@ impl Members {
 
     fn find(&self, name: &str) -> Result<Option<Member>> {
         let copy = self.copy.read(name);
-        let Some(known) = self.known().as_ref().map(|known| known.get(name).cloned()) else {
+        let Some(known) = self.known.lock().as_ref().map(|known| known.get(name).cloned()) else {
             // An earlier release revokes by removing the file.
             let removed = || Ok(self.copy.base()?.and_then(|base| merge::removed(name, &base)));
             return copy?.map_or_else(removed, |member| Ok(Some(member)));
@@ -112,7 +113,7 @@ impl Members {
 
     /// The file name and contents of every record, including revoked ones.
     pub fn records(&self) -> Result<Vec<(String, Bytes)>> {
-        if self.known().is_none() {
+        if self.known.lock().is_none() {
             return self.copy.files();
         }
         let intact = self.names()?.into_iter().filter_map(|name| self.find(&name).ok().flatten());
@@ -129,22 +130,14 @@ impl Members {
         self.copy.replace_all(records)
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<List>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn link(&self) -> MutexGuard<'_, Link> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the next merge adopt the records that an earlier release has written.
     pub(crate) fn expect_unnumbered(&self) {
-        self.link().expects_unnumbered = true;
+        self.link.lock().expects_unnumbered = true;
     }
 
     /// Merges this copy with `home`, to which every change goes first from now on.
     pub(crate) fn attach(&self, home: Box<dyn Home>) -> Result<()> {
-        let mut link = self.link();
+        let mut link = self.link.lock();
         (link.home, link.is_merged) = (Some(home), false);
         drop(link);
         self.merge()
@@ -153,13 +146,14 @@ impl Members {
     /// Merges this copy with its home, unless it is unchanged since the last merge. If either cannot
     /// be written, the result applies all the same, and the next call tries again.
     pub(crate) fn merge(&self) -> Result<()> {
-        let Link { home: Some(home), is_merged, expects_unnumbered } = &mut *self.link() else {
+        let Link { home: Some(home), is_merged, expects_unnumbered } = &mut *self.link.lock()
+        else {
             return Ok(());
         };
         if *is_merged && self.pending.list()?.is_empty() {
             let (list, base) = (self.copy.list().ok(), self.copy.base()?);
             let is_current =
-                |base: &_| self.known().as_ref().map(merge::base_of).as_ref() == Some(base);
+                |base: &_| self.known.lock().as_ref().map(merge::base_of).as_ref() == Some(base);
             match list.zip(base) {
                 Some((list, base)) if merge::is_unchanged(&list, &base) && is_current(&base) => {
                     return Ok(());
@@ -179,7 +173,7 @@ impl Members {
         let mut merged = merge::merge(&stored, &copy, base.as_ref(), &pending, adopts);
         merge::add_revocations(&mut merged, &pending, adopts.then_some(&copy));
         warn_of_changed_files(&stored, &copy, &merged, &pending);
-        *self.known() = Some(merged.clone());
+        *self.known.lock() = Some(merged.clone());
         let is_outdated = |it: &&Member| copy.get(&it.name).and_then(Option::as_ref) != Some(it);
         let copied = merged.values().filter(is_outdated).try_for_each(|it| self.copy.write(it));
         let new_base = Some(merge::base_of(&merged)).filter(|new| base.as_ref() != Some(new));
@@ -200,7 +194,7 @@ impl Members {
 
     /// Whether the last merge could not store its result.
     pub(crate) fn has_failed_merge(&self) -> bool {
-        let link = self.link();
+        let link = self.link.lock();
         link.home.is_some() && !link.is_merged
     }
 
@@ -219,7 +213,7 @@ impl Members {
 
     /// Writes a record to the home and to its file. Returns false if it is not the newest.
     fn write(&self, member: &Member) -> Result<bool> {
-        let link = self.link();
+        let link = self.link.lock();
         let is_newest = |present: Result<Option<Member>>| {
             let present = present.ok().flatten();
             present.is_none_or(|it| it.position() < member.position() || it == *member)
@@ -230,7 +224,7 @@ impl Members {
         // Without the lock of the files: the home may be a leader with this directory.
         if let Some(home) = &link.home {
             home.store(std::slice::from_ref(member))?;
-            self.known().get_or_insert_default().insert(member.name.clone(), member.clone());
+            self.known.lock().get_or_insert_default().insert(member.name.clone(), member.clone());
         }
         let copied = self.copy.lock().and_then(|_files| {
             if !is_newest(self.copy.read(&member.name)) {

@@ -18,8 +18,8 @@ pub(super) struct PendingRevocations(Option<PathBuf>);
 
 impl PendingRevocations {
     /// Those of a `security` directory.
-    pub(super) fn of(folder: &Path) -> PendingRevocations {
-        let data = folder.parent().filter(|_| folder.ends_with(datadir::SECURITY));
+    pub(super) fn of(directory: &Path) -> PendingRevocations {
+        let data = directory.parent().filter(|_| directory.ends_with(datadir::SECURITY));
         PendingRevocations(data.map(Path::to_owned))
     }
 

@@ -3,15 +3,15 @@ use dfs_tls::Pin;
 use std::fs;
 
 fn members() -> (tempfile::TempDir, Members) {
-    let folder = tempfile::tempdir().unwrap();
-    let members = Members::new(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let members = Members::new(directory.path());
     members.make().unwrap();
-    (folder, members)
+    (directory, members)
 }
 
 #[test]
 fn invitation_is_valid_for_one_key_until_it_expires() {
-    let (_folder, members) = members();
+    let (_directory, members) = members();
     let rights = Rights { user: "alice".into(), path: "/a b".into(), ..Rights::default() };
     members.invite(&[1; 32], "laptop", rights.clone(), 100).unwrap();
     let code =
@@ -50,7 +50,7 @@ fn member_may_use_its_last_certificates() {
 
 #[test]
 fn external_login_is_refused_for_invited_or_revoked_members() {
-    let (_folder, members) = members();
+    let (_directory, members) = members();
     members.put(&members.enter("alice@ONE", "alice").unwrap()).unwrap();
     assert_eq!(members.enter("alice@ONE", "alice").unwrap().rights.user, "alice");
     let rights = Rights { admin: true, ..Rights::default() };
@@ -81,7 +81,7 @@ fn members_are_replicated_from_another_server() {
 
 #[test]
 fn member_names_must_be_safe_file_names() {
-    let (_folder, members) = members();
+    let (_directory, members) = members();
     for bad in ["", ".", "..", "a/b", "-x", ".x", "a b", "ä", &"a".repeat(65)] {
         let invited = members.invite(&[1; 32], bad, Rights::default(), 1);
         assert_eq!(invited.unwrap_err().code, Code::Invalid, "{bad}");
@@ -92,7 +92,7 @@ fn member_names_must_be_safe_file_names() {
 
 #[test]
 fn principal_with_an_instance_is_a_member() {
-    let (_folder, members) = members();
+    let (_directory, members) = members();
     members.put(&members.enter_principal("alice/admin@ONE", "alice").unwrap()).unwrap();
     let (_other, following) = self::members();
     following.take(members.records().unwrap()).unwrap();
@@ -103,7 +103,7 @@ fn principal_with_an_instance_is_a_member() {
 
 #[test]
 fn principal_follows_its_mapping_unless_it_was_given_a_user() {
-    let (_folder, members) = members();
+    let (_directory, members) = members();
     let user = |name, mapped| {
         let member = members.enter_principal(name, mapped).unwrap();
         members.put(&member).unwrap();
@@ -119,19 +119,19 @@ struct InMemory(Arc<Mutex<List>>);
 
 impl Home for InMemory {
     fn load(&self) -> Result<List> {
-        Ok(self.0.lock().unwrap().clone())
+        Ok(self.0.lock().clone())
     }
 
     fn store(&self, members: &[Member]) -> Result<()> {
-        self.0.lock().unwrap().extend(members.iter().map(|it| (it.name.clone(), it.clone())));
+        self.0.lock().extend(members.iter().map(|it| (it.name.clone(), it.clone())));
         Ok(())
     }
 }
 
 #[test]
 fn regression_leader_goes_by_its_home_whatever_happens_to_the_copy() {
-    let (folder, members) = members();
-    let dir = folder.path().join("members");
+    let (directory, members) = members();
+    let dir = directory.path().join("members");
     members.attach(Box::new(InMemory::default())).unwrap();
     for name in ["kept", "lost", "late"] {
         members.invite(&[1; 32], name, Rights::default(), 100).unwrap();
@@ -146,7 +146,7 @@ fn regression_leader_goes_by_its_home_whatever_happens_to_the_copy() {
     members.revoke("late").unwrap();
     assert_eq!(names(), ["kept"]);
     members.merge().unwrap();
-    assert_eq!(Members::new(folder.path()).all().unwrap(), members.all().unwrap());
+    assert_eq!(Members::new(directory.path()).all().unwrap(), members.all().unwrap());
 }
 
 #[test]
@@ -164,16 +164,16 @@ fn copy_that_has_seen_a_revocation_does_not_cancel_the_next_invitation() {
 
 #[test]
 fn regression_revocation_by_an_earlier_release_counts_after_its_upgrade() {
-    let ((_one, leader), (folder, earlier), home) = (members(), members(), InMemory::default());
+    let ((_one, leader), (directory, earlier), home) = (members(), members(), InMemory::default());
     leader.attach(Box::new(home.clone())).unwrap();
     for name in ["kept", "lost"] {
         leader.invite(&[1; 32], name, Rights::default(), 100).unwrap();
     }
     earlier.take(leader.records().unwrap()).unwrap();
     leader.invite(&[2; 32], "later", Rights::default(), 100).unwrap();
-    fs::remove_file(folder.path().join("members/lost")).unwrap();
-    fs::create_dir(folder.path().join("members/stray")).unwrap();
-    fs::write(folder.path().join("members/README"), "").unwrap();
+    fs::remove_file(directory.path().join("members/lost")).unwrap();
+    fs::create_dir(directory.path().join("members/stray")).unwrap();
+    fs::write(directory.path().join("members/README"), "").unwrap();
     earlier.attach(Box::new(home)).unwrap();
     let names = earlier.all().unwrap().into_iter().map(|member| member.name);
     assert_eq!(Vec::from_iter(names), ["kept", "later"]);
@@ -181,28 +181,28 @@ fn regression_revocation_by_an_earlier_release_counts_after_its_upgrade() {
 
 #[test]
 fn regression_older_copy_with_its_own_base_is_brought_up_to_date() {
-    let (folder, members) = members();
+    let (directory, members) = members();
     members.attach(Box::new(InMemory::default())).unwrap();
-    let dir = folder.path().join("members");
+    let dir = directory.path().join("members");
     let base = fs::read(dir.join(copy::BASE)).unwrap();
     members.invite(&[1; 32], "new", Rights::default(), 100).unwrap();
     fs::remove_file(dir.join("new")).unwrap();
     fs::write(dir.join(copy::BASE), base).unwrap();
     members.merge().unwrap();
-    assert!(Members::new(folder.path()).get("new").is_ok());
+    assert!(Members::new(directory.path()).get("new").is_ok());
 }
 
 /// The members that remain after these files were removed while the server was stopped.
 fn members_without(files: &[&str]) -> Vec<String> {
-    let ((folder, members), home) = (members(), InMemory::default());
+    let ((directory, members), home) = (members(), InMemory::default());
     members.attach(Box::new(home.clone())).unwrap();
     for name in ["a", "b"] {
         members.invite(&[1; 32], name, Rights::default(), 100).unwrap();
     }
     for file in files {
-        fs::remove_file(folder.path().join("members").join(file)).unwrap();
+        fs::remove_file(directory.path().join("members").join(file)).unwrap();
     }
-    let members = Members::new(folder.path());
+    let members = Members::new(directory.path());
     members.invite(&[2; 32], "new", Rights::default(), 100).unwrap();
     members.attach(Box::new(home)).unwrap();
     members.all().unwrap().into_iter().map(|member| member.name).collect()
@@ -221,23 +221,23 @@ fn regression_emptied_copy_revokes_no_member() {
 
 #[test]
 fn regression_invitation_does_not_cancel_the_revocation_by_an_earlier_command() {
-    let ((folder, members), home) = (members(), InMemory::default());
+    let ((directory, members), home) = (members(), InMemory::default());
     members.attach(Box::new(home.clone())).unwrap();
     members.invite(&[1; 32], "a", Rights { root: true, ..Rights::default() }, 100).unwrap();
     members.put(&members.redeem(&[1; 32], &[7; 32], 50).unwrap()).unwrap();
-    fs::remove_file(folder.path().join("members/a")).unwrap();
-    Members::new(folder.path()).invite(&[2; 32], "a", Rights::default(), 100).unwrap();
+    fs::remove_file(directory.path().join("members/a")).unwrap();
+    Members::new(directory.path()).invite(&[2; 32], "a", Rights::default(), 100).unwrap();
     members.attach(Box::new(home)).unwrap();
     assert!(!members.redeem(&[2; 32], &[8; 32], 50).unwrap().rights.root);
 }
 
 #[test]
 fn regression_older_copy_with_a_revocation_spares_the_next_member_of_that_name() {
-    let ((folder, members), home) = (members(), InMemory::default());
+    let ((directory, members), home) = (members(), InMemory::default());
     members.attach(Box::new(home.clone())).unwrap();
     members.invite(&[1; 32], "a", Rights::default(), 100).unwrap();
-    Members::new(folder.path()).revoke("a").unwrap();
-    let files = ["a", copy::BASE].map(|name| folder.path().join("members").join(name));
+    Members::new(directory.path()).revoke("a").unwrap();
+    let files = ["a", copy::BASE].map(|name| directory.path().join("members").join(name));
     let older = files.clone().map(|file| fs::read(file).unwrap());
     members.merge().unwrap();
     members.invite(&[2; 32], "a", Rights::default(), 100).unwrap();
@@ -254,7 +254,7 @@ fn write_unnumbered(members: &Members, name: &str, token: &str) {
 
 #[test]
 fn regression_file_from_before_the_upgrade_admits_no_member() {
-    let ((folder, members), home) = (members(), InMemory::default());
+    let ((directory, members), home) = (members(), InMemory::default());
     write_unnumbered(&members, "replaced", "second");
     members.expect_unnumbered();
     members.attach(Box::new(home.clone())).unwrap();
@@ -266,7 +266,7 @@ fn regression_file_from_before_the_upgrade_admits_no_member() {
             assert_eq!(members.get("replaced").unwrap().token.unwrap(), "second");
         };
         check(&members);
-        let members = if is_restarted { Members::new(folder.path()) } else { members.clone() };
+        let members = if is_restarted { Members::new(directory.path()) } else { members.clone() };
         members.attach(Box::new(home.clone())).unwrap();
         check(&members);
     }
@@ -302,7 +302,7 @@ fn regression_restored_copy_of_a_mixed_cluster_admits_no_member() {
 #[test]
 fn regression_earlier_command_that_invites_a_revoked_name_again_has_revoked_it() {
     for invitation in [Some(InvitationRecord { secret: "new".into(), until: 9, key: None }), None] {
-        let ((_folder, members), home) = (members(), InMemory::default());
+        let ((_directory, members), home) = (members(), InMemory::default());
         members.attach(Box::new(home.clone())).unwrap();
         members.invite(&[1; 32], "x", Rights { root: true, ..Rights::default() }, 100).unwrap();
         members.copy.write(&Member { name: "x".into(), invitation, ..Member::default() }).unwrap();
@@ -314,22 +314,22 @@ fn regression_earlier_command_that_invites_a_revoked_name_again_has_revoked_it()
 #[test]
 fn regression_revocation_on_a_stopped_server_outlasts_the_copy() {
     let (data, home) = (tempfile::tempdir().unwrap(), InMemory::default());
-    let folder = data.path().join("security");
-    fs::create_dir(&folder).unwrap();
+    let directory = data.path().join("security");
+    fs::create_dir(&directory).unwrap();
     let start = || {
-        let members = Members::new(&folder);
+        let members = Members::new(&directory);
         members.attach(Box::new(home.clone())).unwrap();
         members
     };
     for name in ["lost", "back"] {
         start().invite(&[1; 32], name, Rights::default(), 100).unwrap();
     }
-    let command = Members::new(&folder);
+    let command = Members::new(&directory);
     command.revoke("back").unwrap();
     command.invite(&[2; 32], "back", Rights::default(), 100).unwrap();
     assert!(start().get("back").is_ok());
     command.revoke("lost").unwrap();
-    fs::remove_dir_all(folder.join("members")).unwrap();
+    fs::remove_dir_all(directory.join("members")).unwrap();
     let names = start().all().unwrap().into_iter().map(|member| member.name);
     assert_eq!(Vec::from_iter(names), ["back"]);
     assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1, "a stored revocation stays pending");
@@ -338,9 +338,9 @@ fn regression_revocation_on_a_stopped_server_outlasts_the_copy() {
 #[test]
 fn regression_older_copy_undoes_no_revocation_around_the_upgrade() {
     let (data, home) = (tempfile::tempdir().unwrap(), InMemory::default());
-    let folder = data.path().join("security");
-    fs::create_dir_all(folder.join("members")).unwrap();
-    let members = Members::new(&folder);
+    let directory = data.path().join("security");
+    fs::create_dir_all(directory.join("members")).unwrap();
+    let members = Members::new(&directory);
     for (name, token_afterwards) in [("restored", "first"), ("invited-again", "second")] {
         write_unnumbered(&members, name, "first");
         members.revoke(name).unwrap();
@@ -352,8 +352,8 @@ fn regression_older_copy_undoes_no_revocation_around_the_upgrade() {
     assert!(members.pending.list().unwrap().is_empty());
 
     // The only member was revoked before the upgrade, so the stored list is empty.
-    fs::remove_dir_all(folder.join("members")).unwrap();
-    let restarted = Members::new(&folder);
+    fs::remove_dir_all(directory.join("members")).unwrap();
+    let restarted = Members::new(&directory);
     restarted.make().unwrap();
     write_unnumbered(&restarted, "only", "first");
     restarted.attach(Box::new(InMemory::default())).unwrap();
