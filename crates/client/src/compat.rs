@@ -3,6 +3,7 @@
 use crate::cache::{Cache, RoomOutcome, WorkingFile};
 use crate::config::Wire;
 use crate::metadata::{Metadata, Naming, ReleasedPromises, RequestStamp, Stale, Target};
+use crate::recovered::RecoveryArea;
 use crate::rpc::Rpc;
 use crate::transport::{reach, secured};
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use dfs_core::{BootTime, Ino, Result};
 use dfs_proto::v1;
 use hyper_util::rt::TokioIo;
 use std::io;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 use tonic::transport::Uri;
 use tower::{Service, service_fn};
@@ -304,3 +306,10 @@ impl WorkingFile {
         self.apply_buffered()
     }
 }
+
+// The standard mutexes of release aa3fa6a implied these.
+impl RefUnwindSafe for Cache {}
+impl RefUnwindSafe for RecoveryArea {}
+impl RefUnwindSafe for WorkingFile {}
+impl UnwindSafe for Cache {}
+impl UnwindSafe for WorkingFile {}

@@ -11,10 +11,11 @@ use crate::cache::{
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// First line of a manifest.
@@ -121,7 +122,7 @@ impl RecoveryArea {
             self.remove(&entry.name)?;
             return Err(e);
         }
-        self.added.lock().unwrap_or_else(PoisonError::into_inner).push(entry.name.clone());
+        self.added.lock().push(entry.name.clone());
         tracing::warn!(ino = %entry.ino, path = %entry.meta.path.escape_ascii(),
             entry = entry.name, reason = entry.meta.reason, "unsaved work moved to the recovery area");
         Ok(entry)
@@ -158,7 +159,7 @@ impl RecoveryArea {
 
     /// The entries that were saved since the area was opened, and are still there.
     pub(crate) fn added(&self) -> Vec<Entry> {
-        let names = self.added.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let names = self.added.lock().clone();
         names.iter().filter_map(|name| self.get(name).ok()).collect()
     }
 

@@ -8,13 +8,14 @@
 
 use super::disk;
 use nix::sys::resource::{Resource, getrlimit};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// The pool holds at most 1/`POOL_PART` of the descriptor limit, capped at `POOL_MAX`.
 const POOL_PART: usize = 4;
@@ -54,7 +55,7 @@ pub fn limit() -> usize {
 pub fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     match options.open(path) {
         Err(e) if disk::is_out_of_descriptors(&e) => {
-            shrink(&mut lock(&POOL), 0);
+            shrink(&mut POOL.lock(), 0);
             options.open(path)
         }
         opened => opened,
@@ -79,7 +80,7 @@ impl Descriptor {
 
     /// The open file. Fails if it was closed and its path no longer leads to it.
     pub fn get(&self) -> io::Result<Arc<File>> {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.recently_used = true;
         if let Some(file) = &state.file {
             return Ok(Arc::clone(file));
@@ -98,7 +99,7 @@ impl Descriptor {
 
     /// Keeps the file open from now on, because its path is about to be removed.
     pub fn pin(&self) -> io::Result<()> {
-        lock(&self.0.state).pinned = true;
+        self.0.state.lock().pinned = true;
         self.get().map(drop)
     }
 
@@ -110,7 +111,7 @@ impl Descriptor {
 
     /// Takes the file out of the pool, if it is open.
     pub fn into_file(self) -> Option<File> {
-        let file = lock(&self.0.state).file.take()?;
+        let file = self.0.state.lock().file.take()?;
         OPEN.fetch_sub(1, Ordering::Relaxed);
         Arc::into_inner(file)
     }
@@ -119,7 +120,7 @@ impl Descriptor {
 impl Slot {
     /// Closes the file unless it is in use. Returns whether the slot leaves the pool.
     fn try_close(&self) -> bool {
-        let Ok(mut state) = self.state.try_lock() else { return false };
+        let Some(mut state) = self.state.try_lock() else { return false };
         if std::mem::take(&mut state.recently_used) {
             return false;
         }
@@ -139,7 +140,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        if lock(&self.state).file.is_some() {
+        if self.state.lock().file.is_some() {
             OPEN.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -148,7 +149,7 @@ impl Drop for Slot {
 /// Adds a slot that was just opened, and closes others if the pool is full.
 fn admit(slot: &Arc<Slot>) {
     let capacity = (limit() / POOL_PART).min(POOL_MAX);
-    let mut pool = lock(&POOL);
+    let mut pool = POOL.lock();
     shrink(&mut pool, capacity);
     if pool.len() > 2 * OPEN.load(Ordering::Relaxed) {
         pool.retain(|slot| slot.strong_count() > 0);
@@ -173,10 +174,6 @@ fn identity(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,7 +186,7 @@ mod tests {
     /// Evicts the descriptor as a full pool would. Returns whether it is closed.
     fn evict(descriptor: &Descriptor) -> bool {
         let _ = descriptor.0.try_close() || descriptor.0.try_close();
-        lock(&descriptor.0.state).file.is_none()
+        descriptor.0.state.lock().file.is_none()
     }
 
     #[test]

@@ -19,12 +19,12 @@
 use super::descriptors;
 use super::disk::{self, io_error};
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use rand::TryRng;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The subdirectories that always exist.
@@ -202,7 +202,7 @@ impl CacheDir {
     }
 
     fn has_lock(&self) -> bool {
-        let lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner).metadata();
+        let lock = self.lock.lock().metadata();
         lock.is_ok_and(|lock| descriptors::leads_to(&self.root().join("lock"), &lock))
     }
 
@@ -238,7 +238,7 @@ impl CacheDir {
         }
         let uuid = format!("{:032x}\n", u128::from_be_bytes(self.uuid()));
         disk::replace(&self.root.join("uuid"), uuid.as_bytes())?;
-        *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = lock;
+        *self.lock.lock() = lock;
         Ok(())
     }
 

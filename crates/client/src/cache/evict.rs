@@ -93,7 +93,7 @@ impl Cache {
     }
 
     fn evict(&self, target: u64) -> Result<Plan> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let mut first = self.plan_around_read_ahead(&files, target);
         self.execute_plan(&mut files, &first)?;
         let left = target.saturating_sub(first.freed);
@@ -165,7 +165,7 @@ impl Cache {
     /// Errors: `NoSpace` if pinned files would exceed their limit; those of the cache's file
     /// system.
     pub fn change_pins(&self, pin: &[(Ino, u64)], unpin: &[Ino]) -> Result<()> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let mut pins = files.pins.clone();
         for ino in unpin {
             pins.remove(*ino);
@@ -187,7 +187,7 @@ impl Cache {
 
     /// Evicts the clean data of a file unless it is pinned. Returns the number of bytes freed.
     pub fn evict_clean(&self, ino: Ino) -> Result<u64> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let entry = files.entries.peek(&ino).map(|entry| files.for_plan(ino, entry));
         let Some(entry) = entry.filter(|entry| !entry.pinned) else { return Ok(0) };
         let parts = |ino| Parts { read_at: 0, ..self.parts(&files, ino) };

@@ -9,23 +9,22 @@ use super::working::Shared;
 use super::{Cache, disk};
 use dfs_core::{Code, Result};
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 impl Cache {
     /// The result of the last check.
     pub fn health(&self) -> Health {
-        lock(&self.shared.monitor.health).clone()
+        self.shared.monitor.health.lock().clone()
     }
 
     /// Calls `listener` whenever the directory was recreated. It must not use the cache's health.
     pub fn on_recreated(&self, listener: impl Fn() + Send + 'static) {
-        lock(&self.shared.monitor.listeners).push(Box::new(listener));
+        self.shared.monitor.listeners.lock().push(Box::new(listener));
     }
 
     /// Checks that the directory can be written, and recreates what is missing in it.
     pub fn check_directory(&self) -> Health {
-        let _one = lock(&self.persisting);
+        let _one = self.persisting.lock();
         let monitor = &self.shared.monitor;
         let was_suspect = monitor.suspect.swap(false, Ordering::Relaxed);
         let before = self.health();
@@ -36,7 +35,7 @@ impl Cache {
         };
         let health = match restored {
             Ok(relocated) if relocated || is_lost => {
-                lock(&monitor.listeners).iter().for_each(|listener| listener());
+                monitor.listeners.lock().iter().for_each(|listener| listener());
                 tracing::warn!("the cache directory was lost and has been recreated");
                 Health { failure: None, recreated: Some(Instant::now()) }
             }
@@ -50,7 +49,7 @@ impl Cache {
                 Health { failure: Some(error), ..before }
             }
         };
-        *lock(&monitor.health) = health.clone();
+        *monitor.health.lock() = health.clone();
         health
     }
 
@@ -74,7 +73,7 @@ impl Cache {
         let Shared { directory, index, slots, spares, .. } = &*self.shared;
         directory.recreate()?;
         directory.probe()?;
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if !index.is_at_its_path() {
             index.recreate(directory)?;
             let cold = files.entries.iter().filter(|(ino, _)| !files.warm.contains_key(ino));
@@ -95,8 +94,4 @@ impl Cache {
         spares.clear();
         Ok(relocated)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,11 +13,11 @@ use super::{descriptors, disk};
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Transaction, params};
 use std::fs::{File, Metadata};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Schema version. The previous version is migrated; any other is discarded.
@@ -119,33 +119,33 @@ impl Index {
 
     /// Whether its path still leads to the open index.
     pub fn is_at_its_path(&self) -> bool {
-        descriptors::leads_to(&self.path, &lock(&self.file))
+        descriptors::leads_to(&self.path, &self.file.lock())
     }
 
     /// Replaces an index that has lost its path by an empty one.
     pub fn recreate(&self, directory: &CacheDir) -> Result<()> {
-        let (mut write, mut read) = (lock(&self.write), lock(&self.read));
+        let (mut write, mut read) = (self.write.lock(), self.read.lock());
         // Closing a connection may remove the log by its path, so it must come first.
         for db in [&mut *write, &mut *read] {
             *db = Connection::open_in_memory().map_err(|e| sql_error("close", &self.path, &e))?;
         }
         let (new, _) = open_empty(directory)?;
-        std::mem::swap(&mut *write, &mut lock(&new.write));
-        std::mem::swap(&mut *read, &mut lock(&new.read));
-        std::mem::swap(&mut *lock(&self.file), &mut lock(&new.file));
+        std::mem::swap(&mut *write, &mut new.write.lock());
+        std::mem::swap(&mut *read, &mut new.read.lock());
+        std::mem::swap(&mut *self.file.lock(), &mut new.file.lock());
         Ok(())
     }
 
     /// Loads the record for version `ver` of a file. `None` if the row is for another version or is
     /// corrupt.
     pub fn load(&self, ino: Ino, ver: u64, size: u64) -> Result<Option<Known>> {
-        let known = load(&lock(&self.read), ino, ver, size);
+        let known = load(&self.read.lock(), ino, ver, size);
         known.map_err(|e| sql_error("read", &self.path, &e))
     }
 
     /// Writes all changes or none.
     pub fn save(&self, batch: &Batch) -> Result<()> {
-        let mut db = lock(&self.write);
+        let mut db = self.write.lock();
         let mut write = || {
             let tx = db.transaction()?;
             save(&tx, batch)?;
@@ -160,10 +160,6 @@ fn open_empty(directory: &CacheDir) -> Result<(Index, Vec<FileSummary>)> {
         disk::remove(&directory.root().join(format!("index.db{suffix}")))?;
     }
     try_open(directory)
-}
-
-fn lock<T>(db: &Mutex<T>) -> MutexGuard<'_, T> {
-    db.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn sql_error(what: &str, path: &Path, e: &rusqlite::Error) -> FsError {

@@ -47,12 +47,13 @@ use dfs_core::{Ino, Result};
 use directory::CacheDir;
 use index::Index;
 use lru::LruCache;
+use parking_lot::Mutex;
 use persist::OpenFileLimits;
 use read_ahead::Windows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use working::{Shared, Start};
 use write_buffer::Slots;
 
@@ -239,7 +240,7 @@ impl Cache {
 
     /// The working file of an inode, if there is one; counts as a use.
     pub fn get(&self, ino: Ino) -> Result<Option<Arc<WorkingFile>>> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         match files.touch(ino) {
             Some(entry) => self.warm_up(&mut files, ino, entry).map(Some),
             None => Ok(None),
@@ -250,7 +251,7 @@ impl Cache {
     /// existing one keeps its version, since another thread may be about to use or commit it.
     pub fn open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
         self.limit_open_files();
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if let Some(entry) = files.touch(ino) {
             return self.warm_up(&mut files, ino, entry);
         }
@@ -275,7 +276,7 @@ impl Cache {
     /// Records whether a handle is open. An open file stays in the cache, but its clean data may be
     /// evicted. Counts as a use.
     pub fn set_open(&self, ino: Ino, open: bool) {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         files.touch(ino);
         if let Some(entry) = files.entries.peek_mut(&ino) {
             entry.open = open;
@@ -285,7 +286,7 @@ impl Cache {
     /// Removes a deleted inode, including unsaved work. The removal of its pin is persisted with
     /// the next pin change, which is safe because inode numbers are never reused.
     pub fn remove(&self, ino: Ino) -> Result<()> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         files.pins.remove(ino);
         match files.entries.peek(&ino).copied() {
             Some(entry) => self.drop_file(&mut files, ino, entry),
@@ -295,12 +296,12 @@ impl Cache {
 
     /// Whether an inode has a working file of any version.
     pub fn knows(&self, ino: Ino) -> bool {
-        self.lock().entries.contains(&ino)
+        self.files.lock().entries.contains(&ino)
     }
 
     /// The version of an inode's working file, if there is one. Does not count as a use.
     pub(crate) fn version(&self, ino: Ino) -> Option<u64> {
-        let files = self.lock();
+        let files = self.files.lock();
         let (cold, warm) = (files.entries.peek(&ino)?.ver, files.warm.get(&ino).cloned());
         drop(files);
         Some(warm.map_or(cold, |file| file.version()))
@@ -318,7 +319,7 @@ impl Cache {
 
     /// The unsaved work that was found when the cache was opened and is still unsaved.
     pub fn unsaved(&self) -> Result<Vec<Unsaved>> {
-        let found = self.lock().found.clone();
+        let found = self.files.lock().found.clone();
         let mut work = Vec::new();
         for ino in found {
             work.extend(self.get(ino)?.and_then(|file| file.unsaved()));
@@ -328,12 +329,12 @@ impl Cache {
 
     /// The work that cannot be replayed. Its files must be moved away before the cache is used.
     pub(crate) fn take_unusable(&self) -> Vec<Unusable> {
-        std::mem::take(&mut self.lock().unusable)
+        std::mem::take(&mut self.files.lock().unusable)
     }
 
     /// Current cache statistics.
     pub fn stats(&self) -> Stats {
-        let files = self.lock();
+        let files = self.files.lock();
         let dirty = files.warm.values().map(|file| file.dirty_bytes());
         Stats {
             files: files.entries.len(),
@@ -343,10 +344,6 @@ impl Cache {
             used_bytes: self.shared.used.load(Ordering::Relaxed),
             limit_bytes: self.limit,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens the working file of a known inode, if it is not open.
@@ -389,7 +386,7 @@ impl Cache {
 
     /// All files with cached data, most recently used first, followed by uncached pinned files.
     pub fn list(&self) -> Vec<CachedFile> {
-        let files = self.lock();
+        let files = self.files.lock();
         let here = files.entries.iter().map(|(&ino, entry)| {
             let warm = files.warm.get(&ino);
             CachedFile {

@@ -1,8 +1,8 @@
 //! The recorded health of the cache directory, which `health.rs` checks.
 
 use dfs_core::FsError;
+use parking_lot::Mutex;
 use std::fmt;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 

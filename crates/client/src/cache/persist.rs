@@ -7,7 +7,7 @@ use super::{Cache, Files, descriptors};
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 /// Limits on the number of open working files.
@@ -57,14 +57,14 @@ impl Cache {
     /// Writes pending changes to the index in one transaction and closes idle files. The file list
     /// is locked only briefly.
     pub(super) fn save(&self) -> Result<bool> {
-        let _one = self.persisting.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.persisting.lock();
         let (batch, warm) = self.changes();
         let nothing = batch.gone.is_empty() && batch.rows.is_empty() && batch.used.is_empty();
         let saved = if nothing { Ok(()) } else { self.shared.index.save(&batch) };
         if saved.is_ok() {
             self.free_memory(warm);
         }
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if saved.is_err() {
             files.put_back(batch);
         }
@@ -75,7 +75,7 @@ impl Cache {
 
     /// The pending index changes, and all warm files.
     fn changes(&self) -> (Batch, Vec<WarmFile>) {
-        let (gone, mut touched, warm) = self.lock().take_changes();
+        let (gone, mut touched, warm) = self.files.lock().take_changes();
         let mut batch = Batch { gone: gone.into_iter().collect(), ..Batch::default() };
         for WarmFile { ino, file, used, .. } in &warm {
             if let Some(row) = file.upgrade().and_then(|file| file.take_row(*used)) {
@@ -91,7 +91,7 @@ impl Cache {
     pub(super) fn limit_open_files(&self) {
         let open = self.shared.open.load(Ordering::Relaxed);
         {
-            let mut files = self.lock();
+            let mut files = self.files.lock();
             if open < files.scan_threshold {
                 return;
             }

@@ -9,8 +9,9 @@ use dfs_core::Ino;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// All windows together take about 1/`BUDGET_PART` of the cache at most.
 const BUDGET_PART: u64 = 2;
@@ -51,7 +52,7 @@ pub(crate) struct Reservation {
 impl Cache {
     /// An empty reservation for a sequential reader of `ino`.
     pub(crate) fn reserve_read_ahead(&self, ino: Ino) -> Reservation {
-        let mut windows = lock(&self.read_ahead);
+        let mut windows = self.read_ahead.lock();
         windows.last_reader += 1;
         Reservation { windows: Arc::clone(&self.read_ahead), reader: windows.last_reader, ino }
     }
@@ -59,7 +60,7 @@ impl Cache {
     /// The reserved ranges of each file, in whole checksum blocks.
     pub(super) fn reserved_ranges(&self) -> HashMap<Ino, RangeSet> {
         let mut ranges: HashMap<Ino, RangeSet> = HashMap::new();
-        for (_, window) in &lock(&self.read_ahead).windows {
+        for (_, window) in &self.read_ahead.lock().windows {
             ranges.entry(window.ino).or_default().insert(window.range.align_out(CHECKSUM_BLOCK));
         }
         ranges
@@ -70,13 +71,13 @@ impl Reservation {
     /// Moves the window after a sequential `read`. `choose` receives the allowed length and returns
     /// the range to fetch, which is also the result.
     pub(crate) fn advance(&self, read: Range, choose: impl FnOnce(u64) -> Range) -> Range {
-        lock(&self.windows).advance(self.reader, self.ino, read, choose)
+        self.windows.lock().advance(self.reader, self.ino, read, choose)
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        lock(&self.windows).remove(self.reader);
+        self.windows.lock().remove(self.reader);
     }
 }
 
@@ -122,10 +123,6 @@ impl Windows {
         self.reserved_bytes -= window.range.len();
         Some(window)
     }
-}
-
-fn lock(windows: &Mutex<Windows>) -> MutexGuard<'_, Windows> {
-    windows.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

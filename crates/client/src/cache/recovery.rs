@@ -27,7 +27,7 @@ impl Cache {
     pub(super) fn find_unsaved(&self) -> Result<()> {
         let dir = self.shared.directory.unsaved_dir();
         let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             let path = dir.join(&name);
@@ -52,7 +52,7 @@ impl Cache {
 
     /// Passes the previous daemon's acknowledged writes to the files with unsaved work.
     pub(super) fn replay_acknowledged(&self, acknowledged: Vec<RecoveredWrite>) {
-        let files = self.lock();
+        let files = self.files.lock();
         for write in acknowledged {
             let ino = write.ino;
             let refused = match files.warm.get(&ino) {
@@ -141,7 +141,7 @@ impl Cache {
     pub(crate) fn recover_mapped(&self) -> Result<()> {
         for file in self.mapped_before()? {
             file.recover_stores()?;
-            let mut files = self.lock();
+            let mut files = self.files.lock();
             if file.has_work() && !files.found.contains(&file.ino()) {
                 files.found.push(file.ino());
             }
@@ -152,7 +152,7 @@ impl Cache {
     /// Compares the data directories with the file list once. Meant for a background thread after
     /// startup: it locks the list for one file at a time and returns early when `stop` is set.
     pub fn sweep(&self, stop: &AtomicBool) -> Result<SweepReport> {
-        let before = self.lock().clock;
+        let before = self.files.lock().clock;
         let mut swept = SweepReport::default();
         let mut on_disk: HashSet<Ino> = HashSet::new();
         for n in 0..DATA_DIRS {
@@ -161,7 +161,7 @@ impl Cache {
             }
             swept.strays += self.sweep_data_dir(n, &mut on_disk)?;
         }
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let lost = |(ino, entry): (&Ino, &Entry)| {
             let has_file = entry.disk > 0 && !entry.data_in_index;
             let is_lost = entry.used <= before && has_file && !on_disk.contains(ino);
@@ -188,7 +188,7 @@ impl Cache {
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             // Working files are created and listed under this lock.
-            let files = self.lock();
+            let files = self.files.lock();
             match ino_of(&name) {
                 Some(ino) if files.entries.contains(&ino) => {
                     on_disk.insert(ino);

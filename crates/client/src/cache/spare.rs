@@ -11,11 +11,11 @@ use super::disk::{self, io_error};
 use super::journal;
 use dfs_core::limits::PIPELINED_CALLS;
 use dfs_core::{Ino, Result};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of spares, each an open file. Exceeds the number of commits in flight.
 const SPARES_MAX: usize = 2 * PIPELINED_CALLS;
@@ -39,7 +39,7 @@ impl Spares {
     /// Returns an idle journal file at the path for `ino`, which must not have a journal.
     pub fn take(&self, directory: &CacheDir, ino: Ino) -> Result<File> {
         let path = directory.unsaved(ino);
-        let mut spares = self.lock();
+        let mut spares = self.0.lock();
         let own = spares.iter().position(|spare| spare.ino == ino);
         if let Some(own) = own.and_then(|at| spares.remove(at)) {
             return Ok(own.file);
@@ -62,7 +62,7 @@ impl Spares {
         if emptied.is_err() {
             return disk::remove(&path);
         }
-        let mut spares = self.lock();
+        let mut spares = self.0.lock();
         spares.push_back(Spare { ino, path, file });
         if spares.len() <= capacity() {
             return Ok(());
@@ -73,20 +73,16 @@ impl Spares {
 
     /// Forgets the spare of `ino`, because a new journal has replaced it.
     pub fn replaced(&self, ino: Ino) {
-        self.lock().retain(|spare| spare.ino != ino);
+        self.0.lock().retain(|spare| spare.ino != ino);
     }
 
     /// Removes all spares.
     pub fn clear(&self) {
-        for spare in self.lock().drain(..) {
+        for spare in self.0.lock().drain(..) {
             if let Err(error) = disk::remove(&spare.path) {
                 tracing::debug!(%error, "cannot remove a spare journal");
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Spare>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -14,12 +14,12 @@ use super::journal::Input;
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
+use parking_lot::Mutex;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum length of a buffered write.
 pub const SLOT_DATA: usize = 16 * 1024;
@@ -112,7 +112,7 @@ impl Slots {
         if !fits(off, data.len()) || self.disabled.load(Ordering::Relaxed) {
             return None;
         }
-        let place = self.lock().pop()?;
+        let place = self.free.lock().pop()?;
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let mut all = Vec::with_capacity(HEADER + data.len());
         all.extend_from_slice(MAGIC);
@@ -152,11 +152,7 @@ impl Slots {
             tracing::error!(%error, "cannot clear a write buffer slot");
             return;
         }
-        self.lock().push(slot.place);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<u16>> {
-        self.free.lock().unwrap_or_else(PoisonError::into_inner)
+        self.free.lock().push(slot.place);
     }
 }
 

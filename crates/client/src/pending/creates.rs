@@ -19,9 +19,10 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Code, Fence, FsError, Ino};
 use dfs_proto::{convert, v1};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
@@ -99,13 +100,9 @@ impl PendingCreate {
         Origin { uid: self.creds.uid, position: self.position }
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Mode and owner changes since the create, which are sent with it.
     fn changed(&self) -> SetAttr {
-        *self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.changed.lock()
     }
 
     /// A commit that carries only the create.
@@ -179,14 +176,6 @@ impl Creates {
         Creates { queue: Arc::clone(queue), ..Creates::default() }
     }
 
-    fn files(&self) -> MutexGuard<'_, BTreeMap<Ino, Arc<PendingCreate>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pool(&self) -> MutexGuard<'_, InodePool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether no create is deferred.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
@@ -194,24 +183,24 @@ impl Creates {
 
     /// The guard to hold while creating a file.
     pub(crate) fn creation_guard(&self) -> RwLockReadGuard<'_, ()> {
-        self.creation_guard.read().unwrap_or_else(PoisonError::into_inner)
+        self.creation_guard.read()
     }
 
     /// Takes a preallocated number; `None` if there is none or deferral is paused.
     pub(crate) fn take_reserved(&self, now: BootTime) -> Option<ReservedInode> {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         if now < pool.paused_until { None } else { pool.numbers.pop_front() }
     }
 
     /// Returns an unused number.
     pub(crate) fn put_back(&self, reserved: ReservedInode) {
-        self.pool().numbers.push_front(reserved);
+        self.pool.lock().numbers.push_front(reserved);
     }
 
     /// The current generation, if the caller must reserve more numbers and pass them to
     /// [`fill`](Creates::fill).
     pub(crate) fn runs_low(&self) -> Option<u64> {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         let low = !pool.reserving && pool.numbers.len() < POOL_LOW;
         pool.reserving |= low;
         low.then_some(pool.age)
@@ -219,7 +208,7 @@ impl Creates {
 
     /// Ends a reservation request and adds its numbers, if any.
     pub(crate) fn fill(&self, age: u64, numbers: impl IntoIterator<Item = ReservedInode>) {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         pool.reserving = false;
         if pool.age == age {
             pool.numbers.extend(numbers);
@@ -229,31 +218,31 @@ impl Creates {
     /// Drops the numbers of a lost server or session. Waits until every file created with one has
     /// its lease, so that it can be reclaimed.
     pub(crate) fn drop_reserved(&self) {
-        let _nobody_makes = self.creation_guard.write().unwrap_or_else(PoisonError::into_inner);
-        let mut pool = self.pool();
+        let _nobody_makes = self.creation_guard.write();
+        let mut pool = self.pool.lock();
         pool.numbers.clear();
         pool.age += 1;
     }
 
     /// Suspends deferral for a while, because the server refused a create.
     pub(crate) fn pause(&self, now: BootTime) {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         (pool.paused_until, pool.has_space_until) = (now + PAUSE, now);
     }
 
     /// Whether deferral is suspended.
     pub(crate) fn is_paused(&self, now: BootTime) -> bool {
-        now < self.pool().paused_until
+        now < self.pool.lock().paused_until
     }
 
     /// Records the free space report from the reply to a create.
     pub(crate) fn record_free_space(&self, roomy: bool, now: BootTime) {
-        self.pool().has_space_until = if roomy { now + FREE_SPACE_TTL } else { now };
+        self.pool.lock().has_space_until = if roomy { now + FREE_SPACE_TTL } else { now };
     }
 
     /// Whether a commit can be assumed not to fail for lack of space.
     pub(crate) fn has_room(&self, now: BootTime) -> bool {
-        now < self.pool().has_space_until
+        now < self.pool.lock().has_space_until
     }
 
     /// Registers a create and calls `create_locally`, which makes the file visible. If that returns
@@ -278,7 +267,7 @@ impl Creates {
     }
 
     fn add(&self, file: Arc<PendingCreate>) {
-        if self.files().insert(file.reserved.ino, file).is_none() {
+        if self.files.lock().insert(file.reserved.ino, file).is_none() {
             self.count.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -288,7 +277,7 @@ impl Creates {
         let mut record = Record::of_create(file.create_request());
         record.position = file.position;
         let record = if file.is_exclusive { record.exclusive(file.creds.uid) } else { record };
-        self.queue.journal.write(&mut file.slot(), record)
+        self.queue.journal.write(&mut file.slot.lock(), record)
     }
 
     /// Appends a request that carries a create to the queue. The retry of a postponed create cancels
@@ -312,7 +301,7 @@ impl Creates {
         if self.is_empty() {
             return Vec::new();
         }
-        let files = self.files();
+        let files = self.files.lock();
         let end = before.and_then(|ino| files.get(&ino)).map_or(u64::MAX, |own| own.position);
         let is_lock = |file: &&Arc<PendingCreate>| {
             let is_sent = file.was_sent.load(Ordering::Relaxed);
@@ -330,30 +319,30 @@ impl Creates {
     pub(crate) fn remove(&self, ino: Ino) {
         let Some(file) = self.get(ino) else { return };
         // First, or the next daemon could create the file again after its removal.
-        self.queue.journal.clear(file.slot().take());
-        if self.files().remove(&ino).is_some() {
+        self.queue.journal.clear(file.slot.lock().take());
+        if self.files.lock().remove(&ino).is_some() {
             self.count.fetch_sub(1, Ordering::AcqRel);
         }
     }
 
     /// Whether the file's create is deferred.
     pub(crate) fn has(&self, ino: Ino) -> bool {
-        !self.is_empty() && self.files().contains_key(&ino)
+        !self.is_empty() && self.files.lock().contains_key(&ino)
     }
 
     /// The deferred create of an inode, if any.
     pub(crate) fn get(&self, ino: Ino) -> Option<Arc<PendingCreate>> {
-        self.files().get(&ino).cloned()
+        self.files.lock().get(&ino).cloned()
     }
 
     /// All deferred creates.
     pub(crate) fn all(&self) -> Vec<Arc<PendingCreate>> {
-        self.files().values().cloned().collect()
+        self.files.lock().values().cloned().collect()
     }
 
     /// The deferred creates in a directory.
     pub(crate) fn within(&self, dir: Ino) -> Vec<Arc<PendingCreate>> {
-        self.files().values().filter(|file| file.dir == dir).cloned().collect()
+        self.files.lock().values().filter(|file| file.dir == dir).cloned().collect()
     }
 
     /// Changes the mode and owner of a deferred create. False if it is confirmed or being sent, or
@@ -363,7 +352,7 @@ impl Creates {
         // The sender reads the change under this lock.
         let Some(_over) = file.over.try_lock().ok().filter(|over| !**over) else { return false };
         let before = file.changed();
-        let store = |set| *file.changed.lock().unwrap_or_else(PoisonError::into_inner) = set;
+        let store = |set| *file.changed.lock() = set;
         let (mode, uid, gid) =
             (set.mode.or(before.mode), set.uid.or(before.uid), set.gid.or(before.gid));
         store(SetAttr { mode, uid, gid, ..before });

@@ -15,12 +15,12 @@ use dfs_core::change_queue::{Change, ChangeKind};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1::{CommitReq, OneCall, one_call};
+use parking_lot::Mutex;
 use prost::Message;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const HEAD: usize = 8;
 const PAGE_BYTES: usize = 4096;
@@ -168,7 +168,7 @@ impl Journal {
             OpenJournal::new(path.clone(), cache.verifier(), cache.boot()).map_err(failed)?;
         let mut found = open.load().map_err(failed)?;
         found.sort_by_key(|(_, record)| record.number);
-        *self.lock() = Some(open);
+        *self.0.lock() = Some(open);
         Ok(found)
     }
 
@@ -176,17 +176,17 @@ impl Journal {
     /// is unknown after a reboot, in a copied cache, and for those of release aa3fa6a.
     pub(crate) fn is_unsent(&self, create: &Record) -> bool {
         create.position != 0
-            && self.lock().as_ref().is_some_and(|open| open.origin == create.origin)
+            && self.0.lock().as_ref().is_some_and(|open| open.origin == create.origin)
     }
 
     /// Sets the file system of the records that follow.
     pub(crate) fn set_file_system(&self, id: u64) {
-        self.lock().iter_mut().for_each(|open| open.file_system = id);
+        self.0.lock().iter_mut().for_each(|open| open.file_system = id);
     }
 
     /// Writes the journal again after the cache directory was recreated.
     pub(crate) fn restore(&self) -> io::Result<()> {
-        let Some(open) = &mut *self.lock() else { return Ok(()) };
+        let Some(open) = &mut *self.0.lock() else { return Ok(()) };
         let mut new = OpenJournal::new(open.path.clone(), open.verifier, open.boot)?;
         (new.slots, new.file_system) = (std::mem::take(&mut open.slots), open.file_system);
         *open = new;
@@ -197,7 +197,7 @@ impl Journal {
 
     /// Writes a record to `slot`, or to a free slot if that is `None`. Returns whether it did.
     pub(crate) fn write(&self, slot: &mut Option<Slot>, record: Record) -> bool {
-        let Some(open) = &mut *self.lock() else { return true };
+        let Some(open) = &mut *self.0.lock() else { return true };
         let free = || open.slots.iter().position(Option::is_none).unwrap_or(open.slots.len());
         let at = slot.as_ref().map_or_else(free, |slot| slot.0);
         let written = open.write(at, record);
@@ -210,7 +210,7 @@ impl Journal {
 
     /// Frees a slot.
     pub(crate) fn clear(&self, slot: Option<Slot>) {
-        let (Some(Slot(at)), Some(open)) = (slot, &mut *self.lock()) else { return };
+        let (Some(Slot(at)), Some(open)) = (slot, &mut *self.0.lock()) else { return };
         open.slots[at] = None;
         // Losing the other records needs a crash to matter, but a stale one could be repeated.
         let cleared =
@@ -218,10 +218,6 @@ impl Journal {
         if let Err(error) = cleared {
             tracing::warn!(%error, "cannot remove a confirmed change from the operation journal");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<OpenJournal>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

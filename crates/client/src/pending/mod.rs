@@ -24,8 +24,9 @@ pub(crate) mod replay;
 pub(crate) mod unflushed;
 
 use dfs_core::refusals::Refusals;
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// All state about changes that the server has not confirmed or flushed.
 pub(crate) struct Pending {
@@ -53,7 +54,7 @@ impl Default for Pending {
 impl Pending {
     /// The errors of undone changes, for the next `fsync`.
     pub(crate) fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusals.lock()
     }
 
     /// Whether every change waits until the server has made it durable.

@@ -11,8 +11,8 @@ use dfs_proto::call::answer;
 use dfs_proto::convert::object_to;
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{AllowReq, Caller};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
@@ -36,13 +36,9 @@ pub(super) struct ObjectAccess<'a> {
 pub(super) struct Capabilities(Mutex<HashMap<(Right, String), (Bytes, Instant)>>);
 
 impl Capabilities {
-    fn lock(&self) -> MutexGuard<'_, HashMap<(Right, String), (Bytes, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Caches a capability for `names`. `requested_at` is the time of its request.
     fn keep(&self, right: Right, names: String, capability: Bytes, requested_at: Instant) {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         if known.len() >= CAPABILITIES_MAX {
             known.clear();
         }
@@ -71,7 +67,7 @@ impl Capabilities {
     }
 
     fn find(&self, right: Right, names: String) -> Option<Bytes> {
-        let known = self.lock();
+        let known = self.0.lock();
         let (capability, requested_at) = known.get(&(right, names))?;
         (requested_at.elapsed() < CAPABILITY_TERM * 3 / 4).then(|| capability.clone())
     }
@@ -99,7 +95,7 @@ impl Capabilities {
 
     /// Drops a capability that a store has refused.
     pub fn forget(&self, wanted: &ObjectAccess<'_>, right: Right) {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         known.remove(&(right, names_of(wanted, right)));
         known.remove(&(right, wider_names_of(wanted, right)));
     }

@@ -17,8 +17,8 @@ use dfs_proto::objects::{self, ObjectReader};
 use dfs_proto::replication::{Quorum, Replicator};
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_proto::v1::{self, ObjectHeader};
+use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -109,20 +109,16 @@ impl Stores {
         Stores { server, known, replicator, capabilities }
     }
 
-    fn lock(&self) -> MutexGuard<'_, StoreList> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Fetches the store list if it is missing or expired.
     pub(super) async fn refresh(&self, names: &Channel) -> Result<()> {
-        if self.lock().is_fresh() {
+        if self.known.lock().is_fresh() {
             return Ok(());
         }
         let mut names = NameServerClient::new(names.clone());
         let now = Instant::now();
         let rep = answer(REPLY_TIMEOUT, names.stores(v1::StoresReq {})).await?;
         self.capabilities.keep_for_all(rep.capability.clone(), now);
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.stores = rep.stores.iter().map(store_from).collect();
         known.requested_at = Some(Instant::now());
         known.rep = rep;
@@ -132,19 +128,19 @@ impl Stores {
     /// The cluster's striping parameters.
     pub(super) async fn stripes(&self, names: &Channel) -> Result<Stripes> {
         self.refresh(names).await?;
-        let known = self.lock();
+        let known = self.known.lock();
         Ok(Stripes { width: known.rep.width, unit: known.rep.stripe_unit_bytes })
     }
 
     /// Fetches the current store list, bypassing the cache.
     pub(super) async fn now(&self, names: &Channel) -> Result<v1::StoresRep> {
-        self.lock().requested_at = None;
+        self.known.lock().requested_at = None;
         self.refresh(names).await?;
-        Ok(self.lock().rep.clone())
+        Ok(self.known.lock().rep.clone())
     }
 
     pub(super) fn channel(&self, store: &str) -> Result<Route> {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if let Some(channel) = known.channels.get(store) {
             return Ok(channel.clone());
         }
@@ -164,7 +160,7 @@ impl Stores {
 
     /// The links to the stores that were used.
     pub(super) fn links(&self) -> Vec<Link> {
-        self.lock().channels.values().map(|route| route.link.clone()).collect()
+        self.known.lock().channels.values().map(|route| route.link.clone()).collect()
     }
 
     /// Makes one attempt to write an object to its stores. Errors: `Retry`, `Unavailable`,
@@ -182,10 +178,10 @@ impl Stores {
         capability: Bytes,
         bytes: Bytes,
     ) -> Result<()> {
-        let full = self.lock().is_full();
+        let full = self.known.lock().is_full();
         let written = async {
             let (stores, version, wanted, least) = {
-                let known = self.lock();
+                let known = self.known.lock();
                 let v1::StoresRep { version, replicas, min_write_replicas, .. } = known.rep;
                 (known.candidates(name)?, version, replicas.max(1), min_write_replicas.max(1))
             };
@@ -197,7 +193,7 @@ impl Stores {
         };
         written.await.map_err(|error| {
             // The list, or its replica version number, may be outdated.
-            self.lock().requested_at = None;
+            self.known.lock().requested_at = None;
             match error.code {
                 Code::Unavailable if full => FsError::new(Code::NoSpace, "no file store has room"),
                 Code::StaleVersion => FsError::new(Code::Retry(Duration::ZERO), error.message),
@@ -231,7 +227,7 @@ impl Stores {
         pieces: &mut Vec<Bytes>,
     ) -> Result<()> {
         let mut ranked: Vec<String> =
-            self.lock().ranked(name).iter().map(|store| store.address.clone()).collect();
+            self.known.lock().ranked(name).iter().map(|store| store.address.clone()).collect();
         ranked.sort_by_key(|store| self.replicator.is_avoided(store));
         let (mut have, mut stall, mut located) = (0, STALL, false);
         // Set if a store that may have an intact replica could not be asked.
@@ -318,7 +314,7 @@ impl Stores {
                 Ok(Some(Ok((Err(error), from)))) => {
                     if error.code == Code::Unavailable {
                         self.replicator.avoid((from.clone(), self.channel(&from)?), &error);
-                        self.lock().requested_at = None;
+                        self.known.lock().requested_at = None;
                     }
                     last = match (last.code, error.code) {
                         // The caller renews its capability.

@@ -12,9 +12,10 @@ use dfs_core::access::Credentials;
 use dfs_core::limits::{TICKET_REFRESH_INTERVAL, TICKET_RETRY_INTERVAL};
 use dfs_core::{Code, FsError, Result};
 use dfs_tls::TicketOwner;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ffi::OsString;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Mutex as Queue;
 use tokio::time::{Instant, sleep};
@@ -53,12 +54,8 @@ impl Users {
         Users { authenticator: TicketAuthenticator::new(server), state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn known(&self, requester: &Requester) -> Option<Credentials> {
-        let state = self.state();
+        let state = self.state.lock();
         let missed = state.missed.get(&(requester.uid, requester.tid));
         let missed = missed.is_some_and(|at| at.elapsed() < TICKET_RETRY_INTERVAL);
         state.proven.get(&requester.uid).cloned().or_else(|| missed.then(Credentials::nobody))
@@ -67,7 +64,7 @@ impl Users {
     /// Errors: `Interrupted`; those of an unreachable server.
     async fn find(self: &Arc<Self>, requester: Requester) -> Result<Credentials> {
         let turn = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.missed.retain(|_, at| at.elapsed() < TICKET_RETRY_INTERVAL);
             state.turns.retain(|_, turn| Arc::strong_count(turn) > 1);
             state.turns.entry(requester.uid).or_default().clone()
@@ -95,14 +92,14 @@ impl Users {
         match self.authenticator.introduce(bearer.clone()).await {
             Ok((user, lasts)) => {
                 tracing::info!(uid, acts_as = user.uid, "user authenticated by Kerberos");
-                self.state().proven.insert(uid, user.clone());
+                self.state.lock().proven.insert(uid, user.clone());
                 tokio::spawn(keep(Arc::downgrade(self), bearer, lasts));
                 Ok(user)
             }
             Err(error) if is_away(&error) => Err(error),
             Err(error) => {
                 tracing::warn!(uid, %error, "no valid ticket: the user is mapped to nobody");
-                self.state().missed.insert((uid, tid), Instant::now());
+                self.state.lock().missed.insert((uid, tid), Instant::now());
                 Ok(Credentials::nobody())
             }
         }
@@ -116,13 +113,13 @@ async fn keep(users: Weak<Users>, bearer: TicketOwner, mut lasts: Duration) {
         let Some(users) = users.upgrade() else { return };
         match users.authenticator.introduce(bearer.clone()).await {
             Ok((user, left)) => {
-                users.state().proven.insert(bearer.uid, user);
+                users.state.lock().proven.insert(bearer.uid, user);
                 lasts = left;
             }
             Err(error) if is_away(&error) => lasts = lasts.min(TICKET_REFRESH_INTERVAL / 4),
             Err(error) => {
                 tracing::info!(uid = bearer.uid, %error, "ticket no longer valid: user is nobody");
-                users.state().proven.remove(&bearer.uid);
+                users.state.lock().proven.remove(&bearer.uid);
                 return;
             }
         }

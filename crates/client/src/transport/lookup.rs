@@ -4,10 +4,10 @@
 //! process remembers the last result of each name, and uses it while a new lookup is slow or fails.
 
 use dfs_core::source::ZOOKEEPER;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -38,10 +38,6 @@ impl<T: Clone + Send + Sync> Lookups<T> {
         Lookups(Mutex::new(BTreeMap::new()))
     }
 
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry<T>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs `lookup` unless one for `name` is in flight.
     async fn get(
         &'static self,
@@ -49,7 +45,7 @@ impl<T: Clone + Send + Sync> Lookups<T> {
         lookup: impl Future<Output = Result<T, String>> + Send + 'static,
     ) -> io::Result<T> {
         let (known, began, mut result) = {
-            let mut entries = self.entries();
+            let mut entries = self.0.lock();
             // The task of a lookup ends with its runtime, and does not exist in a forked process.
             let is_running = |entry: &Entry<T>| {
                 let is_open = entry.result.has_changed().is_ok() && entry.result.borrow().is_none();
@@ -79,7 +75,7 @@ impl<T: Clone + Send + Sync> Lookups<T> {
         let (sender, result) = watch::channel(None);
         tokio::spawn(async move {
             let found = lookup.await;
-            if let (Ok(found), Some(entry)) = (&found, self.entries().get_mut(&name)) {
+            if let (Ok(found), Some(entry)) = (&found, self.0.lock().get_mut(&name)) {
                 entry.known = Some(found.clone());
             }
             sender.send_replace(Some(found));

@@ -7,7 +7,8 @@ use crate::metadata::Xattrs;
 use dfs_core::access::Credentials;
 use dfs_core::xattr::{Namespace, namespace};
 use dfs_core::{Code, FsError, Ino, Result};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -26,12 +27,6 @@ struct State {
     xattrs: Option<Arc<Xattrs>>,
 }
 
-impl RootCache {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Vfs {
     /// Fetches the root's state, so that it is available when the server is unreachable.
     pub async fn look_from_outside(&self) {
@@ -39,7 +34,7 @@ impl Vfs {
             self.statfs().await?;
             self.getattr_outside().await?;
             let xattrs = self.xattrs(self.root).await?;
-            self.root_cache.lock().xattrs = Some(xattrs);
+            self.root_cache.0.lock().xattrs = Some(xattrs);
             Ok::<_, FsError>(())
         };
         match timeout(FIRST_FETCH_TIMEOUT, look).await {
@@ -52,11 +47,11 @@ impl Vfs {
     /// Attributes of the root.
     pub async fn getattr_outside(&self) -> Result<Entry> {
         let known = || {
-            let entry = self.root_cache.lock().entry.clone();
+            let entry = self.root_cache.0.lock().entry.clone();
             entry.map(|entry| Entry { ttl: Duration::ZERO, ..entry })
         };
         let entry = self.or_known(self.getattr(self.root, None), known).await?;
-        self.root_cache.lock().entry = Some(entry.clone());
+        self.root_cache.0.lock().entry = Some(entry.clone());
         Ok(entry)
     }
 
@@ -65,14 +60,14 @@ impl Vfs {
     pub async fn getxattr_outside(&self, name: &[u8]) -> Result<Vec<u8>> {
         let fresh = async {
             let value = self.getxattr(self.root, name).await;
-            self.root_cache.lock().xattrs = Some(self.xattrs(self.root).await?);
+            self.root_cache.0.lock().xattrs = Some(self.xattrs(self.root).await?);
             match value {
                 Err(error) if error.code != Code::NoData => Err(error),
                 value => Ok(value.ok()),
             }
         };
         let known = || {
-            let all = self.root_cache.lock().xattrs.clone()?;
+            let all = self.root_cache.0.lock().xattrs.clone()?;
             // The kernel caches ACLs until they are invalidated.
             self.client.kernel.forget_attr(self.root);
             Some(all.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone()))
@@ -83,7 +78,7 @@ impl Vfs {
     /// Names of extended attributes of the root. Errors: those of [`listxattr`](Vfs::listxattr).
     pub async fn listxattr_outside(&self, creds: &Credentials) -> Result<Vec<Vec<u8>>> {
         let known = || {
-            let all = self.root_cache.lock().xattrs.clone()?;
+            let all = self.root_cache.0.lock().xattrs.clone()?;
             let names = all.iter().map(|(name, _)| name.clone());
             Some(names.filter(|name| !matches!(namespace(name), Ok(Namespace::Trusted))).collect())
         };

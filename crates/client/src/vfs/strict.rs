@@ -9,9 +9,10 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::history::view::is_old;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::RwLock;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 /// If this attribute is `strict`, the file is opened in strict mode on every mount.
 const MODE: &[u8] = b"user.dfs.mode";
@@ -36,12 +37,12 @@ struct Handle {
 
 impl Handles {
     fn get(&self, fh: u64) -> Option<Arc<Handle>> {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).get(&fh).cloned()
+        self.open.read().get(&fh).cloned()
     }
 
     /// Whether a handle is in strict mode.
     pub fn has(&self, fh: u64) -> bool {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).contains_key(&fh)
+        self.open.read().contains_key(&fh)
     }
 }
 
@@ -138,7 +139,7 @@ impl Vfs {
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let reported = file.losses().into();
         let handle = Arc::new(Handle { ino, creds: creds.clone(), flags, options, file, reported });
-        self.strict.open.write().unwrap_or_else(PoisonError::into_inner).insert(opened.fh, handle);
+        self.strict.open.write().insert(opened.fh, handle);
         if flags.truncate
             && let Err(error) = self.cut_strict(creds, ino, opened.fh, 0).await
         {
@@ -150,7 +151,7 @@ impl Vfs {
 
     /// Removes a closed handle, if it is in strict mode.
     pub(super) fn release_strict(&self, fh: u64) {
-        let handle = self.strict.open.write().unwrap_or_else(PoisonError::into_inner).remove(&fh);
+        let handle = self.strict.open.write().remove(&fh);
         if let Some(handle) = handle {
             self.content.tokens.close(&handle.file);
         }

@@ -52,7 +52,7 @@ fn cache_keeps_small_contents_in_the_index() {
     assert_eq!((on_disk(), cache.stats().warm, used), (0, 0, 1000 * 4096));
     cache.persist().unwrap();
     assert_eq!((on_disk(), cache.stats().used_bytes), (0, used));
-    assert!(cache.lock().warm.len() < 300 && cache.stats().files < 1400);
+    assert!(cache.files.lock().warm.len() < 300 && cache.stats().files < 1400);
     drop(cache);
     let cache = Cache::open(dir.path(), 100 * MIB).unwrap();
     assert_eq!((cache.stats().files, cache.stats().used_bytes), (1000, used));

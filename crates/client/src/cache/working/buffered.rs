@@ -12,10 +12,10 @@ use super::{State, WorkingFile};
 use crate::cache::write_buffer::{RecoveredWrite, Slot};
 use dfs_core::range::Range;
 use dfs_core::{FsError, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 /// The buffered writes of one file.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Drop for Locked<'_> {
     fn drop(&mut self) {
         let terms = self.state.terms();
         if std::mem::replace(&mut self.state.terms, terms) != terms {
-            self.file.buffered.lock().terms = terms;
+            self.file.buffered.queue.lock().terms = terms;
             // Writes queued meanwhile were accepted under the old condition.
             self.file.apply_queued(&mut self.state);
         }
@@ -73,10 +73,6 @@ impl Drop for Locked<'_> {
 }
 
 impl Buffered {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether any write is queued. Takes no lock.
     pub(in crate::cache::working) fn is_waiting(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
@@ -98,7 +94,7 @@ impl WorkingFile {
     /// Tries to queue a write. No lock is held while its slot is written.
     fn try_enqueue(&self, range: Range, data: &[u8]) -> bool {
         let terms = {
-            let queue = self.buffered.lock();
+            let queue = self.buffered.queue.lock();
             if range.end > queue.terms.end || queue.stuck.is_some() {
                 return false;
             }
@@ -108,7 +104,7 @@ impl WorkingFile {
         let Some(slot) = slots.put(self.ino, terms.base_ver, range.start, data) else {
             return false;
         };
-        let mut queue = self.buffered.lock();
+        let mut queue = self.buffered.queue.lock();
         if queue.terms != terms {
             drop(queue);
             slots.free(&slot);
@@ -122,16 +118,7 @@ impl WorkingFile {
     /// Whether a direct write needs neither a journal record nor a wait for the lock.
     fn is_cheap(&self, range: Range) -> bool {
         !self.buffered.is_waiting()
-            && self.try_state().is_some_and(|state| state.map.dirty.covers(range))
-    }
-
-    /// Tries to lock the state, without applying the queue.
-    fn try_state(&self) -> Option<MutexGuard<'_, State>> {
-        match self.state.try_lock() {
-            Ok(state) => Some(state),
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        }
+            && self.state.try_lock().is_some_and(|state| state.map.dirty.covers(range))
     }
 
     /// Applies the queued writes, unless another thread holds the lock.
@@ -140,7 +127,7 @@ impl WorkingFile {
     /// until it succeeds.
     pub fn apply_buffered(&self) -> Result<()> {
         while self.buffered.is_waiting()
-            && let Some(state) = self.try_state()
+            && let Some(state) = self.state.try_lock()
         {
             drop(self.locked(state));
             self.check_queue()?;
@@ -155,7 +142,7 @@ impl WorkingFile {
     }
 
     fn check_queue(&self) -> Result<()> {
-        self.buffered.lock().stuck.clone().map_or(Ok(()), Err)
+        self.buffered.queue.lock().stuck.clone().map_or(Ok(()), Err)
     }
 
     pub(in crate::cache::working) fn locked<'a>(
@@ -170,13 +157,13 @@ impl WorkingFile {
     fn apply_queued(&self, state: &mut State) {
         for _ in 0..self.buffered.waiting.load(Ordering::SeqCst) {
             let next = {
-                let mut queue = self.buffered.lock();
+                let mut queue = self.buffered.queue.lock();
                 queue.stuck = None;
                 queue.writes.pop_front()
             };
             let Some(slot) = next else { return };
             if let Err(error) = self.write_under(state, slot.off, slot.data()) {
-                let mut queue = self.buffered.lock();
+                let mut queue = self.buffered.queue.lock();
                 queue.stuck = Some(error);
                 queue.writes.push_front(slot);
                 return;
@@ -195,14 +182,14 @@ impl WorkingFile {
         if !state.map.has_work() || state.map.base_ver != acknowledged.base_ver {
             return Some(acknowledged);
         }
-        self.buffered.lock().writes.push_back(acknowledged.slot);
+        self.buffered.queue.lock().writes.push_back(acknowledged.slot);
         self.buffered.waiting.fetch_add(1, Ordering::SeqCst);
         None
     }
 
     /// Discards all queued writes.
     pub(in crate::cache::working) fn drop_waiting(&self) {
-        let mut queue = self.buffered.lock();
+        let mut queue = self.buffered.queue.lock();
         queue.stuck = None;
         for slot in queue.writes.drain(..) {
             self.shared.slots.free(&slot);

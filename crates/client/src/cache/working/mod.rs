@@ -33,10 +33,11 @@ use buffered::{Buffered, Locked, Terms};
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use store::Store;
 
@@ -177,7 +178,7 @@ impl WorkingFile {
 
     /// Locks the state without loading from the index. Enough for anything but the clean data.
     fn lock_unloaded(&self) -> Locked<'_> {
-        self.locked(self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        self.locked(self.state.lock())
     }
 
     /// Loads the data from the index. If it is not there, it will be fetched again.

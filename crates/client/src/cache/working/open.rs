@@ -12,11 +12,12 @@ use crate::cache::map::FileMap;
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 /// The initial state of a working file.
 pub(in crate::cache) enum Start {

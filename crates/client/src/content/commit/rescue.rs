@@ -25,8 +25,9 @@ use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay before a request to the server or a move to the recovery area is retried.
@@ -279,14 +280,14 @@ impl Rescuer {
 
     /// Implements [`Content::conflict_of`](crate::content::Content::conflict_of).
     pub(crate) fn conflict_of(&self, ino: Ino) -> Option<String> {
-        let mut names = self.conflicts().get(&ino).cloned()?.into_iter().map(|(name, _)| name);
+        let mut names = self.conflicts.lock().get(&ino).cloned()?.into_iter().map(|(name, _)| name);
         // The user may have restored or discarded it.
         names.rfind(|name| self.recovered.has(name))
     }
 
     /// Fails as its commit did if a file lacks refused data that is in the recovery area.
     pub(crate) fn check_not_refused(&self, ino: Ino) -> Result<()> {
-        let entries = self.conflicts().get(&ino).cloned().unwrap_or_default();
+        let entries = self.conflicts.lock().get(&ino).cloned().unwrap_or_default();
         for (name, _) in entries.into_iter().filter(|(_, is_rewritten)| !is_rewritten) {
             let reason = match self.recovered.get(&name) {
                 Err(error) if error.code == Code::NotFound => continue,
@@ -301,16 +302,12 @@ impl Rescuer {
 
     /// Records that a program writes a file again from the start.
     pub(crate) fn supersede(&self, ino: Ino) {
-        self.conflicts().get_mut(&ino).into_iter().flatten().for_each(|entry| entry.1 = true);
+        self.conflicts.lock().get_mut(&ino).into_iter().flatten().for_each(|entry| entry.1 = true);
     }
 
     /// Records the newest entry of a file in the recovery area.
     pub(crate) fn add_conflict(&self, ino: Ino, entry: String) {
-        self.conflicts().entry(ino).or_default().push((entry, false));
-    }
-
-    fn conflicts(&self) -> MutexGuard<'_, HashMap<Ino, Vec<(String, bool)>>> {
-        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.conflicts.lock().entry(ino).or_default().push((entry, false));
     }
 }
 

@@ -5,8 +5,9 @@ use super::view::View;
 use crate::cache::{Snapshot, UploadedRange};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::HeldLease;
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OnceCell};
 
 /// Objects of one file for the next commit.
@@ -68,7 +69,7 @@ impl Batch {
     }
 
     pub(crate) fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     /// Returns when no upload is in flight.

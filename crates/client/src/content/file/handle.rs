@@ -11,9 +11,10 @@ use dfs_core::open_mode::{Mode, OpenKind};
 use dfs_core::range::Range;
 use dfs_core::read_ahead::Sequence;
 use dfs_core::{Code, FsError, Result};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 /// Distance behind a sequential reader at which pages are dropped.
 const BEHIND: u64 = 8 * 1024 * 1024;
@@ -126,7 +127,7 @@ impl Handle {
     /// reports it once.
     pub(crate) fn unreported(&self) -> Result<()> {
         let state = self.file.lock();
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         if recent.reported == state.failures {
             return Ok(());
         }
@@ -140,18 +141,18 @@ impl Handle {
     /// Marks all failures so far as reported by this handle.
     pub(crate) fn reported(&self) {
         let failures = self.file.lock().failures;
-        self.recent().reported = failures;
+        self.recent.lock().reported = failures;
     }
 
     /// How far to read ahead after a read from `off` to `end`.
     pub(crate) fn ahead(&self, off: u64, end: u64) -> u64 {
-        self.recent().sequence.ahead(off, end)
+        self.recent.lock().sequence.ahead(off, end)
     }
 
     /// The range that a sequential reader has left behind after a read from `off` to `end`. Each
     /// byte is returned once, even if the reader starts over.
     pub(crate) fn leaves_behind(&self, off: u64, end: u64) -> Option<Range> {
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         if recent.front.abs_diff(off) > BEHIND {
             recent.front = end;
             recent.left = recent.left.max(off);
@@ -162,10 +163,6 @@ impl Handle {
         let left = Range::new(recent.left, stop);
         recent.left = recent.left.max(stop);
         (!left.is_empty()).then_some(left)
-    }
-
-    fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -181,19 +178,19 @@ impl Table {
     pub(crate) fn add(&self, handle: Handle) -> (u64, Arc<Handle>) {
         let fh = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let handle = Arc::new(handle);
-        self.lock().insert(fh, Arc::clone(&handle));
+        self.open.lock().insert(fh, Arc::clone(&handle));
         (fh, handle)
     }
 
     /// The handle; `BadHandle` if there is none.
     pub(crate) fn get(&self, fh: u64) -> Result<Arc<Handle>> {
-        let handle = self.lock().get(&fh).cloned();
+        let handle = self.open.lock().get(&fh).cloned();
         handle.ok_or_else(|| FsError::new(Code::BadHandle, format!("handle {fh} is not open")))
     }
 
     /// Removes a handle; `BadHandle` if there is none.
     pub(crate) fn remove(&self, fh: u64) -> Result<Arc<Handle>> {
-        let handle = self.lock().remove(&fh);
+        let handle = self.open.lock().remove(&fh);
         handle.ok_or_else(|| FsError::new(Code::BadHandle, format!("handle {fh} is not open")))
     }
 
@@ -204,15 +201,11 @@ impl Table {
 
     /// Whether there are handles.
     pub(crate) fn any(&self) -> bool {
-        !self.lock().is_empty()
+        !self.open.lock().is_empty()
     }
 
     /// The versions that open handles stay on.
     pub(crate) fn snapshots(&self) -> Vec<Arc<View>> {
-        self.lock().values().filter_map(|handle| handle.snapshot.clone()).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Arc<Handle>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().values().filter_map(|handle| handle.snapshot.clone()).collect()
     }
 }

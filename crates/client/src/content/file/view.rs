@@ -3,7 +3,8 @@
 use super::manifest::Manifest;
 use crate::cache::WorkingFile;
 use dfs_core::range::{Range, RangeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// Local bytes and extents of one version.
@@ -34,12 +35,12 @@ impl View {
 
     /// The extents. Never held across a wait.
     pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {
-        self.manifest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.manifest.lock()
     }
 
     /// Claims the parts of `wanted` that are not being fetched; `None` if there are none.
     pub(crate) fn claim(self: &Arc<View>, wanted: &[Range]) -> Option<Claim> {
-        let mut claimed = self.claimed();
+        let mut claimed = self.claimed.lock();
         let mine: Vec<Range> = wanted.iter().flat_map(|r| claimed.gaps(*r)).collect();
         if mine.is_empty() {
             return None;
@@ -56,15 +57,11 @@ impl View {
             let fetched = self.fetched.notified();
             tokio::pin!(fetched);
             fetched.as_mut().enable();
-            if !wanted.iter().any(|r| self.claimed().overlaps(*r)) {
+            if !wanted.iter().any(|r| self.claimed.lock().overlaps(*r)) {
                 return;
             }
             fetched.await;
         }
-    }
-
-    fn claimed(&self) -> MutexGuard<'_, RangeSet> {
-        self.claimed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -90,16 +87,16 @@ impl Claim {
 
     /// Marks a part as filled and wakes the readers that wait for it.
     pub(crate) fn filled(&self, part: Range) {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).remove(part);
-        self.view.claimed().remove(part);
+        self.left.lock().remove(part);
+        self.view.claimed.lock().remove(part);
         self.view.fetched.notify_waiters();
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let left = self.left.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let mut claimed = self.view.claimed();
+        let left = self.left.get_mut();
+        let mut claimed = self.view.claimed.lock();
         left.iter().for_each(|r| claimed.remove(r));
         drop(claimed);
         self.view.fetched.notify_waiters();

@@ -21,8 +21,9 @@ use dfs_core::prefetch::{CachedTree, Read, ReadHistory};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::window::Slot;
+use parking_lot::Mutex;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// Maximum size of a prefetched file, in bytes. Any read fetches all of such a file.
@@ -92,7 +93,7 @@ impl Prefetcher {
     }
 
     fn record_read(self: &Arc<Self>, ino: Ino, size: u64, missing: bool) {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.history.lock();
         if !(missing || history.is_unread(ino)) || self.cache.limit() < CACHE_MIN {
             return;
         }

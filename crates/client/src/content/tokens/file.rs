@@ -8,10 +8,11 @@ use dfs_core::stores::Stripes;
 use dfs_core::time::Timestamp;
 use dfs_core::token::TokenCache;
 use dfs_core::{BootTime, FsError, GrantId, Ino};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// A file that is open in strict mode. Lock order: `requests`, `ranges`, `state`.
@@ -110,7 +111,7 @@ impl TokenFile {
     }
 
     pub(super) fn state(&self) -> StateGuard<'_> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         StateGuard { before: state.memory(), state, usage: &self.usage }
     }
 

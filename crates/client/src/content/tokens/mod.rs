@@ -29,8 +29,9 @@ use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use file::Usage;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The files that are open in strict mode.
 pub(crate) struct Tokens {
@@ -52,21 +53,17 @@ impl Tokens {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, BTreeMap<Ino, Arc<TokenFile>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn find(&self, ino: Ino) -> Option<Arc<TokenFile>> {
-        self.table().get(&ino).cloned()
+        self.files.lock().get(&ino).cloned()
     }
 
     fn all(&self) -> Vec<Arc<TokenFile>> {
-        self.table().values().cloned().collect()
+        self.files.lock().values().cloned().collect()
     }
 
     /// Counts a new handle of a file. `buffers`: it writes with write-back.
     pub(crate) fn open(&self, ino: Ino, buffers: bool) -> Arc<TokenFile> {
-        let mut table = self.table();
+        let mut table = self.files.lock();
         let file = table.entry(ino).or_insert_with(|| TokenFile::new(ino, &self.usage));
         let mut state = file.state();
         state.handles += 1;
@@ -83,7 +80,7 @@ impl Tokens {
 
     /// Forgets a file that has neither handles nor unsaved data, and releases its tokens.
     fn retire_if_unused(self: &Arc<Self>, file: &Arc<TokenFile>) {
-        let mut table = self.table();
+        let mut table = self.files.lock();
         let mut state = file.state();
         if state.handles == 0 && !state.is_dirty() && state.commits == 0 {
             table

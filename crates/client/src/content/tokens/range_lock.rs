@@ -2,8 +2,9 @@
 
 use dfs_core::grant::Mode;
 use dfs_core::range::Range;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// A request has the lock when no earlier one conflicts with it.
@@ -21,14 +22,10 @@ pub(super) struct RangeGuard {
 }
 
 impl RangeLock {
-    fn queue(&self) -> MutexGuard<'_, BTreeMap<u64, (Mode, Range)>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Locks a range. Dropping the future leaves the queue.
     pub(super) async fn lock(self: &Arc<Self>, mode: Mode, range: Range) -> RangeGuard {
         let guard = {
-            let mut queue = self.queue();
+            let mut queue = self.queue.lock();
             let ticket = queue.last_key_value().map_or(0, |(last, _)| last + 1);
             queue.insert(ticket, (mode, range));
             RangeGuard { lock: Arc::clone(self), ticket }
@@ -38,7 +35,7 @@ impl RangeLock {
         };
         loop {
             let changed = self.changed.notified();
-            if !self.queue().range(..guard.ticket).any(|(_, earlier)| conflicts(earlier)) {
+            if !self.queue.lock().range(..guard.ticket).any(|(_, earlier)| conflicts(earlier)) {
                 return guard;
             }
             changed.await;
@@ -54,14 +51,14 @@ impl RangeLock {
 impl RangeGuard {
     /// Keeps only a part of what is locked.
     pub(super) fn narrow(&self, mode: Mode, range: Range) {
-        self.lock.queue().insert(self.ticket, (mode, range));
+        self.lock.queue.lock().insert(self.ticket, (mode, range));
         self.lock.changed.notify_waiters();
     }
 }
 
 impl Drop for RangeGuard {
     fn drop(&mut self) {
-        self.lock.queue().remove(&self.ticket);
+        self.lock.queue.lock().remove(&self.ticket);
         self.lock.changed.notify_waiters();
     }
 }

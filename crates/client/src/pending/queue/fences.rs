@@ -7,8 +7,8 @@ use super::{CANCELLED, Queue, lost_lock};
 use crate::pending::journal::{Record, Slot};
 use dfs_core::change_queue::{ChangeKind, Fences};
 use dfs_core::{Code, FsError, Result};
+use parking_lot::MutexGuard;
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 
 tokio::task_local! {
     static CURRENT: CallStart;
@@ -120,7 +120,7 @@ impl Queue {
     }
 
     pub(crate) fn fences(&self) -> MutexGuard<'_, FenceState> {
-        self.fences.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fences.lock()
     }
 }
 

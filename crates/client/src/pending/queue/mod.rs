@@ -13,8 +13,9 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::probe_of_commit;
 use dfs_proto::v1::{Caller, one_call};
 use fences::FenceState;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 const CANCELLED: &str = "cancelled because the server refused an earlier change";
@@ -106,7 +107,7 @@ impl Queue {
 
     /// Appends a change. It is journaled unless it is [`Stage::Waiting`].
     pub(crate) fn push(self: &Arc<Self>, change: Change, stage: Stage, how: Sending) -> Arc<Place> {
-        self.insert(&mut self.lock(), change, stage, how)
+        self.insert(&mut self.entries.lock(), change, stage, how)
     }
 
     /// Calls `apply` and appends the change, unless that returns `None`. A thread that sees its
@@ -116,7 +117,7 @@ impl Queue {
         change: Change,
         apply: impl FnOnce() -> Option<(T, Sending)>,
     ) -> Option<(T, Arc<Place>)> {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let (applied, sending) = apply()?;
         Some((applied, self.insert(&mut entries, change, Stage::Applied, sending)))
     }
@@ -138,21 +139,21 @@ impl Queue {
 
     /// Whether a refusal has arrived since `position`, or can still arrive.
     pub(crate) fn may_be_refused_after(&self, position: u64) -> bool {
-        let entries = self.lock();
+        let entries = self.entries.lock();
         entries.records().any(|(_, own)| own.stage == Stage::Acknowledged)
             || self.fences().all.has_refusal_after(position)
     }
 
     /// Whether the last local change of an inode was sent directly; `None` if it has none.
     pub(crate) fn is_sent(&self, ino: Ino) -> Option<bool> {
-        let entries = self.lock();
+        let entries = self.entries.lock();
         let mut local = entries.records().rev().filter(|(_, own)| own.value.is_journaled);
         local.find(|(_, own)| own.change.inode == Some(ino)).map(|(_, own)| own.value.is_sent())
     }
 
     /// Whether there are local changes, and all were sent directly.
     pub(crate) fn is_all_sent(&self) -> bool {
-        let entries = self.lock();
+        let entries = self.entries.lock();
         let mut local = entries.records().filter(|(_, own)| own.value.is_journaled).peekable();
         local.peek().is_some() && local.all(|(_, own)| own.value.is_sent())
     }
@@ -163,7 +164,7 @@ impl Queue {
     }
 
     fn barrier(self: &Arc<Self>, is_meant: impl Fn(u64, &Record<Entry>) -> bool) -> Barrier {
-        let entries = self.lock();
+        let entries = self.entries.lock();
         let meant = entries.records().filter(|(number, own)| is_meant(*number, own));
         Barrier { queue: Arc::clone(self), numbers: meant.map(|(number, _)| number).collect() }
     }
@@ -178,16 +179,12 @@ impl Queue {
             changed.await;
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, ChangeQueue<Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Barrier {
     /// Whether all of its changes have left the queue.
     pub(crate) fn is_passed(&self) -> bool {
-        self.numbers.iter().all(|number| self.queue.lock().get_mut(*number).is_none())
+        self.numbers.iter().all(|number| self.queue.entries.lock().get_mut(*number).is_none())
     }
 
     /// Returns when it is passed.
@@ -198,7 +195,7 @@ impl Barrier {
 
 impl Place {
     fn with<T>(&self, access: impl FnOnce(&mut Record<Entry>) -> T) -> T {
-        access(self.queue.lock().get_mut(self.number).expect("queued until it is dropped"))
+        access(self.queue.entries.lock().get_mut(self.number).expect("queued until it is dropped"))
     }
 
     /// The flag of a change that may be sent directly.
@@ -242,7 +239,7 @@ impl Place {
     /// The direct calls after which the server must execute this one; `None` if it has to wait. A
     /// server without `stops_at_refusal` would execute a removal after refusing a write.
     pub(crate) fn predecessors(&self, stops_at_refusal: bool) -> Option<Vec<Sent>> {
-        let mut entries = self.queue.lock();
+        let mut entries = self.queue.entries.lock();
         let own = entries.get_mut(self.number)?;
         let (change, order) = (own.change.clone(), own.value.order());
         let sent = |earlier: &Record<Entry>| {
@@ -267,7 +264,7 @@ impl Place {
     /// `hurry` before it waits. Errors: as for [`check`](Self::check).
     pub(crate) async fn wait_for_turn(&self, hurry: impl Fn()) -> Result<()> {
         let turn = || {
-            let mut entries = self.queue.lock();
+            let mut entries = self.queue.entries.lock();
             let entry = &entries.get_mut(self.number)?.value;
             if let Some(error) = &entry.cancelled {
                 return Some(Err(error.clone()));
@@ -296,7 +293,7 @@ impl Place {
         if refusal.is_some_and(|error| error.code == Code::NotConnected) {
             return;
         }
-        let (mut entries, journal) = (self.queue.lock(), &self.queue.journal);
+        let (mut entries, journal) = (self.queue.entries.lock(), &self.queue.journal);
         if let Some(error) = refusal.filter(|_| !planted(Fault::RefusalCancelsNothing)) {
             let own = entries.get_mut(self.number).expect("queued until it is dropped");
             let mut fences = self.queue.fences();
@@ -313,7 +310,7 @@ impl Place {
             own.stage = Stage::Answered;
             // First, so that a create without the record of a request has not been executed.
             let confirmed = own.value.sending.create.as_ref().filter(|_| refusal.is_none());
-            journal.clear(confirmed.and_then(|create| create.lock().ok()?.take()));
+            journal.clear(confirmed.and_then(|create| create.lock().take()));
             journal.clear(own.value.slot.take());
         }
         self.queue.changed.notify_waiters();
@@ -322,7 +319,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.queue.lock().remove(self.number);
+        self.queue.entries.lock().remove(self.number);
         self.queue.changed.notify_waiters();
     }
 }

@@ -13,7 +13,8 @@ use crate::transport::stream::{CallPosition, CallStream, PendingReply};
 use crate::transport::written::WriteCounter;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::one_call;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
@@ -109,7 +110,7 @@ impl Connection {
         let shared = &self.0;
         let begun = Instant::now();
         loop {
-            if let Ok(state) = shared.state.try_lock() {
+            if let Some(state) = shared.state.try_lock() {
                 return Some(ConnectionGuard { shared, state });
             }
             if begun.elapsed() > ENTER {
@@ -123,7 +124,7 @@ impl Connection {
     /// Makes the background thread read outstanding replies immediately.
     pub(super) fn hurry(&self) {
         if self.0.calls.under_way() > 0 {
-            self.0.thread().hurried = true;
+            self.0.thread.lock().hurried = true;
             self.0.due.notify_one();
         }
     }
@@ -167,13 +168,9 @@ impl ConnectionGuard<'_> {
 }
 
 impl Shared {
-    fn thread(&self) -> MutexGuard<'_, Thread> {
-        self.thread.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes sure that the background thread reads the reply to a call just sent.
     fn was_sent(&self) {
-        let mut thread = self.thread();
+        let mut thread = self.thread.lock();
         thread.sent += 1;
         if !std::mem::replace(&mut thread.awake, true) {
             self.due.notify_one();
@@ -184,13 +181,12 @@ impl Shared {
     fn run(&self) {
         let (mut seen, mut idle) = (0, 0);
         loop {
-            let mut thread = self.thread();
+            let mut thread = self.thread.lock();
             if !thread.awake && !thread.hurried && !thread.closed {
-                thread = self.due.wait(thread).unwrap_or_else(PoisonError::into_inner);
+                self.due.wait(&mut thread);
             }
             if !thread.hurried && !thread.closed {
-                let waited = self.due.wait_timeout(thread, PAUSE);
-                thread = waited.unwrap_or_else(PoisonError::into_inner).0;
+                self.due.wait_for(&mut thread, PAUSE);
             }
             if thread.closed {
                 return;
@@ -214,13 +210,13 @@ impl Shared {
             return;
         }
         // The current holder reads them.
-        let Ok(state) = self.state.try_lock() else { return };
+        let Some(state) = self.state.try_lock() else { return };
         let Some(runtime) = &state.runtime else { return };
         runtime.block_on(async {
             // Consumes a stale notification; a sender that still waits keeps notifying.
             std::pin::pin!(self.wanted.notified()).enable();
             // The drop notifies only once.
-            if self.thread().closed {
+            if self.thread.lock().closed {
                 return;
             }
             tokio::select! {
@@ -234,10 +230,10 @@ impl Shared {
 impl Drop for Connection {
     /// Safe on any thread, including one of a runtime.
     fn drop(&mut self) {
-        self.0.thread().closed = true;
+        self.0.thread.lock().closed = true;
         self.0.due.notify_one();
         self.0.wanted.notify_one();
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.state.lock();
         if let Some(runtime) = state.runtime.take() {
             runtime.shutdown_background();
         }

@@ -22,8 +22,9 @@ use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
 use dfs_threads::IdleSignal;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Number of closed files that are remembered with their extents.
 const IDLE_FILES_MAX: usize = 1024;
@@ -87,23 +88,19 @@ impl FileTable {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The file, if it is known here.
     pub(crate) fn find(&self, ino: Ino) -> Option<Arc<File>> {
-        self.lock().known.get(&ino).cloned()
+        self.files.lock().known.get(&ino).cloned()
     }
 
     /// All known files.
     pub(crate) fn all(&self) -> Vec<Arc<File>> {
-        self.lock().known.values().cloned().collect()
+        self.files.lock().known.values().cloned().collect()
     }
 
     /// The files whose last commit was refused for space or quota.
     pub(crate) fn refusals(&self) -> MutexGuard<'_, HashMap<Ino, FsError>> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusals.lock()
     }
 
     /// Makes writes ask for their quotas again: to this file, or to all if it may be a directory.
@@ -122,7 +119,7 @@ impl FileTable {
         }
         // The file is opened without the lock; of two that race here the first one wins.
         let working = self.cache.open_file(ino, ver, size)?;
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if let Some(file) = files.known.get(&ino) {
             return Ok(Arc::clone(file));
         }
@@ -164,12 +161,12 @@ impl FileTable {
 
     /// Adds a file with the unsaved work of an earlier daemon.
     pub(crate) fn insert(&self, file: Arc<File>) {
-        self.lock().known.insert(file.ino, file);
+        self.files.lock().known.insert(file.ino, file);
     }
 
     /// Drops an unlinked file whose page cache state is `pages`.
     pub(crate) fn remove(&self, ino: Ino, pages: Pages) {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         files.known.remove(&ino);
         // A server that crashes between the invalidation and the removal still has the file.
         if !planted(Fault::PagesOfRemovedKept) {
@@ -180,45 +177,45 @@ impl FileTable {
     /// Drops a file from the table and nothing else.
     #[cfg(test)]
     pub(crate) fn forget(&self, ino: Ino) {
-        self.lock().known.remove(&ino);
+        self.files.lock().known.remove(&ino);
     }
 
     /// Schedules an unlinked file for the next deadline check, which drops it.
     pub(crate) fn add_unlinked(&self, ino: Ino) {
-        self.lock().removed.push(ino);
+        self.files.lock().removed.push(ino);
         self.wakeups.deadlines.wake();
     }
 
     /// Takes the files that [`add_unlinked`](Self::add_unlinked) has scheduled.
     pub(crate) fn take_unlinked(&self) -> Vec<Ino> {
-        std::mem::take(&mut self.lock().removed)
+        std::mem::take(&mut self.files.lock().removed)
     }
 
     /// Adds the file to the periodic deadline checks.
     pub(crate) fn watch(&self, ino: Ino) {
-        self.lock().active.insert(ino);
+        self.files.lock().active.insert(ino);
         self.wakeups.deadlines.wake();
     }
 
     /// Removes the file from the periodic deadline checks.
     pub(crate) fn unwatch(&self, ino: Ino) {
-        self.lock().active.remove(&ino);
+        self.files.lock().active.remove(&ino);
     }
 
     /// The files whose deadlines are checked.
     pub(crate) fn watched(&self) -> Vec<Ino> {
-        self.lock().active.iter().copied().collect()
+        self.files.lock().active.iter().copied().collect()
     }
 
     /// Whether the next deadline check has anything to do.
     pub(crate) fn has_deadlines(&self) -> bool {
-        let files = self.lock();
+        let files = self.files.lock();
         !files.active.is_empty() || !files.removed.is_empty()
     }
 
     /// The file of a recalled lease. If there is none, the lease is atomically marked as released.
     pub(crate) fn find_or_mark_released(&self, ino: Ino, fence: Fence) -> Option<Arc<File>> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let known = files.known.get(&ino).cloned();
         if known.is_none() {
             files.mark_released(fence);
@@ -228,12 +225,12 @@ impl FileTable {
 
     /// Records the release of a lease whose grant may still arrive.
     pub(crate) fn mark_released(&self, fence: Fence) {
-        self.lock().mark_released(fence);
+        self.files.lock().mark_released(fence);
     }
 
     /// Whether the lease was released before its grant arrived.
     pub(crate) fn was_released(&self, fence: Fence) -> bool {
-        self.lock().released.contains(&fence)
+        self.files.lock().released.contains(&fence)
     }
 
     /// The handle, if it may write. One that was opened under a lost lock may not.

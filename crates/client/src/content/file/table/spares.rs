@@ -4,7 +4,7 @@
 //! dropped before the reclaim, or is already in the `uploading` set of its file.
 
 use crate::content::file::File;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 
 /// No more are requested once there are this many.
 const SPARES_MAX: usize = 16;
@@ -21,19 +21,15 @@ struct Pool {
 }
 
 impl Spares {
-    fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The generation to pass to [`add`](Spares::add), if another one is wanted.
     pub(crate) fn wanted(&self) -> Option<u64> {
-        let pool = self.lock();
+        let pool = self.0.lock();
         (pool.versions.len() < SPARES_MAX).then_some(pool.generation)
     }
 
     /// Adds one, unless the server may have forgotten it since it was requested.
     pub(crate) fn add(&self, generation: u64, version: u64) {
-        let mut pool = self.lock();
+        let mut pool = self.0.lock();
         if pool.generation == generation {
             pool.versions.push(version);
         }
@@ -41,7 +37,7 @@ impl Spares {
 
     /// Makes the newest one an upload of `file`. Its capability is the least likely to have expired.
     pub(crate) fn take_for(&self, file: &File) -> Option<u64> {
-        let mut pool = self.lock();
+        let mut pool = self.0.lock();
         let version = pool.versions.pop()?;
         file.lock().uploading.insert(version);
         Some(version)
@@ -49,7 +45,7 @@ impl Spares {
 
     /// Drops all, because the server has restarted or the session was replaced.
     pub(crate) fn clear(&self) {
-        let mut pool = self.lock();
+        let mut pool = self.0.lock();
         *pool = Pool { versions: Vec::new(), generation: pool.generation + 1 };
     }
 }
