@@ -10,46 +10,14 @@
 use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK, io_error};
 use crate::cache::exclusive::is_exclusively_open;
-use crate::cache::map::FileMap;
 use dfs_core::Result;
-use dfs_core::range::{Range, RangeSet};
+use dfs_core::range::Range;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::SystemTime;
 
 /// Bytes copied at a time.
 const COPY_STEP: u64 = 1024 * 1024;
-
-/// The passthrough state of a working file.
-#[derive(Debug, Default)]
-pub(in crate::cache::working) struct Backing {
-    /// Data cached by an earlier daemon that has not been verified since.
-    unread: RangeSet,
-    /// The file is or was in passthrough mode, and may still be mapped.
-    pub(in crate::cache::working) active: bool,
-    /// An earlier release let a program store through a mapping (`compat.rs`).
-    pub(in crate::cache::working) mapped: bool,
-    /// A modification time at which the file is known to contain no undetected store.
-    pub(in crate::cache::working) compared: Option<SystemTime>,
-}
-
-impl Backing {
-    /// The state of a file whose data an earlier daemon cached.
-    pub(in crate::cache::working) fn unread(map: &FileMap) -> Backing {
-        Backing { unread: map.sums.iter().chain(map.holes.iter()).collect(), ..Backing::default() }
-    }
-
-    /// Whether the file is in passthrough mode.
-    pub(in crate::cache::working) fn is_active(&self) -> bool {
-        self.active
-    }
-
-    /// Marks `range` as verified or freshly written.
-    pub(in crate::cache::working) fn mark_verified(&mut self, range: Range) {
-        self.unread.remove(range);
-    }
-}
 
 impl WorkingFile {
     /// Enters passthrough mode if the file is complete and verified, and returns whether it did.
@@ -99,7 +67,7 @@ impl WorkingFile {
 
     /// Moves a passthrough file to a version that differs in `changed`. Those ranges become missing
     /// but stay on disk until they are filled. Only bytes past the new end are removed.
-    pub(in crate::cache::working) fn follow(
+    pub(super) fn follow(
         &self,
         state: &mut State,
         ver: u64,
@@ -115,12 +83,7 @@ impl WorkingFile {
 
     /// [`abandon`](WorkingFile::abandon) for a passthrough file: readers see the old bytes until
     /// the new ones arrive. A `ver` of 0 means that version and size are not known yet.
-    pub(in crate::cache::working) fn abandon_in_place(
-        &self,
-        state: &mut State,
-        ver: u64,
-        size: u64,
-    ) -> Result<()> {
+    pub(super) fn abandon_in_place(&self, state: &mut State, ver: u64, size: u64) -> Result<()> {
         if ver > 0 {
             state.shorten(size)?;
         }
@@ -140,7 +103,7 @@ impl State {
     }
 
     /// `range` was read, and its bytes match their checksums.
-    pub(in crate::cache::working) fn read_right(&mut self, range: Range) {
+    pub(super) fn read_right(&mut self, range: Range) {
         if self.passthrough.unread.is_empty() {
             return;
         }
@@ -181,7 +144,7 @@ impl State {
     }
 
     /// Extends a passthrough file to `end` as it is filled.
-    pub(in crate::cache::working) fn reach_to(&mut self, end: u64) -> Result<()> {
+    pub(super) fn reach_to(&mut self, end: u64) -> Result<()> {
         let Some(file) = self.disk_file()?.filter(|_| self.passthrough.active) else {
             return Ok(());
         };
@@ -191,7 +154,7 @@ impl State {
     }
 
     /// Copies the cached bytes to a new file, with zeros elsewhere.
-    pub(in crate::cache::working) fn copy_out(&self, to: &Path) -> Result<()> {
+    pub(super) fn copy_out(&self, to: &Path) -> Result<()> {
         let err = |e: std::io::Error| io_error("copy to", to, &e);
         let copy =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(to).map_err(err)?;

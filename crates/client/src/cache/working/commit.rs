@@ -1,15 +1,14 @@
 //! Committing a working file, moving it to a newer version, and discarding its data.
 
+use super::state::UploadedRange;
 use super::{State, WorkingFile, busy};
 use crate::cache::descriptors;
 use crate::cache::disk::{self, io_error};
-use crate::cache::journal::Record;
 use crate::cache::map::FileMap;
-use dfs_core::limits::CHUNK;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::{Code, FsError, Result};
 use std::fs::OpenOptions;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// The changes that one commit uploads.
@@ -29,15 +28,6 @@ pub struct Snapshot {
     pub ahead: Vec<UploadedRange>,
     /// Sequence number of this snapshot within the file.
     serial: u64,
-}
-
-/// Bytes that were read for an upload ahead of the commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UploadedRange {
-    /// The byte range.
-    pub range: Range,
-    /// ID of the read, unique within this file.
-    pub id: u64,
 }
 
 /// Describes the data that [`WorkingFile::link_out`] preserved.
@@ -249,66 +239,5 @@ impl WorkingFile {
         let done = state.evict(range);
         self.account(&state)?;
         done
-    }
-}
-
-impl State {
-    /// Resets the state to an uncached file and invalidates snapshots.
-    pub(super) fn reset_state(&mut self, ver: u64, size: u64) {
-        let mut sums = std::mem::take(&mut self.map.sums);
-        sums.clear();
-        self.map = FileMap { sums, ..FileMap::new(ver, size) };
-        self.passthrough.mark_verified(Range::ALL);
-        (self.whole_row, self.corrupt) = (true, false);
-        self.void_snapshot();
-    }
-
-    /// Replaces the working file. After a crash, the last record shows that the journal is
-    /// obsolete.
-    pub(super) fn replace_by(&mut self, fresh: &Path) -> Result<()> {
-        let old = self.disk_file()?.map(|file| file.metadata()).transpose();
-        let old = old.map_err(|e| self.err("inspect", &e))?;
-        if let (Some(journal), Some(old)) = (&mut self.journal, old) {
-            journal.append(&[Record::Abandon(old.ino())], &[])?;
-        }
-        if let Err(e) = std::fs::rename(fresh, &self.path) {
-            if let Some(journal) = &mut self.journal {
-                journal.undo()?;
-            }
-            return Err(self.err("replace", &e));
-        }
-        Ok(())
-    }
-
-    /// Sets the map's base version to `ver`.
-    pub(super) fn moved_to(&mut self, ver: u64, size: u64) {
-        let map = &mut self.map;
-        (map.base_ver, map.base_size, map.min_size, map.size) = (ver, size, size, size);
-        self.void_snapshot();
-    }
-
-    fn void_snapshot(&mut self) {
-        self.snapshot += 1;
-        self.rewritten.clear();
-        self.ahead.clear();
-        self.min_since = self.map.size;
-        self.row_changed = true;
-    }
-
-    /// Gives every loose byte its checksum; those that are known need no reading.
-    pub(super) fn sum_loose(&mut self) -> Result<()> {
-        self.map.sum_left_over();
-        let loose: Vec<Range> = self.map.loose.iter().collect();
-        let mut bytes = Vec::new();
-        for range in loose {
-            let mut at = range.start;
-            while at < range.end {
-                let part = Range::of_len(at, CHUNK as u64).intersect(range);
-                self.file.read(part, &mut bytes).map_err(|e| self.err("read", &e))?;
-                self.map.summed(part.start, &bytes);
-                at = part.end;
-            }
-        }
-        Ok(())
     }
 }

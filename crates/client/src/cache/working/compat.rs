@@ -170,11 +170,7 @@ impl WorkingFile {
 
     /// Marks stores in the pieces that a change of `range` splits as unsaved work, before those
     /// pieces are verified.
-    pub(in crate::cache::working) fn take_cut(
-        &self,
-        state: &mut State,
-        range: Range,
-    ) -> Result<()> {
+    pub(super) fn take_cut(&self, state: &mut State, range: Range) -> Result<()> {
         if !state.passthrough.mapped || range.is_empty() {
             return Ok(());
         }
@@ -235,7 +231,7 @@ impl State {
     }
 
     /// Checksums unsaved bytes before a commit reads them, so that later stores are detected.
-    pub(in crate::cache::working) fn sum_for_commit(&mut self) -> Result<()> {
+    pub(super) fn sum_for_commit(&mut self) -> Result<()> {
         if !self.passthrough.mapped {
             return Ok(());
         }

@@ -1,12 +1,13 @@
 //! Reading, filling and changing the bytes of a working file.
 
-use super::commit::UploadedRange;
+use super::check::kept_records;
+use super::guard::Locked;
+use super::state::UploadedRange;
 use super::{State, WorkingFile};
-use crate::cache::disk::{DISK_BLOCK, FILL_STEP};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
 use crate::cache::sums::Known;
-use crate::cache::working::partial_blocks::kept_records;
+use crate::cache::write_buffer::RecoveredWrite;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -348,101 +349,75 @@ impl WorkingFile {
             false => state.sum_loose(),
         }
     }
-}
 
-impl State {
-    fn fill_gaps(&mut self, range: Range, start: u64, pieces: &[&[u8]]) -> Result<()> {
-        for gap in self.map.present.gaps(range) {
-            let parts = within(gap, start, pieces);
-            let written = self.file.write_pieces(&parts, gap.start, FILL_STEP);
-            written.map_err(|e| self.err("fill", &e))?;
-            let mut at = gap.start;
-            for part in parts {
-                self.map.filled(at, part);
-                at += part.len() as u64;
+    /// Verifies the clean bytes of `range`. Returns how many there are and how many were corrupt.
+    pub fn check(&self, range: Range) -> Result<(u64, u64)> {
+        let pieces = self.lock().map.sums.overlapping(range);
+        let (mut bytes, mut damaged) = (0, 0);
+        for piece in pieces {
+            // Locks per piece, so that readers and writers can proceed.
+            let mut state = self.settled()?;
+            if !state.map.sums.overlapping(piece).contains(&piece) {
+                continue;
             }
-            self.passthrough.mark_verified(gap);
-            self.row_changed = true;
+            bytes += piece.len();
+            let found = state.bytes_of(piece)?;
+            if state.drop_corrupt(piece.start, &found) {
+                damaged += piece.len();
+            } else {
+                state.passthrough.mark_verified(piece);
+            }
+        }
+        Ok((bytes, damaged))
+    }
+
+    /// Whether unsaved bytes were found to be corrupt, so that the work must not be committed.
+    pub fn is_corrupt(&self) -> bool {
+        self.lock_unloaded().corrupt
+    }
+
+    /// Like [`write`](WorkingFile::write), but may only queue the write, so the caller must call
+    /// [`apply_buffered`](WorkingFile::apply_buffered) afterwards. A queued write survives this
+    /// process, counts as unsaved and is visible to all readers.
+    pub fn write_buffered(&self, off: u64, data: &[u8]) -> Result<()> {
+        let range = Range::of_len(off, data.len() as u64);
+        let slots = &self.shared.slots;
+        match !self.is_cheap(range) && self.buffered.try_enqueue(slots, self.ino, range, data) {
+            true => Ok(()),
+            false => self.write(off, data),
+        }
+    }
+
+    /// Whether a direct write needs neither a journal record nor a wait for the lock.
+    fn is_cheap(&self, range: Range) -> bool {
+        !self.buffered.is_waiting()
+            && self.state.try_lock().is_some_and(|state| state.map.dirty.covers(range))
+    }
+
+    /// Applies the queued writes, unless another thread holds the lock.
+    ///
+    /// Errors: that of the failed write. It stays queued, and reads and commits of the file fail
+    /// until it succeeds.
+    pub fn apply_buffered(&self) -> Result<()> {
+        while self.buffered.is_waiting()
+            && let Some(state) = self.state.try_lock()
+        {
+            drop(Locked::new(self, state));
+            self.buffered.check()?;
         }
         Ok(())
     }
 
-    /// Zeroes known holes regardless of the bytes on disk. `buf` starts at `range.start`.
-    fn clear_holes(&self, range: Range, buf: &mut [u8]) {
-        if self.map.holes.overlaps(range) && self.may_have_stores() {
-            return;
+    /// Queues a write of an earlier daemon. Returns it if it does not belong to the current work.
+    pub(in crate::cache) fn replay_acknowledged(
+        &self,
+        acknowledged: RecoveredWrite,
+    ) -> Option<RecoveredWrite> {
+        let state = self.lock_unloaded();
+        if !state.map.has_work() || state.map.base_ver != acknowledged.base_ver {
+            return Some(acknowledged);
         }
-        for hole in self.map.holes.within(range) {
-            let at = (hole.start - range.start) as usize;
-            buf[at..at + hole.len() as usize].fill(0);
-        }
+        self.buffered.push_recovered(acknowledged.slot);
+        None
     }
-
-    /// Handles a partially failed write: the formerly clean bytes of `range` are undefined.
-    fn write_failed(&mut self, range: Range, known: bool) -> Result<()> {
-        self.map.forget(range);
-        self.map.fresh.remove(range);
-        self.changed(range);
-        // The size matters to passthrough handles only; reads are cut at the size of the map.
-        let _ = self.file.set_len(self.map.size);
-        if known { Ok(()) } else { self.undo() }
-    }
-
-    /// Records that the bytes of `range` have changed.
-    pub(super) fn changed(&mut self, range: Range) {
-        self.rewritten.insert(range);
-        self.invalidate_uploads(range);
-    }
-
-    /// Invalidates the early uploads that overlap `range`.
-    fn invalidate_uploads(&mut self, range: Range) {
-        self.ahead.retain(|sent| !sent.range.overlaps(range));
-        self.row_changed = true;
-    }
-
-    /// Whether writing `range` needs no additional disk space.
-    fn has_room(&self, range: Range) -> bool {
-        if self.from_index {
-            return false;
-        }
-        let is_stored = |part: Range| !self.map.holes.covers(part);
-        let block = range.align_out(DISK_BLOCK);
-        self.map.present.covers(range) && !self.map.holes.overlaps(range)
-            || block.len() == DISK_BLOCK && self.map.present.within(block).any(is_stored)
-    }
-
-    /// Cancels the last record. If that leaves the journal idle, `settle` removes it.
-    fn undo(&mut self) -> Result<()> {
-        self.journal.as_mut().map_or(Ok(()), |journal| journal.undo())
-    }
-
-    /// Evicts the clean bytes in `range`.
-    pub(super) fn evict(&mut self, range: Range) -> Result<()> {
-        if self.passthrough.is_active() {
-            return Ok(());
-        }
-        for piece in self.map.sums.overlapping(range) {
-            self.map.forget(piece);
-            // The last block of the file is freed only as a whole.
-            let at_end = piece.end == self.map.size;
-            let end = if at_end { piece.end.next_multiple_of(DISK_BLOCK) } else { piece.end };
-            let piece = Range::new(piece.start, end);
-            self.file.punch(piece).map_err(|e| self.err("punch a hole in", &e))?;
-            self.row_changed = true;
-        }
-        Ok(())
-    }
-}
-
-/// The parts inside `range` of the consecutive `pieces`, which begin at `start`.
-fn within<'a>(range: Range, mut start: u64, pieces: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    let mut parts = Vec::with_capacity(pieces.len());
-    for piece in pieces {
-        let part = Range::of_len(start, piece.len() as u64).intersect(range);
-        if !part.is_empty() {
-            parts.push(&piece[(part.start - start) as usize..(part.end - start) as usize]);
-        }
-        start += piece.len() as u64;
-    }
-    parts
 }

@@ -15,26 +15,26 @@ mod compat;
 mod content;
 #[cfg(test)]
 mod crash_tests;
-mod lost;
+mod guard;
 mod open;
-mod partial_blocks;
+mod placement;
 mod shared;
+mod state;
 pub(super) mod store;
 #[cfg(test)]
 mod tests;
 
 use super::descriptors::Descriptor;
-use super::disk::{self, io_error};
+use super::disk;
 use super::index::{FileSummary, Row};
 use super::journal::{Header, Journal, Owner, Record, Unsaved};
-use super::map::FileMap;
-use backing::Backing;
-use buffered::{Buffered, Locked, Terms};
+use buffered::Buffered;
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
+use guard::Locked;
 use parking_lot::Mutex;
-use std::fs::File;
+use state::{Backing, State};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,10 +42,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use store::Store;
 
 pub(crate) use commit::PreservedWork;
-pub use commit::{Snapshot, UploadedRange};
+pub use commit::Snapshot;
 pub use content::ReadOutcome;
 pub(super) use open::Start;
 pub use shared::Shared;
+pub use state::UploadedRange;
 
 /// The cached data of one inode.
 #[derive(Debug)]
@@ -63,50 +64,58 @@ pub struct WorkingFile {
     state: Mutex<State>,
 }
 
-#[derive(Debug)]
-struct State {
-    path: PathBuf,
-    file: Store,
-    map: FileMap,
-    /// Only version and size are loaded; the rest is still in the index. Loading is lazy because
-    /// the kernel's page cache may serve all reads.
-    in_index: bool,
-    /// The map came from the index, and a killed daemon may have freed space since it was written.
-    from_index: bool,
-    journal: Option<Journal>,
-    owner: Owner,
-    /// Time of the first unsaved change.
-    since: Timestamp,
-    /// IDs of the daemon and the boot that the work belongs to.
-    verifier: [u8; 16],
-    boot: [u8; 16],
-    /// Number of the last snapshot; an older one cannot be committed.
-    snapshot: u64,
-    /// What was written since then.
-    rewritten: RangeSet,
-    /// Smallest size since then.
-    min_since: u64,
-    /// Ranges read for uploads ahead of the next commit and unchanged since.
-    ahead: Vec<UploadedRange>,
-    /// ID of the last such read.
-    last_ahead: u64,
-    /// Where the last read ended.
-    read_at: u64,
-    /// Passthrough state.
-    passthrough: Backing,
-    /// Unsaved bytes do not match their checksums.
-    corrupt: bool,
-    /// The index row is out of date.
-    row_changed: bool,
-    /// The whole row must be rewritten, not only the known changes.
-    whole_row: bool,
-    /// Removed from the cache: nothing is accounted or journaled any more.
-    gone: bool,
-    /// The condition for buffering writes, as last published to the queue.
-    terms: Terms,
-}
-
 impl WorkingFile {
+    /// Opens the working file. `counted` is the disk usage already accounted for it. A clean file
+    /// that cannot be opened starts empty and in memory.
+    pub(super) fn open(
+        shared: &Arc<Shared>,
+        ino: Ino,
+        counted: u64,
+        start: Start,
+    ) -> Result<WorkingFile> {
+        let (ver, size) = match &start {
+            Start::Unsaved(..) => return WorkingFile::try_open(shared, ino, counted, start),
+            Start::Known(map) => (map.base_ver, map.size),
+            Start::New(ver, size)
+            | Start::Void(ver, size)
+            | Start::Kept(ver, size)
+            | Start::Diskless(ver, size) => (*ver, *size),
+        };
+        WorkingFile::try_open(shared, ino, counted, start).or_else(|error| {
+            shared.suspect(&error);
+            shared.remove_or_leave(&shared.directory.data(ino));
+            WorkingFile::try_open(shared, ino, counted, Start::Diskless(ver, size))
+        })
+    }
+
+    fn try_open(shared: &Arc<Shared>, ino: Ino, counted: u64, start: Start) -> Result<WorkingFile> {
+        let new = start.is_new();
+        let state = State::open(shared, ino, start)?;
+        let working = WorkingFile {
+            ino,
+            shared: Arc::clone(shared),
+            dirty_bytes: AtomicU64::new(0),
+            disk_bytes: AtomicU64::new(counted),
+            held_bytes: AtomicU64::new(0),
+            buffered: Buffered::default(),
+            state: Mutex::new(state),
+        };
+        working.drop_idle_journal(&mut working.lock_unloaded())?;
+        working.count_first(new)?;
+        Ok(working)
+    }
+
+    /// Accounts for the disk usage at open. `new` means that the file was created or emptied.
+    fn count_first(&self, new: bool) -> Result<()> {
+        let state = self.lock_unloaded();
+        if new {
+            self.count_disk(0);
+        } else if !state.in_index {
+            self.account(&state)?;
+        }
+        Ok(())
+    }
+
     /// The inode.
     pub fn ino(&self) -> Ino {
         self.ino
@@ -178,7 +187,13 @@ impl WorkingFile {
 
     /// Locks the state without loading from the index. Enough for anything but the clean data.
     fn lock_unloaded(&self) -> Locked<'_> {
-        self.locked(self.state.lock())
+        Locked::new(self, self.state.lock())
+    }
+
+    /// Takes the lock; fails if a queued write cannot be applied.
+    fn settled(&self) -> Result<Locked<'_>> {
+        let state = self.lock();
+        self.buffered.check().map(|()| state)
     }
 
     /// Loads the data from the index. If it is not there, it will be fetched again.
@@ -347,21 +362,10 @@ impl WorkingFile {
             disk::remove(&self.shared.directory.mapped(self.ino))?;
         }
         state.gone = true;
-        self.drop_waiting();
+        self.buffered.clear(&self.shared.slots);
         let counted = self.disk_bytes.swap(0, Ordering::Relaxed);
         self.shared.used.fetch_sub(counted, Ordering::Relaxed);
         Ok(())
-    }
-}
-
-impl State {
-    fn err(&self, what: &str, e: &std::io::Error) -> FsError {
-        io_error(what, &self.path, e)
-    }
-
-    /// The open working file, unless the bytes are in memory.
-    fn disk_file(&self) -> Result<Option<Arc<File>>> {
-        self.file.file().map_err(|e| self.err("open", &e))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Opening a working file.
 
-use super::backing::Backing;
-use super::buffered::{Buffered, Terms};
+use super::buffered::Terms;
+use super::state::Backing;
 use super::store::{Store, open_or_make};
-use super::{Shared, State, WorkingFile};
+use super::{Shared, State};
 use crate::cache::descriptors::Descriptor;
 use crate::cache::disk::io_error;
 use crate::cache::index::SMALL_MAX;
@@ -12,12 +12,10 @@ use crate::cache::map::FileMap;
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
-use parking_lot::Mutex;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 /// The initial state of a working file.
 pub(in crate::cache) enum Start {
@@ -34,6 +32,13 @@ pub(in crate::cache) enum Start {
     /// With the clean data that the index describes plus a journal, and the clean bytes themselves
     /// if they are stored in the index.
     Unsaved(FileMap, Box<StoredJournal>, Option<Vec<u8>>),
+}
+
+impl Start {
+    /// Whether the file is created or emptied.
+    pub(super) fn is_new(&self) -> bool {
+        matches!(self, Start::New(..) | Start::Void(..) | Start::Diskless(..))
+    }
 }
 
 /// What a working file contains when it is opened.
@@ -70,33 +75,11 @@ impl Content {
     }
 }
 
-impl WorkingFile {
-    /// Opens the working file. `counted` is the disk usage already accounted for it. A clean file
-    /// that cannot be opened starts empty and in memory.
-    pub(in crate::cache) fn open(
-        shared: &Arc<Shared>,
-        ino: Ino,
-        counted: u64,
-        start: Start,
-    ) -> Result<WorkingFile> {
-        let (ver, size) = match &start {
-            Start::Unsaved(..) => return WorkingFile::try_open(shared, ino, counted, start),
-            Start::Known(map) => (map.base_ver, map.size),
-            Start::New(ver, size)
-            | Start::Void(ver, size)
-            | Start::Kept(ver, size)
-            | Start::Diskless(ver, size) => (*ver, *size),
-        };
-        WorkingFile::try_open(shared, ino, counted, start).or_else(|error| {
-            shared.suspect(&error);
-            shared.remove_or_leave(&shared.directory.data(ino));
-            WorkingFile::try_open(shared, ino, counted, Start::Diskless(ver, size))
-        })
-    }
-
-    fn try_open(shared: &Arc<Shared>, ino: Ino, counted: u64, start: Start) -> Result<WorkingFile> {
+impl State {
+    /// Opens the data and the journal that `start` describes.
+    pub(super) fn open(shared: &Shared, ino: Ino, start: Start) -> Result<State> {
         let path = shared.directory.data(ino);
-        let new = matches!(start, Start::New(..) | Start::Void(..) | Start::Diskless(..));
+        let new = start.is_new();
         let in_index = matches!(start, Start::Kept(..));
         let from_index = matches!(start, Start::Known(..) | Start::Unsaved(..));
         let (mut verifier, mut boot) = (shared.directory.verifier(), shared.directory.boot());
@@ -109,7 +92,7 @@ impl WorkingFile {
         if file.on_disk().is_some() {
             shared.open.fetch_add(1, Ordering::Relaxed);
         }
-        let state = State {
+        Ok(State {
             path,
             file,
             owner,
@@ -132,34 +115,7 @@ impl WorkingFile {
             in_index,
             from_index,
             journal,
-        };
-        let working = WorkingFile::with(state, shared, ino, counted);
-        working.drop_idle_journal(&mut working.lock_unloaded())?;
-        working.count_first(new)?;
-        Ok(working)
-    }
-
-    /// Accounts for the disk usage at open. `new` means that the file was created or emptied.
-    fn count_first(&self, new: bool) -> Result<()> {
-        let state = self.lock_unloaded();
-        if new {
-            self.count_disk(0);
-        } else if !state.in_index {
-            self.account(&state)?;
-        }
-        Ok(())
-    }
-
-    fn with(state: State, shared: &Arc<Shared>, ino: Ino, counted: u64) -> WorkingFile {
-        WorkingFile {
-            ino,
-            shared: Arc::clone(shared),
-            dirty_bytes: AtomicU64::new(0),
-            disk_bytes: AtomicU64::new(counted),
-            held_bytes: AtomicU64::new(0),
-            buffered: Buffered::default(),
-            state: Mutex::new(state),
-        }
+        })
     }
 }
 

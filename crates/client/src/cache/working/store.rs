@@ -5,19 +5,16 @@
 //! data is stored entirely in the journal. A file is created once the data outgrows either. A large
 //! file is in memory, and empty, only while the disk cannot be used.
 
-use super::{Shared, State, WorkingFile};
+use super::Shared;
 use crate::cache::descriptors::{self, Descriptor};
 use crate::cache::directory::{DATA_DIRS, make_dir};
 use crate::cache::disk::{self, DISK_BLOCK, WRITE_STEP, io_error};
-use crate::cache::index::SMALL_MAX;
-use crate::cache::journal::Record;
-use crate::cache::map::FileMap;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,8 +25,6 @@ pub const HELD_MAX: u64 = 32 * 1024 * 1024;
 pub const HELD_MANY: u64 = HELD_MAX / 2;
 /// Bytes that may stay in memory after they were written to the index.
 pub const HELD_IDLE: u64 = HELD_MAX / 4;
-/// Maximum length of a journal with payloads.
-const JOURNAL_MAX: u64 = 256 * 1024;
 
 /// Read size from which it pays to skip zeroing the buffer.
 const LARGE: u64 = CHECKSUM_BLOCK;
@@ -160,98 +155,6 @@ impl Shared {
     }
 }
 
-impl WorkingFile {
-    /// Records that `now` bytes of this file are only in memory.
-    pub(super) fn hold(&self, now: u64) {
-        let before = self.held_bytes.swap(now, Ordering::Relaxed);
-        let more = now.wrapping_sub(before);
-        let all = self.shared.held.fetch_add(more, Ordering::Relaxed);
-        if all < HELD_MANY && now > before && all + more >= HELD_MANY {
-            self.shared.full.notify_one();
-        }
-    }
-
-    /// Frees the in-memory data if the index has it. It is reloaded on demand.
-    pub(in crate::cache) fn leave_to_index(&self) {
-        let mut state = self.lock_unloaded();
-        let in_use = state.file.on_disk().is_some() || state.map.has_work();
-        let known = !state.row_changed && !state.gone && !state.is_blank();
-        if in_use || state.in_index || !known {
-            return;
-        }
-        state.map = FileMap::new(state.map.base_ver, state.map.base_size);
-        state.file = Store::Memory(Vec::new());
-        state.in_index = true;
-        self.hold(0);
-    }
-
-    /// Creates the file on disk and writes the in-memory data to it.
-    ///
-    /// Errors: those of the cache's file system; the data stays in memory.
-    pub fn store(&self) -> Result<()> {
-        self.to_disk(&mut self.lock())
-    }
-
-    pub(super) fn to_disk(&self, state: &mut State) -> Result<()> {
-        let Store::Memory(bytes) = &state.file else { return Ok(()) };
-        // A removed file must not use its path, which may belong to a new working file.
-        let path = match state.gone {
-            true => {
-                self.shared.directory.nameless(self.shared.nameless.fetch_add(1, Ordering::Relaxed))
-            }
-            false => self.shared.directory.data(self.ino),
-        };
-        let file = open_or_make(&self.shared, self.ino, &path, true)?;
-        let filled = fill(&file, bytes, state.map.size).map_err(|e| io_error("fill", &path, &e));
-        let journal = state.journal.as_mut();
-        let stored = filled.and_then(|()| {
-            journal.map_or(Ok(()), |journal| journal.append(&[Record::Stored], &[]))
-        });
-        if state.gone || stored.is_err() {
-            disk::remove(&path)?;
-        }
-        stored?;
-        self.put(state, file);
-        state.row_changed = true;
-        self.account(state)
-    }
-
-    /// Whether the data has no file on disk.
-    pub(in crate::cache) fn is_data_in_index(&self) -> bool {
-        self.lock_unloaded().file.on_disk().is_none()
-    }
-
-    /// Switches the storage to `file`.
-    pub(super) fn put(&self, state: &mut State, file: File) {
-        if state.file.on_disk().is_none() {
-            self.shared.open.fetch_add(1, Ordering::Relaxed);
-        }
-        state.file = Store::Disk(Descriptor::new(&state.path, file));
-    }
-
-    /// Moves the data to disk if `size` is too large for memory.
-    pub(super) fn fit(&self, state: &mut State, size: u64) -> Result<()> {
-        if size > SMALL_MAX { self.to_disk(state) } else { Ok(()) }
-    }
-
-    /// Whether `range` can be written in memory. If not, moves the data to disk.
-    pub(super) fn takes_in_memory(&self, state: &mut State, range: Range) -> Result<bool> {
-        let journal = state.journal.as_ref().map_or(0, |journal| journal.len());
-        let fits = range.end.max(state.map.size) <= SMALL_MAX && journal < JOURNAL_MAX;
-        // Adjacent clean bytes must be in the index, unless a journal already covers the file.
-        let known = journal > 0 || !state.row_changed || state.map.present.is_empty();
-        if !fits || !known || !self.shared.may_hold(range.len()) {
-            self.to_disk(state)?;
-        }
-        Ok(state.file.on_disk().is_none())
-    }
-
-    /// Whether the file has neither cached data nor a file on disk.
-    pub(in crate::cache) fn is_blank(&self) -> bool {
-        self.lock_unloaded().is_blank()
-    }
-}
-
 /// Opens or creates a working file, and its directory if necessary. `empty` truncates it.
 pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
     let mut options = OpenOptions::new();
@@ -267,25 +170,4 @@ pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) 
         other => other,
     };
     opened.map_err(|e| io_error("open", path, &e))
-}
-
-fn fill(file: &File, bytes: &[u8], size: u64) -> io::Result<()> {
-    file.write_all_at(bytes, 0)?;
-    if size != bytes.len() as u64 { file.set_len(size) } else { Ok(()) }
-}
-
-impl Drop for WorkingFile {
-    fn drop(&mut self) {
-        self.hold(0);
-        if self.lock_unloaded().file.on_disk().is_some() {
-            self.shared.open.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-}
-
-impl State {
-    pub(super) fn is_blank(&self) -> bool {
-        let nothing = self.map.present.is_empty() && !self.map.has_work();
-        nothing && self.file.on_disk().is_none() && !self.in_index
-    }
 }

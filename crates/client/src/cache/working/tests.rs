@@ -12,6 +12,7 @@ use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::fs::File;
 use tempfile::TempDir;
 
 const INO: Ino = Ino(0x77);

@@ -1,6 +1,7 @@
 //! Tests of journals truncated at every byte.
 
 use super::*;
+use crate::cache::map::FileMap;
 
 #[test]
 fn journal_torn_at_every_byte_keeps_what_came_before() {
