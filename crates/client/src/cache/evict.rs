@@ -107,7 +107,7 @@ impl Cache {
     /// Plans the eviction of unpinned clean data that no sequential reader is about to read. The
     /// plan is empty if no range is reserved.
     fn plan_around_read_ahead(&self, files: &Files, target: u64) -> Plan {
-        let reserved = self.reserved_ranges();
+        let reserved = self.read_ahead.reserved_ranges();
         if reserved.is_empty() {
             return Plan::default();
         }

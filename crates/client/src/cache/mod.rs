@@ -49,7 +49,7 @@ use index::Index;
 use lru::LruCache;
 use parking_lot::Mutex;
 use persist::OpenFileLimits;
-use read_ahead::Windows;
+use read_ahead::ReadAhead;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub struct Cache {
     free_budget: AtomicU64,
     files: Mutex<Files>,
     /// The ranges that sequential readers are about to read.
-    read_ahead: Arc<Mutex<Windows>>,
+    pub(crate) read_ahead: ReadAhead,
     /// Held while the index is written.
     persisting: Mutex<()>,
 }
@@ -192,7 +192,7 @@ impl Cache {
             open_limits,
             free_budget: AtomicU64::new(0),
             files: Mutex::new(files),
-            read_ahead: Arc::new(Mutex::new(Windows::new(limit_bytes))),
+            read_ahead: ReadAhead::new(limit_bytes),
             persisting: Mutex::new(()),
         };
         cache.find_unsaved()?;

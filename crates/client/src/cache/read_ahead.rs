@@ -4,7 +4,6 @@
 //! the budget (the dynamic threshold of Choudhury and Hahne). The windows therefore converge on
 //! equal sizes, and a new reader finds room. Eviction takes reserved ranges last.
 
-use super::Cache;
 use dfs_core::Ino;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
@@ -22,7 +21,7 @@ const IDLE_TURNOVERS: u64 = 2;
 
 /// The reserved windows of all readers. Does no I/O. Its lock is taken last.
 #[derive(Debug)]
-pub(super) struct Windows {
+struct Windows {
     cache_bytes: u64,
     /// By reader, in order of the last read.
     windows: LruCache<u64, Window>,
@@ -49,18 +48,26 @@ pub(crate) struct Reservation {
     ino: Ino,
 }
 
-impl Cache {
+/// The reservations of all readers of one cache.
+#[derive(Debug)]
+pub(crate) struct ReadAhead(Arc<Mutex<Windows>>);
+
+impl ReadAhead {
+    pub(super) fn new(cache_bytes: u64) -> ReadAhead {
+        ReadAhead(Arc::new(Mutex::new(Windows::new(cache_bytes))))
+    }
+
     /// An empty reservation for a sequential reader of `ino`.
-    pub(crate) fn reserve_read_ahead(&self, ino: Ino) -> Reservation {
-        let mut windows = self.read_ahead.lock();
+    pub(crate) fn reserve(&self, ino: Ino) -> Reservation {
+        let mut windows = self.0.lock();
         windows.last_reader += 1;
-        Reservation { windows: Arc::clone(&self.read_ahead), reader: windows.last_reader, ino }
+        Reservation { windows: Arc::clone(&self.0), reader: windows.last_reader, ino }
     }
 
     /// The reserved ranges of each file, in whole checksum blocks.
     pub(super) fn reserved_ranges(&self) -> HashMap<Ino, RangeSet> {
         let mut ranges: HashMap<Ino, RangeSet> = HashMap::new();
-        for (_, window) in &self.read_ahead.lock().windows {
+        for (_, window) in &self.0.lock().windows {
             ranges.entry(window.ino).or_default().insert(window.range.align_out(CHECKSUM_BLOCK));
         }
         ranges
@@ -82,7 +89,7 @@ impl Drop for Reservation {
 }
 
 impl Windows {
-    pub(super) fn new(cache_bytes: u64) -> Windows {
+    fn new(cache_bytes: u64) -> Windows {
         let windows = LruCache::unbounded();
         Windows { cache_bytes, windows, reserved_bytes: 0, read_bytes: 0, last_reader: 0 }
     }

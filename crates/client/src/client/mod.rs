@@ -5,13 +5,13 @@
 //! any request whose reply could depend on them.
 
 pub(crate) mod change;
-mod delegate;
 pub(crate) mod early;
 mod hooks;
 mod open_dirs;
 mod replies;
 
 pub use hooks::{BoxFuture, ContentHooks, ReclaimState};
+pub(crate) use open_dirs::OpenDirs;
 
 use crate::clock::{Clock, SystemClock};
 use crate::config::Config;
@@ -31,7 +31,6 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
-use open_dirs::OpenDirs;
 use std::future::Future;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -98,6 +97,7 @@ impl Client {
         };
         Ok(Arc::new(Client {
             metadata: Metadata::new(Arc::clone(&clock)),
+            open_dirs: OpenDirs::new(&session),
             config,
             clock,
             metrics,
@@ -109,7 +109,6 @@ impl Client {
             following: Arc::default(),
             runtime,
             hooks: OnceLock::new(),
-            open_dirs: OpenDirs::default(),
         }))
     }
 

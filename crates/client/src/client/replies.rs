@@ -76,7 +76,7 @@ impl Client {
         if gone.nlink > 0 {
             return;
         }
-        self.hold_if_open_dir(gone.ino);
+        self.open_dirs.hold_if_open(gone.ino);
         match self.hooks() {
             Some(hooks) if !hooks.is_open(gone.ino) => hooks.removed(gone.ino),
             _ if !reported_open.contains(&gone.ino.0) => self.open_hold(gone.ino),

@@ -39,7 +39,7 @@ impl Events for Client {
                 }
             }
             if let What::Attr(ino) | What::Nlink0(ino) = what {
-                self.hold_if_open_dir(Ino(ino));
+                self.open_dirs.hold_if_open(Ino(ino));
             }
             self.notify_content(what, &mut ack, &mut deleted);
         }
@@ -64,7 +64,7 @@ impl Events for Client {
             None => self.metadata.drop_all(self.clock.now()),
         };
         self.kernel.bump_epoch();
-        self.hold_open_dirs();
+        self.open_dirs.hold_all();
         // No promise covers the open files any more: the ack names them all (PROTOCOL 3.6).
         let open = self.hooks().map(|hooks| hooks.restate().open).unwrap_or_default();
         let ack = v1::Ack { number, open, ..v1::Ack::default() };
@@ -117,7 +117,7 @@ impl Events for Client {
     }
 
     fn resumed(&self) {
-        self.hold_open_dirs();
+        self.open_dirs.hold_all();
         if let Some(hooks) = self.hooks() {
             hooks.resumed();
         }
@@ -128,7 +128,7 @@ impl Events for Client {
         let stale = self.metadata.drop_all(self.clock.now());
         self.kernel.bump_epoch();
         self.forget_in_kernel(stale, None);
-        self.hold_open_dirs();
+        self.open_dirs.hold_all();
         let restated = self.hooks().map(|hooks| hooks.restate()).unwrap_or_default();
         let tokens = self.hooks().map(|hooks| hooks.reclaim_tokens()).unwrap_or_default();
         v1::ReclaimReq {
@@ -250,7 +250,7 @@ impl Client {
         let nothing = stale.is_empty();
         stale.attrs.iter().for_each(|ino| self.kernel.forget_attr(*ino));
         attrs.iter().filter(|ino| self.is_open(**ino)).for_each(|ino| self.open_hold(*ino));
-        attrs.iter().for_each(|ino| self.hold_if_open_dir(*ino));
+        attrs.iter().for_each(|ino| self.open_dirs.hold_if_open(*ino));
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
         let done = move || {
             session.outbox.forget(&attrs, &dirs);

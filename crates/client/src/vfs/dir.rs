@@ -119,7 +119,7 @@ impl Vfs {
             cookies: small.then(Mutex::default),
             walk: walk.into(),
         };
-        self.client.dir_opened(ino);
+        self.client.open_dirs.opened(ino, &self.client.metadata);
         self.dirs.open().insert(fh, Arc::new(handle));
         Ok((fh, open))
     }
@@ -222,7 +222,7 @@ impl Vfs {
     /// Closes a directory.
     pub fn releasedir(&self, fh: u64) {
         let Some(handle) = self.dirs.open().remove(&fh) else { return };
-        self.client.dir_closed(handle.dir);
+        self.client.open_dirs.closed(handle.dir);
         if handle.kept {
             self.dirs.mode(handle.dir, DirMode::close);
         }

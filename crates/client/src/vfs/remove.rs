@@ -103,7 +103,7 @@ impl Vfs {
         let apply = move |client: &Client, reply: &v1::RemoveRep| {
             let gone = client.removed(stamp, &name, reply)?;
             client.metadata.forget(&[Key::Dir(gone.ino)]);
-            client.hold_if_open_dir(gone.ino);
+            client.open_dirs.hold_if_open(gone.ino);
             Ok(())
         };
         change::run(&self.client, creds, touched, request, place, apply).await.map(drop)

@@ -145,7 +145,7 @@ impl Reader {
         }
         window = window.min(self.client.rpc.read_ahead_max());
         let whole_file = Range::new(0, view.working.size());
-        let reserve = || self.cache.reserve_read_ahead(handle.file.ino);
+        let reserve = || self.cache.read_ahead.reserve(handle.file.ino);
         let next = handle.read_ahead.get_or_init(reserve).advance(Range::new(off, end), |most| {
             window = window.min(most);
             whole_requests(end, window).intersect(whole_file)

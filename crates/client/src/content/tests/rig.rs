@@ -185,7 +185,7 @@ impl Rig {
             runtime: tokio::runtime::Handle::current(),
             pending: Default::default(),
             following: Default::default(),
-            open_dirs: Default::default(),
+            open_dirs: crate::client::OpenDirs::new(&session),
             hooks: OnceLock::new(),
             config,
             clock,

@@ -1,8 +1,8 @@
 //! Obtains the tokens for an access, and locks its range.
 
-use super::Tokens;
 use super::file::TokenFile;
 use super::range_lock::RangeGuard;
+use super::{Tokens, repeatable};
 use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::extent::Extent;
@@ -82,7 +82,7 @@ impl Tokens {
                     let lock = interrupt::wait(file.ranges.lock(mode, required)).await?;
                     self.use_tokens(access, lock, required)
                 }
-                None => match self.repeatable(Box::pin(self.request(access))).await {
+                None => match repeatable(&self.client, Box::pin(self.request(access))).await {
                     Err(error) if error.code == Code::Fenced => None,
                     result => result?,
                 },

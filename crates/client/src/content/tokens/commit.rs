@@ -1,8 +1,9 @@
 //! Commits bytes under write tokens: inline, or as one object per stripe, written in parallel.
 
-use super::Tokens;
 use super::file::TokenFile;
+use super::repeatable;
 use crate::client::Client;
+use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::task::{joined, slot_or_error};
 use crate::metadata::Key;
@@ -10,13 +11,21 @@ use dfs_core::access::Credentials;
 use dfs_core::extent::{self, Extent, ObjectName, Source};
 use dfs_core::limits::{INLINE_MAX, STRIPE_UNIT};
 use dfs_core::range::Range;
+use dfs_core::stores::Stripes;
 use dfs_core::token::Run;
 use dfs_core::{Code, FsError, GrantId, Result};
 use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-impl Tokens {
+/// Sends the commits of files in strict mode.
+pub(super) struct TokenCommitter {
+    pub(super) client: Arc<Client>,
+    /// Tells whether other handles read a file through the whole-file cache.
+    pub(super) cached_files: Arc<FileTable>,
+}
+
+impl TokenCommitter {
     /// Commits sorted runs atomically. Errors: `Fenced` if the tokens are lost and nothing was
     /// committed. After any other error the outcome is unknown.
     pub(super) async fn commit(
@@ -51,7 +60,9 @@ impl Tokens {
         let len: u64 = pieces.iter().map(Extent::inline_len).sum();
         let (upload_ver, extents) = match len <= INLINE_MAX {
             true => (0, pieces),
-            false => self.repeatable(Box::pin(self.upload(file, first, &pieces, len))).await?,
+            false => {
+                repeatable(&self.client, Box::pin(self.upload(file, first, &pieces, len))).await?
+            }
         };
         let written_at = file.state().unsaved.as_ref().map(|unsaved| unsaved.written_at);
         let request = v1::CommitRangesReq {
@@ -106,6 +117,18 @@ impl Tokens {
         }
         while joined(running.join_next().await)?.is_some() {}
         Ok((born, extents))
+    }
+
+    /// The striping of a file; `None` without file stores. It is read once while the file is open.
+    async fn stripes(&self, file: &TokenFile) -> Result<Option<Stripes>> {
+        let known = file.state().stripes;
+        if known.is_some() {
+            return Ok(known);
+        }
+        let Some(default) = self.client.rpc.stripes().await else { return Ok(None) };
+        let stripes = Some(default.of_file(&*self.client.xattrs(file.ino).await?));
+        file.state().stripes = stripes;
+        Ok(stripes)
     }
 }
 

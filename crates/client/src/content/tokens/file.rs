@@ -1,16 +1,18 @@
 //! The state of one file in strict mode.
 
 use super::range_lock::RangeLock;
+use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::read_ahead::Sequence;
 use dfs_core::stores::Stripes;
 use dfs_core::time::Timestamp;
 use dfs_core::token::TokenCache;
-use dfs_core::{BootTime, FsError, GrantId, Ino};
+use dfs_core::{BootTime, FsError, GrantId, Ino, Result};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
@@ -123,6 +125,18 @@ impl TokenFile {
     /// How often unsaved data of this file was lost.
     pub(crate) fn losses(&self) -> u64 {
         self.state().losses
+    }
+
+    /// Waits until no part of `range` is being fetched ahead.
+    pub(super) async fn wait_for_read_ahead(&self, range: Range) -> Result<()> {
+        loop {
+            let mut fetched = pin!(self.fetched.notified());
+            fetched.as_mut().enable();
+            if !self.state().fetching.overlaps(range) {
+                return Ok(());
+            }
+            interrupt::wait(fetched).await?;
+        }
     }
 }
 

@@ -12,20 +12,18 @@ mod commit;
 mod file;
 mod range_lock;
 mod read;
-mod read_ahead;
 mod recall;
 mod write;
 
 pub(crate) use file::TokenFile;
 pub(crate) use write::{Write, lost};
 
-use super::file::table::FileTable;
 use super::services::Services;
 use crate::client::Client;
+use commit::TokenCommitter;
 use dfs_core::attr::Attr;
 use dfs_core::limits::TOKEN_CACHE_MAX;
 use dfs_core::range::Range;
-use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use file::Usage;
@@ -36,8 +34,7 @@ use std::sync::Arc;
 /// The files that are open in strict mode.
 pub(crate) struct Tokens {
     client: Arc<Client>,
-    /// Tells whether other handles read a file through the whole-file cache.
-    cached_files: Arc<FileTable>,
+    committer: TokenCommitter,
     /// Lock order: this, then the state of a file.
     files: Mutex<BTreeMap<Ino, Arc<TokenFile>>>,
     usage: Arc<Usage>,
@@ -47,7 +44,10 @@ impl Tokens {
     pub(super) fn new(services: &Services) -> Arc<Tokens> {
         Arc::new(Tokens {
             client: Arc::clone(&services.client),
-            cached_files: Arc::clone(&services.files),
+            committer: TokenCommitter {
+                client: Arc::clone(&services.client),
+                cached_files: Arc::clone(&services.files),
+            },
             files: Mutex::default(),
             usage: Arc::default(),
         })
@@ -160,28 +160,16 @@ impl Tokens {
             state.cache.evict_except(kept);
         }
     }
+}
 
-    /// The striping of a file; `None` without file stores. It is read once while the file is open.
-    async fn stripes(&self, file: &TokenFile) -> Result<Option<Stripes>> {
-        let known = file.state().stripes;
-        if known.is_some() {
-            return Ok(known);
+/// Runs a step that may be repeated. If the session expires during it, its error is `Fenced`,
+/// after which an access starts again with new tokens.
+async fn repeatable<T>(client: &Client, step: impl Future<Output = Result<T>>) -> Result<T> {
+    let session = client.session.identity();
+    step.await.map_err(|error| match error.code {
+        Code::Io if client.session.identity() != session => {
+            FsError::new(Code::Fenced, error.message)
         }
-        let Some(default) = self.client.rpc.stripes().await else { return Ok(None) };
-        let stripes = Some(default.of_file(&*self.client.xattrs(file.ino).await?));
-        file.state().stripes = stripes;
-        Ok(stripes)
-    }
-
-    /// Runs a step that may be repeated. If the session expires during it, its error is `Fenced`,
-    /// after which an access starts again with new tokens.
-    async fn repeatable<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
-        let session = self.client.session.identity();
-        step.await.map_err(|error| match error.code {
-            Code::Io if self.client.session.identity() != session => {
-                FsError::new(Code::Fenced, error.message)
-            }
-            _ => error,
-        })
-    }
+        _ => error,
+    })
 }

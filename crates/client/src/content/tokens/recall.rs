@@ -1,7 +1,7 @@
 //! Returns tokens: on a recall, and when they are in doubt or no longer needed.
 
-use super::Tokens;
 use super::file::{State, TokenFile};
+use super::{Tokens, repeatable};
 use crate::content::remote::system;
 use dfs_core::limits::RECALL_HARD;
 use dfs_core::planted::{Fault, planted};
@@ -141,7 +141,7 @@ impl Tokens {
         let part = (range != Range::ALL).then(|| convert::range_to(range));
         let request =
             v1::ReleaseReq { ino: ino.0, grant: id.0, fence: id.0, part, ..Default::default() };
-        match self.repeatable(self.client.rpc.call(&system(), request)).await {
+        match repeatable(&self.client, self.client.rpc.call(&system(), request)).await {
             Err(error) if error.code != Code::Fenced => Err(error),
             _ => Ok(()),
         }

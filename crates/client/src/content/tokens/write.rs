@@ -122,7 +122,7 @@ impl Tokens {
                 if is_valid { state.cache.write_tokens(required) } else { Vec::new() }
             };
             let runs = vec![(range.start, data.clone())];
-            let committed = tokens.commit(&file, &creds, under, runs, durable).await;
+            let committed = tokens.committer.commit(&file, &creds, under, runs, durable).await;
             let mut state = file.state();
             let is_valid = state.generation == permit.generation;
             if is_valid && committed.is_ok() {
@@ -187,7 +187,9 @@ impl Tokens {
                 let under = state.cache.write_tokens(Range::ALL);
                 (state.generation, unsaved.writer.clone(), under, state.cache.dirty().runs())
             };
-            let Err(error) = self.commit(file, &writer, under, runs, true).await else { break };
+            let Err(error) = self.committer.commit(file, &writer, under, runs, true).await else {
+                break;
+            };
             let has_restarted = file.state().generation != generation;
             match error.code {
                 // The tokens may have been reclaimed, but not the upload.
