@@ -3,6 +3,7 @@
 use super::demand::Demand;
 use super::entries::{Dir, Entry, Node, Reported};
 use super::listing::{Edit, LISTING_MAX, Listing};
+use super::long_listing::{self, Headroom};
 use super::recent::Recent;
 use super::unconfirmed::UnconfirmedChanges;
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
@@ -16,13 +17,6 @@ use std::sync::Arc;
 
 /// A local removal drops a longer listing, since searching it costs more than fetching it again.
 const SEARCHED_MAX: usize = 4096;
-
-/// Room that the next eviction frees below the limits.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Headroom {
-    pub(super) nodes: usize,
-    pub(super) weight: usize,
-}
 
 /// Attributes and names cached under callback promises, in LRU order.
 pub(super) struct Cache {
@@ -97,7 +91,13 @@ impl Cache {
     }
 
     pub(super) fn listing(&mut self, dir: Ino) -> Option<Listing> {
-        self.drop_listing_without_attrs(dir);
+        if let Some(known) = self.dirs.peek(&dir)
+            && let Some(listing) = long_listing::without_attrs(&self.nodes, known)
+        {
+            // The listing and its attributes are fetched again together.
+            long_listing::promote_attrs(&mut self.nodes, &listing.items);
+            self.drop_listing(dir);
+        }
         let hidden = self.hidden(&Key::Listing(dir));
         self.dirs.get(&dir).filter(|_| !hidden)?.listing.clone()
     }
@@ -207,6 +207,12 @@ impl Cache {
         drop(listed);
         known.listing = Some(listing);
         self.weight += known.weight();
+    }
+
+    /// Follows each attempt to store a listing.
+    pub(super) fn after_listing(&mut self, dir: Ino, listing: &Listing) {
+        let needed = long_listing::after_store(&mut self.nodes, self.dirs.peek_mut(&dir), listing);
+        self.headroom = needed.unwrap_or(self.headroom);
     }
 
     /// A name whose state is unknown and a complete listing exclude each other.

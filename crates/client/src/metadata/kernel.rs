@@ -42,7 +42,7 @@ impl Cache {
 
     /// Before a push drops directories, remembers their names that the kernel knows, so that a
     /// later move or removal of one is still passed on.
-    pub(in crate::metadata) fn remember_reported_names(&mut self, push: &v1::Inval) {
+    pub(super) fn remember_reported_names(&mut self, push: &v1::Inval) {
         for what in push.items.iter().filter_map(|item| item.what.as_ref()) {
             let What::DirAll(dir) = *what else { continue };
             for (name, entry) in self.dirs.peek(&Ino(dir)).iter().flat_map(|known| &known.names) {
@@ -56,7 +56,7 @@ impl Cache {
         }
     }
 
-    pub(in crate::metadata) fn share_listing(&mut self, dir: Ino, id: u64) -> bool {
+    pub(super) fn share_listing(&mut self, dir: Ino, id: u64) -> bool {
         let present = self.listing(dir).is_some_and(|listing| listing.id == id);
         if let Some(known) = self.dirs.get_mut(&dir).filter(|_| present) {
             known.in_kernel = true;
@@ -64,7 +64,7 @@ impl Cache {
         present
     }
 
-    pub(in crate::metadata) fn share_attr(&mut self, ino: Ino, until: BootTime) -> Option<Attr> {
+    pub(super) fn share_attr(&mut self, ino: Ino, until: BootTime) -> Option<Attr> {
         if self.hidden(&Key::Attr(ino)) {
             return None;
         }
@@ -74,7 +74,7 @@ impl Cache {
         Some(attr)
     }
 
-    pub(in crate::metadata) fn share_name(
+    pub(super) fn share_name(
         &mut self,
         dir: Ino,
         name: &Name,
@@ -101,12 +101,7 @@ impl Cache {
 
     /// The kernel renamed an entry itself and caches it with the old TTL, at most `until`. Returns
     /// false if no invalidation would announce the next change.
-    pub(in crate::metadata) fn moved_in_kernel(
-        &mut self,
-        dir: Ino,
-        name: &Name,
-        until: BootTime,
-    ) -> bool {
+    pub(super) fn moved_in_kernel(&mut self, dir: Ino, name: &Name, until: BootTime) -> bool {
         let entry = self.dirs.peek_mut(&dir).and_then(|dir| dir.names.get_mut(name));
         let known = entry.filter(|entry| entry.target.is_some());
         let is_known = known.is_some();
@@ -117,7 +112,7 @@ impl Cache {
     }
 
     /// Everything the kernel may still have cached after `now`.
-    pub(in crate::metadata) fn kernel_view(&self, now: BootTime) -> Stale {
+    pub(super) fn kernel_view(&self, now: BootTime) -> Stale {
         let mut stale = Stale::default();
         let nodes = self.nodes.iter().filter(|(_, node)| node.kernel_until > now);
         stale.attrs.extend(nodes.map(|(ino, _)| *ino));
@@ -159,25 +154,19 @@ impl Metadata {
 }
 
 impl Stale {
-    pub(in crate::metadata) fn attr(&mut self, ino: Ino, node: &Node, now: BootTime) {
+    pub(super) fn attr(&mut self, ino: Ino, node: &Node, now: BootTime) {
         if node.kernel_until > now {
             self.attrs.push(ino);
         }
     }
 
-    pub(in crate::metadata) fn entry(
-        &mut self,
-        dir: Ino,
-        name: &Name,
-        entry: &Entry,
-        now: BootTime,
-    ) {
+    pub(super) fn entry(&mut self, dir: Ino, name: &Name, entry: &Entry, now: BootTime) {
         if entry.kernel_until > now {
             self.changed(dir, name);
         }
     }
 
-    pub(in crate::metadata) fn changed(&mut self, dir: Ino, name: &Name) {
+    pub(super) fn changed(&mut self, dir: Ino, name: &Name) {
         self.entries.push(StaleEntry { dir, name: name.clone(), deleted: None, lapsed: false });
     }
 }

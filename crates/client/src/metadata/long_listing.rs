@@ -3,10 +3,11 @@
 //! A long listing needs room that a full cache does not free while the pages arrive. Once cached,
 //! it may outlive its attributes, and `ls -l` would then look up the entries one by one.
 
-use super::cache::{Cache, Headroom};
+use super::entries::{Dir, Node};
 use super::listing::{Item, LISTING_MAX, Listing};
 use super::{EXCESS, NAMES_MAX, NODES_MAX};
 use dfs_core::Ino;
+use lru::LruCache;
 
 /// Entries whose attributes are checked.
 const SAMPLES: usize = 128;
@@ -15,47 +16,49 @@ const MISSING_MAX: usize = SAMPLES / 16;
 
 const _: () = assert!(LISTING_MAX + EXCESS <= NODES_MAX && 2 * LISTING_MAX <= NAMES_MAX);
 
-impl Cache {
-    /// Follows each attempt to store a listing. If a long one was refused, makes room for the next
-    /// attempt.
-    pub(super) fn after_listing(&mut self, dir: Ino, listing: &Listing) {
-        let items = &listing.items;
-        let names_only = self.lacks_attrs(items);
-        let known = self.dirs.peek_mut(&dir);
-        let weight = known.as_ref().map_or(0, |known| known.weight());
-        match known.filter(|known| known.listing.as_ref().is_some_and(|l| l.id == listing.id)) {
-            Some(known) => known.names_only = names_only,
-            None if (EXCESS..=LISTING_MAX).contains(&items.len()) => {
-                let nodes = items.len() - self.promote_attrs(items);
-                self.headroom =
-                    Headroom { nodes, weight: (2 * items.len()).saturating_sub(weight) };
-            }
-            None => {}
-        }
-    }
+/// Room that the next eviction frees below the limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Headroom {
+    pub(super) nodes: usize,
+    pub(super) weight: usize,
+}
 
-    /// Drops a long listing that has lost many of its attributes, so that both are fetched again.
-    pub(super) fn drop_listing_without_attrs(&mut self, dir: Ino) {
-        let known = self.dirs.peek(&dir).filter(|known| !known.names_only);
-        let listing = known.and_then(|known| known.listing.as_ref());
-        if let Some(listing) = listing.filter(|l| self.lacks_attrs(&l.items)).cloned() {
-            self.promote_attrs(&listing.items);
-            self.drop_listing(dir);
-        }
+/// Follows each attempt to store a listing in `known`. If a long one was refused, returns the room
+/// that the next attempt needs.
+pub(super) fn after_store(
+    nodes: &mut LruCache<Ino, Node>,
+    known: Option<&mut Dir>,
+    listing: &Listing,
+) -> Option<Headroom> {
+    let items = &listing.items;
+    let weight = known.as_ref().map_or(0, |known| known.weight());
+    if let Some(known) =
+        known.filter(|known| known.listing.as_ref().is_some_and(|l| l.id == listing.id))
+    {
+        known.names_only = lacks_attrs(nodes, items);
+        return None;
     }
+    (EXCESS..=LISTING_MAX).contains(&items.len()).then(|| Headroom {
+        nodes: items.len() - promote_attrs(nodes, items),
+        weight: (2 * items.len()).saturating_sub(weight),
+    })
+}
 
-    /// Whether the listing is long and many of its attributes are not cached.
-    fn lacks_attrs(&self, items: &[Item]) -> bool {
-        let is_missing =
-            |item: &&Item| self.nodes.peek(&item.ino).is_none_or(|node| node.attr.is_none());
-        items.len() >= EXCESS
-            && items.iter().step_by(items.len() / SAMPLES).filter(is_missing).count() > MISSING_MAX
-    }
+/// The listing of a directory, if it is long and has lost many of its attributes.
+pub(super) fn without_attrs<'a>(nodes: &LruCache<Ino, Node>, dir: &'a Dir) -> Option<&'a Listing> {
+    dir.listing.as_ref().filter(|listing| !dir.names_only && lacks_attrs(nodes, &listing.items))
+}
 
-    /// Makes the cached entries the last to be evicted, and returns their number.
-    fn promote_attrs(&mut self, items: &[Item]) -> usize {
-        items.iter().filter(|item| self.nodes.get(&item.ino).is_some()).count()
-    }
+/// Whether the listing is long and many of its attributes are not cached.
+fn lacks_attrs(nodes: &LruCache<Ino, Node>, items: &[Item]) -> bool {
+    let is_missing = |item: &&Item| nodes.peek(&item.ino).is_none_or(|node| node.attr.is_none());
+    items.len() >= EXCESS
+        && items.iter().step_by(items.len() / SAMPLES).filter(is_missing).count() > MISSING_MAX
+}
+
+/// Makes the cached entries the last to be evicted, and returns their number.
+pub(super) fn promote_attrs(nodes: &mut LruCache<Ino, Node>, items: &[Item]) -> usize {
+    items.iter().filter(|item| nodes.get(&item.ino).is_some()).count()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! was valid then; the caller checks the lease. There is one lock, never held across a wait.
 
 mod cache;
+mod delegation;
 mod demand;
 mod entries;
 mod kernel;
@@ -18,7 +19,6 @@ mod recent;
 #[cfg(test)]
 mod tests;
 mod unconfirmed;
-mod wanted;
 
 use crate::clock::Clock;
 use crate::kernel::StaleEntry;

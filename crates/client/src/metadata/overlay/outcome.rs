@@ -1,6 +1,7 @@
 //! Confirms or undoes a change that was applied ahead of the server.
 
 use crate::metadata::cache::Cache;
+use crate::metadata::unconfirmed::Effect;
 use crate::metadata::{Key, Metadata, RequestStamp, Stale, Target};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
@@ -169,5 +170,31 @@ impl Cache {
     fn drop_inode(&mut self, ino: Ino, now: BootTime, stale: &mut Stale) {
         self.nodes.pop(&ino).iter().for_each(|node| stale.attr(ino, node, now));
         self.pop_dir(ino, now, stale);
+    }
+
+    /// Caches a file's attributes from the reply to change `number`, with later pending changes
+    /// overlaid.
+    pub(in crate::metadata) fn confirm_attr(
+        &mut self,
+        stamp: RequestStamp,
+        as_of: Seq,
+        promised: bool,
+        mut attr: Attr,
+        number: u64,
+    ) {
+        let ino = attr.ino;
+        self.unconfirmed.pending.end(ino, number);
+        let later: Vec<Effect> = self.unconfirmed.pending.after(ino, number).collect();
+        if later.is_empty() {
+            return self.own_attr(stamp, as_of, promised, attr);
+        }
+        self.changed_here(Key::Attr(ino), as_of);
+        later.into_iter().for_each(|effect| effect.apply(&mut attr));
+        let known = self.nodes.get_mut(&ino).and_then(|node| node.attr.as_mut());
+        if let Some(known) = known.filter(|known| known.attr_ver <= attr.attr_ver)
+            && stamp.era == self.era
+        {
+            *known = attr;
+        }
     }
 }

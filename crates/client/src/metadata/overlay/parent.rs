@@ -4,8 +4,7 @@
 //! All credentials are those that the server sees. The kernel's check does not suffice, because it
 //! treats root as privileged.
 
-use crate::metadata::cache::Cache;
-use crate::metadata::{Metadata, Xattrs};
+use crate::metadata::Xattrs;
 use dfs_core::access::{self, ACL_ACCESS, ACL_DEFAULT, Acl, Credentials};
 use dfs_core::attr::{Attr, Kind, NewMode};
 use dfs_core::limits::SYMLINK_MAX;
@@ -27,7 +26,7 @@ pub(crate) struct NewInode {
 
 impl Parent {
     /// `None` if it is not a directory, has been removed, or has a malformed ACL.
-    fn new(attr: Attr, xattrs: &[(Vec<u8>, Vec<u8>)]) -> Option<Parent> {
+    pub(super) fn new(attr: Attr, xattrs: &[(Vec<u8>, Vec<u8>)]) -> Option<Parent> {
         let acl = |wanted: &[u8]| {
             let found = xattrs.iter().find(|(name, _)| name == wanted);
             found.map(|(_, value)| Acl::decode(value)).transpose().ok()
@@ -89,30 +88,10 @@ impl Parent {
     }
 }
 
-impl Metadata {
-    /// Whether a directory is delegated and has extended attributes that are not cached.
-    pub(crate) fn needs_acls(&self, dir: Ino) -> bool {
-        let mut cache = self.cache();
-        cache.attr(dir).is_some_and(|attr| attr.has_xattrs)
-            && cache.xattrs(dir).is_none()
-            && cache.is_delegated(dir)
-    }
-}
-
-impl Cache {
-    /// A directory, if its attributes and extended attributes are known.
-    pub(super) fn parent(&mut self, dir: Ino) -> Option<Parent> {
-        let attr = self.attr(dir)?.clone();
-        match attr.has_xattrs {
-            true => Parent::new(attr, &self.xattrs(dir)?),
-            false => Parent::new(attr, &[]),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metadata::Metadata;
     use crate::metadata::overlay::tests::delegated;
     use crate::metadata::tests::{name, promised};
     use dfs_core::access::{Entry, Tag};

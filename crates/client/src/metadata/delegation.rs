@@ -1,4 +1,4 @@
-//! Selects the inodes for a request for delegations, and records the result
+//! Tracks delegations and private files, and selects the inodes for a request for delegations
 //! (`docs/internals/design/delegated-directories.md`).
 
 use super::cache::Cache;
@@ -61,6 +61,19 @@ impl Metadata {
         cache.demand.answered(now, wanted.iter().map(|ino| (*ino, granted.contains(ino))));
         for &ino in wanted.iter().filter(|ino| granted.contains(ino)) {
             cache.delegated_on_request(stamp, as_of, ino);
+        }
+    }
+
+    /// The directory of a private file.
+    pub(crate) fn home(&self, ino: Ino) -> Option<Ino> {
+        self.cache().home(ino)
+    }
+
+    /// Marks a file as no longer private, because it gets a name that other clients can find.
+    pub fn mark_shared(&self, ino: Ino) {
+        let mut cache = self.cache();
+        if let Some(node) = cache.nodes.peek_mut(&ino) {
+            node.home = None;
         }
     }
 }
@@ -150,6 +163,58 @@ impl Cache {
         }
         wanted.truncate(inodes);
         wanted
+    }
+
+    /// Records a delegation, unless it has ended since: an `undelegate` that overtook the reply has
+    /// raised the listing's sequence number.
+    pub(super) fn delegated(&mut self, stamp: RequestStamp, as_of: Seq, dir: Ino) {
+        let valid = stamp.era == self.era && self.recent.allows(&Key::Listing(dir), as_of);
+        let known = self.dirs.get_mut(&dir).filter(|known| valid && known.delegated.is_none());
+        if let Some(known) = known {
+            known.delegated = Some(self.unconfirmed.delegation());
+        }
+    }
+
+    /// Whether a directory is delegated.
+    pub(super) fn is_delegated(&mut self, dir: Ino) -> bool {
+        self.dirs.get(&dir).is_some_and(|known| known.delegated.is_some())
+    }
+
+    /// Ends a delegation, because another client accesses the inode at `seq`.
+    pub(super) fn undelegate(&mut self, ino: Ino, seq: Seq, now: BootTime) {
+        self.recent.raise(Key::Listing(ino), seq);
+        self.demand.recalled(now, ino);
+        if let Some(known) = self.dirs.peek_mut(&ino) {
+            known.delegated = None;
+        }
+        if let Some(node) = self.nodes.peek_mut(&ino) {
+            node.delegated = false;
+        }
+    }
+
+    /// Whether a directory is delegated and has no attribute change in flight, which a namespace
+    /// change could overtake.
+    pub(super) fn is_ours(&mut self, dir: Ino) -> bool {
+        !self.unconfirmed.pending.has(dir) && self.is_quiet(dir)
+    }
+
+    /// Whether a directory is delegated and no synchronous request is changing it.
+    pub(super) fn is_quiet(&mut self, dir: Ino) -> bool {
+        let busy = [Key::Attr(dir), Key::Listing(dir), Key::Dir(dir)];
+        !busy.iter().any(|key| self.hidden(key)) && self.is_delegated(dir)
+    }
+
+    /// Whether a file in `dir` is private, so that no other client can know of it.
+    pub(super) fn is_private(&self, dir: Ino, ino: Ino) -> bool {
+        let delegated = self.dirs.peek(&dir).and_then(|known| known.delegated);
+        let home = self.nodes.peek(&ino).and_then(|node| node.home);
+        delegated.is_some_and(|delegation| home == Some((dir, delegation)))
+    }
+
+    /// The directory of a private file.
+    pub(super) fn home(&self, ino: Ino) -> Option<Ino> {
+        let (dir, _) = self.nodes.peek(&ino)?.home?;
+        self.is_private(dir, ino).then_some(dir)
     }
 }
 
