@@ -140,7 +140,7 @@ impl Content {
 
     /// Files with work that the server does not have, the oldest first.
     pub(crate) fn unsaved(&self) -> Vec<UnsavedFile> {
-        let mut unsaved = [self.files.unsaved(), self.tokens.unsaved()].concat();
+        let mut unsaved = [self.services.files.unsaved(), self.tokens.unsaved()].concat();
         unsaved.sort_by_key(|file| std::cmp::Reverse(file.since_ms));
         unsaved
     }

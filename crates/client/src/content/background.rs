@@ -50,8 +50,8 @@ async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<
             Due::Deadlines => watching = content.tick(),
             Due::Index => {
                 wakeups.opened.set_idle();
-                let wrote = content.files.persist().await;
-                in_use = wrote || content.files.handles.any();
+                let wrote = content.services.files.persist().await;
+                in_use = wrote || content.services.files.handles.any();
                 persist = Instant::now() + if wrote { PERSIST_EVERY } else { PERSIST_IDLE };
             }
         }
@@ -81,9 +81,9 @@ impl Content {
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
         known.into_iter().for_each(|entry| content.rescuer.add_conflict(entry.ino, entry.name));
         client.set_hooks(Arc::<Content>::clone(&content));
-        content.sender.open_journal(&content.cache)?;
+        content.sender.open_journal(&content.services.cache)?;
         let queue = Arc::clone(&client.pending.queue);
-        content.cache.on_recreated(move || {
+        content.services.cache.on_recreated(move || {
             if let Err(error) = queue.journal.restore() {
                 tracing::warn!(%error, "cannot recreate the operation journal");
             }
@@ -91,8 +91,8 @@ impl Content {
         content.rescuer.recover(commits)?;
         client.runtime.spawn(run_background(
             content.me.clone(),
-            content.cache.full(),
-            Arc::clone(&content.files.wakeups),
+            content.services.cache.full(),
+            Arc::clone(&content.services.files.wakeups),
         ));
         content.sweep();
         Ok(content)
@@ -100,8 +100,8 @@ impl Content {
 
     /// Removes crash leftovers from the cache directory, on a background thread.
     fn sweep(&self) {
-        let cache = Arc::clone(&self.cache);
-        self.client.spawn_blocking(async move {
+        let cache = Arc::clone(&self.services.cache);
+        self.services.client.spawn_blocking(async move {
             match cache.sweep(&AtomicBool::new(false)) {
                 Ok(swept) => tracing::debug!(?swept, "scanned the cache directory"),
                 Err(error) => tracing::warn!(%error, "cannot scan the cache directory"),
@@ -112,32 +112,36 @@ impl Content {
     /// Runs the commits, lease releases and cleanups that are due. Returns false if nothing will be
     /// due before the next wake-up.
     pub(crate) fn tick(&self) -> bool {
-        let removed = self.files.take_unlinked();
+        let removed = self.services.files.take_unlinked();
         if !removed.is_empty() {
             let content = self.arc();
-            self.client.runtime.spawn(async move { content.orphans.drop_unlinked(removed).await });
+            self.services
+                .client
+                .runtime
+                .spawn(async move { content.orphans.drop_unlinked(removed).await });
         }
         let mut expired = Vec::new();
-        for ino in self.files.watched() {
-            let Some(file) = self.files.find(ino) else {
-                self.files.unwatch(ino);
+        for ino in self.services.files.watched() {
+            let Some(file) = self.services.files.find(ino) else {
+                self.services.files.unwatch(ino);
                 continue;
             };
-            match self.dispatcher.due_effect(&file) {
+            match self.services.dispatcher.due_effect(&file) {
                 Some(Effect::Return) => expired.push(file),
-                Some(effect) => self.dispatcher.dispatch(&file, effect),
+                Some(effect) => self.services.dispatcher.dispatch(&file, effect),
                 None => {}
             }
         }
         self.committer.return_leases(expired);
-        self.files.wakeups.deadlines.set_idle();
-        let has_fences = self.client.pending.queue.retire_fences(|| self.has_fenced_work());
-        has_fences || self.files.has_deadlines()
+        self.services.files.wakeups.deadlines.set_idle();
+        let has_fences =
+            self.services.client.pending.queue.retire_fences(|| self.has_fenced_work());
+        has_fences || self.services.files.has_deadlines()
     }
 
     /// Whether the cache may hold anything that was made under a lost lock.
     fn has_fenced_work(&self) -> bool {
-        let pending = &self.client.pending;
+        let pending = &self.services.client.pending;
         let is_fenced = |file: &Arc<File>| {
             let origin = file.lock().origin;
             pending.queue.is_fenced(origin) && file.view().working.has_work()
@@ -145,32 +149,32 @@ impl Content {
         let mut creates = pending.creates.all().into_iter();
         self.sender.has_recovered_creates()
             || creates.any(|file| pending.queue.is_fenced(file.origin()))
-            || self.files.all().iter().any(is_fenced)
+            || self.services.files.all().iter().any(is_fenced)
     }
 
     /// Commits all work and releases all leases, several files at a time.
     pub(crate) async fn stop(&self) {
-        self.client.send_pending_changes().await;
+        self.services.client.send_pending_changes().await;
         if let Err(error) = self.tokens.flush_all().await {
             tracing::error!(%error, "cannot commit buffered writes; they are lost");
         }
-        let commits = self.files.all().into_iter().map(|file| {
+        let commits = self.services.files.all().into_iter().map(|file| {
             let content = self.arc();
             async move { Box::pin(content.stop_file(&file)).await }
         });
         let leases = self.run_concurrently(commits.collect()).await.concat();
-        let releases = leases.chunks(self.remote.releases_per_call()).map(|batch| {
+        let releases = leases.chunks(self.services.remote.releases_per_call()).map(|batch| {
             let (content, batch) = (self.arc(), batch.to_vec());
             async move {
-                if !content.client.is_away() {
-                    let release = Box::pin(content.remote.release_leases(&batch));
+                if !content.services.client.is_away() {
+                    let release = Box::pin(content.services.remote.release_leases(&batch));
                     let _ = timeout(RELEASE_TIMEOUT, release).await;
                 }
             }
         });
         self.run_concurrently(releases.collect()).await;
-        self.files.persist().await;
-        self.cache.clear_spares();
+        self.services.files.persist().await;
+        self.services.cache.clear_spares();
     }
 
     /// Runs `STOP_CONCURRENCY` tasks at a time. Returns their results in any order.
@@ -183,7 +187,7 @@ impl Content {
             if running.len() >= STOP_CONCURRENCY {
                 results.extend(running.join_next().await.and_then(|joined| joined.ok()));
             }
-            running.spawn_on(task, &self.client.runtime);
+            running.spawn_on(task, &self.services.client.runtime);
         }
         while let Some(joined) = running.join_next().await {
             results.extend(joined.ok());
@@ -194,7 +198,7 @@ impl Content {
     /// Commits a file. Returns the leases that can be released.
     async fn stop_file(&self, file: &Arc<File>) -> Vec<(Ino, HeldLease)> {
         if let Err(error) = self.committer.commit(file).await {
-            tracing::error!(path = self.client.metadata.named(file.ino), %error, "unsaved work stays in the cache");
+            tracing::error!(path = self.services.client.metadata.named(file.ino), %error, "unsaved work stays in the cache");
             return Vec::new();
         }
         let state = file.lock();

@@ -14,7 +14,7 @@ impl Content {
     /// Commits unsaved work before a record lock is released, or before an attribute change that is
     /// not staged for the next commit.
     pub(crate) async fn save(&self, ino: Ino) -> Result<()> {
-        match self.files.find(ino) {
+        match self.services.files.find(ino) {
             Some(file) => self.committer.commit(&file).await,
             None => Ok(()),
         }
@@ -23,7 +23,7 @@ impl Content {
     /// Commits a file that is about to replace another, if the server may have no room for its data.
     /// Fails if refused data is in the recovery area, and the file was not rewritten here since.
     pub(crate) async fn save_if_cramped(&self, ino: Ino) -> Result<()> {
-        let is_cramped = self.files.find(ino).is_some_and(|file| file.lock().is_cramped());
+        let is_cramped = self.services.files.find(ino).is_some_and(|file| file.lock().is_cramped());
         if is_cramped {
             self.save(ino).await?;
         }
@@ -33,7 +33,7 @@ impl Content {
     /// Commits all unsaved work. Tries every file, and returns the first error.
     pub(crate) async fn save_all(&self) -> Result<()> {
         let mut saved = Ok(());
-        for file in self.files.all() {
+        for file in self.services.files.all() {
             saved = saved.and(self.committer.commit(&file).await);
         }
         saved
@@ -44,10 +44,10 @@ impl Content {
     ///
     /// The caller must not be serving a truncation, during which the kernel writes no page back.
     pub(crate) async fn collect_mapped_pages(&self, ino: Ino) -> Result<()> {
-        let Some(file) = self.files.find(ino) else { return Ok(()) };
+        let Some(file) = self.services.files.find(ino) else { return Ok(()) };
         if file.lock().read_writers > 0 {
             // The kernel writes dirty pages back before it drops them.
-            self.page_cache.invalidate(&file, 0);
+            self.services.page_cache.invalidate(&file, 0);
             interrupt::wait(file.wait_for_invalidations()).await?;
         }
         Ok(())
@@ -56,25 +56,25 @@ impl Content {
     /// Makes the kernel write back the stores through mappings in `range`, before its lock is
     /// released. That needs the pages to be dropped, so the rest of the file is left alone.
     pub(crate) async fn write_back_pages(&self, ino: Ino, range: Range) {
-        let Some(file) = self.files.find(ino) else { return };
+        let Some(file) = self.services.files.find(ino) else { return };
         let range = range.intersect(Range::new(0, file.view().working.size()));
         if !range.is_empty() && file.lock().read_writers > 0 {
-            self.page_cache.invalidate_range(&file, range);
+            self.services.page_cache.invalidate_range(&file, range);
             file.wait_for_invalidations().await;
         }
     }
 
     /// Signals that a record lock was released, so the writes under it are finished.
     pub(crate) fn end_locked_writes(&self, ino: Ino) {
-        if let Some(file) = self.files.find(ino) {
-            self.dispatcher.step(&file, Event::Rested);
+        if let Some(file) = self.services.files.find(ino) {
+            self.services.dispatcher.step(&file, Event::Rested);
         }
     }
 
     /// After a record lock is granted, moves clean handles to this version. On return the kernel
     /// has no older pages.
     pub(crate) async fn advance(&self, attr: &Attr) {
-        let Some(file) = self.files.find(attr.ino) else { return };
+        let Some(file) = self.services.files.find(attr.ino) else { return };
         {
             let mut state = file.lock();
             if state.view.working.version() < attr.content_ver {
@@ -82,7 +82,7 @@ impl Content {
                 // No other client can commit under our lease, so the reply to our own commit is
                 // due.
                 if state.machine.writable().is_none() {
-                    self.dispatcher.announce(&file, &mut state);
+                    self.services.dispatcher.announce(&file, &mut state);
                 }
             } else if state.invalidations == 0
                 && (state.pages.show(attr.content_ver) || state.shows(attr.content_ver))
@@ -100,14 +100,14 @@ impl Content {
         if let Err(error) = self.revalidator.catch_up(&file).await {
             tracing::debug!(ino = %file.ino, %error, "cannot catch up with a record lock");
         }
-        self.page_cache.invalidate(&file, 0);
+        self.services.page_cache.invalidate(&file, 0);
         file.wait_for_invalidations().await;
     }
 
     /// Like [`advance`](Self::advance) for every open file, after a lock that also guards other
     /// files. Fails if any file cannot be advanced.
     pub(crate) async fn advance_all(&self) -> Result<()> {
-        for file in self.files.all() {
+        for file in self.services.files.all() {
             if file.lock().open == 0 {
                 continue;
             }
@@ -125,13 +125,13 @@ impl Content {
     /// Stages an attribute change for the next commit, if the inode is open for writing under a
     /// grant. Returns whether it did. `size` is never passed.
     pub(crate) fn stage_attrs(&self, ino: Ino, set: &SetAttr) -> bool {
-        let Some(file) = self.files.find(ino) else { return false };
+        let Some(file) = self.services.files.find(ino) else { return false };
         let mut state = file.lock();
         if state.machine.writable().is_none() || state.machine.writers() == 0 {
             return false;
         }
-        state.stage(set, self.client.session.server_time());
-        self.dispatcher.step_locked(&file, &mut state, Event::Wrote);
+        state.stage(set, self.services.client.session.server_time());
+        self.services.dispatcher.step_locked(&file, &mut state, Event::Wrote);
         true
     }
 }

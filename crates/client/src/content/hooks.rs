@@ -15,14 +15,14 @@ use tokio::task::JoinHandle;
 
 impl ContentHooks for Content {
     fn is_open(&self, ino: Ino) -> bool {
-        self.files.find(ino).is_some_and(|file| file.lock().open > 0)
+        self.services.files.find(ino).is_some_and(|file| file.lock().open > 0)
     }
 
     fn data_changed(&self, ino: Ino, old_ver: u64, _unchanged_below: Option<u64>) -> Option<u64> {
         // Unchanged ranges are found by comparing extents, which also works across versions.
-        let file = self.files.find(ino)?;
+        let file = self.services.files.find(ino)?;
         let mut state = file.lock();
-        self.dispatcher.announce(&file, &mut state);
+        self.services.dispatcher.announce(&file, &mut state);
         let keep = state.snapshots > 0 && state.view.working.version() == old_ver;
         if keep {
             let handles = state.snapshots;
@@ -33,16 +33,20 @@ impl ContentHooks for Content {
 
     fn attr_changed(&self, ino: Ino) {
         // An open handle needs a promise on its inode, or a hold.
-        let Some(file) = self.files.find(ino).filter(|file| file.lock().open > 0) else { return };
-        match self.files.is_read_here(ino) {
-            true => self.dispatcher.dispatch(&file, Effect::Advance),
-            false => self.client.open_hold(ino),
+        let Some(file) = self.services.files.find(ino).filter(|file| file.lock().open > 0) else {
+            return;
+        };
+        match self.services.files.is_read_here(ino) {
+            true => self.services.dispatcher.dispatch(&file, Effect::Advance),
+            false => self.services.client.open_hold(ino),
         }
     }
 
     fn overlay(&self, attr: &mut Attr) -> bool {
-        let Some(file) = self.files.find(attr.ino) else { return self.tokens.overlay(attr) };
-        let is_unsaved = file.lock().overlay(attr, self.client.session.first_version());
+        let Some(file) = self.services.files.find(attr.ino) else {
+            return self.tokens.overlay(attr);
+        };
+        let is_unsaved = file.lock().overlay(attr, self.services.client.session.first_version());
         self.tokens.overlay(attr) || is_unsaved
     }
 
@@ -52,10 +56,10 @@ impl ContentHooks for Content {
             return self.tokens.recall(Ino(recall.ino), grant, convert::range_from(recall.part));
         }
         let hold = Duration::from_millis(recall.hold_ms.into());
-        let Some(file) = self.files.find_or_mark_released(Ino(recall.ino), fence) else {
+        let Some(file) = self.services.files.find_or_mark_released(Ino(recall.ino), fence) else {
             let content = self.arc();
-            self.client.runtime.spawn(async move {
-                content.remote.release_grant(Ino(recall.ino), grant, fence).await
+            self.services.client.runtime.spawn(async move {
+                content.services.remote.release_grant(Ino(recall.ino), grant, fence).await
             });
             return;
         };
@@ -77,18 +81,18 @@ impl ContentHooks for Content {
         match (is_written && !planted(Fault::SharedLeaseKept), is_read) {
             // A reader that joined a write lease shares its grant, which is released only once.
             (true, _) => {
-                self.dispatcher.step_reader(&file, Event::Revoked(fence));
-                self.dispatcher.step(&file, event);
+                self.services.dispatcher.step_reader(&file, Event::Revoked(fence));
+                self.services.dispatcher.step(&file, event);
             }
-            (false, true) => self.dispatcher.step_reader(&file, event),
-            (false, false) => self.dispatcher.step(&file, event),
+            (false, true) => self.services.dispatcher.step_reader(&file, event),
+            (false, false) => self.services.dispatcher.step(&file, event),
         }
         if file.lock().appenders > 0 {
             // The next periodic deadline check would be too late.
             let content = self.arc();
-            self.client.runtime.spawn(async move {
+            self.services.client.runtime.spawn(async move {
                 tokio::time::sleep(LEASE_HOLD_MIN_APPEND).await;
-                content.dispatcher.tick_file(&file);
+                content.services.dispatcher.tick_file(&file);
             });
         }
     }
@@ -101,7 +105,7 @@ impl ContentHooks for Content {
         match lost.what {
             Some(v1::lost::What::Fence(fence)) => self.grant_lost(Ino(lost.ino), Fence(fence)),
             Some(v1::lost::What::Locks(true)) => {
-                if let Some(file) = self.files.find(Ino(lost.ino)) {
+                if let Some(file) = self.services.files.find(Ino(lost.ino)) {
                     file.lock().lock_losses += 1;
                 }
             }
@@ -110,11 +114,11 @@ impl ContentHooks for Content {
     }
 
     fn session_replaced(&self) {
-        self.files.spares.clear();
+        self.services.files.spares.clear();
         self.tokens.doubt_all();
-        for file in self.files.all() {
-            self.dispatcher.step(&file, Event::SessionGone);
-            self.dispatcher.step_reader(&file, Event::SessionGone);
+        for file in self.services.files.all() {
+            self.services.dispatcher.step(&file, Event::SessionGone);
+            self.services.dispatcher.step_reader(&file, Event::SessionGone);
             let mut state = file.lock();
             // The new session has no pins, so further snapshot reads need cached data.
             state.pins.clear();
@@ -133,7 +137,7 @@ impl ContentHooks for Content {
 
     fn resumed(&self) {
         // Callback promises are gone, so open files must be revalidated or held.
-        self.files.all().iter().for_each(|file| self.attr_changed(file.ino));
+        self.services.files.all().iter().for_each(|file| self.attr_changed(file.ino));
     }
 
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>> {
@@ -141,13 +145,13 @@ impl ContentHooks for Content {
     }
 
     fn send_create_now(&self, ino: Ino) {
-        let sender = self.dispatcher.retain(&self.sender);
+        let sender = self.services.dispatcher.retain(&self.sender);
         let work = async move { sender.send_create_only(ino, Some(Sent::default())).await };
-        sending::begin(&self.client.runtime, work);
+        sending::begin(&self.services.client.runtime, work);
     }
 
     fn restate(&self) -> ReclaimState {
-        self.files.reclaim_state()
+        self.services.files.reclaim_state()
     }
 
     fn reclaim_tokens(&self) -> Vec<v1::ReclaimGrant> {
@@ -155,10 +159,10 @@ impl ContentHooks for Content {
     }
 
     fn removed(&self, ino: Ino) {
-        if let Some(file) = self.files.find(ino) {
+        if let Some(file) = self.services.files.find(ino) {
             file.lock().unlinked = true;
         }
-        self.files.add_unlinked(ino);
+        self.services.files.add_unlinked(ino);
     }
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {
@@ -169,9 +173,9 @@ impl ContentHooks for Content {
 impl Content {
     /// A grant is gone.
     fn grant_lost(&self, ino: Ino, fence: Fence) {
-        if let Some(file) = self.files.find(ino) {
-            self.dispatcher.step(&file, Event::Revoked(fence));
-            self.dispatcher.step_reader(&file, Event::Revoked(fence));
+        if let Some(file) = self.services.files.find(ino) {
+            self.services.dispatcher.step(&file, Event::Revoked(fence));
+            self.services.dispatcher.step_reader(&file, Event::Revoked(fence));
         }
     }
 }

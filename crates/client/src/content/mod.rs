@@ -56,18 +56,14 @@ use commit::sender::CommitSender;
 use commit::upload::Uploader;
 use dfs_core::grant::STILL_OPEN;
 use dfs_core::inode_state::Effect;
-use dispatcher::{Dispatcher, EffectHandler};
+use dispatcher::EffectHandler;
 use file::File;
-use file::table::FileTable;
-use kernel::PageCache;
-use kernel::passthrough::Passthrough;
 use open::Opener;
 use orphans::OrphanReaper;
 use read::Reader;
 use read::fetch::Fetcher;
 use read::prefetch::Prefetcher;
 use read::revalidate::Revalidator;
-use remote::Remote;
 pub(crate) use remote::held;
 use services::Services;
 use space::CacheSpace;
@@ -77,13 +73,7 @@ use write::Writer;
 
 /// The content layer of one client.
 pub struct Content {
-    pub(crate) client: Arc<Client>,
-    pub(crate) cache: Arc<Cache>,
-    pub(crate) files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
-    page_cache: Arc<PageCache>,
-    pub(crate) passthrough: Arc<Passthrough>,
+    pub(crate) services: Arc<Services>,
     orphans: Arc<OrphanReaper>,
     pub(crate) sender: Arc<CommitSender>,
     committer: Arc<Committer>,
@@ -119,13 +109,7 @@ impl Content {
                 Opener::new(&services, &sender, &committer, &revalidator, &prefetcher, &writer);
             Content {
                 tokens: Tokens::new(&services),
-                client: services.client,
-                cache: services.cache,
-                files: services.files,
-                remote: services.remote,
-                dispatcher: services.dispatcher,
-                page_cache: services.page_cache,
-                passthrough: services.passthrough,
+                services,
                 orphans,
                 sender,
                 committer,
@@ -136,12 +120,7 @@ impl Content {
                 opener,
                 me: me.clone(),
                 #[cfg(test)]
-                internals: tests::Internals {
-                    versions: services.versions,
-                    leases: services.leases,
-                    fetcher,
-                    prefetcher,
-                },
+                internals: tests::Internals { fetcher, prefetcher },
             }
         })
     }
@@ -155,14 +134,14 @@ impl Content {
 impl EffectHandler for Content {
     fn spawn(self: Arc<Self>, file: Arc<File>, effect: Effect) {
         let content = Arc::clone(&self);
-        self.client.runtime.spawn(async move {
+        self.services.client.runtime.spawn(async move {
             match effect {
                 Effect::Request => {}
                 Effect::Return => content.committer.return_lease(&file).await,
                 Effect::Disown(grant, fence) => {
-                    content.remote.release_grant(file.ino, grant, fence).await
+                    content.services.remote.release_grant(file.ino, grant, fence).await
                 }
-                Effect::Keep(grant) => content.client.progress(grant.0, STILL_OPEN),
+                Effect::Keep(grant) => content.services.client.progress(grant.0, STILL_OPEN),
                 Effect::Commit => content.committer.commit_in_background(&file).await,
                 Effect::SaveAside => content.rescuer.move_to_recovery_area(&file).await,
                 Effect::Rescue(fence) => content.rescuer.rescue(&file, fence).await,

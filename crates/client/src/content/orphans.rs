@@ -7,11 +7,7 @@
 //! server does not know is not such evidence: its create may have been postponed or refused, or the
 //! server may have been restored from a backup.
 
-use crate::cache::Cache;
-use crate::client::Client;
 use crate::content::file::File;
-use crate::content::file::table::FileTable;
-use crate::content::remote::Remote;
 use crate::content::services::Services;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino};
@@ -19,29 +15,21 @@ use std::sync::Arc;
 
 /// Drops the local state of unlinked files.
 pub(crate) struct OrphanReaper {
-    client: Arc<Client>,
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
+    services: Arc<Services>,
 }
 
 impl OrphanReaper {
-    pub(crate) fn new(services: &Services) -> Arc<OrphanReaper> {
-        Arc::new(OrphanReaper {
-            client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            remote: Arc::clone(&services.remote),
-        })
+    pub(crate) fn new(services: &Arc<Services>) -> Arc<OrphanReaper> {
+        Arc::new(OrphanReaper { services: Arc::clone(services) })
     }
 
     /// Whether the cache shows that the inode is linked, which is nearly always the case.
     pub(crate) fn has_names(&self, ino: Ino) -> bool {
-        !self.client.ttl().is_zero() && self.client.metadata.has_links(ino)
+        !self.services.client.ttl().is_zero() && self.services.client.metadata.has_links(ino)
     }
 
     async fn is_orphan(&self, file: &File) -> bool {
-        match self.client.attr(file.ino).await {
+        match self.services.client.attr(file.ino).await {
             Ok(attr) if attr.nlink == 0 => true,
             Ok(_) => {
                 // The removal has failed, or the file was restored from the trash.
@@ -76,7 +64,7 @@ impl OrphanReaper {
     pub(crate) async fn drop_unlinked(&self, removed: Vec<Ino>) {
         let mut unused = Vec::new();
         for ino in removed {
-            match self.files.find(ino) {
+            match self.services.files.find(ino) {
                 Some(file) => {
                     let in_use = {
                         let state = file.lock();
@@ -87,7 +75,7 @@ impl OrphanReaper {
                     }
                 }
                 None => {
-                    if let Err(error) = self.cache.remove(ino) {
+                    if let Err(error) = self.services.cache.remove(ino) {
                         tracing::debug!(%ino, %error, "a removed file stays in the cache");
                     }
                 }
@@ -104,16 +92,16 @@ impl OrphanReaper {
                 let state = file.lock();
                 (state.machine.committable(), state.pages)
             };
-            self.files.remove(file.ino, pages);
-            if let Err(error) = self.cache.remove(file.ino) {
-                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot remove a deleted file from the cache");
+            self.services.files.remove(file.ino, pages);
+            if let Err(error) = self.services.cache.remove(file.ino) {
+                tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot remove a deleted file from the cache");
             }
             leases.extend(held.map(|held| (file.ino, held)));
         }
-        for batch in leases.chunks(self.remote.releases_per_call()) {
-            self.remote.release_leases(batch).await;
+        for batch in leases.chunks(self.services.remote.releases_per_call()) {
+            self.services.remote.release_leases(batch).await;
         }
-        files.iter().for_each(|file| self.client.orphan_done(file.ino));
+        files.iter().for_each(|file| self.services.client.orphan_done(file.ino));
     }
 }
 

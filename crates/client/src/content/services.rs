@@ -11,7 +11,7 @@ use crate::content::remote::Remote;
 use crate::content::version::VersionTracker;
 use std::sync::{Arc, Weak};
 
-/// Passed to constructors, each of which keeps only the components that it uses.
+/// The components that all higher ones share. None of them refers to this set or owns a higher one.
 pub(crate) struct Services {
     pub(crate) client: Arc<Client>,
     pub(crate) cache: Arc<Cache>,
@@ -29,7 +29,7 @@ impl Services {
         client: Arc<Client>,
         cache: Arc<Cache>,
         handler: Weak<dyn EffectHandler>,
-    ) -> Services {
+    ) -> Arc<Services> {
         let files = FileTable::new(&client, &cache);
         let remote = Remote::new(&client);
         let dispatcher = Dispatcher::new(&client, &files, &remote, handler);
@@ -37,7 +37,7 @@ impl Services {
         let passthrough = Passthrough::new(&client, &files, &page_cache);
         let versions = VersionTracker::new(&cache, &files, &remote, &dispatcher, &page_cache);
         let leases = LeaseManager::new(&client, &remote, &dispatcher, &versions);
-        Services {
+        Arc::new(Services {
             client,
             cache,
             files,
@@ -47,6 +47,6 @@ impl Services {
             passthrough,
             versions,
             leases,
-        }
+        })
     }
 }

@@ -3,7 +3,6 @@
 
 use crate::cache::{Cache, RoomOutcome};
 use crate::content::commit::Committer;
-use crate::content::file::table::FileTable;
 use crate::content::services::Services;
 use crate::content::version::cache_full;
 use crate::interrupt;
@@ -17,18 +16,13 @@ pub(crate) const JOURNAL_ROOM: u64 = 64 * 1024;
 
 /// Frees cache space. It waits for commits, so callers must not hold a file's gate.
 pub(crate) struct CacheSpace {
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
+    services: Arc<Services>,
     committer: Arc<Committer>,
 }
 
 impl CacheSpace {
-    pub(crate) fn new(services: &Services, committer: &Arc<Committer>) -> Arc<CacheSpace> {
-        Arc::new(CacheSpace {
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            committer: Arc::clone(committer),
-        })
+    pub(crate) fn new(services: &Arc<Services>, committer: &Arc<Committer>) -> Arc<CacheSpace> {
+        Arc::new(CacheSpace { services: Arc::clone(services), committer: Arc::clone(committer) })
     }
 
     /// Makes room for `bytes` more in the cache, waiting for commits if nothing else can.
@@ -42,7 +36,7 @@ impl CacheSpace {
     /// As [`make_room`](Self::make_room), for fetched bytes. Any failure of the cache is
     /// `NoSpace`, which makes readers bypass it.
     pub(crate) async fn make_room_to_fetch(&self, bytes: u64) -> Result<()> {
-        let freed = match self.cache.health().failure {
+        let freed = match self.services.cache.health().failure {
             Some(failure) => Err(failure),
             None => self.make_room(bytes).await,
         };
@@ -61,12 +55,12 @@ impl CacheSpace {
     async fn by_commits(&self, evict: impl Fn(&Cache) -> Result<RoomOutcome>) -> Result<()> {
         let mut refused = cache_full();
         for _ in 0..ROUNDS {
-            let outcome = evict(&self.cache)?;
+            let outcome = evict(&self.services.cache)?;
             if outcome.ok {
                 return Ok(());
             }
             let mut committed = false;
-            for file in outcome.flush.iter().filter_map(|ino| self.files.find(*ino)) {
+            for file in outcome.flush.iter().filter_map(|ino| self.services.files.find(*ino)) {
                 match self.committer.commit(&file).await {
                     Ok(()) => committed = true,
                     Err(e) if e.code == Code::Interrupted => return Err(e),
@@ -92,6 +86,6 @@ impl CacheSpace {
                 break;
             }
         }
-        if evict(&self.cache)?.ok { Ok(()) } else { Err(refused) }
+        if evict(&self.services.cache)?.ok { Ok(()) } else { Err(refused) }
     }
 }

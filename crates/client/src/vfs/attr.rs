@@ -21,7 +21,7 @@ impl Vfs {
     pub async fn getattr(&self, ino: Ino, _fh: Option<u64>) -> Result<Entry> {
         let mut attr = self.client.attr(ino).await?;
         for _ in 0..FOLLOWED {
-            if !self.content.files.is_behind(&attr) {
+            if !self.content.services.files.is_behind(&attr) {
                 break;
             }
             match self.content.revalidator.advance_to(&attr).await {
@@ -38,7 +38,7 @@ impl Vfs {
     pub fn getattr_now(&self, ino: Ino) -> Option<Result<Entry>> {
         self.client.session.lease_left()?;
         let attr = self.client.metadata.attr(ino)?;
-        if self.content.files.is_behind(&attr) {
+        if self.content.services.files.is_behind(&attr) {
             return None;
         }
         self.client.metrics.hits.inc();
@@ -89,7 +89,7 @@ impl Vfs {
         }
         let attr = self.set_at_server(creds, ino, fh, &set).await?;
         if set.uid.or(set.gid).is_some() && self.client.metadata.has_owner_quotas.load(SeqCst) {
-            self.content.files.forget_quotas(Some(ino));
+            self.content.services.files.forget_quotas(Some(ino));
         }
         self.changed_attr_synchronously(creds, ino).await;
         Ok(self.client.entry(attr))

@@ -15,7 +15,7 @@ const CHECK_STEP: u64 = 256 * 1024 * 1024;
 impl Vfs {
     /// Calls `listener` whenever the cache directory was lost and has been recreated.
     pub fn on_cache_recreated(&self, listener: impl Fn() + Send + 'static) {
-        self.content.cache.on_recreated(listener);
+        self.content.services.cache.on_recreated(listener);
     }
 
     /// Lists the cached files.
@@ -28,12 +28,12 @@ impl Vfs {
             unsaved_bytes: file.unsaved_bytes,
             pinned: file.pinned,
         };
-        CacheListRep { files: self.content.cache.list().into_iter().map(file).collect() }
+        CacheListRep { files: self.content.services.cache.list().into_iter().map(file).collect() }
     }
 
     /// Pins and unpins files. Errors: those of [`change_pins`](crate::cache::Cache::change_pins).
     pub fn cache_pin(&self, pins: &CachePinReq) -> Result<CachePinRep> {
-        let cache = &self.content.cache;
+        let cache = &self.content.services.cache;
         let inos: Vec<Ino> = pins.unpin.iter().copied().map(Ino).collect();
         let files: Vec<(Ino, u64)> = pins.pin.iter().map(|pin| (Ino(pin.ino), pin.size)).collect();
         cache.change_pins(&files, &inos)?;
@@ -44,7 +44,7 @@ impl Vfs {
     pub fn cache_drop(&self, files: &CacheDropReq) -> Result<CacheDropRep> {
         let mut bytes = 0;
         for ino in &files.inos {
-            bytes += self.content.cache.evict_clean(Ino(*ino))?;
+            bytes += self.content.services.cache.evict_clean(Ino(*ino))?;
         }
         Ok(CacheDropRep { bytes })
     }
@@ -64,7 +64,7 @@ impl Vfs {
 
     /// Verifies a part of a file's clean data. Errors: those of the cache's file system.
     pub async fn cache_check(&self, part: CacheCheckReq) -> Result<CacheCheckRep> {
-        let Some(file) = self.content.cache.get(Ino(part.ino))? else {
+        let Some(file) = self.content.services.cache.get(Ino(part.ino))? else {
             return Ok(CacheCheckRep::default());
         };
         let size = file.size();

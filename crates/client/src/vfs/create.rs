@@ -112,16 +112,16 @@ impl Vfs {
             ino: ino.0,
             dir: dir.0,
             name: name.to_vec().into(),
-            unnamed: self.content.files.is_linkable(ino),
+            unnamed: self.content.services.files.is_linkable(ino),
             ..Default::default()
         };
         self.writable()?;
-        self.content.files.forget_quotas(Some(ino));
+        self.content.services.files.forget_quotas(Some(ino));
         if request.unnamed {
             // Programs use O_TMPFILE so that the name appears only with the complete content.
             self.content.save(ino).await?;
             let entry = self.make(creds, dir, name, vec![Key::Attr(ino)], request).await?;
-            self.content.files.set_linkable(ino, false);
+            self.content.services.files.set_linkable(ino, false);
             return Ok(entry.for_once());
         }
         // No early acknowledgement if the server might be full.

@@ -96,7 +96,8 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        let (stamp, losses) = (self.client.metadata.stamp(), self.content.files.lock_losses(ino));
+        let (stamp, losses) =
+            (self.client.metadata.stamp(), self.content.services.files.lock_losses(ino));
         let reply = match self.client.call(creds, request).await {
             Ok(reply) => reply,
             Err(e) => {
@@ -117,7 +118,7 @@ impl Vfs {
             self.revalidate_open_files(creds, ino, lock).await?;
         }
         // The reply, and fetching the newest version, can take longer than the session lease.
-        match self.content.files.lock_losses(ino) == losses {
+        match self.content.services.files.lock_losses(ino) == losses {
             true => Ok(()),
             false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
         }

@@ -139,7 +139,7 @@ impl Vfs {
     pub async fn shutdown(&self) {
         self.client.shutdown().await;
         if !self.is_away() && self.content.unsaved().is_empty() {
-            self.content.cache.retire_uuid();
+            self.content.services.cache.retire_uuid();
         }
     }
 

@@ -61,7 +61,8 @@ impl Vfs {
                 let grant = reply.grant.as_ref().map(held);
                 let opened = self.content.opener.open_created(creds, &attr, grant, flags).await?;
                 let bytes_max = reply.grant.and_then(|grant| grant.file_bytes_max);
-                self.content.files.handles.get(opened.fh)?.file.lock().bytes_max = bytes_max;
+                self.content.services.files.handles.get(opened.fh)?.file.lock().bytes_max =
+                    bytes_max;
                 opened
             }
             false => {
@@ -128,23 +129,23 @@ impl Vfs {
     /// Reopens a handle whose backing file the kernel refused, and disables passthrough. Call it
     /// before the handle is given to the kernel. Errors: `BadHandle`.
     pub fn open_without_passthrough(&self, fh: u64) -> Result<Opened> {
-        self.content.passthrough.open_without_passthrough(fh)
+        self.content.services.passthrough.open_without_passthrough(fh)
     }
 
     /// Disables passthrough. Call it before the first open.
     pub fn stop_passthrough(&self) {
-        self.content.passthrough.stop_passthrough();
+        self.content.services.passthrough.stop_passthrough();
     }
 
     /// Restricts passthrough to snapshots and old trees, also on a read-only mount. Call it before
     /// the first open.
     pub fn limit_passthrough_to_history(&self) {
-        self.content.passthrough.limit_to_history();
+        self.content.services.passthrough.limit_to_history();
     }
 
     /// Whether the kernel may read snapshots and old trees directly, but no other files.
     pub fn is_passthrough_limited_to_history(&self) -> bool {
-        self.content.passthrough.is_limited_to_history()
+        self.content.services.passthrough.is_limited_to_history()
     }
 
     /// The last reference to an open file is gone. Errors: `BadHandle`.

@@ -58,7 +58,7 @@ impl Vfs {
             }
         }
         if dir != dir2 {
-            self.content.files.forget_quotas(moved.filter(|_| !flags.exchange));
+            self.content.services.files.forget_quotas(moved.filter(|_| !flags.exchange));
         }
         if let Some(ino) = moved.filter(|_| victim.is_some()) {
             Box::pin(self.content.save_if_cramped(ino)).await?;

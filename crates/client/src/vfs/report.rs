@@ -15,7 +15,7 @@ impl Vfs {
             true => "readers stay on a version or take leases (reads=snapshot, rwlock=on)",
             false => "",
         };
-        let health = self.content.cache.check_directory();
+        let health = self.content.services.cache.check_directory();
         let failure = health.failure.map(|error| error.message);
         MountStatusRep {
             version: dfs_core::VERSION.clone(),
@@ -23,7 +23,7 @@ impl Vfs {
             cache: config.cache_dir.as_os_str().as_bytes().to_vec().into(),
             without_passthrough: without_passthrough.to_owned(),
             cache_failure: failure
-                .or_else(|| self.content.passthrough.failure())
+                .or_else(|| self.content.services.passthrough.failure())
                 .unwrap_or_default(),
             cache_recreated_ms: health.recreated.map(|at| at.elapsed().as_millis() as u64),
             ..self.usage()
@@ -33,7 +33,7 @@ impl Vfs {
     /// The part of [`report`](Vfs::report) that needs no write to the cache directory: the
     /// connection, the size of the cache, and unsaved and recovered files.
     pub fn usage(&self) -> MountStatusRep {
-        let cache = self.content.cache.stats();
+        let cache = self.content.services.cache.stats();
         MountStatusRep {
             silent_ms: self.silent_ms(),
             used_bytes: cache.used_bytes,
@@ -62,7 +62,7 @@ impl Vfs {
 
     /// A file that violates invariant I9 of the protocol: nothing would save its unsaved bytes.
     pub fn stranded(&self) -> Option<Ino> {
-        self.content.files.stranded()
+        self.content.services.files.stranded()
     }
 
     /// One line per file that this mount has moved to the recovery area, with the reason.

@@ -49,7 +49,7 @@ impl Vfs {
                 off: write.at.map(|at| at.saturating_add(done)),
                 crc: crc32c::crc32c(piece),
                 data: piece.to_vec().into(),
-                tell: self.content.files.is_read_here(ino),
+                tell: self.content.services.files.is_read_here(ino),
             };
             let apply = move |client: &Client, _: &v1::CommitRep| {
                 client.wrote_in_strict_mode(ino, false);

@@ -50,7 +50,7 @@ impl Vfs {
             false => self.content.opener.open_created(creds, &attr, grant, flags).await,
         };
         let opened = opened.inspect_err(|_| self.client.orphan_done(attr.ino))?;
-        self.content.files.set_linkable(attr.ino, !flags.exclusive);
+        self.content.services.files.set_linkable(attr.ino, !flags.exclusive);
         Ok((self.client.entry(attr), opened))
     }
 }

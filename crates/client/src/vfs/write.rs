@@ -49,7 +49,7 @@ impl Vfs {
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<bool> {
         let Some(creds) = unprivileged else { return Ok(false) };
-        let ino = self.content.files.writable_handle(fh)?.file.ino;
+        let ino = self.content.services.files.writable_handle(fh)?.file.ino;
         self.content.writer.drop_set_gid(ino, creds).await?;
         Ok(true)
     }

@@ -192,7 +192,7 @@ impl Vfs {
 
     /// Whether committing the unsaved writes will remove the attribute.
     fn is_spent(&self, ino: Ino, name: &[u8]) -> bool {
-        name == CAPABILITY && self.content.files.is_written(ino)
+        name == CAPABILITY && self.content.services.files.is_written(ino)
     }
 
     pub(super) async fn xattrs(&self, ino: Ino) -> Result<Arc<Xattrs>> {

@@ -15,15 +15,15 @@ impl Committer {
     /// What close(2) must wait for. For a deferred create, sending is enough because no other
     /// client can look the file up earlier, unless the server might refuse it.
     pub(crate) fn close_purpose(&self, fh: u64) -> CommitPurpose {
-        let client = &self.client;
-        let Ok(handle) = self.files.handles.get(fh) else { return CommitPurpose::Show };
+        let client = &self.services.client;
+        let Ok(handle) = self.services.files.handles.get(fh) else { return CommitPurpose::Show };
         let (ino, uid) = (handle.file.ino, handle.creds.uid);
         let enough = sending::may()
             && client.pending.creates.has(ino)
             // A soft mount can time out.
             && client.config.patience == RetryPolicy::Hard
             && client.session.lease_left().is_some()
-            && client.pending.creates.has_room(self.client.clock.now());
+            && client.pending.creates.has_room(self.services.client.clock.now());
         if !enough {
             return CommitPurpose::Show;
         }
@@ -39,9 +39,10 @@ impl Committer {
         sent: &Sent,
         work: Pin<Box<impl Future<Output = Result<T>> + Send + 'static>>,
     ) -> Result<Option<T>> {
-        let (committer, file, its) = (self.dispatcher.retain(self), Arc::clone(file), sent.clone());
+        let (committer, file, its) =
+            (self.services.dispatcher.retain(self), Arc::clone(file), sent.clone());
         file.lock().closing += 1;
-        let task = sending::begin(&self.client.runtime, async move {
+        let task = sending::begin(&self.services.client.runtime, async move {
             let result = work.await;
             let is_last = {
                 let mut state = file.lock();
@@ -50,7 +51,7 @@ impl Committer {
             };
             if its.is_set() {
                 if let Err(error) = &result {
-                    tracing::warn!(path = committer.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
+                    tracing::warn!(path = committer.services.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
                 }
                 if is_last {
                     committer.clean_up_closed(&file);
@@ -62,7 +63,7 @@ impl Committer {
             return Ok(None);
         }
         let cut = |e| Err(FsError::new(Code::Io, format!("close task failed: {e}")));
-        self.client.wait_for_save(task).await?.unwrap_or_else(cut).map(Some)
+        self.services.client.wait_for_save(task).await?.unwrap_or_else(cut).map(Some)
     }
 
     /// Returns when a deferred create is confirmed or, if `purpose` allows, when it is sent.
@@ -72,15 +73,16 @@ impl Committer {
         purpose: &CommitPurpose,
     ) -> Result<()> {
         let ino = file.ino;
-        if let Some(create) = self.client.pending.creates.get(ino) {
-            interrupt::wait(self.client.enqueue_locks(create.creds.uid, Some(ino))).await?;
+        if let Some(create) = self.services.client.pending.creates.get(ino) {
+            interrupt::wait(self.services.client.enqueue_locks(create.creds.uid, Some(ino)))
+                .await?;
         }
-        let sent = match purpose.early().filter(|_| self.client.pending.creates.has(ino)) {
+        let sent = match purpose.early().filter(|_| self.services.client.pending.creates.has(ino)) {
             None => return self.sender.send_create(ino).await,
             Some(EarlyClose { follows_create: true, .. }) => return Ok(()),
             Some(EarlyClose { sent, .. }) => sent.clone(),
         };
-        let (committer, its) = (self.dispatcher.retain(self), sent.clone());
+        let (committer, its) = (self.services.dispatcher.retain(self), sent.clone());
         let work = Box::pin(async move { committer.sender.send_create_only(ino, Some(its)).await });
         self.run_for_close(file, &sent, work).await.map(drop)
     }
@@ -92,8 +94,11 @@ impl Committer {
             (state.open == 0, state.has_work())
         };
         if unsaved || idle && !self.orphans.has_names(file.ino) {
-            let (committer, file) = (self.dispatcher.retain(self), Arc::clone(file));
-            self.client.runtime.spawn(async move { committer.closed(&file, unsaved).await });
+            let (committer, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
+            self.services
+                .client
+                .runtime
+                .spawn(async move { committer.closed(&file, unsaved).await });
         }
     }
 

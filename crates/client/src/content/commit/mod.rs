@@ -18,19 +18,16 @@ pub(super) mod rescue;
 pub(super) mod sender;
 pub(super) mod upload;
 
-use crate::client::Client;
 use crate::content::commit::early::EarlyClose;
 use crate::content::commit::job::{Job, read_inline};
 use crate::content::commit::plan::{Piece, data_of, plan, restrict};
 use crate::content::commit::sender::CommitSender;
 use crate::content::commit::upload::Uploader;
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::batch::FinishedUploads;
 use crate::content::file::manifest::Manifest;
-use crate::content::file::table::FileTable;
 use crate::content::file::{File, State};
 use crate::content::orphans::{OrphanReaper, is_unknown_inode};
-use crate::content::remote::{ContentRequest, Remote, system};
+use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
 use crate::pending::queue::is_cancellation;
 use dfs_core::attr::Attr;
@@ -48,10 +45,7 @@ const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
 
 /// Turns unsaved work into new versions.
 pub(crate) struct Committer {
-    client: Arc<Client>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
+    services: Arc<Services>,
     orphans: Arc<OrphanReaper>,
     sender: Arc<CommitSender>,
     uploader: Arc<Uploader>,
@@ -82,16 +76,13 @@ impl CommitPurpose {
 
 impl Committer {
     pub(crate) fn new(
-        services: &Services,
+        services: &Arc<Services>,
         orphans: &Arc<OrphanReaper>,
         sender: &Arc<CommitSender>,
         uploader: &Arc<Uploader>,
     ) -> Arc<Committer> {
         Arc::new(Committer {
-            client: Arc::clone(&services.client),
-            files: Arc::clone(&services.files),
-            remote: Arc::clone(&services.remote),
-            dispatcher: Arc::clone(&services.dispatcher),
+            services: Arc::clone(services),
             orphans: Arc::clone(orphans),
             sender: Arc::clone(sender),
             uploader: Arc::clone(uploader),
@@ -110,7 +101,7 @@ impl Committer {
     pub(crate) async fn sync(self: &Arc<Self>, file: &Arc<File>) -> Result<()> {
         match self.commit_for(file, CommitPurpose::Sync).await? {
             true => Ok(()),
-            false => self.client.flush().await,
+            false => self.services.client.flush().await,
         }
     }
 
@@ -137,14 +128,19 @@ impl Committer {
         let held = file.lock().machine.committable();
         if let Some(held) = held
             && is_unknown_inode(&error)
-            && !self.client.pending.creates.has(file.ino)
-            && self.client.attr(file.ino).await.is_err_and(|error| is_unknown_inode(&error))
+            && !self.services.client.pending.creates.has(file.ino)
+            && self
+                .services
+                .client
+                .attr(file.ino)
+                .await
+                .is_err_and(|error| is_unknown_inode(&error))
         {
             // No retry can succeed. The rescue moves the data to the recovery area.
-            return self.dispatcher.step(file, Event::Revoked(held.fence));
+            return self.services.dispatcher.step(file, Event::Revoked(held.fence));
         }
         if !(lacks_room(&error) && std::mem::replace(&mut file.lock().logged_no_space, true)) {
-            let path = self.client.metadata.named(file.ino);
+            let path = self.services.client.metadata.named(file.ino);
             tracing::warn!(path, %error, "commit failed, will retry");
         }
     }
@@ -155,18 +151,22 @@ impl Committer {
         purpose: CommitPurpose,
     ) -> Result<bool> {
         let early = purpose.early().cloned();
-        let (committer, its) = (self.dispatcher.retain(self), Arc::clone(file));
+        let (committer, its) = (self.services.dispatcher.retain(self), Arc::clone(file));
         let work = Box::pin(async move {
             let _turn = match its.commit_queue.try_lock() {
                 Ok(turn) => turn,
                 Err(_) => {
-                    committer.client.rpc.hurry();
+                    committer.services.client.rpc.hurry();
                     its.commit_queue.lock().await
                 }
             };
             let result = committer.commit_until_clean(&its, &purpose).await;
             if let Err(e) = &result {
-                committer.files.refusals().extend(lacks_room(e).then(|| (its.ino, e.clone())));
+                committer
+                    .services
+                    .files
+                    .refusals()
+                    .extend(lacks_room(e).then(|| (its.ino, e.clone())));
                 committer.give_up_if_hopeless(&its, e).await;
                 let mut state = its.lock();
                 state.failures += 1;
@@ -181,7 +181,7 @@ impl Committer {
         if let Some(EarlyClose { sent, .. }) = early {
             return self.run_for_close(file, &sent, work).await.map(|done| done.unwrap_or(true));
         }
-        match self.client.wait_for_save(self.client.runtime.spawn(work)).await? {
+        match self.services.client.wait_for_save(self.services.client.runtime.spawn(work)).await? {
             Ok(result) => result,
             Err(e) => Err(FsError::new(Code::Io, format!("a commit failed: {e}"))),
         }
@@ -223,11 +223,11 @@ impl Committer {
                     None => return Ok(true),
                 },
                 Err(e) if e.code == Code::Fenced => {
-                    self.dispatcher.step(file, Event::Revoked(job.held.fence));
+                    self.services.dispatcher.step(file, Event::Revoked(job.held.fence));
                 }
                 Err(e) => {
                     match lacks_room(&e) {
-                        true => self.dispatcher.step(file, Event::NoRoom),
+                        true => self.services.dispatcher.step(file, Event::NoRoom),
                         false => file.lock().unsure = true,
                     }
                     return Err(e);
@@ -268,7 +268,7 @@ impl Committer {
         };
         drop(state);
         let uploaded = ahead.as_ref().map_or_else(Vec::new, |ahead| ahead.unchanged(&snapshot));
-        let limits = self.client.session.limits();
+        let limits = self.services.client.session.limits();
         let inline_max = or(limits.inline_max_bytes.into(), INLINE_MAX);
         let message_max = or(limits.message_max_bytes.into(), MESSAGE_MAX as u64);
         let rest = restrict(&mut snapshot, from, unit, message_max);
@@ -277,7 +277,7 @@ impl Committer {
         let data: Vec<_> = data.iter().collect();
         let pieces = plan(&data, &snapshot.holes, unit, inline_max);
         // After a refusal, the reservation of an upload fails before any data is sent.
-        let may_attach = ahead.is_none() && !self.files.refusals().contains_key(&file.ino);
+        let may_attach = ahead.is_none() && !self.services.files.refusals().contains_key(&file.ino);
         let attached = may_attach.then(|| self.uploader.attach(&pieces, inline_max)).flatten();
         let (pieces, attached) = attached.map_or((pieces, None), |(all, slot)| (all, Some(slot)));
         let inline = read_inline(&view, &pieces)?;
@@ -374,7 +374,7 @@ impl Committer {
         }
         let wanted =
             ContentRequest { have_ver: job.snapshot.base_ver, data_max: 0, from: 0, opened: true };
-        Ok(self.remote.get_content(&system(), file.ino, wanted).await?.attr.content_ver)
+        Ok(self.services.remote.get_content(&system(), file.ino, wanted).await?.attr.content_ver)
     }
 
     /// Adopts the new version.
@@ -383,7 +383,7 @@ impl Committer {
         let (view, ver) = (&job.view, attr.content_ver);
         if job.content {
             if let Err(error) = view.working.committed(&job.snapshot, ver) {
-                tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot record a commit in the cache");
+                tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot record a commit in the cache");
             }
             let mut manifest = view.manifest();
             if manifest.ver() != job.snapshot.base_ver {
@@ -395,7 +395,7 @@ impl Committer {
                 manifest.forget_inline();
             }
         }
-        self.files.refusals().remove(&file.ino);
+        self.services.files.refusals().remove(&file.ino);
         let mut state = file.lock();
         (state.unsure, state.logged_no_space, state.own_version) = (false, false, 0);
         if job.content {
@@ -407,7 +407,7 @@ impl Committer {
         }
         let clean =
             !state.view.working.has_work() && state.staged.is_empty() && state.written_at.is_none();
-        self.dispatcher.step_locked(file, &mut state, Event::Committed { clean });
+        self.services.dispatcher.step_locked(file, &mut state, Event::Committed { clean });
     }
 
     /// After a failed commit: gives up corrupt or cancelled work.

@@ -23,7 +23,7 @@ impl Committer {
             let Some(held) = file.lock().machine.committable() else { return };
             let dirty = file.lock().has_work();
             if !dirty || planted(Fault::LeaseLeftDirty) {
-                self.remote.release_grant(file.ino, held.grant, held.fence).await;
+                self.services.remote.release_grant(file.ino, held.grant, held.fence).await;
                 break;
             }
             match self.commit_for_return(file).await {
@@ -31,12 +31,12 @@ impl Committer {
                 Ok(false) => {}
                 Err(error) if error.code == Code::QuotaExceeded => {
                     // The data stays unsaved, and is rescued unless the next holder changes the file.
-                    self.remote.release_grant(file.ino, held.grant, held.fence).await;
-                    return self.dispatcher.step(file, Event::Revoked(held.fence));
+                    self.services.remote.release_grant(file.ino, held.grant, held.fence).await;
+                    return self.services.dispatcher.step(file, Event::Revoked(held.fence));
                 }
                 Err(error) => {
                     // Retries until it succeeds or the server revokes the lease.
-                    tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot commit under a recall");
+                    tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot commit under a recall");
                     tokio::time::sleep(RETURN_RETRY).await;
                 }
             }
@@ -51,14 +51,14 @@ impl Committer {
         for file in files {
             match self.ready_for_release(&file) {
                 Some(held) => ready.push((file, held)),
-                None => self.dispatcher.dispatch(&file, Effect::Return),
+                None => self.services.dispatcher.dispatch(&file, Effect::Return),
             }
         }
-        for batch in ready.chunks(self.remote.releases_per_call()) {
-            let (committer, batch) = (self.dispatcher.retain(self), batch.to_vec());
-            self.client.runtime.spawn(async move {
+        for batch in ready.chunks(self.services.remote.releases_per_call()) {
+            let (committer, batch) = (self.services.dispatcher.retain(self), batch.to_vec());
+            self.services.client.runtime.spawn(async move {
                 let leases: Vec<_> = batch.iter().map(|(file, held)| (file.ino, *held)).collect();
-                committer.remote.release_leases(&leases).await;
+                committer.services.remote.release_leases(&leases).await;
                 batch.iter().for_each(|(file, _)| committer.returned(file));
             });
         }
@@ -71,16 +71,16 @@ impl Committer {
             let Some(held) = state.machine.committable() else { return };
             state.loss_reason = reason;
             // The rescue that this asks for is skipped.
-            state.machine.step(self.client.clock.now(), Event::Revoked(held.fence));
-            self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+            state.machine.step(self.services.client.clock.now(), Event::Revoked(held.fence));
+            self.services.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
             held
         };
-        self.remote.release_grant(file.ino, held.grant, held.fence).await;
+        self.services.remote.release_grant(file.ino, held.grant, held.fence).await;
     }
 
     /// The lease, if no write, commit or create must precede its release.
     fn ready_for_release(&self, file: &File) -> Option<HeldLease> {
-        if self.client.pending.creates.has(file.ino) {
+        if self.services.client.pending.creates.has(file.ino) {
             return None;
         }
         let _gate = file.gate.try_write().ok()?;
@@ -89,9 +89,9 @@ impl Committer {
     }
 
     fn returned(&self, file: &Arc<File>) {
-        self.dispatcher.step(file, Event::Returned);
+        self.services.dispatcher.step(file, Event::Returned);
         if file.lock().open > 0 {
-            self.dispatcher.keep_promise(file);
+            self.services.dispatcher.keep_promise(file);
         }
     }
 

@@ -4,17 +4,12 @@
 //! Unsaved bytes leave the cache only after the server or the recovery area has them.
 
 use super::{CORRUPT, Committer};
-use crate::cache::{Cache, Unsaved, WorkingFile};
-use crate::client::Client;
+use crate::cache::{Unsaved, WorkingFile};
 use crate::config::RdwrLease;
 use crate::content::commit::sender::CommitSender;
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::manifest::Manifest;
-use crate::content::file::table::FileTable;
 use crate::content::file::{CONFLICT, File};
-use crate::content::kernel::PageCache;
-use crate::content::lease::LeaseManager;
-use crate::content::remote::{ContentRequest, Remote, system};
+use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
 use crate::pending::queue::fences::Origin;
 use crate::pending::queue::lost_lock;
@@ -41,13 +36,7 @@ const REFUSALS: [(Code, &str); 2] = [
 
 /// Saves unsaved work that has no lease.
 pub(crate) struct Rescuer {
-    client: Arc<Client>,
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
-    page_cache: Arc<PageCache>,
-    leases: Arc<LeaseManager>,
+    services: Arc<Services>,
     sender: Arc<CommitSender>,
     committer: Arc<Committer>,
     /// The destination of unsaved bytes that cannot be committed.
@@ -58,19 +47,13 @@ pub(crate) struct Rescuer {
 
 impl Rescuer {
     pub(crate) fn new(
-        services: &Services,
+        services: &Arc<Services>,
         sender: &Arc<CommitSender>,
         committer: &Arc<Committer>,
         recovered: Arc<RecoveryArea>,
     ) -> Arc<Rescuer> {
         Arc::new(Rescuer {
-            client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            remote: Arc::clone(&services.remote),
-            dispatcher: Arc::clone(&services.dispatcher),
-            page_cache: Arc::clone(&services.page_cache),
-            leases: Arc::clone(&services.leases),
+            services: Arc::clone(services),
             sender: Arc::clone(sender),
             committer: Arc::clone(committer),
             recovered,
@@ -82,10 +65,10 @@ impl Rescuer {
     /// background, each file is committed if its base is still current, and otherwise moved to the
     /// recovery area. Writers of such a file wait for that.
     pub(crate) fn recover(self: &Arc<Self>, commits: &OwnCommits) -> Result<()> {
-        self.cache.recover_mapped()?;
+        self.services.cache.recover_mapped()?;
         let mut found = Vec::new();
-        for work in self.cache.unsaved()? {
-            let Some(working) = self.cache.get(work.header.ino)? else { continue };
+        for work in self.services.cache.unsaved()? {
+            let Some(working) = self.services.cache.get(work.header.ino)? else { continue };
             if let Some(OwnCommit { version, content: Some(data) }) = commits.get(&work.header.ino)
                 && is_saved_as(&working, data)
             {
@@ -95,14 +78,19 @@ impl Rescuer {
             }
             let file = Arc::new(File::new(working, Some(work.header.owner.fence)));
             file.lock().origin = Origin { uid: work.header.owner.uid, position: 0 };
-            self.files.insert(Arc::clone(&file));
+            self.services.files.insert(Arc::clone(&file));
             found.push((file, work));
         }
         // Only now, because the first task sends the creates of all files.
         for (file, work) in found {
-            let (rescuer, own) =
-                (self.dispatcher.retain(self), commits.get(&file.ino).map(|own| own.version));
-            self.client.runtime.spawn(async move { rescuer.recover_one(&file, &work, own).await });
+            let (rescuer, own) = (
+                self.services.dispatcher.retain(self),
+                commits.get(&file.ino).map(|own| own.version),
+            );
+            self.services
+                .client
+                .runtime
+                .spawn(async move { rescuer.recover_one(&file, &work, own).await });
         }
         Ok(())
     }
@@ -110,19 +98,19 @@ impl Rescuer {
     async fn recover_one(&self, file: &Arc<File>, work: &Unsaved, own_version: Option<u64>) {
         // The file itself may not be known to the server.
         self.sender.send_recovered_creates().await;
-        if work.size == 0 && self.client.config.rdwr_lease == RdwrLease::UntilClose {
+        if work.size == 0 && self.services.client.config.rdwr_lease == RdwrLease::UntilClose {
             // Nothing but a truncation that was never flushed: the old content is worth more.
             file.lock().loss_reason = "the program ended before it wrote the new content".into();
-            return self.dispatcher.step(file, Event::RescueRefused);
+            return self.services.dispatcher.step(file, Event::RescueRefused);
         }
         let origin = file.lock().origin;
-        if self.client.pending.queue.is_fenced(origin) {
+        if self.services.client.pending.queue.is_fenced(origin) {
             // It may have been written under the lock.
             let mut state = file.lock();
             if state.loss_reason == CONFLICT {
                 state.loss_reason = lost_lock().message.into();
             }
-            return self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+            return self.services.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
         }
         let is_corrupt = file.view().working.is_corrupt();
         if work.same_boot && !is_corrupt {
@@ -141,7 +129,7 @@ impl Rescuer {
             true => CORRUPT.into(),
             false => "the machine stopped before the work was committed".into(),
         };
-        self.dispatcher.step(file, Event::RescueRefused);
+        self.services.dispatcher.step(file, Event::RescueRefused);
     }
 
     /// Requests the lost lease on the same base (rows I9, I10), retrying until the server replies.
@@ -158,36 +146,40 @@ impl Rescuer {
                 }
                 if !state.has_work() {
                     state.lock_lost_at = state.machine.is_locked().then_some(base_ver);
-                    self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
-                    return self.dispatcher.dispatch(file, Effect::Advance);
+                    self.services.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+                    return self.services.dispatcher.dispatch(file, Effect::Advance);
                 }
                 (base_ver.max(state.own_version), state.origin.uid)
             };
-            match self.remote.request_rescue(file.ino, base_ver, fence).await {
+            match self.services.remote.request_rescue(file.ino, base_ver, fence).await {
                 Ok((held, _)) => {
-                    if let Err(error) = self.leases.record_owner(file, uid, held) {
-                        tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot record the new lease");
+                    if let Err(error) = self.services.leases.record_owner(file, uid, held) {
+                        tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot record the new lease");
                     }
                     tracing::info!(
-                        path = self.client.metadata.named(file.ino),
+                        path = self.services.client.metadata.named(file.ino),
                         "unsaved work is rescued"
                     );
-                    self.dispatcher.step(file, Event::Rescued(held));
+                    self.services.dispatcher.step(file, Event::Rescued(held));
                     return;
                 }
                 Err(error) if is_refusal(&error) => {
                     // The server may have the work already. Otherwise the recovery area reports it.
-                    tracing::info!(path = self.client.metadata.named(file.ino), %error, "the lease is not granted again");
+                    tracing::info!(path = self.services.client.metadata.named(file.ino), %error, "the lease is not granted again");
                     let mut state = file.lock();
                     if matches!(error.code, Code::NotFound | Code::Stale)
                         && state.loss_reason == CONFLICT
                     {
                         state.loss_reason = "the write lease was lost, and the file is gone".into();
                     }
-                    return self.dispatcher.step_locked(file, &mut state, Event::RescueRefused);
+                    return self.services.dispatcher.step_locked(
+                        file,
+                        &mut state,
+                        Event::RescueRefused,
+                    );
                 }
                 Err(error) => {
-                    tracing::warn!(path = self.client.metadata.named(file.ino), %error, "cannot reacquire a lost lease");
+                    tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot reacquire a lost lease");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -206,14 +198,14 @@ impl Rescuer {
                 // The file was removed meanwhile, and its data with it.
                 Err(e) if e.code == Code::Stale && file.view().working.unsaved().is_none() => break,
                 Err(error) => {
-                    tracing::error!(path = self.client.metadata.named(file.ino), %error, "cannot move unsaved work to the recovery area");
+                    tracing::error!(path = self.services.client.metadata.named(file.ino), %error, "cannot move unsaved work to the recovery area");
                     tokio::time::sleep(RETRY).await;
                 }
             }
         }
-        self.page_cache.invalidate(file, 0);
+        self.services.page_cache.invalidate(file, 0);
         // Open readers see the newest version as soon as it is here.
-        self.dispatcher.dispatch(file, Effect::Advance);
+        self.services.dispatcher.dispatch(file, Effect::Advance);
     }
 
     async fn try_move_to_recovery_area(&self, file: &Arc<File>) -> Result<()> {
@@ -224,7 +216,7 @@ impl Rescuer {
         let view = file.view();
         if let Some(Target { ver, size }) = saved {
             tracing::info!(
-                path = self.client.metadata.named(file.ino),
+                path = self.services.client.metadata.named(file.ino),
                 ver,
                 "unsaved work was already committed; the reply was lost"
             );
@@ -235,20 +227,20 @@ impl Rescuer {
             return view.working.abandon(ver, size);
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
-        let known = self.client.metadata.last_path(file.ino);
-        let refusal = self.files.refusals().get(&file.ino).map(|error| error.code);
+        let known = self.services.client.metadata.last_path(file.ino);
+        let refusal = self.services.files.refusals().get(&file.ino).map(|error| error.code);
         let ending = REFUSALS.iter().find(|(code, _)| Some(*code) == refusal);
         let meta = Meta {
             // A path known to this daemon is more recent than the journal's.
             path: if known.starts_with(b"/") { known } else { work.header.owner.path },
             uid: work.header.owner.uid,
             reason: file.lock().loss_reason.to_string() + ending.map_or("", |(_, text)| text),
-            time: self.client.clock.wall(),
+            time: self.services.client.clock.wall(),
         };
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
         self.add_conflict(file.ino, entry.name);
-        self.files.refusals().remove(&file.ino);
+        self.services.files.refusals().remove(&file.ino);
         file.lock().loss_reason = CONFLICT.into();
         Ok(())
     }
@@ -262,14 +254,14 @@ impl Rescuer {
         }
         let wanted =
             ContentRequest { have_ver: 0, data_max: REPLY_DATA_MAX, from: 0, opened: true };
-        let newest = self.remote.get_content(&system(), file.ino, wanted).await.ok()?;
+        let newest = self.services.remote.get_content(&system(), file.ino, wanted).await.ok()?;
         let (data, Attr { content_ver: ver, size, .. }) =
             (newest.data.unwrap_or_default(), newest.attr);
         (size == data.len() as u64 && is_saved_as(&working, &data)).then_some(Target { ver, size })
     }
 
     async fn newest(&self, file: &File) -> Target {
-        match self.client.attr(file.ino).await {
+        match self.services.client.attr(file.ino).await {
             Ok(attr) => Target { ver: attr.content_ver, size: attr.size },
             Err(error) => {
                 tracing::debug!(ino = %file.ino, %error, "no newer version is known");

@@ -7,9 +7,7 @@
 use super::CommitPurpose;
 use crate::cache::Cache;
 use crate::client::{Client, change};
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
-use crate::content::file::table::FileTable;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::metadata::{Key, LocalChange};
@@ -39,20 +37,19 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Sends commits and deferred creates to the name server.
 pub(crate) struct CommitSender {
-    client: Arc<Client>,
-    files: Arc<FileTable>,
-    dispatcher: Arc<Dispatcher>,
+    services: Arc<Services>,
     recovered: Arc<RecoveryArea>,
     /// Deferred creates of an earlier daemon. Locked while they are sent.
     left_over: tokio::sync::Mutex<Vec<(Option<Slot>, Record)>>,
 }
 
 impl CommitSender {
-    pub(crate) fn new(services: &Services, recovered: &Arc<RecoveryArea>) -> Arc<CommitSender> {
+    pub(crate) fn new(
+        services: &Arc<Services>,
+        recovered: &Arc<RecoveryArea>,
+    ) -> Arc<CommitSender> {
         Arc::new(CommitSender {
-            client: Arc::clone(&services.client),
-            files: Arc::clone(&services.files),
-            dispatcher: Arc::clone(&services.dispatcher),
+            services: Arc::clone(services),
             recovered: Arc::clone(recovered),
             left_over: tokio::sync::Mutex::default(),
         })
@@ -66,15 +63,15 @@ impl CommitSender {
         purpose: &CommitPurpose,
     ) -> Result<v1::CommitRep> {
         let (uid, made_at) = last_write(file);
-        self.client.enqueue_locks(uid, Some(file.ino)).await;
+        self.services.client.enqueue_locks(uid, Some(file.ino)).await;
         if let Some(close) = purpose.early().filter(|close| close.follows_create) {
             let creds = self.commit_credentials(file.ino).await?;
-            let following = close.follow_create(&self.client, &creds, &request, made_at);
+            let following = close.follow_create(&self.services.client, &creds, &request, made_at);
             if let Some(outcome) = Box::pin(following).await {
                 return outcome;
             }
         }
-        let create_guard = self.client.pending.creates.begin(file.ino).await;
+        let create_guard = self.services.client.pending.creates.begin(file.ino).await;
         let sent = purpose.early().map(|close| close.sent.clone());
         self.send_with_create(file.ino, Some(file), create_guard, request, sent).await
     }
@@ -90,7 +87,7 @@ impl CommitSender {
     ) -> Result<v1::CommitRep> {
         let create = create_guard.as_ref().map(|create_guard| Arc::clone(&create_guard.file));
         if let Some(create) = &create {
-            create.attach_to(&mut request, self.files.changed_at(ino));
+            create.attach_to(&mut request, self.services.files.changed_at(ino));
         }
         let direct = sent.filter(|_| create.is_some() && sending::may());
         // No other client knows the file, so the cached attributes stay valid.
@@ -99,18 +96,20 @@ impl CommitSender {
         let is_lock = request.attrs_only && create.as_ref().is_some_and(|file| file.is_exclusive);
         let order = (direct.is_none() && !is_lock).then_some(Order::AfterLocks);
         let (uid, made_at) = file.map(|file| last_write(file)).unwrap_or_default();
-        let (pending, is_probed) = (&self.client.pending, !request.attrs_only);
+        let (pending, is_probed) = (&self.services.client.pending, !request.attrs_only);
         let sending = Sending { direct, order, made_at, is_probed, ..Sending::default() };
         let update = Change::new(ChangeKind::Update, uid, Some(ino));
         let place = match &create {
             Some(create) => pending.creates.enqueue(create, sending),
             None => pending.queue.push(update, Stage::Waiting, sending),
         };
-        let now = self.client.clock.now();
-        let (stamp, late) =
-            (self.client.metadata.stamp(), self.client.pending.unflushed.answered());
+        let now = self.services.client.clock.now();
+        let (stamp, late) = (
+            self.services.client.metadata.stamp(),
+            self.services.client.pending.unflushed.answered(),
+        );
         let early = request.attrs_only && create.is_some()
-            || request.later && self.client.session.relaxed();
+            || request.later && self.services.client.session.relaxed();
         let apply = move |client: &Client, reply: &v1::CommitRep| {
             client.pending.unflushed.committed(late, early);
             let (attr, mark) = (convert::need_attr(reply.attr.clone())?, reply.mark);
@@ -129,12 +128,13 @@ impl CommitSender {
             Some(_) => self.create_credentials(&request),
             None => self.commit_credentials(ino).await?,
         };
-        let change = change::run(&self.client, &creds, touched, request, Arc::clone(&place), apply);
+        let change =
+            change::run(&self.services.client, &creds, touched, request, Arc::clone(&place), apply);
         let outcome = Box::pin(change).await;
         let Some(create_guard) = create_guard else { return outcome };
         let outcome = outcome.map_err(|error| self.create_refused(&create_guard.file, file, error));
         if outcome.as_ref().err().is_none_or(is_final) {
-            self.client.pending.creates.end(create_guard);
+            self.services.client.pending.creates.end(create_guard);
         }
         outcome
     }
@@ -142,10 +142,10 @@ impl CommitSender {
     /// The credentials for a commit. The lease authorizes the data, but only the owner may set the
     /// timestamps sent with it, so with root squashing the owner's IDs are used.
     async fn commit_credentials(&self, ino: Ino) -> Result<Credentials> {
-        if !self.client.session.root_squash() {
+        if !self.services.client.session.root_squash() {
             return Ok(system());
         }
-        let attr = self.client.attr(ino).await?;
+        let attr = self.services.client.attr(ino).await?;
         Ok(Credentials::new(attr.uid, attr.gid, Vec::new()))
     }
 
@@ -153,7 +153,7 @@ impl CommitSender {
     /// creator, in the group that a permitted chown(2) has chosen since.
     fn create_credentials(&self, request: &v1::CommitReq) -> Credentials {
         let creator = request.create.as_ref().and_then(|file| file.who.as_ref());
-        let Some(creator) = creator.filter(|_| self.client.session.root_squash()) else {
+        let Some(creator) = creator.filter(|_| self.services.client.session.root_squash()) else {
             return system();
         };
         let gid = request.set.as_ref().and_then(|set| set.gid).unwrap_or(creator.gid);
@@ -163,15 +163,15 @@ impl CommitSender {
     /// Takes a preallocated inode number, and then reserves more if few are left. In this order
     /// the result does not depend on how soon the server replies.
     pub(crate) fn take_inode(&self, now: BootTime) -> Option<ReservedInode> {
-        let reserved = self.client.pending.creates.take_reserved(now);
+        let reserved = self.services.client.pending.creates.take_reserved(now);
         self.reserve_inodes();
         reserved
     }
 
     fn reserve_inodes(&self) {
-        let Some(age) = self.client.pending.creates.runs_low() else { return };
-        let client = Arc::clone(&self.client);
-        self.client.runtime.spawn(async move {
+        let Some(age) = self.services.client.pending.creates.runs_low() else { return };
+        let client = Arc::clone(&self.services.client);
+        self.services.client.runtime.spawn(async move {
             let request = v1::ReserveReq { caller: None, count: RESERVED_PER_REQUEST };
             let reply = client.call(&Credentials::root(), request).await;
             let reply = reply.inspect_err(|error| tracing::debug!(%error, "cannot reserve inodes"));
@@ -184,19 +184,22 @@ impl CommitSender {
 
     /// Starts the timer that sends the creates of files that stay open.
     pub(crate) fn start_create_timer(self: &Arc<Self>) {
-        if self.client.pending.creates.watched.swap(true, Ordering::AcqRel) {
+        if self.services.client.pending.creates.watched.swap(true, Ordering::AcqRel) {
             return;
         }
-        let sender = self.dispatcher.retain(self);
-        self.client.runtime.spawn(async move {
-            let creates = &sender.client.pending.creates;
+        let sender = self.services.dispatcher.retain(self);
+        self.services.client.runtime.spawn(async move {
+            let creates = &sender.services.client.pending.creates;
             loop {
-                let pause =
-                    if creates.is_paused(sender.client.clock.now()) { RETRY } else { DEFER_MAX };
+                let pause = if creates.is_paused(sender.services.client.clock.now()) {
+                    RETRY
+                } else {
+                    DEFER_MAX
+                };
                 tokio::time::sleep(pause).await;
-                let now = sender.client.clock.now();
+                let now = sender.services.client.clock.now();
                 let due = creates.all().into_iter().filter(|f| now.since(f.created) >= DEFER_MAX);
-                sender.client.send_creates(due.collect()).await;
+                sender.services.client.send_creates(due.collect()).await;
                 if creates.is_empty() {
                     creates.watched.store(false, Ordering::Release);
                     // A file may have been created meanwhile by a thread that saw the timer
@@ -211,18 +214,18 @@ impl CommitSender {
 
     /// Returns when the server has created the file. Errors: those of the create.
     pub(crate) async fn send_create(self: &Arc<Self>, ino: Ino) -> Result<()> {
-        if !self.client.pending.creates.has(ino) {
+        if !self.services.client.pending.creates.has(ino) {
             return Ok(());
         }
-        self.client.rpc.hurry();
+        self.services.client.rpc.hurry();
         let cut = |e| Err(FsError::new(Code::Io, format!("deferred create task failed: {e}")));
         crate::interrupt::wait(self.spawn_deferred_create(ino)).await?.unwrap_or_else(cut)
     }
 
     /// Sends a deferred create in a task that continues if the caller stops waiting.
     pub(crate) fn spawn_deferred_create(self: &Arc<Self>, ino: Ino) -> JoinHandle<Result<()>> {
-        let sender = self.dispatcher.retain(self);
-        self.client.runtime.spawn(async move { sender.send_create_only(ino, None).await })
+        let sender = self.services.dispatcher.retain(self);
+        self.services.client.runtime.spawn(async move { sender.send_create_only(ino, None).await })
     }
 
     /// Prepares the removal of a file's name. Returns true if its create failed and is abandoned;
@@ -233,22 +236,22 @@ impl CommitSender {
             Err(error) if error.code == Code::Interrupted => return Err(error),
             Err(_) => {}
         }
-        let Some(create_guard) = self.client.pending.creates.begin(ino).await else {
+        let Some(create_guard) = self.services.client.pending.creates.begin(ino).await else {
             return Ok(true);
         };
-        let file = self.files.find(ino).inspect(|file| file.lock().unlinked = true);
+        let file = self.services.files.find(ino).inspect(|file| file.lock().unlinked = true);
         self.abandon_create(&create_guard.file, file.as_ref());
-        self.client.pending.creates.end(create_guard);
+        self.services.client.pending.creates.end(create_guard);
         Ok(true)
     }
 
     /// Sends a deferred create without the data, which a later commit sends.
     pub(crate) async fn send_create_only(&self, ino: Ino, sent: Option<Sent>) -> Result<()> {
-        let Some(create_guard) = self.client.pending.creates.begin(ino).await else {
+        let Some(create_guard) = self.services.client.pending.creates.begin(ino).await else {
             return Ok(());
         };
         let request = create_guard.file.create_request();
-        let known = self.files.find(ino);
+        let known = self.services.files.find(ino);
         self.send_with_create(ino, known.as_ref(), Some(create_guard), request, sent)
             .await
             .map(drop)
@@ -257,7 +260,7 @@ impl CommitSender {
     /// Opens the journal and finds the deferred creates that an earlier daemon left. Called once, at
     /// startup.
     pub(crate) fn open_journal(&self, cache: &Cache) -> Result<()> {
-        let queue = &self.client.pending.queue;
+        let queue = &self.services.client.pending.queue;
         let journal = &queue.journal;
         let mut left = self.left_over.try_lock().expect("not shared yet");
         for (slot, record) in journal.open(cache)? {
@@ -270,7 +273,7 @@ impl CommitSender {
                 _ => journal.clear(Some(slot)),
             }
         }
-        journal.set_file_system(self.client.session.file_system());
+        journal.set_file_system(self.services.client.session.file_system());
         for record in read_deferred(&cache.deferred_file())?.into_iter().map(Record::of_create) {
             let mut slot = None;
             journal.write(&mut slot, record.clone());
@@ -290,7 +293,7 @@ impl CommitSender {
     /// Sends the deferred creates left by an earlier daemon, in their order. The data of a refused
     /// one goes to the recovery area.
     pub(crate) async fn send_recovered_creates(&self) {
-        let (mut left, queue) = (self.left_over.lock().await, &self.client.pending.queue);
+        let (mut left, queue) = (self.left_over.lock().await, &self.services.client.pending.queue);
         while let Some((_, record)) = left.last() {
             if let Some(request) = record.create() {
                 let (uid, is_lock) =
@@ -330,7 +333,7 @@ impl CommitSender {
     /// may have received the confirmation.
     fn recovered_create_refused(&self, request: &v1::CommitReq, refusal: &str, is_certain: bool) {
         let (ino, reason) = (Ino(request.ino), refusal_reason(refusal));
-        if let Some(file) = self.files.find(ino).filter(|file| file.lock().has_work()) {
+        if let Some(file) = self.services.files.find(ino).filter(|file| file.lock().has_work()) {
             file.lock().loss_reason = reason.into();
         } else if let Some(new) = request.create.as_ref().filter(|_| is_certain) {
             self.recover_empty(ino, new.name.to_vec(), creator(request), reason);
@@ -339,15 +342,15 @@ impl CommitSender {
 
     async fn send_recovered_create(&self, request: &v1::CommitReq, is_unsent: bool) -> Result<()> {
         // Root squashing is known only once there is a lease.
-        self.client.session.gate().await?;
+        self.services.client.session.gate().await?;
         let (creds, unsent) = (self.create_credentials(request), request.clone());
         let unsent = v1::CommitReq { release: true, ..unsent };
         let mut left_over = unsent.clone();
         left_over.create.iter_mut().for_each(|file| file.left_over = true);
-        match self.client.call(&creds, left_over).await {
+        match self.services.client.call(&creds, left_over).await {
             // The server has restarted, and cannot rule out that others have removed the file.
             Err(error) if error.code == Code::Fenced && is_unsent => {
-                self.client.call(&creds, unsent).await.map(drop)
+                self.services.client.call(&creds, unsent).await.map(drop)
             }
             sent => sent.map(drop),
         }
@@ -362,15 +365,15 @@ impl CommitSender {
         error: FsError,
     ) -> FsError {
         if error.code != Code::Interrupted {
-            self.client.pending.creates.pause(self.client.clock.now());
+            self.services.client.pending.creates.pause(self.services.client.clock.now());
         }
         if !is_final(&error) {
-            self.client.metadata.still_deferred(create.reserved.ino);
+            self.services.client.metadata.still_deferred(create.reserved.ino);
             return error;
         }
         let PendingCreate { reserved, dir, name, .. } = create;
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
-        self.client.pending.refusals().add(&[*dir], &error);
+        self.services.client.pending.refusals().add(&[*dir], &error);
         if let Some(file) = file {
             file.lock().loss_reason = refusal_reason(&error).into();
             let is_empty_and_closed = {
@@ -378,7 +381,7 @@ impl CommitSender {
                 !state.has_work() && (state.open == 0 || state.closed)
             };
             if is_empty_and_closed {
-                let path = self.client.metadata.last_path(file.ino);
+                let path = self.services.client.metadata.last_path(file.ino);
                 self.recover_empty(file.ino, path, create.creds.uid, refusal_reason(&error));
             }
         }
@@ -393,9 +396,9 @@ impl CommitSender {
 
     /// Gives a closed, empty file its entry in the recovery area. It has no data to rescue.
     fn recover_empty(&self, ino: Ino, path: Vec<u8>, uid: u32, reason: String) {
-        let meta = Meta { path, uid, reason, time: self.client.clock.wall() };
+        let meta = Meta { path, uid, reason, time: self.services.client.clock.wall() };
         let save = |file: Arc<File>| self.recovered.save(&file.view().working, meta, 0, 0);
-        if let Err(error) = self.files.file(ino, 0, 0).and_then(save) {
+        if let Err(error) = self.services.files.file(ino, 0, 0).and_then(save) {
             tracing::error!(%error, "cannot add an empty file to the recovery area");
         }
     }
@@ -403,11 +406,11 @@ impl CommitSender {
     /// Abandons a deferred create.
     fn abandon_create(&self, create: &PendingCreate, file: Option<&Arc<File>>) {
         let (reserved, change) = (create.reserved, local_change(create));
-        self.client.metadata.undo(&change);
-        self.client.invalidate_kernel(&Key::touched_by(create.dir, &create.name));
-        self.client.pending.creates.remove(reserved.ino);
+        self.services.client.metadata.undo(&change);
+        self.services.client.invalidate_kernel(&Key::touched_by(create.dir, &create.name));
+        self.services.client.pending.creates.remove(reserved.ino);
         if let Some(file) = file {
-            self.dispatcher.step(file, Event::Revoked(reserved.fence));
+            self.services.dispatcher.step(file, Event::Revoked(reserved.fence));
         }
     }
 }

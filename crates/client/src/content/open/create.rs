@@ -26,21 +26,23 @@ impl Opener {
         mode: NewMode,
         flags: OpenFlags,
     ) -> Option<Result<(Attr, Opened)>> {
-        if !self.client.metadata.is_delegated(dir) {
+        if !self.services.client.metadata.is_delegated(dir) {
             return None;
         }
-        self.client.pending.queue.admit(creds.uid, ChangeKind::Update, None).ok()?;
-        let (creates, now) = (&self.client.pending.creates, self.client.clock.now());
+        self.services.client.pending.queue.admit(creds.uid, ChangeKind::Update, None).ok()?;
+        let (creates, now) =
+            (&self.services.client.pending.creates, self.services.client.clock.now());
         let _creating = creates.creation_guard();
         let reserved = self.sender.take_inode(now)?;
-        let at = self.client.session.server_time();
+        let at = self.services.client.session.server_time();
         let mut file =
             PendingCreate::new(reserved, dir, name.clone(), creds.clone(), mode, at, now);
-        (file.is_exclusive, file.position) = (flags.exclusive, self.client.pending.queue.advance());
+        (file.is_exclusive, file.position) =
+            (flags.exclusive, self.services.client.pending.queue.advance());
         let file = Arc::new(file);
         let child = |dir: &Parent| dir.new_child(creds, reserved.ino, Kind::File, mode, at);
-        let attr =
-            creates.register(file, || self.client.metadata.create_early(dir, name, child))?;
+        let attr = creates
+            .register(file, || self.services.client.metadata.create_early(dir, name, child))?;
         self.sender.start_create_timer();
         let (grant, fence) = (GrantId(reserved.fence.0), reserved.fence);
         let held = HeldLease { grant, fence, hold: LEASE_HOLD_MIN };
@@ -58,9 +60,9 @@ impl Opener {
         if let Some(held) = grant {
             let opened = self.open_new(creds, attr, held, flags);
             // The lease was recalled before the reply to the create arrived.
-            let is_gone = self.files.was_released(held.fence);
-            if let Some(file) = self.files.find(attr.ino).filter(|_| is_gone) {
-                self.dispatcher.step(&file, Event::Revoked(held.fence));
+            let is_gone = self.services.files.was_released(held.fence);
+            if let Some(file) = self.services.files.find(attr.ino).filter(|_| is_gone) {
+                self.services.dispatcher.step(&file, Event::Revoked(held.fence));
             }
             return opened;
         }
@@ -80,15 +82,15 @@ impl Opener {
         flags: OpenFlags,
     ) -> Result<Opened> {
         let (file, counted) = self.count_new(attr, flags)?;
-        self.leases.record_owner(&file, creds.uid, held)?;
+        self.services.leases.record_owner(&file, creds.uid, held)?;
         // No other client can have requested the lease of a file that did not exist.
-        file.lock().machine.step(self.client.clock.now(), Event::Wanted);
-        self.dispatcher.step(&file, Event::Granted(held));
+        file.lock().machine.step(self.services.client.clock.now(), Event::Wanted);
+        self.services.dispatcher.step(&file, Event::Granted(held));
         Ok(self.opened_new(counted, creds, flags))
     }
 
     fn count_new(&self, attr: &Attr, flags: OpenFlags) -> Result<(Arc<File>, OpenGuard<'_>)> {
-        let file = self.files.file(attr.ino, attr.content_ver, attr.size)?;
+        let file = self.services.files.file(attr.ino, attr.content_ver, attr.size)?;
         file.lock().pages = Pages::Of(attr.content_ver);
         let counted = OpenGuard::new(self, &file, flags)?;
         Ok((file, counted))

@@ -21,7 +21,7 @@ impl Opener {
         let working = match known {
             _ if data_max(flags) == 0 => None,
             Some(file) => Some(Arc::clone(&file.view().working)),
-            None => self.cache.get(ino)?,
+            None => self.services.cache.get(ino)?,
         };
         let complete = working.filter(|its| its.missing(Range::new(0, its.size())).is_empty());
         Ok(complete.map(|working| working.version()))
@@ -32,7 +32,7 @@ impl Opener {
         if data_max(flags) == 0 {
             return;
         }
-        let (view, metrics) = (file.view(), &self.client.metrics);
+        let (view, metrics) = (file.view(), &self.services.client.metrics);
         match view.working.size() {
             0 => {}
             _ if cached == Some(view.working.version()) => metrics.data_hits.inc(),

@@ -9,22 +9,16 @@ mod create;
 mod hit_rate;
 
 use super::commit::lacks_room;
-use crate::cache::Cache;
-use crate::client::Client;
 use crate::config::{RdwrLease, Reads};
 use crate::content::commit::sender::CommitSender;
 use crate::content::commit::{CommitPurpose, Committer};
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
-use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
-use crate::content::kernel::passthrough::Passthrough;
-use crate::content::lease::{LeaseManager, LeaseRequest};
+use crate::content::lease::LeaseRequest;
 use crate::content::read::prefetch::Prefetcher;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::services::Services;
-use crate::content::version::VersionTracker;
 use crate::content::write::Writer;
 use crate::interrupt;
 use crate::pending::queue::Place;
@@ -39,13 +33,7 @@ use std::sync::Arc;
 
 /// Opens, flushes and releases handles.
 pub(crate) struct Opener {
-    client: Arc<Client>,
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    dispatcher: Arc<Dispatcher>,
-    passthrough: Arc<Passthrough>,
-    versions: Arc<VersionTracker>,
-    leases: Arc<LeaseManager>,
+    services: Arc<Services>,
     sender: Arc<CommitSender>,
     committer: Arc<Committer>,
     revalidator: Arc<Revalidator>,
@@ -55,7 +43,7 @@ pub(crate) struct Opener {
 
 impl Opener {
     pub(crate) fn new(
-        services: &Services,
+        services: &Arc<Services>,
         sender: &Arc<CommitSender>,
         committer: &Arc<Committer>,
         revalidator: &Arc<Revalidator>,
@@ -63,13 +51,7 @@ impl Opener {
         writer: &Arc<Writer>,
     ) -> Arc<Opener> {
         Arc::new(Opener {
-            client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            dispatcher: Arc::clone(&services.dispatcher),
-            passthrough: Arc::clone(&services.passthrough),
-            versions: Arc::clone(&services.versions),
-            leases: Arc::clone(&services.leases),
+            services: Arc::clone(services),
             sender: Arc::clone(sender),
             committer: Arc::clone(committer),
             revalidator: Arc::clone(revalidator),
@@ -85,10 +67,10 @@ impl Opener {
         ino: Ino,
         flags: OpenFlags,
     ) -> Result<Opened> {
-        if (flags.write || flags.truncate) && self.client.config.read_only {
+        if (flags.write || flags.truncate) && self.services.client.config.read_only {
             return Err(FsError::from(Code::ReadOnly));
         }
-        let queue = &self.client.pending.queue;
+        let queue = &self.services.client.pending.queue;
         let place = flags.write.then(|| queue.push_waiting_update(creds.uid, Some(ino)));
         let opened = self.open_at(creds, ino, flags, place.as_deref()).await;
         // After `Stale` the kernel would open the file that has taken the name of a refused one.
@@ -103,10 +85,10 @@ impl Opener {
         flags: OpenFlags,
         place: Option<&Place>,
     ) -> Result<Opened> {
-        self.client.session.gate().await?;
+        self.services.client.session.gate().await?;
         // Otherwise the server would demand read permission.
         let is_permitted = !flags.read || flags.execute;
-        let known = self.files.known(ino)?;
+        let known = self.services.files.known(ino)?;
         let is_known = known.is_some();
         let cached = self.cached_version(ino, known.as_deref(), flags)?;
         let file = match known {
@@ -126,9 +108,9 @@ impl Opener {
             }
             self.revalidator.current(creds, ino, is_permitted, data_max(flags)).await?;
         }
-        if flags.read && self.client.config.rwlock {
+        if flags.read && self.services.client.config.rwlock {
             let lease_request = lease_request(creds, flags);
-            self.leases.read_lease(&file, &lease_request).await?;
+            self.services.leases.read_lease(&file, &lease_request).await?;
         }
         self.count_hit(&file, cached, flags);
         let snapshot = self.snapshot(&file, flags).await?;
@@ -137,7 +119,7 @@ impl Opener {
             self.prefetcher.fetch_early(&file);
         }
         if flags.read && !flags.write {
-            self.passthrough.wait_for_closing_handles(&file).await;
+            self.services.passthrough.wait_for_closing_handles(&file).await;
         }
         let flags = if flags.truncate { bypass_page_cache(flags) } else { flags };
         Ok(self.opened(counted, creds, flags, snapshot))
@@ -151,16 +133,16 @@ impl Opener {
         flags: OpenFlags,
     ) -> Option<Opened> {
         let reads = flags.read && !flags.write && !flags.truncate;
-        let config = &self.client.config;
+        let config = &self.services.client.config;
         if !reads || config.rwlock || config.reads == Reads::Snapshot {
             return None;
         }
-        self.client.session.lease_left()?;
-        let attr = self.client.metadata.attr(ino)?;
-        if attr.kind != Kind::File || self.client.metadata.is_appended(ino) {
+        self.services.client.session.lease_left()?;
+        let attr = self.services.client.metadata.attr(ino)?;
+        if attr.kind != Kind::File || self.services.client.metadata.is_appended(ino) {
             return None;
         }
-        let file = self.files.file(ino, attr.content_ver, attr.size).ok()?;
+        let file = self.services.files.file(ino, attr.content_ver, attr.size).ok()?;
         if !file.is_current(&attr) || !file.lock().is_quiet() {
             return None;
         }
@@ -181,20 +163,20 @@ impl Opener {
         let append = flags.append && !file.lock().machine.is_locked();
         let lease_request = LeaseRequest { append, ..lease_request(creds, flags) };
         if !lease_request.append {
-            self.leases.update_append_flag(file, &lease_request).await?;
+            self.services.leases.update_append_flag(file, &lease_request).await?;
         }
         place.map_or(Ok(()), Place::check)?;
         let lazy = flags.read && !flags.truncate && !flags.append;
-        let lazy = lazy && self.client.config.rdwr_lease == RdwrLease::Try;
+        let lazy = lazy && self.services.client.config.rdwr_lease == RdwrLease::Try;
         if lazy {
             let attempt = LeaseRequest { nonblock: true, ..lease_request };
             let had = file.lock().machine.committable().is_some();
-            return match self.leases.lease(file, &attempt).await {
+            return match self.services.leases.lease(file, &attempt).await {
                 Ok(()) => {
                     // The handle may never write, so until it does the lease yields to other
                     // writers.
                     if !had {
-                        self.dispatcher.step(file, Event::Rested);
+                        self.services.dispatcher.step(file, Event::Rested);
                     }
                     Ok(())
                 }
@@ -202,7 +184,7 @@ impl Opener {
                 Err(e) => Err(e),
             };
         }
-        self.dispatcher.step(file, Event::Reused);
+        self.services.dispatcher.step(file, Event::Reused);
         if flags.truncate {
             let kill_suid = !creds.may(Privilege::SetId);
             self.writer.drop_set_gid(file.ino, || creds.clone()).await?;
@@ -211,18 +193,18 @@ impl Opener {
                 .reshape(file, &lease_request, kill_suid, |working| working.truncate(0))
                 .await;
         }
-        self.leases.lease(file, &lease_request).await
+        self.services.leases.lease(file, &lease_request).await
     }
 
     /// The version that a reader stays on under `reads=snapshot`. All extents are fetched now,
     /// because the server lists only those of the current version.
     async fn snapshot(&self, file: &Arc<File>, flags: OpenFlags) -> Result<Option<Arc<View>>> {
-        if self.client.config.reads != Reads::Snapshot || flags.write || flags.strict {
+        if self.services.client.config.reads != Reads::Snapshot || flags.write || flags.strict {
             return Ok(None);
         }
         loop {
             let view = file.view();
-            self.versions.load_extents(file, &view, Range::ALL).await?;
+            self.services.versions.load_extents(file, &view, Range::ALL).await?;
             let _gate = file.gate.read().await;
             let mut state = file.lock();
             let whole = view.manifest().unknown(Range::ALL).is_none();
@@ -245,19 +227,19 @@ impl Opener {
     ) -> Opened {
         let file = counted.keep();
         if file.lock().machine.committable().is_none() {
-            self.dispatcher.keep_promise(&file);
+            self.services.dispatcher.keep_promise(&file);
         }
-        let origin = self.client.pending.queue.origin(creds.uid, None);
+        let origin = self.services.client.pending.queue.origin(creds.uid, None);
         let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), origin, snapshot);
-        let (fh, handle) = self.files.handles.add(handle);
-        self.files.wakeups.opened.wake();
-        self.passthrough.decide(fh, &handle)
+        let (fh, handle) = self.services.files.handles.add(handle);
+        self.services.files.wakeups.opened.wake();
+        self.services.passthrough.decide(fh, &handle)
     }
 
     /// Implements [`Content::flush`](crate::content::Content::flush).
     pub(crate) async fn flush(&self, fh: u64) -> Result<()> {
         let settled = self.commit_handle(fh, self.committer.close_purpose(fh)).await.map(drop);
-        if let Ok(handle) = self.files.handles.get(fh) {
+        if let Ok(handle) = self.services.files.handles.get(fh) {
             let mut state = handle.file.lock();
             state.mode.closing(fh);
             state.closed |= handle.flags.write;
@@ -272,26 +254,26 @@ impl Opener {
     pub(crate) async fn fsync(&self, fh: u64) -> Result<()> {
         // A commit also flushes all earlier changes.
         if !self.commit_handle(fh, CommitPurpose::Sync).await? {
-            self.client.flush().await?;
+            self.services.client.flush().await?;
         }
-        let ino = self.files.handles.get(fh)?.file.ino;
-        let newest = self.files.handles.newest();
-        self.client.pending.refusals().report(ino, fh, newest)
+        let ino = self.services.files.handles.get(fh)?.file.ino;
+        let newest = self.services.files.handles.newest();
+        self.services.client.pending.refusals().report(ino, fh, newest)
     }
 
     /// Implements [`Content::size`](crate::content::Content::size).
     pub(crate) fn size(&self, fh: u64) -> Result<u64> {
-        Ok(self.files.handles.get(fh)?.view().working.size())
+        Ok(self.services.files.handles.get(fh)?.view().working.size())
     }
 
     /// Implements [`Content::may_lock`](crate::content::Content::may_lock).
     pub(crate) fn may_lock(&self, fh: u64) -> Result<()> {
-        self.files.handles.get(fh)?.usable(false)
+        self.services.files.handles.get(fh)?.usable(false)
     }
 
     /// Commits for a close or fsync. Returns whether a commit was needed.
     async fn commit_handle(&self, fh: u64, purpose: CommitPurpose) -> Result<bool> {
-        let handle = self.files.handles.get(fh)?;
+        let handle = self.services.files.handles.get(fh)?;
         if !handle.flags.write && !handle.file.lock().has_work() {
             return Ok(false);
         }
@@ -316,7 +298,7 @@ impl Opener {
 
     /// Implements [`Content::release`](crate::content::Content::release).
     pub(crate) fn release(&self, fh: u64) -> Result<()> {
-        let handle = self.files.handles.remove(fh)?;
+        let handle = self.services.files.handles.remove(fh)?;
         let file = Arc::clone(&handle.file);
         if let Some(view) = &handle.snapshot {
             self.unpin(&file, view);
@@ -324,7 +306,7 @@ impl Opener {
         let flags = handle.flags;
         drop(handle);
         file.lock().handle_used(fh);
-        self.passthrough.handle_closed(&file, fh);
+        self.services.passthrough.handle_closed(&file, fh);
         self.uncount(&file, flags);
         if file.lock().closing == 0 {
             self.committer.clean_up_closed(&file);
@@ -342,7 +324,7 @@ impl Opener {
             *handles -= 1;
             if *handles == 0 {
                 state.pins.remove(&ver);
-                self.client.unpin(file.ino, ver);
+                self.services.client.unpin(file.ino, ver);
             }
         }
     }
@@ -358,18 +340,18 @@ impl Opener {
         let last = state.open == 0;
         state.closed &= !last;
         if flags.write {
-            self.dispatcher.step_locked(file, &mut state, Event::WriterClosed);
+            self.services.dispatcher.step_locked(file, &mut state, Event::WriterClosed);
         }
         let stops_appending = flags.append && state.appenders == 0 && state.machine.writers() > 0;
         drop(state);
         if stops_appending {
-            self.leases.clear_append_flag(file);
+            self.services.leases.clear_append_flag(file);
         }
-        if flags.read && self.client.config.rwlock {
-            self.dispatcher.step_reader(file, Event::WriterClosed);
+        if flags.read && self.services.client.config.rwlock {
+            self.services.dispatcher.step_reader(file, Event::WriterClosed);
         }
         if last {
-            self.cache.set_open(file.ino, false);
+            self.services.cache.set_open(file.ino, false);
         }
     }
 }
@@ -410,7 +392,7 @@ struct OpenGuard<'a> {
 impl<'a> OpenGuard<'a> {
     fn new(opener: &'a Opener, file: &Arc<File>, flags: OpenFlags) -> Result<OpenGuard<'a>> {
         if file.lock().open == 0 {
-            opener.files.reattach(file)?;
+            opener.services.files.reattach(file)?;
         }
         let mut state = file.lock();
         state.open += 1;
@@ -419,13 +401,13 @@ impl<'a> OpenGuard<'a> {
         state.read_writers += u32::from(flags.read && flags.write);
         state.set_pace();
         if flags.write {
-            let until_close = opener.client.config.rdwr_lease == RdwrLease::UntilClose;
+            let until_close = opener.services.client.config.rdwr_lease == RdwrLease::UntilClose;
             state.machine.set_until_close(until_close);
-            opener.dispatcher.step_locked(file, &mut state, Event::WriterOpened);
+            opener.services.dispatcher.step_locked(file, &mut state, Event::WriterOpened);
         }
         drop(state);
-        if flags.read && opener.client.config.rwlock {
-            opener.dispatcher.step_reader(file, Event::WriterOpened);
+        if flags.read && opener.services.client.config.rwlock {
+            opener.services.dispatcher.step_reader(file, Event::WriterOpened);
         }
         Ok(OpenGuard { opener, file: Some(Arc::clone(file)), flags })
     }

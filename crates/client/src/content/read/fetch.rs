@@ -1,15 +1,13 @@
 //! Fetches file data: first the extents, then the objects they reference. Each byte is fetched
 //! once, however many readers need it.
 
-use crate::client::Client;
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
 use crate::content::file::view::{Claim, View};
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::space::CacheSpace;
 use crate::content::task::joined;
-use crate::content::version::{REFETCHES, VersionTracker};
+use crate::content::version::REFETCHES;
 use crate::interrupt;
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source};
@@ -27,20 +25,13 @@ pub(crate) const ROUNDS: usize = 16;
 
 /// Fills the cache with missing ranges.
 pub(crate) struct Fetcher {
-    client: Arc<Client>,
-    dispatcher: Arc<Dispatcher>,
-    versions: Arc<VersionTracker>,
+    services: Arc<Services>,
     space: Arc<CacheSpace>,
 }
 
 impl Fetcher {
-    pub(crate) fn new(services: &Services, space: &Arc<CacheSpace>) -> Arc<Fetcher> {
-        Arc::new(Fetcher {
-            client: Arc::clone(&services.client),
-            dispatcher: Arc::clone(&services.dispatcher),
-            versions: Arc::clone(&services.versions),
-            space: Arc::clone(space),
-        })
+    pub(crate) fn new(services: &Arc<Services>, space: &Arc<CacheSpace>) -> Arc<Fetcher> {
+        Arc::new(Fetcher { services: Arc::clone(services), space: Arc::clone(space) })
     }
 
     /// Caches `range` of `view`. It may be outdated or evicted on return, so readers must recheck.
@@ -72,7 +63,7 @@ impl Fetcher {
                         && matches!(e.code, Code::NotFound | Code::BadChecksum) =>
                 {
                     refetches += 1;
-                    self.versions.refetch_extents(file, view).await?;
+                    self.services.versions.refetch_extents(file, view).await?;
                 }
                 Err(e) if matches!(e.code, Code::NotFound | Code::BadChecksum) => {
                     return Err(FsError::new(Code::Io, e.message));
@@ -119,7 +110,7 @@ impl Fetcher {
         let mut pieces = Vec::new();
         for range in claim.ranges() {
             let ver = view.working.version();
-            self.versions.load_extents(file, view, *range).await?;
+            self.services.versions.load_extents(file, view, *range).await?;
             let manifest = view.manifest();
             // The version changed, or the data arrived with the extents.
             if manifest.ver() != ver || view.working.version() != ver {
@@ -156,7 +147,7 @@ impl Fetcher {
             parts.extend(fill_inline(view, ver, extent)?);
         }
         let requests = coalesce(parts);
-        let transfer = self.client.rpc.window.transfer();
+        let transfer = self.services.client.rpc.window.transfer();
         if let [parts] = requests.as_slice() {
             return self
                 .fetch_parts(view, parts, transfer.slot(hull(parts).range.len()).await)
@@ -172,10 +163,10 @@ impl Fetcher {
         for parts in requests {
             let (bytes, ended) = (hull(&parts).range.len(), |ended| done(claim, Some(ended)));
             let slot = transfer.slot_beside(bytes, &mut running, ended).await?;
-            let (fetcher, view) = (self.dispatcher.retain(self), Arc::clone(view));
+            let (fetcher, view) = (self.services.dispatcher.retain(self), Arc::clone(view));
             let task =
                 async move { fetcher.fetch_parts(&view, &parts, slot).await.map(|()| parts) };
-            running.spawn_on(task, &self.client.runtime);
+            running.spawn_on(task, &self.services.client.runtime);
         }
         while let Some(ended) = running.join_next().await {
             done(claim, Some(ended))?;
@@ -204,7 +195,7 @@ impl Fetcher {
 
     async fn read_part(&self, part: Part) -> Result<Vec<Bytes>> {
         let Part { file, name, off, range, .. } = part;
-        let rpc = &self.client.rpc;
+        let rpc = &self.services.client.rpc;
         rpc.read_object_pieces(&system(), file, name, off, range.len()).await
     }
 
@@ -215,20 +206,22 @@ impl Fetcher {
         view: &Arc<View>,
         pieces: Vec<(u64, Extent)>,
     ) -> Result<()> {
-        let (transfer, mut running) = (self.client.rpc.window.transfer(), VecDeque::new());
+        let (transfer, mut running) = (self.services.client.rpc.window.transfer(), VecDeque::new());
         for (ver, extent) in pieces {
             while !matches!(extent.source, Source::Object(..)) && !running.is_empty() {
                 fill_oldest(view, &mut running).await?;
             }
             for part in fill_inline(view, ver, extent)? {
                 // Parts that wait for an earlier one take memory too.
-                while running.len() as u64 > 1 + self.client.rpc.window.size(READ_MAX) / READ_MAX {
+                while running.len() as u64
+                    > 1 + self.services.client.rpc.window.size(READ_MAX) / READ_MAX
+                {
                     fill_oldest(view, &mut running).await?;
                 }
                 let (slot, fetcher) =
-                    (transfer.slot(part.range.len()).await, self.dispatcher.retain(self));
+                    (transfer.slot(part.range.len()).await, self.services.dispatcher.retain(self));
                 let fetch = async move { Ok((part, slot.end(fetcher.read_part(part).await)?)) };
-                running.push_back(self.client.runtime.spawn(fetch));
+                running.push_back(self.services.client.runtime.spawn(fetch));
             }
         }
         while !running.is_empty() {

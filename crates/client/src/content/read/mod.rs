@@ -10,20 +10,13 @@ pub(super) mod revalidate;
 mod seek;
 mod warm;
 
-use crate::cache::{Cache, ReadOutcome};
-use crate::client::Client;
-use crate::content::dispatcher::Dispatcher;
+use crate::cache::ReadOutcome;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
-use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
-use crate::content::kernel::PageCache;
-use crate::content::kernel::passthrough::Passthrough;
 use crate::content::read::fetch::{Fetcher, ROUNDS};
 use crate::content::read::revalidate::Revalidator;
-use crate::content::remote::Remote;
 use crate::content::services::Services;
-use crate::content::version::VersionTracker;
 use dfs_core::limits::{CHECKSUM_BLOCK, CHUNK, READ_MAX, REPLY_DATA_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -31,33 +24,19 @@ use std::sync::Arc;
 
 /// Serves reads.
 pub(crate) struct Reader {
-    client: Arc<Client>,
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
-    page_cache: Arc<PageCache>,
-    passthrough: Arc<Passthrough>,
-    versions: Arc<VersionTracker>,
+    services: Arc<Services>,
     fetcher: Arc<Fetcher>,
     revalidator: Arc<Revalidator>,
 }
 
 impl Reader {
     pub(crate) fn new(
-        services: &Services,
+        services: &Arc<Services>,
         fetcher: &Arc<Fetcher>,
         revalidator: &Arc<Revalidator>,
     ) -> Arc<Reader> {
         Arc::new(Reader {
-            client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            remote: Arc::clone(&services.remote),
-            dispatcher: Arc::clone(&services.dispatcher),
-            page_cache: Arc::clone(&services.page_cache),
-            passthrough: Arc::clone(&services.passthrough),
-            versions: Arc::clone(&services.versions),
+            services: Arc::clone(services),
             fetcher: Arc::clone(fetcher),
             revalidator: Arc::clone(revalidator),
         })
@@ -65,8 +44,8 @@ impl Reader {
 
     /// Implements [`Content::read`](crate::content::Content::read).
     pub(crate) async fn read(self: &Arc<Self>, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
-        let handle = self.files.handles.get(fh)?;
-        self.page_cache.pages_requested();
+        let handle = self.services.files.handles.get(fh)?;
+        self.services.page_cache.pages_requested();
         self.read_through(&handle, off, len).await
     }
 
@@ -77,8 +56,8 @@ impl Reader {
         off: u64,
         len: u32,
     ) -> Result<Vec<u8>> {
-        let handle = self.files.handles.get(fh)?;
-        self.page_cache.pages_requested();
+        let handle = self.services.files.handles.get(fh)?;
+        self.services.page_cache.pages_requested();
         handle.file.pages_requested();
         handle.file.lock().handle_used(fh);
         self.read_for(&handle, off, len, true).await
@@ -116,7 +95,7 @@ impl Reader {
                 let view = if for_pages { handle.view_of_pages() } else { handle.view() };
                 if let ReadOutcome::Bytes(_) = view.working.read(range, &mut bytes)? {
                     self.read_ahead(handle, &view, off, off + bytes.len() as u64);
-                    self.passthrough.drop_behind(handle, off, off + bytes.len() as u64);
+                    self.services.passthrough.drop_behind(handle, off, off + bytes.len() as u64);
                     return Ok(bytes);
                 }
                 view
@@ -143,9 +122,9 @@ impl Reader {
         if window == 0 {
             return;
         }
-        window = window.min(self.client.rpc.read_ahead_max());
+        window = window.min(self.services.client.rpc.read_ahead_max());
         let whole_file = Range::new(0, view.working.size());
-        let reserve = || self.cache.read_ahead.reserve(handle.file.ino);
+        let reserve = || self.services.cache.read_ahead.reserve(handle.file.ino);
         let next = handle.read_ahead.get_or_init(reserve).advance(Range::new(off, end), |most| {
             window = window.min(most);
             whole_requests(end, window).intersect(whole_file)
@@ -157,8 +136,8 @@ impl Reader {
             return;
         }
         let (reader, file, view) =
-            (self.dispatcher.retain(self), Arc::clone(&handle.file), Arc::clone(view));
-        self.client.runtime.spawn(async move {
+            (self.services.dispatcher.retain(self), Arc::clone(&handle.file), Arc::clone(view));
+        self.services.client.runtime.spawn(async move {
             if let Err(error) = reader.fetcher.fetch_once(&file, &view, next).await {
                 // The reader retries and gets the error itself.
                 tracing::debug!(ino = %file.ino, %error, "cannot read ahead");
@@ -177,7 +156,7 @@ impl Reader {
         match self.read_uncached(file, view, range).await {
             // The objects may have been replaced or collected, so reload the extents.
             Err(e) if matches!(e.code, Code::NotFound | Code::BadChecksum) => {
-                self.versions.refetch_extents(file, view).await?;
+                self.services.versions.refetch_extents(file, view).await?;
                 self.read_uncached(file, view, range).await
             }
             read => read,
@@ -191,7 +170,7 @@ impl Reader {
         range: Range,
     ) -> Result<Option<Vec<u8>>> {
         let range = range.intersect(Range::new(0, view.working.size()));
-        self.versions.load_extents(file, view, range).await?;
+        self.services.versions.load_extents(file, view, range).await?;
         let (ver, sources) = {
             let manifest = view.manifest();
             if manifest.unknown(range).is_some() {
@@ -199,7 +178,7 @@ impl Reader {
             }
             (manifest.ver(), manifest.sources(range.intersect(Range::new(0, manifest.size()))))
         };
-        let mut bytes = self.remote.read_extents(file.ino, sources).await?;
+        let mut bytes = self.services.remote.read_extents(file.ino, sources).await?;
         let _gate = file.gate.read().await;
         Ok(view.working.overlay(ver, range, &mut bytes)?.then_some(bytes))
     }

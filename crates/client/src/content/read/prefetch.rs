@@ -2,17 +2,12 @@
 //! selects them. A selected file is claimed immediately, so that its readers wait for the batch instead of
 //! fetching it again.
 
-use crate::cache::Cache;
-use crate::client::Client;
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
-use crate::content::file::table::FileTable;
 use crate::content::file::view::{Claim, View};
 use crate::content::read::fetch::Fetcher;
-use crate::content::remote::{Remote, Update};
+use crate::content::remote::Update;
 use crate::content::services::Services;
 use crate::content::task::joined;
-use crate::content::version::VersionTracker;
 use crate::interrupt;
 use crate::metadata::Item;
 use dfs_core::attr::Kind;
@@ -35,26 +30,16 @@ const CACHE_MIN: u64 = 64 * 1024 * 1024;
 
 /// Fetches small files before they are read.
 pub(crate) struct Prefetcher {
-    client: Arc<Client>,
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
-    versions: Arc<VersionTracker>,
+    services: Arc<Services>,
     fetcher: Arc<Fetcher>,
     /// Taken before any other lock, and only briefly.
     history: Mutex<ReadHistory>,
 }
 
 impl Prefetcher {
-    pub(crate) fn new(services: &Services, fetcher: &Arc<Fetcher>) -> Arc<Prefetcher> {
+    pub(crate) fn new(services: &Arc<Services>, fetcher: &Arc<Fetcher>) -> Arc<Prefetcher> {
         Arc::new(Prefetcher {
-            client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            remote: Arc::clone(&services.remote),
-            dispatcher: Arc::clone(&services.dispatcher),
-            versions: Arc::clone(&services.versions),
+            services: Arc::clone(services),
             fetcher: Arc::clone(fetcher),
             history: Mutex::default(),
         })
@@ -70,8 +55,8 @@ impl Prefetcher {
         }
         let missing = !view.working.is_in_index() && !view.working.missing(whole).is_empty();
         if missing && whole.end <= CHECKSUM_BLOCK {
-            let (prefetcher, file) = (self.dispatcher.retain(self), Arc::clone(file));
-            self.client.runtime.spawn(async move {
+            let (prefetcher, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
+            self.services.client.runtime.spawn(async move {
                 if let Err(error) = prefetcher.fetcher.ensure(&file, &view, whole).await {
                     // The reader retries and gets the error itself.
                     tracing::debug!(ino = %file.ino, %error, "cannot fetch an opened file");
@@ -84,7 +69,7 @@ impl Prefetcher {
     /// Before an open for reading revalidates a small, outdated file, prefetches the files that are
     /// likely to follow, and waits for a prefetch of this one. Errors: `Interrupted`.
     pub(crate) async fn before_revalidation(self: &Arc<Self>, file: &File) -> Result<()> {
-        let attr = self.client.metadata.attr(file.ino);
+        let attr = self.services.client.metadata.attr(file.ino);
         let Some(attr) = attr.filter(|attr| attr.size <= FILE_MAX && !file.is_current(attr)) else {
             return Ok(());
         };
@@ -94,15 +79,16 @@ impl Prefetcher {
 
     fn record_read(self: &Arc<Self>, ino: Ino, size: u64, missing: bool) {
         let mut history = self.history.lock();
-        if !(missing || history.is_unread(ino)) || self.cache.limit() < CACHE_MIN {
+        if !(missing || history.is_unread(ino)) || self.services.cache.limit() < CACHE_MIN {
             return;
         }
-        let Some(dir) = self.client.metadata.last_dir(ino) else { return };
-        let chosen = history.read(self.client.clock.now(), &**self, Read { dir, ino, size });
+        let Some(dir) = self.services.client.metadata.last_dir(ino) else { return };
+        let chosen =
+            history.read(self.services.client.clock.now(), &**self, Read { dir, ino, size });
         drop(history);
         if !chosen.is_empty() {
             let fetch = self.fetch_all(chosen);
-            self.client.runtime.spawn(async move {
+            self.services.client.runtime.spawn(async move {
                 // A reader of one of them fetches it again.
                 if let Err(error) = fetch.await {
                     tracing::debug!(%dir, %error, "cannot prefetch files");
@@ -117,14 +103,15 @@ impl Prefetcher {
         inos: Vec<Ino>,
     ) -> impl Future<Output = Result<()>> + use<> {
         let claimed = inos.into_iter().filter_map(|ino| self.claim_file(ino)).collect();
-        let prefetcher = self.dispatcher.retain(self);
+        let prefetcher = self.services.dispatcher.retain(self);
         async move {
-            let (transfer, mut running) = (prefetcher.client.rpc.window.transfer(), JoinSet::new());
+            let (transfer, mut running) =
+                (prefetcher.services.client.rpc.window.transfer(), JoinSet::new());
             for batch in batches(claimed) {
                 let slot = transfer.slot(batch.iter().map(|one| one.size).sum()).await;
-                let worker = prefetcher.dispatcher.retain(&*prefetcher);
+                let worker = prefetcher.services.dispatcher.retain(&*prefetcher);
                 let task = async move { worker.fetch_batch(batch, slot).await };
-                running.spawn_on(task, &prefetcher.client.runtime);
+                running.spawn_on(task, &prefetcher.services.client.runtime);
             }
             join_all(running).await
         }
@@ -132,8 +119,8 @@ impl Prefetcher {
 
     /// Claims a file. `None` if it is fully cached or another task is fetching it.
     fn claim_file(&self, ino: Ino) -> Option<ClaimedFile> {
-        let attr = self.client.metadata.attr(ino)?;
-        let file = self.files.file(ino, attr.content_ver, attr.size).ok()?;
+        let attr = self.services.client.metadata.attr(ino)?;
+        let file = self.services.files.file(ino, attr.content_ver, attr.size).ok()?;
         let view = file.view();
         let claim = match file.is_current(&attr) {
             true => view.claim(&view.working.missing(Range::ALL)),
@@ -151,7 +138,7 @@ impl Prefetcher {
         // Files that did not fit into a reply are requested again.
         while !batch.is_empty() {
             let inos: Vec<Ino> = batch.iter().map(|one| one.file.ino).collect();
-            let updates = self.remote.get_contents(&inos).await?;
+            let updates = self.services.remote.get_contents(&inos).await?;
             if updates.is_empty() {
                 return Err(FsError::new(Code::Invalid, "reply without contents"));
             }
@@ -162,13 +149,14 @@ impl Prefetcher {
             slot.take().filter(|_| is_whole).into_iter().for_each(Slot::complete);
             let rest = batch.split_off(updates.len().min(batch.len()));
             for (one, update) in std::mem::replace(&mut batch, rest).into_iter().zip(updates) {
-                let adopted = async { self.versions.adopt(&one.file, update?).await }.await;
+                let adopted =
+                    async { self.services.versions.adopt(&one.file, update?).await }.await;
                 match adopted {
                     Ok(true) if !one.view.working.missing(Range::ALL).is_empty() => {
-                        let fetcher = self.dispatcher.retain(&self.fetcher);
+                        let fetcher = self.services.dispatcher.retain(&self.fetcher);
                         let task =
                             async move { fetcher.fetch(&one.file, &one.view, &one.claim).await };
-                        running.spawn_on(task, &self.client.runtime);
+                        running.spawn_on(task, &self.services.client.runtime);
                     }
                     Ok(_) => {}
                     Err(error) => {
@@ -190,22 +178,24 @@ impl CachedTree for Prefetcher {
 
     fn read_ahead(&self) -> u64 {
         // With file stores, the extents take a round trip of their own.
-        (4 * self.client.rpc.window.size(BATCH_BYTES)).min(self.cache.limit() / 16)
+        (4 * self.services.client.rpc.window.size(BATCH_BYTES))
+            .min(self.services.cache.limit() / 16)
     }
 
     fn listing(&self, dir: Ino) -> Option<Arc<Vec<Item>>> {
-        Some(self.client.metadata.listing(dir)?.items)
+        Some(self.services.client.metadata.listing(dir)?.items)
     }
 
     fn parent(&self, dir: Ino) -> Option<Ino> {
-        Some(self.client.metadata.attr(dir)?.parent)
+        Some(self.services.client.metadata.attr(dir)?.parent)
     }
 
     fn uncached_size(&self, ino: Ino) -> Option<u64> {
         // A file whose attributes are cached is not delegated to another client.
-        let attr = self.client.metadata.attr(ino)?;
+        let attr = self.services.client.metadata.attr(ino)?;
         let is_small = (1..=FILE_MAX).contains(&attr.size);
-        (is_small && self.cache.version(ino) != Some(attr.content_ver)).then_some(attr.size)
+        (is_small && self.services.cache.version(ino) != Some(attr.content_ver))
+            .then_some(attr.size)
     }
 }
 

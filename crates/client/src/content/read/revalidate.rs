@@ -4,14 +4,11 @@
 //! holds its write lease. Otherwise the server is queried. A file with readers is revalidated in
 //! the background after every invalidation, by at most one task at a time.
 
-use crate::cache::Cache;
-use crate::client::Client;
 use crate::content::file::File;
-use crate::content::file::table::FileTable;
 use crate::content::read::fetch::Fetcher;
-use crate::content::remote::{ContentRequest, Remote, system};
+use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
-use crate::content::version::{VersionTracker, have_ver};
+use crate::content::version::have_ver;
 use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
@@ -26,24 +23,13 @@ const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Brings files to their current version.
 pub(crate) struct Revalidator {
-    client: Arc<Client>,
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    versions: Arc<VersionTracker>,
+    services: Arc<Services>,
     fetcher: Arc<Fetcher>,
 }
 
 impl Revalidator {
-    pub(crate) fn new(services: &Services, fetcher: &Arc<Fetcher>) -> Arc<Revalidator> {
-        Arc::new(Revalidator {
-            client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            remote: Arc::clone(&services.remote),
-            versions: Arc::clone(&services.versions),
-            fetcher: Arc::clone(fetcher),
-        })
+    pub(crate) fn new(services: &Arc<Services>, fetcher: &Arc<Fetcher>) -> Arc<Revalidator> {
+        Arc::new(Revalidator { services: Arc::clone(services), fetcher: Arc::clone(fetcher) })
     }
 
     /// The file at its current version, revalidated if necessary. Includes the data if it is at
@@ -67,12 +53,12 @@ impl Revalidator {
         opened: bool,
         data_max: u32,
     ) -> Result<Arc<File>> {
-        let mut appended = !opened && self.client.metadata.is_appended(ino);
+        let mut appended = !opened && self.services.client.metadata.is_appended(ino);
         loop {
-            let attr = self.client.metadata.attr(ino);
+            let attr = self.services.client.metadata.attr(ino);
             let file = match &attr {
-                Some(attr) => Some(self.files.file(ino, attr.content_ver, attr.size)?),
-                None => self.files.find(ino),
+                Some(attr) => Some(self.services.files.file(ino, attr.content_ver, attr.size)?),
+                None => self.services.files.find(ino),
             };
             match (&attr, &file) {
                 (Some(attr), Some(file)) if !appended && file.is_current(attr) => {
@@ -86,15 +72,15 @@ impl Revalidator {
             }
             let working = match &file {
                 Some(file) => Some(Arc::clone(&file.view().working)),
-                None => self.cache.get(ino)?,
+                None => self.services.cache.get(ino)?,
             };
             let have_ver = working.map_or(0, |working| have_ver(&working, data_max));
             let wanted = ContentRequest { have_ver, data_max, from: 0, opened };
-            let update = self.remote.get_content(creds, ino, wanted).await?;
+            let update = self.services.remote.get_content(creds, ino, wanted).await?;
             appended = false;
-            let file = self.files.file(ino, update.attr.content_ver, update.attr.size)?;
+            let file = self.services.files.file(ino, update.attr.content_ver, update.attr.size)?;
             let in_transit = file.lock().in_transit();
-            if self.versions.adopt(&file, update).await?
+            if self.services.versions.adopt(&file, update).await?
                 || !(in_transit || file.lock().in_transit())
             {
                 return Ok(file);
@@ -119,7 +105,7 @@ impl Revalidator {
                 }
             }
             // Checked after the refresh has ended, so a later invalidation starts a new one.
-            if self.client.metadata.attr(file.ino).is_some() && !file.lock().lags() {
+            if self.services.client.metadata.attr(file.ino).is_some() && !file.lock().lags() {
                 return;
             }
             tokio::time::sleep(pause).await;
@@ -161,7 +147,7 @@ impl Revalidator {
         }
         let previous = std::mem::replace(&mut file.lock().refill_failure, failure.clone());
         if let (None, Some(error)) = (previous, &failure) {
-            let path = self.client.metadata.named(file.ino);
+            let path = self.services.client.metadata.named(file.ino);
             tracing::warn!(path, %error, "passthrough readers stay on an older version");
         }
         failure.filter(|error| error.code != Code::NoSpace).map_or(Ok(()), Err)

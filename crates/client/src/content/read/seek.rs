@@ -10,7 +10,7 @@ use dfs_core::{Code, FsError, Result};
 impl Reader {
     /// Implements [`Content::lseek`](crate::content::Content::lseek).
     pub(crate) async fn lseek(&self, fh: u64, off: u64, seek: Seek) -> Result<u64> {
-        let handle = self.files.handles.get(fh)?;
+        let handle = self.services.files.handles.get(fh)?;
         handle.usable(false)?;
         let view = handle.view();
         let size = view.working.size();
@@ -19,11 +19,11 @@ impl Reader {
             return Err(FsError::new(Code::NoDevice, format!("offset {off} is past the end")));
         }
         // grep(1) asks this of every file above its buffer size.
-        let attr = self.client.metadata.attr(handle.file.ino);
+        let attr = self.services.client.metadata.attr(handle.file.ino);
         let is_dense =
             |it: Attr| it.content_ver == view.working.version() && it.blocks * 512 >= it.size;
         if !attr.is_some_and(is_dense) {
-            self.versions.load_extents(&handle.file, &view, rest).await?;
+            self.services.versions.load_extents(&handle.file, &view, rest).await?;
         }
         let _gate = handle.file.gate.read().await;
         let view = handle.view();

@@ -17,7 +17,7 @@ impl Rig {
         let fence = rig.fake.lock().files[&7].held.unwrap();
         let recall = v1::Recall { ino: 7, grant: fence, fence, hold_ms: 0, part: None };
         ContentHooks::recall(&*rig.content, recall);
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         rig.until("the lease is released", |_| file.lock().machine.committable().is_none()).await;
         rig.publish(7, b"one\ntwo\n");
         (rig, fh)
@@ -28,7 +28,7 @@ impl Rig {
 fn appender_fetches_the_commits_of_others_only_with_its_next_lease() {
     run(async {
         let (rig, fh) = Rig::with_overtaken_appender().await;
-        let (file, calls) = (rig.content.files.find(Ino(7)).unwrap(), rig.calls());
+        let (file, calls) = (rig.content.services.files.find(Ino(7)).unwrap(), rig.calls());
         rig.content.revalidator.follow(&file).await;
         assert_eq!(rig.calls(), calls);
         let mut attr = rig.fake.lock().attr(7);
@@ -47,7 +47,7 @@ fn reader_next_to_an_appender_follows_the_commits_of_others() {
         let fh = rig.open(7, "r").await;
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"one\ntwo\n");
         rig.publish(7, b"one\ntwo\nthree\n");
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         rig.until("the file follows", |_| file.view().working.size() == 14).await;
     });
 }
@@ -64,7 +64,11 @@ fn regression_appender_uses_a_lease_whose_term_ended_before_it_arrived() {
         let fence = rig.fake.lock().next + 2;
         let recall = async {
             let is_waiting = |rig: &Rig| {
-                rig.content.files.find(Ino(7)).is_some_and(|file| file.lock().machine.is_waiting())
+                rig.content
+                    .services
+                    .files
+                    .find(Ino(7))
+                    .is_some_and(|file| file.lock().machine.is_waiting())
             };
             rig.until("the lease is requested", is_waiting).await;
             let recall = v1::Recall { ino: 7, grant: fence, fence, hold_ms: 0, part: None };

@@ -90,7 +90,7 @@ fn regression_record_lock_waits_for_the_invalidation_of_the_old_version() {
         let rig = rig_with_reader(&kernel).await;
         let attr = rig.fake.lock().attr(7);
         assert!(waited(&rig, &kernel, rig.content.advance(&attr)).await);
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         // The file is on the new version before the lock's owner reads.
         assert_eq!(file.view().working.version(), attr.content_ver);
     });

@@ -82,7 +82,7 @@ async fn release_bytes(rig: &Rig) {
         let recall = dfs_proto::v1::Recall { grant: fence, fence, ino: 7, hold_ms: 0, part: None };
         crate::client::ContentHooks::recall(&*rig.content, recall);
         rig.until("the lease is released", |rig| rig.fake.lock().files[&7].held.is_none()).await;
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         file.wait_until(|state| !state.machine.in_transit()).await;
     }
 }

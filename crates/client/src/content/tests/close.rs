@@ -88,12 +88,12 @@ fn close_of_a_new_file_returns_when_its_commit_is_sent() {
         rig.fake.lock().slow_commits = true;
         close(&rig, fh).await.unwrap().unwrap();
         rig.content.release(fh).unwrap();
-        let file = rig.content.files.find(ino).unwrap();
+        let file = rig.content.services.files.find(ino).unwrap();
         assert!(
             rig.client.pending.creates.has(ino) && file.lock().has_work(),
             "the reply is outstanding"
         );
-        let shown = rig.content.files.changed_at(ino).expect("the attributes stay cached");
+        let shown = rig.content.services.files.changed_at(ino).expect("the attributes stay cached");
         let client = Arc::clone(&rig.client);
         let question = tokio::spawn(async move { client.send_pending_changes().await });
         rig.until("it has arrived", |rig| commits(rig) == 3).await;
@@ -116,12 +116,12 @@ fn file_reopened_during_its_commit_keeps_its_bytes() {
     run(async {
         let rig = sending().await;
         let (ino, fh) = written(&rig, "a", b"content").await;
-        let view = rig.content.files.find(ino).unwrap().view();
+        let view = rig.content.services.files.find(ino).unwrap().view();
         let (ver, size) = (view.working.version(), view.working.size());
         close_early(&rig, fh).await;
         rig.content.release(fh).unwrap();
         assert_ne!(view.working.version(), ver);
-        let reopened = rig.content.cache.open_file(ino, ver, size).unwrap();
+        let reopened = rig.content.services.cache.open_file(ino, ver, size).unwrap();
         assert!(Arc::ptr_eq(&reopened, &view.working));
         let fh = rig.open(ino.0, "rw").await;
         rig.content.write(fh, 7, b" and more", false).await.unwrap();
@@ -171,7 +171,7 @@ fn second_close_of_a_new_file_follows_its_create_without_waiting() {
             rig.fake.lock().slow_commits = false;
             rig.client.send_pending_changes().await;
             assert_eq!(rig.fake.lock().bytes(ino.0), content);
-            let file = rig.content.files.find(ino).unwrap();
+            let file = rig.content.services.files.find(ino).unwrap();
             rig.until("it is saved", |_| !file.lock().has_work()).await;
             assert_eq!(commits(&rig), 3 + usize::from(has_data));
             assert_eq!(rig.client.metadata.attr(ino).unwrap().size, content.len() as u64);
@@ -188,7 +188,7 @@ fn data_that_follows_a_postponed_create_is_saved_later() {
         rig.content.write(fh, 0, b"precious", false).await.unwrap();
         close(&rig, fh).await.unwrap().unwrap();
         rig.fake.lock().slow_commits = false;
-        let file = rig.content.files.find(ino).unwrap();
+        let file = rig.content.services.files.find(ino).unwrap();
         rig.until("both requests end", |_| file.lock().closing == 0).await;
         assert!(rig.client.pending.creates.has(ino) && file.lock().has_work());
         rig.fake.lock().refuse = None;
@@ -259,7 +259,7 @@ fn closed_file_that_is_refused_is_not_lost() {
         let (_, other) = written(&rig, "b", b"other").await;
         rig.fake.lock().refuse = Some(Code::NoSpace);
         close(&rig, fh).await.unwrap().unwrap();
-        let file = rig.content.files.find(ino).unwrap();
+        let file = rig.content.services.files.find(ino).unwrap();
         rig.until("the commit ends", |_| file.lock().closing == 0).await;
         assert!(rig.client.pending.creates.has(ino) && file.lock().has_work());
         let next = close(&rig, other).await.unwrap();

@@ -33,7 +33,8 @@ async fn write(rig: &Rig, fh: u64, from: u64, bytes: &[u8]) {
 
 async fn until_stored(rig: &Rig, objects: usize) {
     rig.until("objects are stored", |rig| rig.fake.lock().objects.len() >= objects).await;
-    let idle = |rig: &Rig| rig.content.files.all().iter().all(|file| file.lock().ahead.is_idle());
+    let idle =
+        |rig: &Rig| rig.content.services.files.all().iter().all(|file| file.lock().ahead.is_idle());
     rig.until("uploads end", idle).await;
 }
 
@@ -63,7 +64,7 @@ fn early_upload_stores_whole_stripes_and_the_commit_sends_the_rest() {
         let read = rig.open(7, "r").await;
         let now = rig.content.read(read, 0, want.len() as u32).await.unwrap();
         assert!(now == want && rig.calls() == calls);
-        assert!(rig.content.files.find(Ino(7)).unwrap().lock().uploading.is_empty());
+        assert!(rig.content.services.files.find(Ino(7)).unwrap().lock().uploading.is_empty());
     });
 }
 
@@ -113,7 +114,7 @@ fn early_uploads_of_a_lost_lease_are_not_committed() {
         ContentHooks::revoked(&*rig.content, v1::Revoked { grant: fence, fence, ino: 7 });
         rig.content.fsync(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(7) == want);
-        assert!(rig.content.files.find(Ino(7)).unwrap().lock().uploading.is_empty());
+        assert!(rig.content.services.files.find(Ino(7)).unwrap().lock().uploading.is_empty());
     });
 }
 

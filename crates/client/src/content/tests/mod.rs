@@ -83,10 +83,11 @@ fn open_handle_follows_a_newer_version() {
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"old content");
         rig.publish(3, b"new");
         let ver = rig.fake.lock().attr(3).content_ver;
-        let current =
-            |rig: &Rig| rig.content.files.find(Ino(3)).unwrap().view().working.version() == ver;
+        let current = |rig: &Rig| {
+            rig.content.services.files.find(Ino(3)).unwrap().view().working.version() == ver
+        };
         // The version was published after the invalidation, so an early reply may be stale.
-        rig.content.files.find(Ino(3)).unwrap().lock().must_reach = ver;
+        rig.content.services.files.find(Ino(3)).unwrap().lock().must_reach = ver;
         assert_eq!(rig.content.read(fh, 0, 100).await.unwrap(), b"new");
         rig.until("the file follows", current).await;
     });
@@ -226,7 +227,7 @@ fn recovered_work_goes_to_the_recovery_area_if_the_base_changed() {
 fn recovered_work_that_was_already_committed_is_not_a_conflict() {
     run(async {
         let rig = after_work(Some(b"012work789")).await;
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         rig.until("it is settled", |_| !file.lock().has_work()).await;
         let ver = rig.fake.lock().attr(7).content_ver;
         rig.until("the file is on the new version", |_| file.view().working.version() == ver).await;
@@ -291,13 +292,13 @@ fn regression_removed_files_leave_the_cache() {
             rig.content.flush(fh).await.unwrap();
             rig.content.release(fh).unwrap();
             if !is_known {
-                rig.content.files.forget(Ino(ino));
+                rig.content.services.files.forget(Ino(ino));
             }
             ContentHooks::removed(&*rig.content, Ino(ino));
             rig.content.tick();
-            let is_gone = |rig: &Rig| rig.content.cache.get(Ino(ino)).unwrap().is_none();
+            let is_gone = |rig: &Rig| rig.content.services.cache.get(Ino(ino)).unwrap().is_none();
             rig.until("the file is dropped", is_gone).await;
-            assert!(rig.content.files.find(Ino(ino)).is_none());
+            assert!(rig.content.services.files.find(Ino(ino)).is_none());
         }
     });
 }
@@ -315,7 +316,8 @@ fn regression_pages_of_a_file_that_was_to_be_removed_are_remembered() {
         }
         ContentHooks::removed(&*rig.content, Ino(7));
         rig.content.tick();
-        rig.until("the file is dropped", |rig| rig.content.files.find(Ino(7)).is_none()).await;
+        rig.until("the file is dropped", |rig| rig.content.services.files.find(Ino(7)).is_none())
+            .await;
         rig.publish(7, b"two");
         assert!(!rig.opened(7, "r").await.keep_cache, "the kernel's pages are stale");
     });
@@ -401,7 +403,7 @@ fn large_file_round_trips_as_objects() {
         rig.content.flush(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(7) == bytes);
         assert_eq!(rig.client.rpc.counts()["create_object"], 3);
-        rig.content.cache.remove(Ino(7)).unwrap();
+        rig.content.services.cache.remove(Ino(7)).unwrap();
         rig.content.release(fh).unwrap();
         let fh = rig.open(7, "r").await;
         let mut back = Vec::new();

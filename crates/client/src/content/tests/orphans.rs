@@ -14,7 +14,7 @@ const DATA: &[u8] = b"the only copy";
 /// release of the handle is omitted, so that the test decides when the cleanup runs.
 async fn write_and_close(rig: &Rig, ino: Ino, fh: u64) -> Arc<File> {
     rig.content.write(fh, 0, DATA, false).await.unwrap();
-    let file = rig.content.files.find(ino).unwrap();
+    let file = rig.content.services.files.find(ino).unwrap();
     file.lock().open -= 1;
     file
 }
@@ -49,7 +49,7 @@ fn regression_closed_empty_file_whose_create_is_refused_reaches_the_recovery_are
     run(async {
         let rig = alone_with(|_| {}).await;
         let (ino, _) = make(&rig, "taken").unwrap();
-        rig.content.files.find(ino).unwrap().lock().open -= 1;
+        rig.content.services.files.find(ino).unwrap().lock().open -= 1;
         rig.fake.lock().refuse = Some(Code::Exists);
         rig.content.sender.send_create(ino).await.unwrap_err();
         let [entry] = &rig.content.rescuer.recovered.list().unwrap()[..] else { panic!() };
@@ -94,8 +94,8 @@ fn unlinked_file_with_unsaved_bytes_leaves_no_recovery_entry() {
         ContentHooks::removed(&*rig.content, file.ino);
         rig.fake.lock().refuse = Some(Code::Stale);
         rig.content.committer.commit_in_background(&file).await;
-        assert!(rig.content.files.find(file.ino).is_none());
-        assert!(rig.content.cache.unsaved().unwrap().is_empty());
+        assert!(rig.content.services.files.find(file.ino).is_none());
+        assert!(rig.content.services.cache.unsaved().unwrap().is_empty());
         assert_eq!(rig.content.rescuer.recovered.count(), 0);
     });
 }

@@ -95,7 +95,7 @@ fn stores_in_the_cache_of_an_earlier_release_are_recovered() {
             } else {
                 rig.until("the commit", |rig| is_stored(&rig.fake.lock().bytes(7))).await;
             }
-            assert!(rig.content.cache.mapped_before().unwrap().is_empty());
+            assert!(rig.content.services.cache.mapped_before().unwrap().is_empty());
         });
     }
 }

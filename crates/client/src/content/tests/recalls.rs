@@ -27,7 +27,10 @@ fn regression_lease_recalled_before_its_grant_arrives_is_not_held() {
         let (creds, lease) = (root(), held(&grant));
         let opened = rig.content.opener.open_created(&creds, &attr, Some(lease), flags("w"));
         let fh = opened.await.unwrap().fh;
-        assert_eq!(rig.content.files.find(Ino(7)).unwrap().lock().machine.writable(), None);
+        assert_eq!(
+            rig.content.services.files.find(Ino(7)).unwrap().lock().machine.writable(),
+            None
+        );
         rig.content.write(fh, 0, b"bytes", false).await.unwrap();
         rig.content.flush(fh).await.unwrap();
         assert_eq!(rig.fake.lock().bytes(7), b"bytes");
@@ -40,7 +43,7 @@ fn regression_write_lease_is_recalled_while_a_reader_waits() {
     run(async {
         let (rig, fh) = Rig::with_new_file().await;
         rig.content.release(fh).unwrap();
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         let held = file.lock().machine.writable().unwrap();
         file.lock().readers.step(rig.client.clock.now(), Event::Wanted);
         let (grant, fence) = (held.grant.0, held.fence.0);
@@ -56,13 +59,13 @@ fn regression_reply_to_append_flag_update_is_not_the_awaited_lease() {
     run(async {
         let rig = Rig::new().await;
         let _fh = rig.create(7).await;
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         let HeldLease { grant, fence, .. } = file.lock().machine.writable().unwrap();
         let (creds, append) = (root(), true);
         let lease_request =
             LeaseRequest { creds, nonblock: false, append, opened: true, with_data: false };
         let mut question =
-            std::pin::pin!(rig.content.internals.leases.update_append_flag(&file, &lease_request));
+            std::pin::pin!(rig.content.services.leases.update_append_flag(&file, &lease_request));
         tokio::select! {
             biased;
             _ = &mut question => panic!("returned before the reply"),

@@ -23,7 +23,7 @@ fn cache_full_of_unsaved_work_is_committed_early() {
             let fh = rig.create(ino).await;
             let written = rig.content.write(fh, 0, &content(ino, 200 * KIB), false).await;
             assert_eq!(written.unwrap(), 200 * KIB);
-            assert!(rig.content.cache.stats().used_bytes <= 1024 * KIB as u64);
+            assert!(rig.content.services.cache.stats().used_bytes <= 1024 * KIB as u64);
             open.push((ino, fh));
         }
         assert!(rig.fake.lock().bytes(1) == content(1, 200 * KIB), "committed early");
@@ -43,7 +43,7 @@ fn cache_smaller_than_a_write_takes_it_in_parts() {
         assert_eq!(rig.content.write(fh, 0, &bytes, false).await.unwrap(), bytes.len());
         rig.content.flush(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(7) == bytes);
-        assert!(rig.content.cache.stats().used_bytes <= 300 * KIB as u64);
+        assert!(rig.content.services.cache.stats().used_bytes <= 300 * KIB as u64);
     });
 }
 
@@ -92,7 +92,7 @@ fn reads_bypass_a_full_cache_with_unsaved_work_overlaid() {
         want.truncate(100_000);
         want.resize(150_000, 0);
         assert!(read(0, 1 << 20).await.unwrap() == want);
-        assert!(rig.content.cache.stats().used_bytes <= 100 * KIB as u64);
+        assert!(rig.content.services.cache.stats().used_bytes <= 100 * KIB as u64);
         rig.content.fsync(fh).await.unwrap();
         assert!(rig.fake.lock().bytes(3) == want);
         assert!(ContentHooks::is_open(&*rig.content, Ino(3)));

@@ -35,7 +35,7 @@ impl Rig {
     async fn until_held(&self, count: usize) {
         let agree = |rig: &Rig| {
             let there = rig.fake.lock().files.values().filter(|file| file.held.is_some()).count();
-            let files = rig.content.files.all();
+            let files = rig.content.services.files.all();
             let here = files.iter().filter(|file| file.lock().machine.committable().is_some());
             (there, here.count()) == (count, count)
         };
@@ -81,7 +81,7 @@ fn recall_of_an_idle_lease_does_not_wait_for_a_batch() {
 fn file_in_use_neither_joins_nor_delays_a_batch() {
     run(async {
         let (rig, clock) = Rig::with_idle_leases(true).await;
-        let file = rig.content.files.find(Ino(FILES.start)).unwrap();
+        let file = rig.content.services.files.find(Ino(FILES.start)).unwrap();
         let gate = file.gate.read().await;
         clock.advance(LEASE_IDLE);
         rig.content.tick();

@@ -33,7 +33,7 @@ impl Rig {
             (store.slow_releases, store.slow_commits) = (true, true);
         }
         self.recall(fence);
-        let file = self.content.files.find(Ino(7)).unwrap();
+        let file = self.content.services.files.find(Ino(7)).unwrap();
         let unsaved = file.lock().has_work();
         let sent = |rig: &Rig| match unsaved {
             true => rig.fake.lock().files[&7].held.is_none(),
@@ -113,7 +113,7 @@ fn regression_reader_follows_a_version_that_overtook_the_return_of_the_lease() {
             tokio::task::yield_now().await;
         }
         rig.fake.lock().slow_releases = false;
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         rig.until("the file follows", |_| file.view().working.version() == ver).await;
     });
 }
@@ -168,7 +168,7 @@ fn regression_unknown_extents_are_fetched_after_the_release_reply() {
         rig.content.release(writer).unwrap();
         rig.lose_the_lease().await;
         rig.publish(7, &vec![2; long.len()]);
-        let view = rig.content.files.find(Ino(7)).unwrap().view();
+        let view = rig.content.services.files.find(Ino(7)).unwrap().view();
         *view.manifest() = Manifest::new(view.working.version(), view.working.size());
         let content = Arc::clone(&rig.content);
         let read = rig.answer_during(async move { content.read(fh, 4096, 2).await });

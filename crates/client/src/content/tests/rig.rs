@@ -6,10 +6,8 @@ use crate::client::{Client, ContentHooks};
 use crate::clock::{Clock, ManualClock, SystemClock};
 use crate::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use crate::content::Content;
-use crate::content::lease::LeaseManager;
 use crate::content::read::fetch::Fetcher;
 use crate::content::read::prefetch::Prefetcher;
-use crate::content::version::VersionTracker;
 use crate::kernel::{KernelCache, NoKernel, StaleEntry};
 use crate::locks::HeldLocks;
 use crate::metadata::Metadata;
@@ -47,8 +45,6 @@ pub(super) struct Rig {
 
 /// The components that only tests access directly.
 pub(in crate::content) struct Internals {
-    pub(in crate::content) versions: Arc<VersionTracker>,
-    pub(in crate::content) leases: Arc<LeaseManager>,
     pub(in crate::content) fetcher: Arc<Fetcher>,
     pub(in crate::content) prefetcher: Arc<Prefetcher>,
 }
@@ -198,7 +194,7 @@ impl Rig {
         let events = Arc::downgrade(&client);
         client.session.run(events as Weak<dyn Events>).unwrap();
         client.session.gate().await.unwrap();
-        content.sender.open_journal(&content.cache).unwrap();
+        content.sender.open_journal(&content.services.cache).unwrap();
         content.rescuer.recover(&Default::default()).unwrap();
         Rig { fake, content, client, _dir: dir }
     }

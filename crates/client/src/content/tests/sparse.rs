@@ -14,7 +14,10 @@ fn regression_large_hole_is_one_extent_and_no_unsaved_data() {
         let zero = Fallocate { zero_range: true, punch_hole: false, keep_size: false };
         rig.content.fallocate(fh, 0, 64 << 30, zero).await.unwrap();
         rig.content.write(fh, 0, b"data", false).await.unwrap();
-        assert_eq!(rig.content.files.find(Ino(7)).unwrap().view().working.dirty_bytes(), 4);
+        assert_eq!(
+            rig.content.services.files.find(Ino(7)).unwrap().view().working.dirty_bytes(),
+            4
+        );
         rig.content.fsync(fh).await.unwrap();
         let extents: Vec<_> = rig.fake.lock().commits.iter().map(|c| c.extents.len()).collect();
         assert_eq!(extents, [2]);
@@ -65,7 +68,7 @@ fn fragments_of_one_object_are_fetched_with_one_request() {
             rig.content.write(fh, u64::from(n) * 40_000, &[n + 1; 1000], false).await.unwrap();
         }
         rig.content.fsync(fh).await.unwrap();
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         let view = file.view();
         view.working.reset(view.working.version(), view.working.size()).unwrap();
         rig.content

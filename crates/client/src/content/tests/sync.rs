@@ -58,18 +58,18 @@ fn older_version_is_adopted_only_after_a_rollback() {
     run(async {
         let rig = Rig::build(|_| {}, |_, fake| fake.lock().put(7, b"older")).await;
         let fh = rig.open(7, "r").await;
-        let file = rig.content.files.find(Ino(7)).unwrap();
+        let file = rig.content.services.files.find(Ino(7)).unwrap();
         let wanted = ContentRequest { have_ver: 0, data_max: 100, from: 0, opened: true };
-        let ask = async || rig.content.remote.get_content(&root(), Ino(7), wanted).await;
+        let ask = async || rig.content.services.remote.get_content(&root(), Ino(7), wanted).await;
         let news = ask().await.unwrap();
         rig.publish(7, b"newer");
-        rig.content.internals.versions.adopt(&file, ask().await.unwrap()).await.unwrap();
+        rig.content.services.versions.adopt(&file, ask().await.unwrap()).await.unwrap();
         assert_eq!(rig.content.read(fh, 0, 10).await.unwrap(), b"newer");
         let newer = file.view().working.version();
         for (first_version, read) in [(0, "newer"), (newer, "newer"), (newer + 1, "older")] {
             let (attr, page, data) = (news.attr.clone(), news.page.clone(), news.data.clone());
             let update = Update { attr, page, data, first_version, bytes_max: None };
-            rig.content.internals.versions.adopt(&file, update).await.unwrap();
+            rig.content.services.versions.adopt(&file, update).await.unwrap();
             let here = rig.content.read(fh, 0, 10).await.unwrap();
             assert_eq!(here, read.as_bytes(), "the server gives versions from {first_version} on");
         }

@@ -37,7 +37,8 @@ impl Writer {
         dst_off: u64,
         len: u64,
     ) -> Result<u64> {
-        let (from, to) = (self.files.handles.get(src)?, self.files.writable_handle(dst)?);
+        let (from, to) =
+            (self.services.files.handles.get(src)?, self.services.files.writable_handle(dst)?);
         if !from.flags.read || to.flags.append {
             return Err(FsError::new(Code::BadHandle, "not open for this copy"));
         }
@@ -59,7 +60,7 @@ impl Writer {
         }
         if len <= INLINE_MAX {
             let bytes = self.reader.read_through(&from, src_off, len as u32).await?;
-            self.page_cache.copied();
+            self.services.page_cache.copied();
             let kill_suid = !to.creds.may(Privilege::SetId);
             return Ok(self.write(dst, dst_off, &bytes, kill_suid).await? as u64);
         }
@@ -70,7 +71,7 @@ impl Writer {
         };
         let lease_request = LeaseRequest::for_handle(&to);
         loop {
-            self.leases.lease(&to.file, &lease_request).await?;
+            self.services.leases.lease(&to.file, &lease_request).await?;
             self.committer.commit(&to.file).await?;
             let _turn = interrupt::wait(to.file.commit_queue.lock()).await?;
             let _gate = to.file.gate.write().await;
@@ -100,14 +101,14 @@ impl Writer {
             grant: held.grant.0,
             fence: held.fence.0,
         };
-        let stamp = self.client.metadata.stamp();
+        let stamp = self.services.client.metadata.stamp();
         let apply = move |client: &Client, reply: &v1::CommitRep| {
             let attr = convert::need_attr(reply.attr.clone())?;
             client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
         let touched = vec![Key::Attr(to.ino)];
-        let reply = self.client.change(&by.creds, touched, request, apply).await?;
+        let reply = self.services.client.change(&by.creds, touched, request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
         let wanted = ContentRequest {
             have_ver: to.view().working.version(),
@@ -119,9 +120,9 @@ impl Writer {
         let known = view.manifest().unknown(Range::ALL).is_none();
         let manifest = match known {
             // The new extents show exactly which ranges are unchanged.
-            true => self.remote.get_content(&system(), to.ino, wanted).await?.manifest(),
+            true => self.services.remote.get_content(&system(), to.ino, wanted).await?.manifest(),
             false => Manifest::new(attr.content_ver, attr.size),
         };
-        self.versions.move_to(to, &view, manifest)
+        self.services.versions.move_to(to, &view, manifest)
     }
 }

@@ -7,22 +7,17 @@
 mod clone;
 mod truncate;
 
-use crate::cache::{Cache, WorkingFile};
-use crate::client::Client;
+use crate::cache::WorkingFile;
 use crate::content::commit::Committer;
 use crate::content::commit::upload::Uploader;
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
 use crate::content::file::handle::Handle;
-use crate::content::file::table::FileTable;
-use crate::content::kernel::PageCache;
-use crate::content::lease::{LeaseManager, LeaseRequest};
+use crate::content::lease::LeaseRequest;
 use crate::content::read::Reader;
 use crate::content::read::revalidate::Revalidator;
-use crate::content::remote::{Remote, system};
+use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::space::{CacheSpace, JOURNAL_ROOM};
-use crate::content::version::VersionTracker;
 use crate::pending::queue::Place;
 use dfs_core::inode_state::Effect;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
@@ -64,14 +59,7 @@ impl At {
 
 /// Stages writes and size changes.
 pub(crate) struct Writer {
-    client: Arc<Client>,
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
-    page_cache: Arc<PageCache>,
-    versions: Arc<VersionTracker>,
-    leases: Arc<LeaseManager>,
+    services: Arc<Services>,
     uploader: Arc<Uploader>,
     committer: Arc<Committer>,
     space: Arc<CacheSpace>,
@@ -81,7 +69,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(
-        services: &Services,
+        services: &Arc<Services>,
         uploader: &Arc<Uploader>,
         committer: &Arc<Committer>,
         space: &Arc<CacheSpace>,
@@ -89,14 +77,7 @@ impl Writer {
         reader: &Arc<Reader>,
     ) -> Arc<Writer> {
         Arc::new(Writer {
-            client: Arc::clone(&services.client),
-            cache: Arc::clone(&services.cache),
-            files: Arc::clone(&services.files),
-            remote: Arc::clone(&services.remote),
-            dispatcher: Arc::clone(&services.dispatcher),
-            page_cache: Arc::clone(&services.page_cache),
-            versions: Arc::clone(&services.versions),
-            leases: Arc::clone(&services.leases),
+            services: Arc::clone(services),
             uploader: Arc::clone(uploader),
             committer: Arc::clone(committer),
             space: Arc::clone(space),
@@ -113,7 +94,7 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
-        let handle = self.files.writable_handle(fh)?;
+        let handle = self.services.files.writable_handle(fh)?;
         let at = if handle.flags.append { At::End } else { At::Offset(off) };
         self.write_at(&handle, at, data, kill_suid).await
     }
@@ -126,7 +107,7 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
-        let handle = self.files.writeback_handle(fh)?;
+        let handle = self.services.files.writeback_handle(fh)?;
         let written = self.write_at(&handle, At::Pages(off), data, kill_suid).await?;
         let closed = handle.file.lock().closed;
         if closed {
@@ -163,16 +144,16 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Option<Result<usize>> {
-        let handle = self.files.writable_handle(fh).ok()?;
+        let handle = self.services.files.writable_handle(fh).ok()?;
         let (file, flags) = (&handle.file, handle.flags);
         if data.is_empty() || flags.sync || flags.append {
             return None;
         }
-        self.client.session.lease_left()?;
+        self.services.client.session.lease_left()?;
         let len = data.len() as u64;
         let is_cramped = file.lock().bytes_max.is_some_and(|max| off.saturating_add(len) > max);
         let is_throttled = file.view().working.dirty_bytes() > self.dirty_bound();
-        if is_cramped || is_throttled || !self.cache.has_room(len) {
+        if is_cramped || is_throttled || !self.services.cache.has_room(len) {
             return None;
         }
         let (_shared, _alone);
@@ -195,17 +176,17 @@ impl Writer {
 
     /// Implements [`Content::wrote`](crate::content::Content::wrote).
     pub(crate) fn wrote(self: &Arc<Self>, fh: u64) {
-        let Ok(handle) = self.files.handles.get(fh) else { return };
+        let Ok(handle) = self.services.files.handles.get(fh) else { return };
         let working = Arc::clone(&handle.file.view().working);
         let Err(error) = working.apply_buffered() else { return };
         // The next access retries; reads and commits report the error.
-        tracing::warn!(path = self.client.metadata.named(handle.file.ino), %error, "cannot apply a buffered write yet");
+        tracing::warn!(path = self.services.client.metadata.named(handle.file.ino), %error, "cannot apply a buffered write yet");
         if error.code == Code::NoSpace {
-            let writer = self.dispatcher.retain(self);
-            self.client.runtime.spawn(async move {
+            let writer = self.services.dispatcher.retain(self);
+            self.services.client.runtime.spawn(async move {
                 let room = writer.space.force_room(JOURNAL_ROOM).await;
                 if let Err(error) = room.and_then(|()| working.apply_buffered()) {
-                    tracing::warn!(path = writer.client.metadata.named(working.ino()), %error, "cannot apply a buffered write");
+                    tracing::warn!(path = writer.services.client.metadata.named(working.ino()), %error, "cannot apply a buffered write");
                 }
             });
         }
@@ -243,7 +224,7 @@ impl Writer {
         data: &[u8],
         kill_suid: bool,
     ) -> Result<()> {
-        let (file, queue) = (&handle.file, &self.client.pending.queue);
+        let (file, queue) = (&handle.file, &self.services.client.pending.queue);
         // The stores in a page have already succeeded, so they are kept even if they are fenced.
         let is_page = matches!(at, At::Pages(_));
         let place = (!is_page).then(|| queue.push_waiting_update(handle.creds.uid, Some(file.ino)));
@@ -252,9 +233,9 @@ impl Writer {
         let lease_request = LeaseRequest::for_handle(handle);
         let mut squeezed = false;
         loop {
-            self.leases.acquire(file, &lease_request).await?;
+            self.services.leases.acquire(file, &lease_request).await?;
             if lease_request.append {
-                self.leases.update_append_flag(file, &lease_request).await?;
+                self.services.leases.update_append_flag(file, &lease_request).await?;
             }
             self.check_quota(file, at, data.len() as u64).await?;
             handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
@@ -298,13 +279,15 @@ impl Writer {
         let start = if let At::Offset(off) | At::Pages(off) = at { off } else { working.size() };
         let end = start.saturating_add(len);
         let fits = end <= working.size() || file.lock().bytes_max.is_none_or(|max| end <= max);
-        if fits || self.client.pending.creates.has(file.ino) {
+        if fits || self.services.client.pending.creates.has(file.ino) {
             return Ok(());
         }
         let request = v1::StatFsReq { caller: None, ino: file.ino.0 };
-        let bytes_max = Box::pin(self.client.call(&system(), request)).await?.file_bytes_max;
+        let bytes_max =
+            Box::pin(self.services.client.call(&system(), request)).await?.file_bytes_max;
         file.lock().bytes_max = bytes_max;
-        let stored = Box::pin(self.client.attr(file.ino)).await?.blocks.saturating_mul(512);
+        let stored =
+            Box::pin(self.services.client.attr(file.ino)).await?.blocks.saturating_mul(512);
         match bytes_max.is_some_and(|max| end.min(stored + working.dirty_bytes() + len) > max) {
             true => Err(FsError::new(Code::QuotaExceeded, "the write would exceed a quota")),
             false => Ok(()),
@@ -339,11 +322,11 @@ impl Writer {
         }
         let is_first = kill_suid && !state.staged.drop_suid;
         state.staged.drop_suid |= kill_suid;
-        self.dispatcher.mark_written(file, &mut state);
+        self.services.dispatcher.mark_written(file, &mut state);
         drop(state);
         if is_first {
             // The kernel leaves clearing the bits to us, but uses its cached mode at exec.
-            self.client.kernel.forget_attr_now(file.ino);
+            self.services.client.kernel.forget_attr_now(file.ino);
         }
         true
     }
@@ -354,14 +337,14 @@ impl Writer {
     async fn forget_wrong_pages(&self, handle: &Handle, at: u64) {
         let direct = handle.kind() == OpenKind::Direct;
         if direct && handle.file.kernel_has_pages.swap(false, Ordering::SeqCst) {
-            self.page_cache.invalidate(&handle.file, at);
+            self.services.page_cache.invalidate(&handle.file, at);
             handle.file.wait_for_invalidations().await;
         }
     }
 
     /// The unsaved bytes per file at which a commit starts.
     fn dirty_bound(&self) -> u64 {
-        self.client.config.cache_bytes / DIRTY_PART
+        self.services.client.config.cache_bytes / DIRTY_PART
     }
 
     /// Commits as we go, so that files larger than the cache can be written.
@@ -376,7 +359,7 @@ impl Writer {
             return self.committer.commit(file).await;
         }
         if dirty > bound && file.commit_queue.try_lock().is_ok() {
-            self.dispatcher.dispatch(file, Effect::Commit);
+            self.services.dispatcher.dispatch(file, Effect::Commit);
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ impl Writer {
     ) -> Result<()> {
         let mut squeezed = false;
         loop {
-            self.leases.lease(file, lease_request).await?;
+            self.services.leases.lease(file, lease_request).await?;
             let changed = {
                 let _turn = interrupt::wait(file.commit_queue.lock()).await?;
                 let _gate = file.gate.write().await;
@@ -64,18 +64,18 @@ impl Writer {
         }
         let kill_suid = !creds.may(Privilege::SetId);
         if let Some(fh) = fh {
-            let handle = self.files.writable_handle(fh)?;
+            let handle = self.services.files.writable_handle(fh)?;
             self.drop_set_gid(ino, || creds.clone()).await?;
             let lease_request = LeaseRequest::for_handle(&handle);
             // Taking the lease again may show that the handle's lock was broken.
-            self.leases.lease(&handle.file, &lease_request).await?;
+            self.services.leases.lease(&handle.file, &lease_request).await?;
             handle.usable(true)?;
             self.reshape(&handle.file, &lease_request, kill_suid, |working| working.truncate(size))
                 .await?;
-            return self.client.attr(ino).await;
+            return self.services.client.attr(ino).await;
         }
         // No lease is possible for an inode that is not a known file or cannot be cached.
-        let Some(file) = self.files.known(ino).ok().flatten() else {
+        let Some(file) = self.services.files.known(ino).ok().flatten() else {
             return self.set_size_remotely(creds, ino, size, kill_suid).await;
         };
         {
@@ -91,7 +91,7 @@ impl Writer {
             LeaseRequest { creds, nonblock: false, append: false, opened: false, with_data: false };
         self.reshape(&file, &lease_request, kill_suid, |working| working.truncate(size)).await?;
         self.committer.commit(&file).await?;
-        self.client.attr(ino).await
+        self.services.client.attr(ino).await
     }
 
     async fn set_size_remotely(
@@ -101,7 +101,7 @@ impl Writer {
         size: u64,
         drop_suid: bool,
     ) -> Result<Attr> {
-        let stamp = self.client.metadata.stamp();
+        let stamp = self.services.client.metadata.stamp();
         let set = v1::SetAttr { size: Some(size), drop_suid, ..Default::default() };
         let request = v1::SetAttrReq { ino: ino.0, set: Some(set), ..Default::default() };
         let apply = move |client: &Client, reply: &v1::AttrRep| {
@@ -109,9 +109,10 @@ impl Writer {
             client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        let reply = self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
+        let reply =
+            self.services.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
         let attr = convert::need_attr(reply.attr)?;
-        if let Some(file) = self.files.find(ino).filter(|file| file.lock().open > 0) {
+        if let Some(file) = self.services.files.find(ino).filter(|file| file.lock().open > 0) {
             // Open handles advance immediately, since the caller may read through them.
             self.revalidator.current(&system(), file.ino, true, 0).await?;
         }
@@ -120,8 +121,13 @@ impl Writer {
 
     /// Whether [`drop_set_gid`](Self::drop_set_gid) may have something to do for a handle.
     pub(crate) fn may_drop_set_gid(&self, fh: u64) -> bool {
-        let attr =
-            self.files.handles.get(fh).ok().and_then(|h| self.client.metadata.attr(h.file.ino));
+        let attr = self
+            .services
+            .files
+            .handles
+            .get(fh)
+            .ok()
+            .and_then(|h| self.services.client.metadata.attr(h.file.ino));
         attr.is_some_and(|attr| attr.mode & (S_ISGID | S_IXGRP) == S_ISGID)
     }
 
@@ -133,7 +139,7 @@ impl Writer {
         ino: Ino,
         creds: impl FnOnce() -> Credentials,
     ) -> Result<()> {
-        let Some(attr) = self.client.metadata.attr(ino) else { return Ok(()) };
+        let Some(attr) = self.services.client.metadata.attr(ino) else { return Ok(()) };
         if attr.mode & (S_ISGID | S_IXGRP) != S_ISGID {
             return Ok(());
         }
@@ -141,7 +147,7 @@ impl Writer {
         if creds.keeps_set_gid(&attr) {
             return Ok(());
         }
-        let stamp = self.client.metadata.stamp();
+        let stamp = self.services.client.metadata.stamp();
         let set = v1::SetAttr { drop_suid: true, ..Default::default() };
         let request =
             v1::SetAttrReq { ino: ino.0, set: Some(set), opened: true, ..Default::default() };
@@ -150,8 +156,8 @@ impl Writer {
             client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
             Ok(())
         };
-        self.client.change(&creds, vec![Key::Attr(ino)], request, apply).await?;
-        self.client.kernel.forget_attr_now(ino);
+        self.services.client.change(&creds, vec![Key::Attr(ino)], request, apply).await?;
+        self.services.client.kernel.forget_attr_now(ino);
         Ok(())
     }
 
@@ -163,7 +169,7 @@ impl Writer {
         len: u64,
         how: Fallocate,
     ) -> Result<()> {
-        let handle = self.files.writable_handle(fh)?;
+        let handle = self.services.files.writable_handle(fh)?;
         if len == 0 {
             return Err(FsError::new(Code::Invalid, "cannot allocate a range of length 0"));
         }
@@ -177,7 +183,12 @@ impl Writer {
         let zero = how.punch_hole || how.zero_range;
         let size = handle.file.view().working.size();
         if !zero && range.end > size {
-            let room = self.client.call(&system(), v1::StatFsReq::default()).await?.available_bytes;
+            let room = self
+                .services
+                .client
+                .call(&system(), v1::StatFsReq::default())
+                .await?
+                .available_bytes;
             if range.end - size.max(range.start) > room {
                 let text = format!("cannot allocate {len} bytes: only {room} are free");
                 return Err(FsError::new(Code::NoSpace, text));

@@ -28,7 +28,7 @@ impl Uploader {
     fn begin_uploads(self: &Arc<Self>, file: &Arc<File>, state: &mut State, unit: u64) {
         let Some(held) = state.machine.writable().filter(|_| !state.committing) else { return };
         while let Some(stripe) = state.ahead.take(unit) {
-            let Some(slot) = self.client.rpc.window.try_slot(unit) else {
+            let Some(slot) = self.services.client.rpc.window.try_slot(unit) else {
                 state.ahead.put_back(stripe);
                 return;
             };
@@ -42,8 +42,8 @@ impl Uploader {
             });
             state.batch = Some(Arc::clone(&batch));
             batch.progress().running += 1;
-            let (uploader, file) = (self.dispatcher.retain(self), Arc::clone(file));
-            self.client.runtime.spawn(async move {
+            let (uploader, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
+            self.services.client.runtime.spawn(async move {
                 Box::pin(uploader.upload_stripe(&file, &batch, stripe, slot)).await;
             });
         }
@@ -85,7 +85,8 @@ impl Uploader {
             .get_or_try_init(|| self.reserve_number(file, batch.held, stripe.len()))
             .await?;
         let view = Arc::clone(&batch.view);
-        let read = off_thread(&self.client, move || view.working.read_ahead(stripe)).await?;
+        let read =
+            off_thread(&self.services.client, move || view.working.read_ahead(stripe)).await?;
         let Some((id, bytes)) = read else { return Ok(()) };
         let n = {
             let mut progress = batch.progress();
@@ -93,7 +94,7 @@ impl Uploader {
             progress.next - 1
         };
         let name = object_name((file.ino, ver), self.stripes_of(file.ino).await, n, stripe.start);
-        slot.end(self.client.rpc.create_object(&system(), name, bytes.into()).await)?;
+        slot.end(self.services.client.rpc.create_object(&system(), name, bytes.into()).await)?;
         let sent = UploadedRange { range: stripe, id };
         batch.sent.fetch_add(stripe.len(), Ordering::Relaxed);
         batch.progress().done.push(UploadedObject { sent, name });

@@ -8,12 +8,9 @@ mod early;
 
 use super::job::Job;
 use super::or;
-use crate::client::Client;
 use crate::content::commit::plan::{Piece, attach};
 use crate::content::commit::sender::CommitSender;
-use crate::content::dispatcher::Dispatcher;
 use crate::content::file::File;
-use crate::content::file::table::FileTable;
 use crate::content::file::view::View;
 use crate::content::remote::system;
 use crate::content::services::Services;
@@ -38,27 +35,20 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// Uploads the objects of commits.
 pub(crate) struct Uploader {
-    client: Arc<Client>,
-    files: Arc<FileTable>,
-    dispatcher: Arc<Dispatcher>,
+    services: Arc<Services>,
     sender: Arc<CommitSender>,
 }
 
 impl Uploader {
-    pub(crate) fn new(services: &Services, sender: &Arc<CommitSender>) -> Arc<Uploader> {
-        Arc::new(Uploader {
-            client: Arc::clone(&services.client),
-            files: Arc::clone(&services.files),
-            dispatcher: Arc::clone(&services.dispatcher),
-            sender: Arc::clone(sender),
-        })
+    pub(crate) fn new(services: &Arc<Services>, sender: &Arc<CommitSender>) -> Arc<Uploader> {
+        Arc::new(Uploader { services: Arc::clone(services), sender: Arc::clone(sender) })
     }
 
     /// The pieces for a commit that carries its data, with its slot, if that is possible.
     pub(crate) fn attach(&self, pieces: &[Piece], inline_max: u64) -> Option<(Vec<Piece>, Slot)> {
-        let (rpc, attached) = (&self.client.rpc, attach(pieces, inline_max)?);
+        let (rpc, attached) = (&self.services.client.rpc, attach(pieces, inline_max)?);
         let bytes = pieces.iter().map(Piece::bytes).sum();
-        let is_possible = self.client.session.packs_commits() && !rpc.has_stores();
+        let is_possible = self.services.client.session.packs_commits() && !rpc.has_stores();
         let slot = || rpc.window.transfer().try_slot(bytes);
         Some((attached, (is_possible && rpc.window.delivers(bytes, ATTACHED_MAX)).then(slot)??))
     }
@@ -80,18 +70,18 @@ impl Uploader {
         let request =
             v1::NewUploadReq { ino, grant, fence, size_hint_bytes: bytes, ..Default::default() };
         // After a refusal, the reservation fails before any data is sent.
-        let is_refused = self.files.refusals().contains_key(&file.ino);
-        if !is_refused && let Some(used_spare) = self.files.spares.take_for(file) {
+        let is_refused = self.services.files.refusals().contains_key(&file.ino);
+        if !is_refused && let Some(used_spare) = self.services.files.spares.take_for(file) {
             let request = v1::NewUploadReq { used_spare, ..request };
-            let uploader = self.dispatcher.retain(self);
-            self.client.runtime.spawn(async move { uploader.report_spare(request).await });
+            let uploader = self.services.dispatcher.retain(self);
+            self.services.client.runtime.spawn(async move { uploader.report_spare(request).await });
             return Ok(used_spare);
         }
         // The server grants nothing for a file whose create is still deferred.
         self.sender.send_create(file.ino).await?;
         let begun = self.request(request).await?;
         let name = ObjectName { ino: file.ino, born: begun.ver, n: 0 };
-        self.client.rpc.begun_upload(name, begun.capability);
+        self.services.client.rpc.begun_upload(name, begun.capability);
         file.lock().uploading.insert(begun.ver);
         Ok(begun.ver)
     }
@@ -99,7 +89,9 @@ impl Uploader {
     /// Creates the file while its objects are on their way, and tells the server of their upload.
     async fn report_spare(&self, mut request: v1::NewUploadReq) {
         let ino = Ino(request.ino);
-        if self.sender.send_create(ino).await.is_err() && !self.client.pending.creates.has(ino) {
+        if self.sender.send_create(ino).await.is_err()
+            && !self.services.client.pending.creates.has(ino)
+        {
             // The file will never exist. Without it, the request ends the upload.
             request.ino = 0;
         }
@@ -110,12 +102,12 @@ impl Uploader {
 
     /// Sends a request, and keeps the spare upload of its reply.
     async fn request(&self, mut request: v1::NewUploadReq) -> Result<v1::NewUploadRep> {
-        let generation = self.files.spares.wanted();
+        let generation = self.services.files.spares.wanted();
         request.wants_spare = generation.is_some();
-        let reply = self.client.call_about(&[], &system(), request).await?;
+        let reply = self.services.client.call_about(&[], &system(), request).await?;
         if let Some(generation) = generation.filter(|_| reply.spare != 0) {
-            self.client.rpc.begun_spare(reply.spare, reply.spare_capability.clone());
-            self.files.spares.add(generation, reply.spare);
+            self.services.client.rpc.begun_spare(reply.spare, reply.spare_capability.clone());
+            self.services.files.spares.add(generation, reply.spare);
         }
         Ok(reply)
     }
@@ -146,7 +138,7 @@ impl Uploader {
         sent: &Arc<AtomicU64>,
     ) -> Result<Vec<Extent>> {
         let mut running: JoinSet<Result<()>> = JoinSet::new();
-        let (transfer, mut extents) = (self.client.rpc.window.transfer(), Vec::new());
+        let (transfer, mut extents) = (self.services.client.rpc.window.transfer(), Vec::new());
         let mut n = job.ahead.as_ref().map_or(0, |ahead| ahead.next);
         for piece in &job.pieces {
             let Piece::Object(ranges) = piece else { continue };
@@ -156,11 +148,11 @@ impl Uploader {
             n += 1;
             extents.extend(packed(name, ranges));
             let (uploader, view, sent) =
-                (self.dispatcher.retain(self), Arc::clone(&job.view), Arc::clone(sent));
+                (self.services.dispatcher.retain(self), Arc::clone(&job.view), Arc::clone(sent));
             let ranges = ranges.clone();
             let task =
                 async move { slot.end(uploader.upload_one(&view, name, ranges, &sent).await) };
-            running.spawn_on(task, &self.client.runtime);
+            running.spawn_on(task, &self.services.client.runtime);
         }
         while let Some(result) = running.join_next().await {
             joined(Some(result))?;
@@ -170,9 +162,9 @@ impl Uploader {
 
     /// How the objects of a file are striped, if there are file stores.
     pub(crate) async fn stripes_of(&self, ino: Ino) -> Option<Stripes> {
-        let stripes = self.client.rpc.stripes().await?;
+        let stripes = self.services.client.rpc.stripes().await?;
         // If the attributes cannot be read, the default stripe width applies.
-        Some(stripes.of_file(&*self.client.xattrs(ino).await.unwrap_or_default()))
+        Some(stripes.of_file(&*self.services.client.xattrs(ino).await.unwrap_or_default()))
     }
 
     async fn upload_one(
@@ -183,16 +175,17 @@ impl Uploader {
         sent: &AtomicU64,
     ) -> Result<()> {
         let view = Arc::clone(view);
-        let bytes = off_thread(&self.client, move || view.working.read_dirty(&ranges)).await?;
+        let bytes =
+            off_thread(&self.services.client, move || view.working.read_dirty(&ranges)).await?;
         let len = bytes.len() as u64;
-        self.client.rpc.create_object(&system(), name, bytes.into()).await?;
+        self.services.client.rpc.create_object(&system(), name, bytes.into()).await?;
         sent.fetch_add(len, Ordering::Relaxed);
         Ok(())
     }
 
     /// Reports the bytes sent every second. The server uses the reports only during a recall.
     fn report_progress(&self, grant: GrantId, sent: Arc<AtomicU64>) -> tokio::task::AbortHandle {
-        let client = Arc::clone(&self.client);
+        let client = Arc::clone(&self.services.client);
         let report = async move {
             let mut tick = tokio::time::interval(PROGRESS_EVERY);
             tick.tick().await;
@@ -203,12 +196,12 @@ impl Uploader {
                 client.progress(grant.0, sent.fetch_add(1, Ordering::Relaxed) + 1);
             }
         };
-        self.client.runtime.spawn(report).abort_handle()
+        self.services.client.runtime.spawn(report).abort_handle()
     }
 
     /// No object crosses a multiple of this many bytes.
     pub(crate) fn stripe_unit(&self) -> u64 {
-        or(self.client.session.limits().stripe_unit_bytes, STRIPE_UNIT)
+        or(self.services.client.session.limits().stripe_unit_bytes, STRIPE_UNIT)
     }
 }
 
