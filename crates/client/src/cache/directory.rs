@@ -12,7 +12,7 @@
 //! operations            changes that the server has not confirmed (pending/journal.rs)
 //! deferred              earlier releases: creates not yet sent to the server (pending/compat.rs)
 //! fresh/                files about to replace working files; emptied at start
-//! overwritten/          earlier releases: bytes that such a mapping overwrote (overwritten.rs)
+//! overwritten/          earlier releases: bytes that such a mapping overwrote (compat.rs)
 //! recovered/            the recovery area
 //! ```
 

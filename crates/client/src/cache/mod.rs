@@ -7,6 +7,7 @@
 //! Lock order: index writer, file list, one file, index reader. A method of a [`WorkingFile`] never
 //! calls the [`Cache`].
 
+mod compat;
 mod descriptors;
 mod directory;
 mod disk;
@@ -18,7 +19,6 @@ mod index;
 mod journal;
 mod map;
 mod monitor;
-mod overwritten;
 mod persist;
 mod read_ahead;
 mod recovery;
@@ -407,14 +407,6 @@ impl Cache {
         });
         let here = here.filter(|file| file.bytes > 0 || file.unsaved_bytes > 0 || file.pinned);
         here.chain(absent).collect()
-    }
-
-    /// Stores parts of version `ver` of a file, each with its offset, and removes the oldest parts
-    /// beyond the limit.
-    ///
-    /// Errors: those of the cache's file system.
-    pub fn keep_overwritten(&self, ino: Ino, ver: u64, parts: &[(u64, Vec<u8>)]) -> Result<()> {
-        overwritten::store(&self.shared.directory.overwritten(), self.limit, ino, ver, parts)
     }
 }
 

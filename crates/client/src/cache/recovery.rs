@@ -105,50 +105,6 @@ impl Cache {
         Ok(())
     }
 
-    /// Returns the files that had writable passthrough mappings when the previous daemon ended; any
-    /// difference from their checksums is unsaved work. Call it once. Markers from an earlier boot
-    /// are ignored, because it is unknown which stores reached the disk.
-    ///
-    /// Errors: those of the cache's file system.
-    pub fn mapped_before(&self) -> Result<Vec<Arc<WorkingFile>>> {
-        let directory = &self.shared.directory;
-        let dir = directory.mapped_dir();
-        let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
-        let mut mapped = Vec::new();
-        // Listed first, because the markers are rewritten.
-        for name in list.collect::<Vec<_>>() {
-            let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
-            let path = dir.join(&name);
-            let marker = match std::fs::read(&path) {
-                // A temporary file, which was renamed meanwhile.
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-                marker => marker.map_err(|e| io_error("read", &path, &e))?,
-            };
-            if let (Some(ino), Some(rest)) = (ino_of(&name), marker.strip_prefix(&directory.boot()))
-                && let Some(file) = self.get(ino)?
-            {
-                file.resume_stores(rest)?;
-                mapped.push(file);
-            } else {
-                disk::remove(&path)?;
-            }
-        }
-        Ok(mapped)
-    }
-
-    /// Adds the stores that release aa3fa6a left in mapped files to the [unsaved](Cache::unsaved)
-    /// work.
-    pub(crate) fn recover_mapped(&self) -> Result<()> {
-        for file in self.mapped_before()? {
-            file.recover_stores()?;
-            let mut files = self.files.lock();
-            if file.has_work() && !files.found.contains(&file.ino()) {
-                files.found.push(file.ino());
-            }
-        }
-        Ok(())
-    }
-
     /// Compares the data directories with the file list once. Meant for a background thread after
     /// startup: it locks the list for one file at a time and returns early when `stop` is set.
     pub fn sweep(&self, stop: &AtomicBool) -> Result<SweepReport> {

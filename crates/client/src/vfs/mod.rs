@@ -6,6 +6,7 @@
 
 mod attr;
 mod cache;
+mod compat;
 mod create;
 mod dir;
 mod early_attr;
@@ -23,7 +24,6 @@ mod report;
 mod space;
 mod statfs;
 mod strict;
-mod strict_remote;
 mod sync;
 mod unnamed;
 mod users;

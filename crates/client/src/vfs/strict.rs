@@ -1,6 +1,6 @@
 //! Strict mode: every read and write is ordered with those of other clients (PROTOCOL 4.4).
 //!
-//! The content layer's tokens execute them. A server that grants none executes each call itself.
+//! The content layer's tokens execute them. For a server that grants none, see `compat.rs`.
 
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
 use crate::content::tokens::{self, TokenFile, Write};

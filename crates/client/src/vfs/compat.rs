@@ -1,4 +1,5 @@
-//! Strict mode with a server that grants no tokens: the server executes each read and write.
+//! Compatibility: strict mode with a server of release 6834e99, which grants no tokens and executes
+//! each read and write itself.
 
 use super::Vfs;
 use crate::client::Client;
