@@ -3,6 +3,8 @@
 //! The FUSE driver, the commands and the libraries call [`vfs::Vfs`]. It serves metadata from
 //! [`metadata`] and file data from [`content`], which stores it in [`cache`]. Misses and changes go
 //! to the server through [`rpc`], and [`session`] keeps the lease alive and receives invalidations.
+//! The cache is a whole-file cache, but it fills and evicts large files by ranges.
+//!
 //! Cached metadata is used only under a valid lease and callback promise. The coherence rules are
 //! in `dfs-core`, and the server is authoritative.
 

@@ -116,6 +116,12 @@ struct Entry {
     passthrough: bool,
 }
 
+impl Entry {
+    fn new(ver: u64, size: u64, disk: u64) -> Entry {
+        Entry { ver, size, disk, used: 0, data_in_index: false, open: false, passthrough: false }
+    }
+}
+
 /// A file of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CachedFile {
@@ -162,13 +168,9 @@ impl Cache {
         let (mut used, mut clock) = (0u64, 0);
         for file in listed {
             let entry = Entry {
-                ver: file.ver,
-                size: file.size,
-                disk: file.disk,
                 used: file.used,
                 data_in_index: file.data_in_index,
-                open: false,
-                passthrough: false,
+                ..Entry::new(file.ver, file.size, file.disk)
             };
             entries.push(file.ino, entry);
             used = used.saturating_add(file.disk);
@@ -257,18 +259,7 @@ impl Cache {
         }
         let file = WorkingFile::open(&self.shared, ino, 0, Start::New(ver, size))?;
         let file = Arc::new(file);
-        files.add(
-            ino,
-            Entry {
-                ver,
-                size,
-                disk: 0,
-                used: 0,
-                data_in_index: false,
-                open: false,
-                passthrough: false,
-            },
-        );
+        files.add(ino, Entry::new(ver, size, 0));
         files.warm.insert(ino, Arc::clone(&file));
         Ok(file)
     }

@@ -1,5 +1,6 @@
 //! Recovery of what the previous daemon left in the cache directory: unsaved work, acknowledged
-//! writes, passthrough mappings, files without an index row, and rows without a file.
+//! writes, files without an index row, and rows without a file. `content/recovery.rs` states the
+//! order of all steps.
 
 use super::directory::{DATA_DIRS, ino_of};
 use super::journal::StoredJournal;
@@ -84,18 +85,7 @@ impl Cache {
         let data_in_index = data_in_index.filter(|_| found.has_its_bytes());
         let start = Start::Unsaved(map, Box::new(found), data_in_index);
         let file = Arc::new(WorkingFile::open(&self.shared, ino, counted, start)?);
-        files.add(
-            ino,
-            Entry {
-                ver,
-                size,
-                disk: counted,
-                used: 0,
-                data_in_index: false,
-                open: false,
-                passthrough: false,
-            },
-        );
+        files.add(ino, Entry::new(ver, size, counted));
         if file.has_work() {
             files.found.push(ino);
         }

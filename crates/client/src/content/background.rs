@@ -1,15 +1,10 @@
 //! Background work: timed commits, release of idle leases, and writing the cache index.
 
 use super::Content;
-use crate::cache::Cache;
-use crate::client::Client;
 use crate::content::file::File;
 use crate::content::file::table::Wakeups;
-use crate::pending::replay::OwnCommits;
-use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
+use dfs_core::Ino;
 use dfs_core::inode_state::{Effect, HeldLease};
-use dfs_core::{Ino, Result};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -32,7 +27,11 @@ enum Due {
 }
 
 /// The background task, which runs as long as the content layer exists.
-async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<Wakeups>) {
+pub(super) async fn run_background(
+    content: Weak<Content>,
+    full: Arc<Notify>,
+    wakeups: Arc<Wakeups>,
+) {
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut persist = Instant::now() + PERSIST_EVERY;
@@ -59,56 +58,6 @@ async fn run_background(content: Weak<Content>, full: Arc<Notify>, wakeups: Arc<
 }
 
 impl Content {
-    /// Creates the content layer, attaches it to the client and recovers the unsaved work of an
-    /// earlier daemon.
-    ///
-    /// Errors: those of the cache's file system.
-    pub fn start(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
-        Content::start_after_replay(client, cache, &OwnCommits::new())
-    }
-
-    /// As [`start`](Self::start), if the earlier daemon has made `commits`.
-    pub(crate) fn start_after_replay(
-        client: &Arc<Client>,
-        cache: Arc<Cache>,
-        commits: &OwnCommits,
-    ) -> Result<Arc<Content>> {
-        let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN)?;
-        for work in cache.take_unusable() {
-            area.quarantine(&work, client.clock.wall())?;
-        }
-        let known = area.list()?;
-        let content = Content::new(Arc::clone(client), cache, Arc::new(area));
-        known.into_iter().for_each(|entry| content.rescuer.add_conflict(entry.ino, entry.name));
-        client.set_hooks(Arc::<Content>::clone(&content));
-        content.sender.open_journal(&content.services.cache)?;
-        let queue = Arc::clone(&client.pending.queue);
-        content.services.cache.on_recreated(move || {
-            if let Err(error) = queue.journal.restore() {
-                tracing::warn!(%error, "cannot recreate the operation journal");
-            }
-        });
-        content.rescuer.recover(commits)?;
-        client.runtime.spawn(run_background(
-            content.me.clone(),
-            content.services.cache.full(),
-            Arc::clone(&content.services.files.wakeups),
-        ));
-        content.sweep();
-        Ok(content)
-    }
-
-    /// Removes crash leftovers from the cache directory, on a background thread.
-    fn sweep(&self) {
-        let cache = Arc::clone(&self.services.cache);
-        self.services.client.spawn_blocking(async move {
-            match cache.sweep(&AtomicBool::new(false)) {
-                Ok(swept) => tracing::debug!(?swept, "scanned the cache directory"),
-                Err(error) => tracing::warn!(%error, "cannot scan the cache directory"),
-            }
-        });
-    }
-
     /// Runs the commits, lease releases and cleanups that are due. Returns false if nothing will be
     /// due before the next wake-up.
     pub(crate) fn tick(&self) -> bool {

@@ -37,6 +37,7 @@ mod lease;
 mod open;
 mod orphans;
 mod read;
+mod recovery;
 mod remote;
 mod services;
 mod space;

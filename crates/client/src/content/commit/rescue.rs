@@ -65,7 +65,6 @@ impl Rescuer {
     /// background, each file is committed if its base is still current, and otherwise moved to the
     /// recovery area. Writers of such a file wait for that.
     pub(crate) fn recover(self: &Arc<Self>, commits: &OwnCommits) -> Result<()> {
-        self.services.cache.recover_mapped()?;
         let mut found = Vec::new();
         for work in self.services.cache.unsaved()? {
             let Some(working) = self.services.cache.get(work.header.ino)? else { continue };

@@ -195,6 +195,7 @@ impl Rig {
         client.session.run(events as Weak<dyn Events>).unwrap();
         client.session.gate().await.unwrap();
         content.sender.open_journal(&content.services.cache).unwrap();
+        content.services.cache.recover_mapped().unwrap();
         content.rescuer.recover(&Default::default()).unwrap();
         Rig { fake, content, client, _dir: dir }
     }

@@ -1,0 +1,79 @@
+//! Starts the content layer, and recovers what an earlier daemon left in the cache directory.
+//!
+//! | Step | Records | Action |
+//! |---|---|---|
+//! | 1 | `unsaved/` | Each journal is applied to its working file. |
+//! | 2 | `slots` | Buffered writes are queued on those files, because they follow the journal. |
+//! | 3 | `operations` | Requests are repeated in the old session, before a new one replaces it. |
+//! | 4 | `unsaved/` | Work that step 1 could not use moves to the recovery area. |
+//! | 5 | `operations`, `deferred` | Deferred creates and fences are loaded, in this order. |
+//! | 6 | `mapped/` | Stores through mappings join the unsaved work. |
+//! | 7 | all unsaved work | Tasks send the deferred creates, and then commit or rescue each file. |
+//! | 8 | data files | A background thread removes files and index rows that lack each other. |
+//!
+//! Steps 1 and 2 need no server and are part of [`Cache::open`]. Step 3 is
+//! [`replay`](crate::pending::replay::replay), which runs before the client connects. No file is
+//! opened for a program before step 7 has begun.
+
+use super::Content;
+use super::background::run_background;
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::pending::replay::OwnCommits;
+use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
+use dfs_core::Result;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+impl Content {
+    /// Creates the content layer, attaches it to the client and recovers the unsaved work of an
+    /// earlier daemon.
+    ///
+    /// Errors: those of the cache's file system.
+    pub fn start(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
+        Content::start_after_replay(client, cache, &OwnCommits::new())
+    }
+
+    /// As [`start`](Self::start), if the earlier daemon has made `commits`. Runs steps 4 to 8.
+    pub(crate) fn start_after_replay(
+        client: &Arc<Client>,
+        cache: Arc<Cache>,
+        commits: &OwnCommits,
+    ) -> Result<Arc<Content>> {
+        let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN)?;
+        for work in cache.take_unusable() {
+            area.quarantine(&work, client.clock.wall())?;
+        }
+        let known = area.list()?;
+        let content = Content::new(Arc::clone(client), cache, Arc::new(area));
+        known.into_iter().for_each(|entry| content.rescuer.add_conflict(entry.ino, entry.name));
+        client.set_hooks(Arc::<Content>::clone(&content));
+        content.sender.open_journal(&content.services.cache)?;
+        let queue = Arc::clone(&client.pending.queue);
+        content.services.cache.on_recreated(move || {
+            if let Err(error) = queue.journal.restore() {
+                tracing::warn!(%error, "cannot recreate the operation journal");
+            }
+        });
+        content.services.cache.recover_mapped()?;
+        content.rescuer.recover(commits)?;
+        client.runtime.spawn(run_background(
+            content.me.clone(),
+            content.services.cache.full(),
+            Arc::clone(&content.services.files.wakeups),
+        ));
+        content.sweep();
+        Ok(content)
+    }
+
+    /// Removes crash leftovers from the cache directory, on a background thread.
+    fn sweep(&self) {
+        let cache = Arc::clone(&self.services.cache);
+        self.services.client.spawn_blocking(async move {
+            match cache.sweep(&AtomicBool::new(false)) {
+                Ok(swept) => tracing::debug!(?swept, "scanned the cache directory"),
+                Err(error) => tracing::warn!(%error, "cannot scan the cache directory"),
+            }
+        });
+    }
+}
