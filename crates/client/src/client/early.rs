@@ -113,7 +113,7 @@ impl Client {
             return Ok(false);
         }
         let concerned: Vec<Ino> = holds.iter().copied().chain(change.inode).collect();
-        let (sent, began) = (Sent::default(), (self.metadata.stamp(), self.clock.now()));
+        let (sent, stamp, now) = (Sent::default(), self.metadata.stamp(), self.clock.now());
         let applied = self.pending.queue.push_applied(change, || {
             let (request, local) = apply(self.session.server_time())?;
             let (direct, precondition) = (Some(sent.clone()), (local.version, last_lapse));
@@ -124,7 +124,7 @@ impl Client {
         let (creds, client) = (creds.clone(), Arc::clone(self));
         let task = sending::begin(&self.runtime, async move {
             let reply = client.rpc.call_at(&creds, request, Some(&place)).await;
-            let done = reply.and_then(|reply| client.confirm(&local, began, reply.into()));
+            let done = reply.and_then(|reply| client.confirm(&local, stamp, now, reply.into()));
             if let Err(error) = &done {
                 client.forget_in_kernel(client.metadata.undo(&local), None);
                 client.invalidate_kernel(&local.keys());
@@ -169,7 +169,8 @@ impl Client {
     fn confirm(
         &self,
         change: &LocalChange,
-        (stamp, now): (RequestStamp, BootTime),
+        stamp: RequestStamp,
+        now: BootTime,
         reply: Confirmation,
     ) -> Result<()> {
         let attr = convert::need_attr(reply.attr)?;

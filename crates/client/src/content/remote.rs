@@ -222,7 +222,7 @@ impl Remote {
 
     /// Releases a grant that is no longer used. An already expired grant is not an error.
     pub(crate) async fn release_grant(&self, ino: Ino, grant: GrantId, fence: Fence) {
-        self.release((ino, grant, fence), &[]).await;
+        self.release(ino, grant, fence, &[]).await;
     }
 
     /// The number of leases that [`release_leases`](Self::release_leases) accepts.
@@ -233,11 +233,11 @@ impl Remote {
     /// Like [`release_grant`](Self::release_grant), for several leases in one call.
     pub(crate) async fn release_leases(&self, leases: &[(Ino, HeldLease)]) {
         if let Some(((ino, held), more)) = leases.split_first() {
-            self.release((*ino, held.grant, held.fence), more).await;
+            self.release(*ino, held.grant, held.fence, more).await;
         }
     }
 
-    async fn release(&self, (ino, grant, fence): (Ino, GrantId, Fence), more: &[(Ino, HeldLease)]) {
+    async fn release(&self, ino: Ino, grant: GrantId, fence: Fence, more: &[(Ino, HeldLease)]) {
         let inos: Vec<Ino> = more.iter().map(|(ino, _)| *ino).chain([ino]).collect();
         let to_wire = |(ino, held): &(Ino, HeldLease)| v1::ReleasedLease {
             ino: ino.0,

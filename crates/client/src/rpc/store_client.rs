@@ -67,7 +67,7 @@ impl StoreClient {
     ) -> Result<Vec<Bytes>> {
         self.stores.refresh(&self.names).await?;
         let mut pieces = Vec::new();
-        self.stores.read_with(&self.names, (name, capability), off, len, &mut pieces).await?;
+        self.stores.read_with(&self.names, name, capability, off, len, &mut pieces).await?;
         match pieces.iter().map(|piece| piece.len() as u64).sum::<u64>() == len {
             true => Ok(pieces),
             false => Err(FsError::new(Code::Invalid, "a file store sent too many bytes")),

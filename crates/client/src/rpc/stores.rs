@@ -214,14 +214,15 @@ impl Stores {
         let ObjectAccess { names, name, .. } = *wanted;
         self.refresh(names).await?;
         let capability = self.capabilities.get(wanted, Right::Read).await?;
-        self.read_with(names, (name, capability), off, len, pieces).await
+        self.read_with(names, name, capability, off, len, pieces).await
     }
 
     /// Like [`read`](Stores::read), with a given capability and the cached store list.
     pub(super) async fn read_with(
         &self,
         names: &Channel,
-        (name, capability): (ObjectName, Bytes),
+        name: ObjectName,
+        capability: Bytes,
         off: u64,
         len: u64,
         pieces: &mut Vec<Bytes>,

@@ -36,7 +36,7 @@ impl Vfs {
             ..request.clone()
         };
         if self.client.session.made_directories()
-            && let Some(entry) = self.create_early(creds, (dir, name), kind, child, early).await?
+            && let Some(entry) = self.create_early(creds, dir, name, kind, child, early).await?
         {
             return Ok(entry);
         }
@@ -92,7 +92,7 @@ impl Vfs {
             ..request.clone()
         };
         if self.client.session.made_symlinks()
-            && let Some(entry) = self.create_early(creds, (dir, name), kind, child, early).await?
+            && let Some(entry) = self.create_early(creds, dir, name, kind, child, early).await?
         {
             return Ok(entry);
         }

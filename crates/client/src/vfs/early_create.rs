@@ -24,7 +24,8 @@ impl Vfs {
     pub(super) async fn create_early<Q: Call<Reply = v1::EntryRep>>(
         &self,
         creds: &Credentials,
-        (dir, name): (Ino, &[u8]),
+        dir: Ino,
+        name: &[u8],
         kind: Kind,
         child: impl FnOnce(&Parent, Ino, Timestamp) -> Option<NewInode>,
         request: impl FnOnce(ReservedInode, Option<v1::Timestamp>) -> Q,

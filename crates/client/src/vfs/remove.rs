@@ -49,7 +49,7 @@ impl Vfs {
             let file = Victim::File(ino, !open.is_empty());
             // Removing one of several links can be ordered after the file's last change.
             let follows = self.client.pending.queue.is_sent(ino).is_some();
-            if follows && self.remove_early(creds, &place, (dir, &name), file, request_at).await? {
+            if follows && self.remove_early(creds, &place, dir, &name, file, request_at).await? {
                 return Ok(());
             }
             if self.content.sender.prepare_removal(ino).await? {
@@ -57,7 +57,7 @@ impl Vfs {
                 let is_fenced = self.client.pending.queue.is_fenced(origin);
                 return if is_fenced { Err(lost_lock()) } else { Ok(()) };
             }
-            if self.remove_early(creds, &place, (dir, &name), file, request_at).await? {
+            if self.remove_early(creds, &place, dir, &name, file, request_at).await? {
                 return Ok(());
             }
         }
@@ -90,9 +90,7 @@ impl Vfs {
                 expected_ino: ino.0,
                 ..request.clone()
             };
-            if self
-                .remove_early(creds, &place, (dir, &name), Victim::Directory(ino), request)
-                .await?
+            if self.remove_early(creds, &place, dir, &name, Victim::Directory(ino), request).await?
             {
                 return Ok(());
             }
@@ -118,7 +116,8 @@ impl Vfs {
         &self,
         creds: &Credentials,
         waiting: &Place,
-        (dir, name): (Ino, &Name),
+        dir: Ino,
+        name: &Name,
         victim: Victim,
         request: impl FnOnce(Timestamp) -> Q,
     ) -> Result<bool>

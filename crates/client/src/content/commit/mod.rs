@@ -313,7 +313,7 @@ impl Committer {
             None if uploads => self.uploader.new_upload(file, job).await?,
             None => 0,
         };
-        let sent = self.send_under(file, job, (ver, stripes), purpose).await;
+        let sent = self.send_under(file, job, ver, stripes, purpose).await;
         file.lock().uploading.remove(&ver);
         sent
     }
@@ -322,7 +322,8 @@ impl Committer {
         &self,
         file: &Arc<File>,
         job: &Job,
-        (upload_ver, stripes): (u64, Option<Stripes>),
+        upload_ver: u64,
+        stripes: Option<Stripes>,
         purpose: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
         let mut extents = [job.inline.as_slice(), &job.uploaded].concat();

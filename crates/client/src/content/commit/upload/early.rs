@@ -93,7 +93,7 @@ impl Uploader {
             progress.next += 1;
             progress.next - 1
         };
-        let name = object_name((file.ino, ver), self.stripes_of(file.ino).await, n, stripe.start);
+        let name = object_name(file.ino, ver, self.stripes_of(file.ino).await, n, stripe.start);
         slot.end(self.services.client.rpc.create_object(&system(), name, bytes.into()).await)?;
         let sent = UploadedRange { range: stripe, id };
         batch.sent.fetch_add(stripe.len(), Ordering::Relaxed);

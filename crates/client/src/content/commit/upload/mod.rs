@@ -125,7 +125,7 @@ impl Uploader {
         }
         let sent = job.ahead.as_ref().map_or_else(Arc::default, |ahead| Arc::clone(&ahead.sent));
         let progress = self.report_progress(job.held.grant, Arc::clone(&sent));
-        let result = self.upload_all(file, job, (ver, stripes), &sent).await;
+        let result = self.upload_all(file, job, ver, stripes, &sent).await;
         progress.abort();
         result
     }
@@ -134,7 +134,8 @@ impl Uploader {
         self: &Arc<Self>,
         file: &Arc<File>,
         job: &Job,
-        (ver, stripes): (u64, Option<Stripes>),
+        ver: u64,
+        stripes: Option<Stripes>,
         sent: &Arc<AtomicU64>,
     ) -> Result<Vec<Extent>> {
         let mut running: JoinSet<Result<()>> = JoinSet::new();
@@ -144,7 +145,7 @@ impl Uploader {
             let Piece::Object(ranges) = piece else { continue };
             let slot = slot_or_error(&transfer, piece.bytes(), &mut running).await?;
             let off = ranges.first().map_or(0, |range| range.start);
-            let name = object_name((file.ino, ver), stripes, n, off);
+            let name = object_name(file.ino, ver, stripes, n, off);
             n += 1;
             extents.extend(packed(name, ranges));
             let (uploader, view, sent) =
@@ -206,12 +207,7 @@ impl Uploader {
 }
 
 /// The name of object `count` of a version, whose bytes begin at `off` of the file.
-fn object_name(
-    (ino, born): (Ino, u64),
-    stripes: Option<Stripes>,
-    count: u32,
-    off: u64,
-) -> ObjectName {
+fn object_name(ino: Ino, born: u64, stripes: Option<Stripes>, count: u32, off: u64) -> ObjectName {
     ObjectName { ino, born, n: stripes.map_or(count, |stripes| stripes.number(count, off)) }
 }
 
