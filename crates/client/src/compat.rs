@@ -2,7 +2,8 @@
 
 use crate::cache::{Cache, RoomOutcome, WorkingFile};
 use crate::config::Wire;
-use crate::metadata::{Metadata, Naming, ReleasedPromises, RequestStamp, Stale, Target};
+use crate::locks::HeldLocks;
+use crate::metadata::{LinkOrRename, Metadata, ReleasedPromises, RequestStamp, Stale, Target};
 use crate::recovered::RecoveryArea;
 use crate::rpc::Rpc;
 use crate::transport::{reach, secured};
@@ -24,6 +25,10 @@ use tower::{Service, service_fn};
 /// Declares the old names of one module's items. It is a macro so that the module need not import
 /// this one, which would be an import cycle.
 macro_rules! deprecated_names {
+    (root) => {
+        #[doc(hidden)]
+        pub use self::direct_send as sending;
+    };
     (cache) => {
         #[deprecated]
         #[doc(hidden)]
@@ -47,7 +52,10 @@ macro_rules! deprecated_names {
     (metadata) => {
         #[deprecated]
         #[doc(hidden)]
-        pub use self::{NameChange as Renamed, ReleasedPromises as GivenUp, RequestStamp as Asked};
+        pub use self::{
+            LinkOrRename as Naming, NameChange as Renamed, ReleasedPromises as GivenUp,
+            RequestStamp as Asked,
+        };
     };
     (rpc) => {
         #[deprecated]
@@ -116,7 +124,7 @@ impl Metadata {
         &self,
         stamp: RequestStamp,
         mark: &v1::Mark,
-        naming: &Naming,
+        naming: &LinkOrRename,
         dir: Attr,
         (attr, number): (Attr, u64),
     ) {
@@ -216,7 +224,7 @@ impl Metadata {
     }
 
     #[deprecated(note = "use `undo_link`")]
-    pub fn not_named(&self, naming: &Naming, number: u64) {
+    pub fn not_named(&self, naming: &LinkOrRename, number: u64) {
         self.undo_link(naming, number);
     }
 
@@ -238,6 +246,14 @@ impl Metadata {
     #[deprecated(note = "use `undo_create`")]
     pub fn unmade(&self, dir: Ino, name: &Name, ino: Ino) {
         self.undo_create(dir, name, ino);
+    }
+}
+
+#[doc(hidden)]
+impl HeldLocks {
+    #[deprecated(note = "use `reclaim_state`")]
+    pub fn restate(&self) -> Vec<v1::ReclaimLock> {
+        self.reclaim_state()
     }
 }
 

@@ -16,6 +16,7 @@ pub mod client;
 pub mod clock;
 pub mod config;
 pub mod content;
+pub mod direct_send;
 pub mod interrupt;
 mod invalidate;
 pub mod kernel;
@@ -25,11 +26,12 @@ pub mod metrics;
 mod pending;
 pub mod recovered;
 pub mod rpc;
-pub mod sending;
 pub mod session;
 pub mod transport;
 pub mod types;
 pub mod vfs;
+
+deprecated_names!(root);
 
 /// Reads the deferred creates of an earlier release, for tests with corrupt input. Fails with `Io`.
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 
 /// A held lock on a half-open range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Held {
+struct HeldRange {
     range: Range,
     kind: Kind,
     exclusive: bool,
@@ -26,7 +26,7 @@ pub struct HeldLocks(Mutex<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
-    held: BTreeMap<(Ino, u64), Vec<Held>>,
+    held: BTreeMap<(Ino, u64), Vec<HeldRange>>,
     /// Owners that may hold further locks, because a request was interrupted while the server was
     /// unreachable, or would convert a flock.
     doubtful: BTreeSet<(Ino, u64, Kind)>,
@@ -52,7 +52,7 @@ impl HeldLocks {
         let mut all = self.all();
         let held = all.held.entry((ino, lock.owner)).or_default();
         cut(held, range, lock.kind);
-        held.push(Held { range, kind: lock.kind, exclusive, one_client, pid });
+        held.push(HeldRange { range, kind: lock.kind, exclusive, one_client, pid });
     }
 
     /// Records that the owner unlocked a range.
@@ -75,7 +75,8 @@ impl HeldLocks {
         let range = range_of(lock);
         let all = self.all();
         let held = all.held.get(&(ino, lock.owner));
-        let is_one = |h: &Held| h.exclusive && h.kind.meets(lock.kind) && h.range.overlaps(range);
+        let is_one =
+            |h: &HeldRange| h.exclusive && h.kind.meets(lock.kind) && h.range.overlaps(range);
         held.is_some_and(|held| held.iter().any(is_one))
     }
 
@@ -88,7 +89,7 @@ impl HeldLocks {
     pub fn changes(&self, ino: Ino, lock: &RecordLock) -> bool {
         let all = self.all();
         let held = all.held.get(&(ino, lock.owner));
-        let is_one = |h: &Held| h.kind == lock.kind && h.exclusive != lock.exclusive;
+        let is_one = |h: &HeldRange| h.kind == lock.kind && h.exclusive != lock.exclusive;
         held.is_some_and(|held| held.iter().any(is_one))
     }
 
@@ -107,7 +108,7 @@ impl HeldLocks {
     }
 
     /// All held locks, for reclaiming.
-    pub fn restate(&self) -> Vec<v1::ReclaimLock> {
+    pub fn reclaim_state(&self) -> Vec<v1::ReclaimLock> {
         let all = self.all();
         let each = all.held.iter().flat_map(|(key, held)| held.iter().map(move |h| (*key, *h)));
         each.map(|((ino, owner), held)| v1::ReclaimLock {
@@ -143,13 +144,16 @@ impl HeldLocks {
 }
 
 /// Removes a range from one owner's locks of a kind.
-fn cut(held: &mut Vec<Held>, range: Range, kind: Kind) {
+fn cut(held: &mut Vec<HeldRange>, range: Range, kind: Kind) {
     let (of_kind, mut rest) = held.drain(..).partition::<Vec<_>, _>(|h| h.kind.meets(kind));
     for h in of_kind {
         let before = Range::new(h.range.start, h.range.end.min(range.start));
         let after = Range::new(h.range.start.max(range.end), h.range.end);
         rest.extend(
-            [before, after].into_iter().filter(|r| !r.is_empty()).map(|range| Held { range, ..h }),
+            [before, after]
+                .into_iter()
+                .filter(|r| !r.is_empty())
+                .map(|range| HeldRange { range, ..h }),
         );
     }
     *held = rest;
@@ -165,7 +169,7 @@ mod tests {
 
     fn held(locks: &HeldLocks) -> Vec<(u64, u64, bool)> {
         let mut all: Vec<_> =
-            locks.restate().iter().map(|l| (l.start, l.end, l.exclusive)).collect();
+            locks.reclaim_state().iter().map(|l| (l.start, l.end, l.exclusive)).collect();
         all.sort_unstable();
         all
     }
@@ -193,7 +197,7 @@ mod tests {
         locks.add(Ino(2), &flock, false);
         assert!(!locks.any(Ino(2), &whole) && !locks.exclusive(Ino(2), &whole));
         locks.add(Ino(2), &whole, false);
-        assert_eq!(locks.restate().len(), 2);
+        assert_eq!(locks.reclaim_state().len(), 2);
         locks.remove(Ino(2), &whole);
         assert!(locks.any(Ino(2), &flock) && locks.exclusive(Ino(2), &flock));
         assert!(locks.changes(Ino(2), &RecordLock { exclusive: false, ..flock }));

@@ -17,7 +17,7 @@ pub struct Entry {
 impl Entry {
     /// Disables caching. For a new link to a known inode, the kernel takes the attributes without
     /// checking for invalidations that arrived since its request.
-    pub(crate) fn for_once(self) -> Entry {
+    pub(crate) fn uncached(self) -> Entry {
         Entry { ttl: Duration::ZERO, ..self }
     }
 }

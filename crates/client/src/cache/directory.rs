@@ -86,7 +86,7 @@ impl CacheDir {
         for name in DIRECTORIES {
             make_dir(&root.join(name))?;
         }
-        let uuid = read_or_make_uuid(&root.join("uuid"))?;
+        let uuid = read_or_create_uuid(&root.join("uuid"))?;
         Ok(CacheDir {
             root: root.to_owned(),
             uuid,
@@ -269,7 +269,7 @@ pub fn make_dir(path: &Path) -> Result<()> {
         .map_err(|e| io_error("create directory", path, &e))
 }
 
-fn read_or_make_uuid(path: &Path) -> Result<[u8; 16]> {
+fn read_or_create_uuid(path: &Path) -> Result<[u8; 16]> {
     if let Ok(text) = std::fs::read_to_string(path)
         && let Some(uuid) = parse_id(text.trim())
     {

@@ -60,29 +60,29 @@ pub fn unused(caches: &Path) -> io::Result<Vec<UnusedCache>> {
 }
 
 /// Inspects a directory. `None` if it is in use or is not a cache.
-fn inspect(folder: PathBuf) -> Option<UnusedCache> {
-    let lock = OpenOptions::new().read(true).write(true).open(folder.join(FILE)).ok()?;
+fn inspect(dir: PathBuf) -> Option<UnusedCache> {
+    let lock = OpenOptions::new().read(true).write(true).open(dir.join(FILE)).ok()?;
     lock.try_lock().ok()?;
-    let holder = holder(&folder)?;
+    let holder = holder(&dir)?;
     let used = lock.metadata().and_then(|meta| meta.modified()).ok()?;
     let is_empty = |name: &str| {
-        let entries = std::fs::read_dir(folder.join(name));
+        let entries = std::fs::read_dir(dir.join(name));
         entries.map_or(true, |mut entries| entries.next().is_none())
     };
     // A killed daemon has not recorded its exit.
     let ended = holder.mountpoint.is_none() && holder.left.is_none();
     Some(UnusedCache {
         source: holder.source,
-        bytes: disk_bytes(&folder),
+        bytes: disk_bytes(&dir),
         idle: SystemTime::now().duration_since(used).unwrap_or_default(),
         precious: !ended || !is_empty("unsaved") || !is_empty("recovered"),
-        folder,
+        folder: dir,
         _lock: lock,
     })
 }
 
-fn disk_bytes(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn disk_bytes(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = entries.filter_map(|entry| match entry.metadata().ok()? {
         meta if meta.is_dir() => Some(disk_bytes(&entry.path())),
         meta => Some(meta.blocks() * 512),

@@ -72,7 +72,7 @@ pub struct Row {
 
 /// The index's record of a file's clean data.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct IndexedData {
     /// Bytes that are zero.
     pub holes: RangeSet,
     /// Checksums of the other bytes.
@@ -138,7 +138,7 @@ impl Index {
 
     /// Loads the record for version `ver` of a file. `None` if the row is for another version or is
     /// corrupt.
-    pub fn load(&self, ino: Ino, ver: u64, size: u64) -> Result<Option<Known>> {
+    pub fn load(&self, ino: Ino, ver: u64, size: u64) -> Result<Option<IndexedData>> {
         let known = load(&self.read.lock(), ino, ver, size);
         known.map_err(|e| sql_error("read", &self.path, &e))
     }
@@ -272,7 +272,7 @@ fn list(db: &Connection) -> rusqlite::Result<Vec<FileSummary>> {
 
 /// Loads a row with its checksums and inline data. A single statement reads a consistent snapshot
 /// without the cost of an explicit transaction.
-fn load(db: &Connection, ino: Ino, ver: u64, size: u64) -> rusqlite::Result<Option<Known>> {
+fn load(db: &Connection, ino: Ino, ver: u64, size: u64) -> rusqlite::Result<Option<IndexedData>> {
     let mut query = db.prepare_cached(
         "SELECT f.sum, f.holes, c.bytes, s.chunk, s.pieces
          FROM file f LEFT JOIN content c ON c.ino = f.ino LEFT JOIN sums s ON s.ino = f.ino
@@ -288,7 +288,7 @@ fn load(db: &Connection, ino: Ino, ver: u64, size: u64) -> rusqlite::Result<Opti
                 return Ok(None);
             }
             let (holes, content) = (decode_ranges(holes), row.get(2)?);
-            known = Some(Known { holes, content, ..Known::default() });
+            known = Some(IndexedData { holes, content, ..IndexedData::default() });
         }
         if let (Some(known), Some(chunk)) = (&mut known, row.get::<_, Option<i64>>(3)?) {
             known.sums.decode(chunk as u64, row.get_ref(4)?.as_blob()?);

@@ -19,7 +19,7 @@ pub use record::Record;
 use super::descriptors::{self, Descriptor};
 use super::disk::{self, io_error, read_zero_filled};
 use super::map::FileMap;
-use super::sums::{Known, Mismatch};
+use super::sums::{Mismatch, RangeSum};
 use dfs_core::checksum;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
@@ -224,20 +224,20 @@ impl StoredJournal {
     }
 
     /// Whether the work was abandoned and its working file has been replaced.
-    pub fn is_void(&self, working: &Metadata) -> bool {
+    pub fn is_obsolete(&self, working: &Metadata) -> bool {
         let last = self.records.last();
         matches!(last, Some((Record::Abandon(number), _)) if *number != working.ino())
     }
 
     /// Whether the working file was in memory only, so that all unsaved bytes are here.
-    pub fn has_its_bytes(&self) -> bool {
+    pub fn has_payloads(&self) -> bool {
         let is = |wanted: Record| self.records.iter().any(|(record, _)| *record == wanted);
         is(Record::InMemory) && !is(Record::Stored)
     }
 
     /// Whether there is unsaved work whose data is in the working file.
     pub fn needs_file(&self) -> bool {
-        !self.records.is_empty() && !self.has_its_bytes()
+        !self.records.is_empty() && !self.has_payloads()
     }
 
     /// Replays the journal onto the clean data in `map`, copies payloads into the working file and
@@ -254,7 +254,7 @@ impl StoredJournal {
             before: self.before,
             unconfirmed: true,
         };
-        if self.has_its_bytes() {
+        if self.has_payloads() {
             self.store(working)?;
         }
         let Some(((last, _), certain)) = self.records.split_last() else { return Ok(journal) };
@@ -271,12 +271,12 @@ impl StoredJournal {
             if let Record::Kept(range, crc) = *record
                 && range.len() <= CHECKSUM_BLOCK
                 && map.may_keep(range)
-                && self.happened(range, crc, working)?
+                && self.has_checksum(range, crc, working)?
             {
-                map.kept(Known { range, crc });
+                map.kept(RangeSum { range, crc });
             }
         }
-        if self.has_its_bytes() {
+        if self.has_payloads() {
             journal.append(&[Record::Stored], &[])?;
         }
         Ok(journal)
@@ -294,7 +294,7 @@ impl StoredJournal {
 
     /// Whether `range` of the working file has this checksum. Bytes past the end count as zeros,
     /// however long the range is.
-    fn happened(&self, range: Range, crc: u32, working: &File) -> Result<bool> {
+    fn has_checksum(&self, range: Range, crc: u32, working: &File) -> Result<bool> {
         Ok(self.checksum(range, working)? == crc)
     }
 

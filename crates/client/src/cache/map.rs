@@ -4,7 +4,7 @@
 //! disjoint union of unsaved data, holes, loose bytes and checksummed pieces; nothing lies past
 //! `size`; every byte from `min_size` to `size` is present, because the base version lacks it.
 
-use super::sums::{Known, Mismatch, Sums};
+use super::sums::{Mismatch, RangeSum, Sums};
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub struct FileMap {
     pub loose: RangeSet,
     /// Checksums of loose remainders, computed at the write that left them and keyed by offset.
     /// They are never merged, so that the next write invalidates few.
-    pub left: BTreeMap<u64, Known>,
+    pub left: BTreeMap<u64, RangeSum>,
     /// Checksums of the other clean bytes.
     pub sums: Sums,
     /// Checksums of unsaved bytes, as far as they are known. They are verified before a commit.
@@ -98,7 +98,7 @@ impl FileMap {
             self.resized(self.size.max(range.start));
             self.size = self.size.max(range.end);
         }
-        self.unsum(range);
+        self.remove_sums(range);
         self.fresh.remove(range);
         self.dirty_bytes += range.len() - self.dirty_data(range);
         self.holes.remove(range);
@@ -107,14 +107,14 @@ impl FileMap {
     }
 
     /// Like [`wrote`](FileMap::wrote), with checksums of the data and of the loose remainders.
-    pub fn wrote_known(&mut self, range: Range, bytes: &[Known], left: Vec<Known>) {
+    pub fn wrote_known(&mut self, range: Range, bytes: &[RangeSum], left: Vec<RangeSum>) {
         self.wrote(range);
         self.fresh.add_known(bytes);
         self.left_over(left);
     }
 
     /// Checksums of loose bytes that a change has left over.
-    pub fn left_over(&mut self, left: Vec<Known>) {
+    pub fn left_over(&mut self, left: Vec<RangeSum>) {
         self.left.extend(left.into_iter().map(|known| (known.range.start, known)));
     }
 
@@ -129,7 +129,7 @@ impl FileMap {
     pub fn resized(&mut self, size: u64) {
         if size < self.size {
             let gone = Range::new(size, u64::MAX);
-            self.unsum(gone);
+            self.remove_sums(gone);
             self.fresh.remove(gone);
             self.dirty_bytes -= self.dirty_data(gone);
             for set in [&mut self.present, &mut self.dirty, &mut self.holes, &mut self.loose] {
@@ -217,7 +217,7 @@ impl FileMap {
     }
 
     /// Adopts a range of the base that [`may_keep`](FileMap::may_keep) allows.
-    pub fn kept(&mut self, known: Known) {
+    pub fn kept(&mut self, known: RangeSum) {
         self.present.insert(known.range);
         self.loose.insert(known.range);
         self.left_over(vec![known]);
@@ -254,7 +254,7 @@ impl FileMap {
     }
 
     /// Removes the checksummed pieces that overlap `range`; their parts outside it become loose.
-    fn unsum(&mut self, range: Range) {
+    fn remove_sums(&mut self, range: Range) {
         for piece in self.sums.partly(range) {
             self.loose.insert(piece);
         }
@@ -271,7 +271,7 @@ impl FileMap {
     }
 
     /// The checksums of loose bytes with a byte in `range`.
-    pub fn left_in(&self, range: Range) -> Vec<Known> {
+    pub fn left_in(&self, range: Range) -> Vec<RangeSum> {
         let mut all = Vec::new();
         for known in self.left.range(..range.end).rev().map(|(_, known)| known) {
             if known.range.end <= range.start {

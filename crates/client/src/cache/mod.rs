@@ -344,11 +344,11 @@ impl Cache {
         }
         let exists = || self.shared.directory.data(ino).exists();
         let start = if entry.data_in_index {
-            Start::Kept(entry.ver, entry.size)
+            Start::InIndex(entry.ver, entry.size)
         } else {
             match self.shared.known(ino, entry.ver, entry.size) {
-                Some((map, None)) if exists() => Start::Known(map),
-                _ if exists() => Start::Void(entry.ver, entry.size),
+                Some((map, None)) if exists() => Start::Indexed(map),
+                _ if exists() => Start::Obsolete(entry.ver, entry.size),
                 _ => Start::New(entry.ver, entry.size),
             }
         };

@@ -123,7 +123,7 @@ impl Cache {
                 return;
             }
             if let Some(file) = file.upgrade() {
-                file.leave_to_index();
+                file.unload();
             }
         }
     }

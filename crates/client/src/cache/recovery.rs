@@ -70,10 +70,10 @@ impl Cache {
     fn recover_file(&self, files: &mut Files, ino: Ino, found: StoredJournal) -> Result<()> {
         let (ver, size) = (found.header.base_ver, found.header.base_size);
         match self.shared.directory.data(ino).metadata() {
-            Ok(working) if found.is_void(&working) => {
+            Ok(working) if found.is_obsolete(&working) => {
                 return disk::remove(&self.shared.directory.unsaved(ino));
             }
-            Err(_) if !found.has_its_bytes() => {
+            Err(_) if !found.has_payloads() => {
                 // It has no records, or it would be unusable.
                 return disk::remove(&self.shared.directory.unsaved(ino));
             }
@@ -82,7 +82,7 @@ impl Cache {
         let counted = files.entries.peek(&ino).map_or(0, |entry| entry.disk);
         let (map, data_in_index) =
             self.shared.known(ino, ver, size).unwrap_or_else(|| (FileMap::new(ver, size), None));
-        let data_in_index = data_in_index.filter(|_| found.has_its_bytes());
+        let data_in_index = data_in_index.filter(|_| found.has_payloads());
         let start = Start::Unsaved(map, Box::new(found), data_in_index);
         let file = Arc::new(WorkingFile::open(&self.shared, ino, counted, start)?);
         files.add(ino, Entry::new(ver, size, counted));

@@ -17,7 +17,7 @@ const STORED_PIECE: usize = 12;
 
 /// The CRC-32C of some bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct RangeSum {
     /// Which bytes.
     pub range: Range,
     /// Their checksum.
@@ -48,9 +48,9 @@ impl Mismatch {
     }
 }
 
-impl Known {
+impl RangeSum {
     /// Those of `bytes`, which begin at `start`, cut at multiples of `unit`.
-    pub fn of(start: u64, bytes: &[u8], unit: u64) -> Vec<Known> {
+    pub fn of(start: u64, bytes: &[u8], unit: u64) -> Vec<RangeSum> {
         let mut at = start;
         let mut rest = bytes;
         let mut all = Vec::with_capacity(bytes.len() / unit as usize + 2);
@@ -58,7 +58,7 @@ impl Known {
             let room = (unit - at % unit) as usize;
             let (now, later) = rest.split_at(room.min(rest.len()));
             let range = Range::of_len(at, now.len() as u64);
-            all.push(Known { range, crc: crc32c::crc32c(now) });
+            all.push(RangeSum { range, crc: crc32c::crc32c(now) });
             at = range.end;
             rest = later;
         }
@@ -75,14 +75,14 @@ impl Known {
 
     /// The checksum after the bytes at `start` changed from `old` to `new`. It is derived without
     /// the other bytes, so corruption among those stays detectable.
-    pub fn patched(self, start: u64, old: &[u8], new: &[u8]) -> Known {
+    pub fn patched(self, start: u64, old: &[u8], new: &[u8]) -> RangeSum {
         let behind = self.range.end - start - new.len() as u64;
         let difference = crc32c::crc32c(old) ^ crc32c::crc32c(new);
-        Known { crc: checksum::joined(difference, self.crc, behind), ..self }
+        RangeSum { crc: checksum::joined(difference, self.crc, behind), ..self }
     }
 
     /// The checksum of neighbours, in order, as a whole.
-    pub fn of_all(parts: &[Known]) -> u32 {
+    pub fn of_all(parts: &[RangeSum]) -> u32 {
         parts.iter().fold(0, |crc, part| checksum::joined(crc, part.crc, part.range.len()))
     }
 }
@@ -104,11 +104,11 @@ pub struct Sums {
 impl Sums {
     /// Adds the checksums of bytes that have none yet, from offset `start`.
     pub fn add(&mut self, start: u64, bytes: &[u8]) {
-        self.add_known(&Known::of(start, bytes, CHECKSUM_BLOCK));
+        self.add_known(&RangeSum::of(start, bytes, CHECKSUM_BLOCK));
     }
 
     /// Adds checksums for bytes that have none. No range may cross a block boundary.
-    pub fn add_known(&mut self, sums: &[Known]) {
+    pub fn add_known(&mut self, sums: &[RangeSum]) {
         for known in sums {
             let piece = Piece { len: known.range.len() as u32, crc: known.crc };
             self.add_piece(known.range.start, piece);
@@ -116,10 +116,10 @@ impl Sums {
     }
 
     /// Removes every piece that overlaps `range`. Returns those entirely inside it.
-    pub fn take(&mut self, range: Range) -> Vec<Known> {
+    pub fn take(&mut self, range: Range) -> Vec<RangeSum> {
         let inside = self.overlapping(range).into_iter().filter(|piece| range.covers(*piece));
         let known = inside
-            .map(|piece| Known { range: piece, crc: self.pieces[&piece.start].crc })
+            .map(|piece| RangeSum { range: piece, crc: self.pieces[&piece.start].crc })
             .collect();
         self.remove(range);
         known
@@ -193,8 +193,8 @@ impl Sums {
     }
 
     /// The checksum of one of the pieces.
-    pub fn known(&self, piece: Range) -> Known {
-        Known { range: piece, crc: self.pieces[&piece.start].crc }
+    pub fn known(&self, piece: Range) -> RangeSum {
+        RangeSum { range: piece, crc: self.pieces[&piece.start].crc }
     }
 
     /// All pieces in order.
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn single_flipped_bit_is_recognized_at_every_position() {
         let bytes = [0x5a; 40];
-        let known = Known::of(100, &bytes, CHECKSUM_BLOCK)[0];
+        let known = RangeSum::of(100, &bytes, CHECKSUM_BLOCK)[0];
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes;
             changed[bit / 8] ^= 1 << (bit % 8);
@@ -289,8 +289,9 @@ mod tests {
 
     #[test]
     fn patched_checksum_is_that_of_the_new_bytes() {
-        let patched = Known::of(10, b"0123456789", CHECKSUM_BLOCK)[0].patched(13, b"345", b"abc");
-        assert_eq!(patched, Known::of(10, b"012abc6789", CHECKSUM_BLOCK)[0]);
+        let patched =
+            RangeSum::of(10, b"0123456789", CHECKSUM_BLOCK)[0].patched(13, b"345", b"abc");
+        assert_eq!(patched, RangeSum::of(10, b"012abc6789", CHECKSUM_BLOCK)[0]);
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Runs a metadata change to completion (PROTOCOL 2.7, 3.2, 3.3).
 
 use crate::client::Client;
+use crate::direct_send::{self, StartedTask};
 use crate::interrupt;
 use crate::metadata::Key;
 use crate::pending::queue::Place;
-use crate::sending::{self, StartedTask};
 use crate::transport::Call;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Result};
@@ -69,11 +69,11 @@ pub(crate) async fn run<Q: Call>(
         outcome
     };
     let mut task = match sends {
-        true => sending::begin(&client.runtime, work),
+        true => direct_send::begin(&client.runtime, work),
         false => StartedTask::Running(client.runtime.spawn(work)),
     };
     if follows {
-        client.rpc.hurry();
+        client.rpc.poll_replies_now();
     }
     let interruptible = async {
         tokio::select! {

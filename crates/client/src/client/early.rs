@@ -5,10 +5,10 @@
 
 use crate::client::Client;
 use crate::config::RetryPolicy;
+use crate::direct_send;
 use crate::interrupt;
 use crate::metadata::{Key, LocalChange, RequestStamp};
-use crate::pending::queue::{Place, Sending};
-use crate::sending;
+use crate::pending::queue::{Place, SendOptions};
 use crate::transport::{Call, Sent};
 use dfs_core::access::Credentials;
 use dfs_core::change_queue::{Change, ChangeKind, Order, Stage};
@@ -117,12 +117,15 @@ impl Client {
         let applied = self.pending.queue.push_applied(change, || {
             let (request, local) = apply(self.session.server_time())?;
             let (direct, precondition) = (Some(sent.clone()), (local.version, last_lapse));
-            Some(((request, local), Sending { direct, holds, precondition, ..Sending::default() }))
+            Some((
+                (request, local),
+                SendOptions { direct, holds, precondition, ..SendOptions::default() },
+            ))
         });
         let Some(((request, local), place)) = applied else { return Ok(false) };
         let (answer, is_answered) = oneshot::channel();
         let (creds, client) = (creds.clone(), Arc::clone(self));
-        let task = sending::begin(&self.runtime, async move {
+        let task = direct_send::begin(&self.runtime, async move {
             let reply = client.rpc.call_at(&creds, request, Some(&place)).await;
             let done = reply.and_then(|reply| client.confirm(&local, stamp, now, reply.into()));
             if let Err(error) = &done {
@@ -156,7 +159,8 @@ impl Client {
     pub(crate) async fn enqueue_locks(&self, uid: u32, ino: Option<Ino>) {
         let unsent = || self.pending.creates.unsent_locks(uid, ino);
         let mut locks = unsent();
-        if let Some(hooks) = self.hooks().filter(|_| !locks.is_empty() && sending::may()) {
+        if let Some(hooks) = self.hooks().filter(|_| !locks.is_empty() && direct_send::is_allowed())
+        {
             locks.iter().for_each(|lock| hooks.send_create_now(lock.reserved.ino));
             locks = unsent();
         }
@@ -196,9 +200,9 @@ impl Client {
     pub(crate) fn push_after_pending(&self, uid: u32) -> Option<Arc<Place>> {
         let (creates, queue) = (&self.pending.creates, &self.pending.queue);
         let are_sent = creates.are_sent(&creates.all()) && queue.is_all_sent();
-        (are_sent && self.session.calls_in_turn() && sending::may()).then(|| {
+        (are_sent && self.session.calls_in_turn() && direct_send::is_allowed()).then(|| {
             let (direct, order) = (Some(Sent::default()), Some(Order::Serial));
-            let sending = Sending { direct, order, ..Sending::default() };
+            let sending = SendOptions { direct, order, ..SendOptions::default() };
             queue.push(Change::new(ChangeKind::Removal, uid, None), Stage::Waiting, sending)
         })
     }

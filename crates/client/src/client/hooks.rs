@@ -53,6 +53,10 @@ pub trait ContentHooks: Send + Sync {
     /// the same or a new session, or at the server's request.
     fn resumed(&self);
     /// The state to reclaim from a restarted name server.
+    fn reclaim_state(&self) -> ReclaimState {
+        self.restate()
+    }
+    /// Implements [`reclaim_state`](Self::reclaim_state), under its name in release aa3fa6a.
     fn restate(&self) -> ReclaimState;
     /// The name server has restarted. Returns the tokens to reclaim; the others are dropped.
     fn reclaim_tokens(&self) -> Vec<v1::ReclaimGrant> {
@@ -61,10 +65,14 @@ pub trait ContentHooks: Send + Sync {
     /// The last name of an inode that is not open here is gone, or about to go.
     fn removed(&self, ino: Ino);
     /// Starts sending a deferred create. The task ends when the server has accepted or refused it.
+    fn send_create(&self, ino: Ino) -> JoinHandle<Result<()>> {
+        self.tell(ino)
+    }
+    /// Implements [`send_create`](Self::send_create), under its name in release aa3fa6a.
     fn tell(&self, ino: Ino) -> JoinHandle<Result<()>>;
-    /// Like [`tell`](Self::tell), on this thread and over the direct connection.
+    /// Like [`send_create`](Self::send_create), on this thread and over the direct connection.
     fn send_create_now(&self, ino: Ino) {
-        self.tell(ino);
+        self.send_create(ino);
     }
     /// Commits all unsaved work and releases all grants at shutdown.
     fn shutdown(&self) -> BoxFuture<'_, ()>;

@@ -147,7 +147,7 @@ impl Client {
     }
 
     /// Whether the server is believed to be unreachable.
-    pub(crate) fn is_away(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         self.session.lease_left().is_none() || !self.rpc.is_answering()
     }
 
@@ -193,7 +193,7 @@ impl Client {
     /// Returns when these changes are confirmed or undone.
     pub(crate) async fn wait_for(&self, changes: Barrier) {
         if !changes.is_passed() {
-            self.rpc.hurry();
+            self.rpc.poll_replies_now();
             changes.wait().await;
         }
     }
@@ -205,10 +205,10 @@ impl Client {
         files: Vec<Arc<PendingCreate>>,
     ) -> impl Future<Output = ()> + use<> {
         if !files.is_empty() {
-            self.rpc.hurry();
+            self.rpc.poll_replies_now();
         }
         let hooks = self.hooks();
-        let send = |file: Arc<PendingCreate>| Some(hooks.as_ref()?.tell(file.reserved.ino));
+        let send = |file: Arc<PendingCreate>| Some(hooks.as_ref()?.send_create(file.reserved.ino));
         let tasks: Vec<_> = files.into_iter().filter_map(send).collect();
         async move {
             for task in tasks {

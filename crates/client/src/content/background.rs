@@ -115,7 +115,7 @@ impl Content {
         let releases = leases.chunks(self.services.remote.releases_per_call()).map(|batch| {
             let (content, batch) = (self.arc(), batch.to_vec());
             async move {
-                if !content.services.client.is_away() {
+                if !content.services.client.is_unreachable() {
                     let release = Box::pin(content.services.remote.release_leases(&batch));
                     let _ = timeout(RELEASE_TIMEOUT, release).await;
                 }

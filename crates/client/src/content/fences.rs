@@ -22,9 +22,10 @@ impl Content {
 
     /// Commits a file that is about to replace another, if the server may have no room for its data.
     /// Fails if refused data is in the recovery area, and the file was not rewritten here since.
-    pub(crate) async fn save_if_cramped(&self, ino: Ino) -> Result<()> {
-        let is_cramped = self.services.files.find(ino).is_some_and(|file| file.lock().is_cramped());
-        if is_cramped {
+    pub(crate) async fn save_if_space_is_short(&self, ino: Ino) -> Result<()> {
+        let may_lack_space =
+            self.services.files.find(ino).is_some_and(|file| file.lock().may_lack_space());
+        if may_lack_space {
             self.save(ino).await?;
         }
         self.rescuer.check_not_refused(ino)

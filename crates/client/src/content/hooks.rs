@@ -2,7 +2,7 @@
 
 use super::Content;
 use crate::client::{BoxFuture, ContentHooks, ReclaimState};
-use crate::sending;
+use crate::direct_send;
 use crate::transport::Sent;
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event, InodeState};
@@ -147,7 +147,7 @@ impl ContentHooks for Content {
     fn send_create_now(&self, ino: Ino) {
         let sender = self.services.dispatcher.retain(&self.sender);
         let work = async move { sender.send_create_only(ino, Some(Sent::default())).await };
-        sending::begin(&self.services.client.runtime, work);
+        direct_send::begin(&self.services.client.runtime, work);
     }
 
     fn restate(&self) -> ReclaimState {

@@ -54,7 +54,7 @@ impl Update {
     pub(crate) fn manifest(&self) -> Manifest {
         let mut manifest = Manifest::new(self.attr.content_ver, self.attr.size);
         if let Some((part, extents)) = &self.page {
-            manifest.learn(*part, extents.clone());
+            manifest.record_extents(*part, extents.clone());
         }
         manifest
     }
@@ -158,7 +158,7 @@ impl Remote {
             under_token: false,
         };
         let reply = self.client.call_about(&[ino], creds, request).await?;
-        self.learn(context, reply, wanted.from)
+        self.cache_reply(context, reply, wanted.from)
     }
 
     /// Requests the current content of several small files in one call. The results are in order;
@@ -168,7 +168,7 @@ impl Remote {
         let numbers = inos.iter().map(|ino| ino.0).collect();
         let request = v1::GetContentsReq { caller: None, inos: numbers };
         let reply = self.client.call_about(inos, &system(), request).await?;
-        let learn = |content: v1::ContentRep| self.learn(context, content.into_result()?, 0);
+        let learn = |content: v1::ContentRep| self.cache_reply(context, content.into_result()?, 0);
         Ok(reply.contents.into_iter().map(learn).collect())
     }
 
@@ -203,7 +203,7 @@ impl Remote {
     ) -> Result<(HeldLease, Update)> {
         let grant = reply.grant.ok_or_else(|| missing("a grant"))?;
         let content = reply.content.ok_or_else(|| missing("content"))?;
-        let update = self.learn(context, content, 0)?;
+        let update = self.cache_reply(context, content, 0)?;
         Ok((held(&grant), Update { bytes_max: grant.file_bytes_max, ..update }))
     }
 
@@ -213,7 +213,12 @@ impl Remote {
     }
 
     /// Caches the attributes of a reply and decodes it. `from` is the requested offset.
-    fn learn(&self, context: RequestContext, reply: v1::ContentRep, from: u64) -> Result<Update> {
+    fn cache_reply(
+        &self,
+        context: RequestContext,
+        reply: v1::ContentRep,
+        from: u64,
+    ) -> Result<Update> {
         let attr = convert::need_attr(reply.attr.clone())?;
         let mark = reply.mark.unwrap_or_default();
         let kept = self.client.metadata.store_attr(context.stamp, &mark, attr);

@@ -30,7 +30,7 @@ impl CacheSpace {
     /// Errors: `NoSpace` if there is no room and commits make none; `Interrupted`; those of the
     /// cache's file system.
     pub(crate) async fn make_room(&self, bytes: u64) -> Result<()> {
-        self.by_commits(|cache| cache.make_room(bytes)).await
+        self.free_by_commits(|cache| cache.make_room(bytes)).await
     }
 
     /// As [`make_room`](Self::make_room), for fetched bytes. Any failure of the cache is
@@ -49,10 +49,10 @@ impl CacheSpace {
     /// As [`make_room`](Self::make_room), after the cache's file system refused a write with
     /// `NoSpace`.
     pub(crate) async fn force_room(&self, bytes: u64) -> Result<()> {
-        self.by_commits(|cache| cache.force_room(bytes)).await
+        self.free_by_commits(|cache| cache.force_room(bytes)).await
     }
 
-    async fn by_commits(&self, evict: impl Fn(&Cache) -> Result<RoomOutcome>) -> Result<()> {
+    async fn free_by_commits(&self, evict: impl Fn(&Cache) -> Result<RoomOutcome>) -> Result<()> {
         let mut refused = cache_full();
         for _ in 0..ROUNDS {
             let outcome = evict(&self.services.cache)?;
@@ -67,7 +67,7 @@ impl CacheSpace {
                     // One user's refused data must not keep the others from writing.
                     Err(e) if e.code == Code::QuotaExceeded && !committed => {
                         let reason = format!("the cache was full, and {e}");
-                        Box::pin(self.committer.give_up(&file, reason.into())).await;
+                        Box::pin(self.committer.recover_and_release(&file, reason.into())).await;
                         interrupt::wait(file.wait_until(|state| !state.moving_to_recovery)).await?;
                         committed = true;
                     }

@@ -70,7 +70,7 @@ impl VersionTracker {
             };
             self.move_to(file, &view, manifest)?;
         } else if let Some((part, extents)) = update.page.filter(|_| there == here) {
-            view.manifest().learn(part, extents);
+            view.manifest().record_extents(part, extents);
         }
         if let Some(data) = update.data.filter(|_| there == here || replaced) {
             let working = Arc::clone(&file.view().working);

@@ -25,17 +25,17 @@ impl Events for Client {
             return self.session.outbox.ack(v1::Ack { number, ..v1::Ack::default() });
         }
         let (moved, names) = self.metadata.reported_directories(&push);
-        let behind_a_move = moved::is_behind_a_move(&push);
+        let after_move = moved::follows_a_move(&push);
         let mut stale = self.metadata.push(&push);
         let mut ack = v1::Ack { number, ..v1::Ack::default() };
         let mut deleted = Vec::new();
-        let (mut unconfirmed, mut given_back) = (Vec::new(), Vec::new());
+        let (mut unconfirmed, mut recalled) = (Vec::new(), Vec::new());
         for what in push.items.into_iter().filter_map(|item| item.what) {
             if let What::Undelegate(dir) = what {
                 unconfirmed.extend(self.pending.creates.within(Ino(dir)));
                 let is_file = || self.metadata.attr(Ino(dir)).is_some_and(|a| a.kind == Kind::File);
                 if !(planted(Fault::FileDelegationLeftEarly) && is_file()) {
-                    given_back.push(Ino(dir));
+                    recalled.push(Ino(dir));
                 }
             }
             if let What::Attr(ino) | What::Nlink0(ino) = what {
@@ -50,8 +50,8 @@ impl Events for Client {
             // inotify watchers see the deletion.
             entry.deleted = Some(ino);
         }
-        let ack = self.ack_when_sent(unconfirmed, |ino| given_back.contains(ino), ack);
-        if behind_a_move {
+        let ack = self.ack_when_sent(unconfirmed, |ino| recalled.contains(ino), ack);
+        if after_move {
             return self.ack_when_followed(stale, ack);
         }
         self.follow_moved(moved, &names);
@@ -66,7 +66,7 @@ impl Events for Client {
         self.kernel.bump_epoch();
         self.open_dirs.hold_all();
         // No promise covers the open files any more: the ack names them all (PROTOCOL 3.6).
-        let open = self.hooks().map(|hooks| hooks.restate().open).unwrap_or_default();
+        let open = self.hooks().map(|hooks| hooks.reclaim_state().open).unwrap_or_default();
         let ack = v1::Ack { number, open, ..v1::Ack::default() };
         self.forget_in_kernel(stale, self.ack_when_sent(self.pending.creates.all(), |_| true, ack));
         // Open files would otherwise get no invalidations for newer versions.
@@ -129,16 +129,16 @@ impl Events for Client {
         self.kernel.bump_epoch();
         self.forget_in_kernel(stale, None);
         self.open_dirs.hold_all();
-        let restated = self.hooks().map(|hooks| hooks.restate()).unwrap_or_default();
+        let state = self.hooks().map(|hooks| hooks.reclaim_state()).unwrap_or_default();
         let tokens = self.hooks().map(|hooks| hooks.reclaim_tokens()).unwrap_or_default();
         v1::ReclaimReq {
             caller: None,
             leader_epoch: 0,
-            grants: [restated.grants, tokens].concat(),
-            locks: self.locks.restate(),
-            open: restated.open,
-            pins: restated.pins,
-            uploads: restated.uploads,
+            grants: [state.grants, tokens].concat(),
+            locks: self.locks.reclaim_state(),
+            open: state.open,
+            pins: state.pins,
+            uploads: state.uploads,
         }
     }
 
@@ -207,7 +207,7 @@ impl Client {
         if sent || planted(Fault::DelegationLeftEarly) {
             return Some(ack);
         }
-        self.rpc.hurry();
+        self.rpc.poll_replies_now();
         let (session, metrics) = (Arc::clone(&self.session), Arc::clone(&self.metrics));
         let sent = self.send_creates(files);
         self.runtime.spawn(async move {

@@ -22,7 +22,7 @@ use std::time::Duration;
 const FOLLOWED: Duration = Duration::from_millis(50);
 
 /// Whether an invalidation waits for the lookup of moved directories.
-pub(super) fn is_behind_a_move(push: &v1::Inval) -> bool {
+pub(super) fn follows_a_move(push: &v1::Inval) -> bool {
     let no_names = |what: &What| matches!(what, What::DirNames(dir) if dir.names.is_empty());
     push.items.iter().filter_map(|item| item.what.as_ref()).all(no_names)
 }
@@ -43,10 +43,10 @@ impl Client {
     pub(super) fn follow_moved(self: &Arc<Self>, dirs: Vec<Ino>, names: &[(Ino, Name)]) {
         for dir in dirs {
             let (client, names) = (Arc::clone(self), names.to_vec());
-            let under_way = Arc::clone(&self.following).try_read_owned();
+            let lookup_guard = Arc::clone(&self.following).try_read_owned();
             self.runtime.spawn(async move {
                 match client.path_after_move(dir, &names).await {
-                    Ok(path) => client.kernel.look_up(path, Box::new(move || drop(under_way))),
+                    Ok(path) => client.kernel.look_up(path, Box::new(move || drop(lookup_guard))),
                     Err(error) => {
                         tracing::debug!(%dir, %error, "cannot look up a moved directory")
                     }

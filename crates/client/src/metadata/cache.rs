@@ -4,7 +4,7 @@ use super::demand::Demand;
 use super::entries::{Dir, Entry, Node, Reported};
 use super::listing::{Edit, LISTING_MAX, Listing};
 use super::long_listing::{self, Headroom};
-use super::recent::Recent;
+use super::recent::RecentChanges;
 use super::unconfirmed::UnconfirmedChanges;
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
@@ -30,7 +30,7 @@ pub(super) struct Cache {
     /// Sum of the weights of `dirs`.
     pub(super) weight: usize,
     pub(super) headroom: Headroom,
-    pub(super) recent: Recent,
+    pub(super) recent: RecentChanges,
     pub(super) era: u64,
     /// Keys touched by running local changes.
     changing: HashMap<Key, usize>,
@@ -51,7 +51,7 @@ impl Cache {
             demand: Demand::new(),
             weight: 0,
             headroom: Headroom::default(),
-            recent: Recent::default(),
+            recent: RecentChanges::default(),
             era: 0,
             changing: HashMap::new(),
             unconfirmed: UnconfirmedChanges::default(),
@@ -123,7 +123,7 @@ impl Cache {
                 && self.recent.allows(key, as_of)
                 && self.recent.allows(promise, as_of)
                 && !self.leaving.contains(promise)
-                && !self.is_deferring(key)
+                && !self.has_unconfirmed(key)
         })
     }
 
@@ -409,7 +409,7 @@ impl Cache {
     /// too: only those replies needed it, and a new server may use lower sequence numbers.
     pub(super) fn next_era(&mut self, now: BootTime) -> Stale {
         self.era += 1;
-        self.recent = Recent::default();
+        self.recent = RecentChanges::default();
         self.clear(now)
     }
 

@@ -40,7 +40,7 @@ impl Metadata {
     /// the cached tree that contains both, nearest first.
     pub(crate) fn wanted_delegations(&self, missed: Ino, budget: Budget) -> Vec<Ino> {
         let now = self.clock.now();
-        self.cache().wanted(now, missed, budget)
+        self.cache().select_for_delegation(now, missed, budget)
     }
 
     /// Records that the reply to a local change, valid at `as_of`, delegated a directory.
@@ -131,7 +131,7 @@ impl Cache {
         inos
     }
 
-    fn wanted(
+    fn select_for_delegation(
         &self,
         now: BootTime,
         missed: Ino,
@@ -194,7 +194,7 @@ impl Cache {
 
     /// Whether a directory is delegated and has no attribute change in flight, which a namespace
     /// change could overtake.
-    pub(super) fn is_ours(&mut self, dir: Ino) -> bool {
+    pub(super) fn can_change_names(&mut self, dir: Ino) -> bool {
         !self.unconfirmed.pending.has(dir) && self.is_quiet(dir)
     }
 
@@ -248,7 +248,13 @@ mod tests {
         metadata
     }
 
-    fn wanted(metadata: &Metadata, missed: u64, dir: u64, origin: u64, inodes: usize) -> Vec<u64> {
+    fn select_for_delegation(
+        metadata: &Metadata,
+        missed: u64,
+        dir: u64,
+        origin: u64,
+        inodes: usize,
+    ) -> Vec<u64> {
         let budget = Budget { inodes, dir: Ino(dir), origin: Ino(origin) };
         metadata.wanted_delegations(Ino(missed), budget).iter().map(|ino| ino.0).collect()
     }
@@ -256,11 +262,14 @@ mod tests {
     #[test]
     fn request_covers_the_smallest_tree_that_contains_the_burst() {
         let metadata = tree();
-        assert_eq!(wanted(&metadata, 2, 2, 2, 99), [2, 20, 21]);
-        assert_eq!(wanted(&metadata, 21, 2, 2, 99), [21, 2, 20]);
-        assert_eq!(wanted(&metadata, 4, 4, 5, 99), [4, 40, 41, 2, 20, 21, 5, 50, 51]);
-        assert_eq!(wanted(&metadata, 4, 4, 3, 99).len(), 15);
-        assert_eq!(wanted(&metadata, 4, 4, 3, 4), [4, 40, 41, 2]);
+        assert_eq!(select_for_delegation(&metadata, 2, 2, 2, 99), [2, 20, 21]);
+        assert_eq!(select_for_delegation(&metadata, 21, 2, 2, 99), [21, 2, 20]);
+        assert_eq!(
+            select_for_delegation(&metadata, 4, 4, 5, 99),
+            [4, 40, 41, 2, 20, 21, 5, 50, 51]
+        );
+        assert_eq!(select_for_delegation(&metadata, 4, 4, 3, 99).len(), 15);
+        assert_eq!(select_for_delegation(&metadata, 4, 4, 3, 4), [4, 40, 41, 2]);
     }
 
     #[test]
@@ -268,7 +277,7 @@ mod tests {
         let metadata = tree();
         let asked = [5, 50, 40, 41].map(Ino);
         metadata.delegations_granted(metadata.stamp(), Seq(2), &asked, &[Ino(40)]);
-        assert_eq!(wanted(&metadata, 4, 4, 5, 99), [4, 2, 20, 21]);
+        assert_eq!(select_for_delegation(&metadata, 4, 4, 5, 99), [4, 2, 20, 21]);
     }
 
     #[test]

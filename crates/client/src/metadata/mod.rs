@@ -29,7 +29,7 @@ use dfs_core::{BootTime, Ino, Seq};
 use dfs_proto::v1;
 pub use listing::{Edit, FIRST_COOKIE, Item, LISTING_MAX, Listing};
 use locations::Locations;
-pub use overlay::Naming;
+pub use overlay::LinkOrRename;
 pub(crate) use overlay::{AttrChange, LocalChange, NewInode, Parent};
 pub(crate) use prefetch::ENTRIES_PER_LOOKUP;
 use prefetch::Prefetch;

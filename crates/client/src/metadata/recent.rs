@@ -11,14 +11,14 @@ const REMEMBERED: usize = 8192;
 /// The newest change of each key. Replies and invalidations use different streams, so this is
 /// needed to recognize a reply that arrives after its invalidation.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentChanges {
     newest: HashMap<Key, Seq>,
     /// In order of arrival; a key that changed again has an outdated element here.
     order: VecDeque<(Key, Seq)>,
     floor: Seq,
 }
 
-impl Recent {
+impl RecentChanges {
     /// Records that `key` changed at `seq`, which invalidates replies up to that number.
     pub(super) fn raise(&mut self, key: Key, seq: Seq) {
         let newest = self.newest.entry(key.clone()).or_default();
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn reply_at_or_before_the_change_of_its_key_is_stale() {
-        let mut recent = Recent::default();
+        let mut recent = RecentChanges::default();
         recent.raise(Key::Attr(Ino(7)), Seq(10));
         recent.raise(Key::Attr(Ino(7)), Seq(4));
         assert!(!recent.allows(&Key::Attr(Ino(7)), Seq(10)));
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn overflow_raises_the_floor_and_forgets_nothing() {
-        let mut recent = Recent::default();
+        let mut recent = RecentChanges::default();
         for i in 1..=REMEMBERED as u64 + 10 {
             recent.raise(Key::Attr(Ino(i)), Seq(i));
         }

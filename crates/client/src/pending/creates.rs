@@ -11,7 +11,7 @@ mod tests;
 
 use super::journal::{Record, Slot};
 use super::queue::fences::Origin;
-use super::queue::{Place, Queue, Sending};
+use super::queue::{Place, Queue, SendOptions};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{NewMode, SetAttr};
 use dfs_core::change_queue::{Change, ChangeKind, Stage};
@@ -65,7 +65,7 @@ pub(crate) struct PendingCreate {
     /// Mode and owner changes since the create.
     changed: Mutex<SetAttr>,
     /// Held while the create is sent. True once it is confirmed or abandoned.
-    over: Arc<tokio::sync::Mutex<bool>>,
+    is_done: Arc<tokio::sync::Mutex<bool>>,
 }
 
 impl PendingCreate {
@@ -78,7 +78,7 @@ impl PendingCreate {
         at: Timestamp,
         created: BootTime,
     ) -> PendingCreate {
-        let (is_exclusive, position, was_sent, slot, changed, over) = Default::default();
+        let (is_exclusive, position, was_sent, slot, changed, is_done) = Default::default();
         PendingCreate {
             reserved,
             dir,
@@ -92,7 +92,7 @@ impl PendingCreate {
             was_sent,
             slot,
             changed,
-            over,
+            is_done,
         }
     }
 
@@ -141,7 +141,7 @@ impl PendingCreate {
 /// The exclusive right to send a deferred create.
 pub(crate) struct CreateSendGuard {
     pub(crate) file: Arc<PendingCreate>,
-    over: OwnedMutexGuard<bool>,
+    is_done: OwnedMutexGuard<bool>,
 }
 
 /// A client's deferred creates and preallocated inode numbers.
@@ -199,7 +199,7 @@ impl Creates {
 
     /// The current generation, if the caller must reserve more numbers and pass them to
     /// [`fill`](Creates::fill).
-    pub(crate) fn runs_low(&self) -> Option<u64> {
+    pub(crate) fn refill_generation(&self) -> Option<u64> {
         let mut pool = self.pool.lock();
         let low = !pool.reserving && pool.numbers.len() < POOL_LOW;
         pool.reserving |= low;
@@ -218,7 +218,7 @@ impl Creates {
     /// Drops the numbers of a lost server or session. Waits until every file created with one has
     /// its lease, so that it can be reclaimed.
     pub(crate) fn drop_reserved(&self) {
-        let _nobody_makes = self.creation_guard.write();
+        let _no_creation = self.creation_guard.write();
         let mut pool = self.pool.lock();
         pool.numbers.clear();
         pool.age += 1;
@@ -255,9 +255,9 @@ impl Creates {
         file: Arc<PendingCreate>,
         create_locally: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
-        let over = Arc::clone(&file.over).try_lock_owned().expect("not shared yet");
+        let is_done = Arc::clone(&file.is_done).try_lock_owned().expect("not shared yet");
         self.add(Arc::clone(&file));
-        let (reserved, guard) = (file.reserved, CreateSendGuard { file, over });
+        let (reserved, guard) = (file.reserved, CreateSendGuard { file, is_done });
         let created = self.record(&guard.file).then(create_locally).flatten();
         if created.is_none() {
             self.end(guard);
@@ -282,14 +282,14 @@ impl Creates {
 
     /// Appends a request that carries a create to the queue. The retry of a postponed create cancels
     /// nothing if it fails again, because programs have had time to learn of the first failure.
-    pub(crate) fn enqueue(&self, file: &Arc<PendingCreate>, sending: Sending) -> Arc<Place> {
+    pub(crate) fn enqueue(&self, file: &Arc<PendingCreate>, sending: SendOptions) -> Arc<Place> {
         let kind = if file.is_exclusive { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
         let change = Change::new(kind, file.creds.uid, Some(file.reserved.ino));
         let is_retry = file.was_sent.load(Ordering::Relaxed);
         let stage = if is_retry { Stage::Applied } else { Stage::Acknowledged };
         let is_fenced = |at: &u64| self.queue.is_fenced(Origin { uid: change.uid, position: *at });
         let made_at = sending.made_at.filter(is_fenced).or(Some(file.position));
-        let sending = Sending { made_at, create: Some(Arc::clone(&file.slot)), ..sending };
+        let sending = SendOptions { made_at, create: Some(Arc::clone(&file.slot)), ..sending };
         let place =
             self.queue.push(change.with_names(file.dir, [file.name.clone()]), stage, sending);
         file.was_sent.store(true, Ordering::Relaxed);
@@ -350,7 +350,9 @@ impl Creates {
     pub(crate) fn change(&self, ino: Ino, set: &SetAttr) -> bool {
         let Some(file) = self.get(ino) else { return false };
         // The sender reads the change under this lock.
-        let Some(_over) = file.over.try_lock().ok().filter(|over| !**over) else { return false };
+        let Some(_is_done) = file.is_done.try_lock().ok().filter(|is_done| !**is_done) else {
+            return false;
+        };
         let before = file.changed();
         let store = |set| *file.changed.lock() = set;
         let (mode, uid, gid) =
@@ -369,13 +371,13 @@ impl Creates {
             return None;
         }
         let file = self.get(ino)?;
-        let over = Arc::clone(&file.over).lock_owned().await;
-        (!*over).then_some(CreateSendGuard { file, over })
+        let is_done = Arc::clone(&file.is_done).lock_owned().await;
+        (!*is_done).then_some(CreateSendGuard { file, is_done })
     }
 
     /// Ends a create that is confirmed or abandoned.
     pub(crate) fn end(&self, mut guard: CreateSendGuard) {
-        *guard.over = true;
+        *guard.is_done = true;
         self.remove(guard.file.reserved.ino);
     }
 }

@@ -8,7 +8,7 @@ use super::journal::{Journal, Record, Slot};
 use super::queue::cancellation;
 use crate::cache::Cache;
 use crate::config::Config;
-use crate::session::{MountId, Resumed, resume};
+use crate::session::{MountId, ResumedSession, resume};
 use crate::transport::Channels;
 use dfs_core::change_queue::Change;
 use dfs_core::planted::{Fault, planted};
@@ -124,7 +124,7 @@ struct Sender<'a> {
     file_system: u64,
     channels: Channels,
     /// `None` if that session has ended.
-    session: Option<Resumed>,
+    session: Option<ResumedSession>,
     commits: OwnCommits,
 }
 

@@ -51,7 +51,7 @@ impl<'a> Attempts<'a> {
             }
             Code::Grace(after) | Code::Retry(after) => after.max(MIN),
             Code::Unavailable | Code::StaleLeader => {
-                self.rpc.answers(error.code != Code::Unavailable);
+                self.rpc.set_answering(error.code != Code::Unavailable);
                 if self.count == 3 {
                     tracing::warn!(%error, "the server does not answer, still trying");
                 }

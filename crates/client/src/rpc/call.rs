@@ -96,11 +96,11 @@ impl Rpc {
             let begun = Instant::now();
             let is_recorded = place.is_none_or(|place| place.record(|| request.packed()));
             let ahead = match direct.take().filter(|_| is_recorded) {
-                Some((place, sent)) => self.ahead(&request, place, &sent).await,
+                Some((place, sent)) => self.send_direct(&request, place, &sent).await,
                 None => None,
             };
             if let Some(place) = place.filter(|_| !matches!(ahead, Some(Ok(_)))) {
-                interrupt::wait(place.wait_for_turn(|| self.hurry())).await??;
+                interrupt::wait(place.wait_for_turn(|| self.poll_replies_now())).await??;
             }
             let answer = match ahead {
                 Some(Ok(reply)) => Ok(Ok(reply)),
@@ -111,7 +111,7 @@ impl Rpc {
                 }
             };
             let answer = match answer {
-                Err(interrupted) if dont_wait(&mut request) => {
+                Err(interrupted) if make_nonblocking(&mut request) => {
                     // The grant may have raced with the interrupt. Repeating the same operation
                     // without waiting finds out.
                     let answer = timeout(INTERRUPTIBLE_AFTER, request.send(&self.channels)).await;
@@ -124,7 +124,7 @@ impl Rpc {
             match answer.inspect(|reply| self.metrics.received(reply)) {
                 Ok(reply) => match reply.into_result() {
                     Ok(reply) => {
-                        self.answers(true);
+                        self.set_answering(true);
                         return Ok(reply);
                     }
                     Err(refusal) => attempts.again(identity.sid, refusal).await?,
@@ -162,7 +162,7 @@ impl Rpc {
     }
 
     /// Sends once over the direct connection, if this thread may, and awaits the reply.
-    async fn ahead<Q: Call>(
+    async fn send_direct<Q: Call>(
         &self,
         request: &Q,
         place: &Place,
@@ -180,7 +180,7 @@ impl Rpc {
         let Some(sending) = self.direct.send(|| request.packed(), sent, &Vec::from_iter(&after))
         else {
             // The connection may be full of calls whose replies have arrived.
-            self.hurry();
+            self.poll_replies_now();
             return None;
         };
         place.acknowledge_if_sent();
@@ -273,7 +273,7 @@ fn check_size<Q: Call>(request: &Q) -> Result<usize> {
 }
 
 /// Turns a request that waits at the server into one that does not. False: it never waits.
-fn dont_wait<Q: Call>(request: &mut Q) -> bool {
+fn make_nonblocking<Q: Call>(request: &mut Q) -> bool {
     let request: &mut dyn Any = request;
     if let Some(lock) = request.downcast_mut::<v1::LockReq>() {
         lock.wait = false;

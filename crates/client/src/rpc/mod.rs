@@ -78,7 +78,7 @@ impl Rpc {
     }
 
     /// Records whether the server is responding.
-    fn answers(&self, now: bool) {
+    fn set_answering(&self, now: bool) {
         self.answering.send_if_modified(|answering| std::mem::replace(answering, now) != now);
         if !now {
             self.renewal_before_failure.send_replace(Some(self.session.renewed_at()));
@@ -97,8 +97,8 @@ impl Rpc {
     }
 
     /// Speeds up the replies to calls sent ahead, because a caller is about to wait for them.
-    pub(crate) fn hurry(&self) {
-        self.direct.hurry();
+    pub(crate) fn poll_replies_now(&self) {
+        self.direct.poll_replies_now();
     }
 
     /// Returns when the server is found to be unresponsive.

@@ -87,7 +87,12 @@ impl Rpc {
         }
     }
 
-    fn wanted(&self, caller: Option<v1::Caller>, file: Ino, name: ObjectName) -> ObjectAccess<'_> {
+    fn object_access(
+        &self,
+        caller: Option<v1::Caller>,
+        file: Ino,
+        name: ObjectName,
+    ) -> ObjectAccess<'_> {
         let caller = caller.filter(|_| self.session.objects_at() == ObjectsAt::GuardedStores);
         ObjectAccess { names: self.channels.names(), caller, file, name }
     }
@@ -120,7 +125,7 @@ impl Rpc {
             let begun = Instant::now();
             let written = match self.has_stores() {
                 true => {
-                    let wanted = self.wanted(caller, name.ino, name);
+                    let wanted = self.object_access(caller, name.ino, name);
                     let written = self.stores.create(&wanted, bytes.clone()).await;
                     written.map_err(|e| {
                         refusals.handle_refusal(&self.stores, &wanted, Right::Create, e)
@@ -186,7 +191,7 @@ impl Rpc {
             let begun = Instant::now();
             let reading = async {
                 if self.has_stores() {
-                    let wanted = self.wanted(request.caller, file, name);
+                    let wanted = self.object_access(request.caller, file, name);
                     let (part_off, part_len) = (request.off, request.len);
                     let read = self.stores.read(&wanted, part_off, part_len, &mut pieces).await;
                     let handle_refusal =

@@ -90,7 +90,7 @@ fn is_transient(error: &FsError) -> bool {
 
 /// Of the failures of two stores, the one that decides the read. Data is corrupt only if no store
 /// is unreachable, and missing only if all stores say so.
-fn decisive(first: FsError, second: FsError) -> FsError {
+fn decisive_error(first: FsError, second: FsError) -> FsError {
     let rank = |error: &FsError| (is_transient(error), error.code != Code::NotFound);
     if rank(&first) > rank(&second) { first } else { second }
 }
@@ -321,7 +321,7 @@ impl Stores {
                         // The caller renews its capability.
                         (Code::NotPermitted, _) => last,
                         (_, Code::NotPermitted) => error,
-                        _ => decisive(last, error),
+                        _ => decisive_error(last, error),
                     };
                 }
                 Ok(_) => {}
@@ -379,8 +379,8 @@ mod tests {
             (Code::NotFound, Code::Unavailable),
             (Code::BadChecksum, Code::Unavailable),
         ] {
-            assert_eq!(decisive(weak.into(), strong.into()).code, strong);
-            assert_eq!(decisive(strong.into(), weak.into()).code, strong);
+            assert_eq!(decisive_error(weak.into(), strong.into()).code, strong);
+            assert_eq!(decisive_error(strong.into(), weak.into()).code, strong);
         }
     }
 }

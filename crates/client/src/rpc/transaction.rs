@@ -106,14 +106,14 @@ impl Transaction {
         for condition in self.conditions {
             len += condition.encoded_len();
             next.conditions.push(condition);
-            if len >= PIECE && !pass(&mut next, &mut len, to).await {
+            if len >= PIECE && !send_message(&mut next, &mut len, to).await {
                 return Ok(());
             }
         }
         for change in self.changes {
             len += change.encoded_len();
             next.changes.push(change);
-            if len >= PIECE && !pass(&mut next, &mut len, to).await {
+            if len >= PIECE && !send_message(&mut next, &mut len, to).await {
                 return Ok(());
             }
         }
@@ -124,7 +124,7 @@ impl Transaction {
             while rest.fill(&mut data)? {
                 next.crc = Some(crc32c::crc32c(&data));
                 next.data = std::mem::take(&mut data).into();
-                if !pass(&mut next, &mut len, to).await {
+                if !send_message(&mut next, &mut len, to).await {
                     return Ok(());
                 }
             }
@@ -132,13 +132,17 @@ impl Transaction {
         next.crc = Some(crc32c::crc32c(&data));
         next.data = data.into();
         next.end = true;
-        pass(&mut next, &mut len, to).await;
+        send_message(&mut next, &mut len, to).await;
         Ok(())
     }
 }
 
 /// Sends a message and starts the next. Returns false if the server has already replied.
-async fn pass(next: &mut TransactReq, len: &mut usize, to: &mpsc::Sender<TransactReq>) -> bool {
+async fn send_message(
+    next: &mut TransactReq,
+    len: &mut usize,
+    to: &mpsc::Sender<TransactReq>,
+) -> bool {
     *len = 0;
     to.send(std::mem::take(next)).await.is_ok()
 }

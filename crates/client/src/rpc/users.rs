@@ -77,26 +77,26 @@ impl Users {
         // The user's lock is held to the end, even if a signal interrupts the wait.
         let shown = tokio::spawn(async move {
             let _turn = turn;
-            users.show(requester).await
+            users.present_ticket(requester).await
         });
         interrupt::wait(shown).await?.map_err(|error| FsError::new(Code::Io, error.to_string()))?
     }
 
-    async fn show(self: &Arc<Self>, requester: Requester) -> Result<Credentials> {
+    async fn present_ticket(self: &Arc<Self>, requester: Requester) -> Result<Credentials> {
         let Requester { tid, uid, gid, ticket_cache } = requester;
         let bearer = TicketOwner {
             uid,
             gid,
             cache: on_blocking_thread(move || Ok(ticket_cache(&requester))).await?,
         };
-        match self.authenticator.introduce(bearer.clone()).await {
+        match self.authenticator.authenticate(bearer.clone()).await {
             Ok((user, lasts)) => {
                 tracing::info!(uid, acts_as = user.uid, "user authenticated by Kerberos");
                 self.state.lock().proven.insert(uid, user.clone());
-                tokio::spawn(keep(Arc::downgrade(self), bearer, lasts));
+                tokio::spawn(renew_periodically(Arc::downgrade(self), bearer, lasts));
                 Ok(user)
             }
-            Err(error) if is_away(&error) => Err(error),
+            Err(error) if is_transient(&error) => Err(error),
             Err(error) => {
                 tracing::warn!(uid, %error, "no valid ticket: the user is mapped to nobody");
                 self.state.lock().missed.insert((uid, tid), Instant::now());
@@ -107,16 +107,16 @@ impl Users {
 }
 
 /// Presents a user's ticket periodically, until there is no valid one or the mount ends.
-async fn keep(users: Weak<Users>, bearer: TicketOwner, mut lasts: Duration) {
+async fn renew_periodically(users: Weak<Users>, bearer: TicketOwner, mut lasts: Duration) {
     loop {
         sleep((lasts / 2).clamp(TICKET_RETRY_INTERVAL, TICKET_REFRESH_INTERVAL)).await;
         let Some(users) = users.upgrade() else { return };
-        match users.authenticator.introduce(bearer.clone()).await {
+        match users.authenticator.authenticate(bearer.clone()).await {
             Ok((user, left)) => {
                 users.state.lock().proven.insert(bearer.uid, user);
                 lasts = left;
             }
-            Err(error) if is_away(&error) => lasts = lasts.min(TICKET_REFRESH_INTERVAL / 4),
+            Err(error) if is_transient(&error) => lasts = lasts.min(TICKET_REFRESH_INTERVAL / 4),
             Err(error) => {
                 tracing::info!(uid = bearer.uid, %error, "ticket no longer valid: user is nobody");
                 users.state.lock().proven.remove(&bearer.uid);
@@ -127,7 +127,7 @@ async fn keep(users: Weak<Users>, bearer: TicketOwner, mut lasts: Duration) {
 }
 
 /// Whether a failure says nothing about the ticket.
-fn is_away(error: &FsError) -> bool {
+fn is_transient(error: &FsError) -> bool {
     matches!(error.code, Code::Unavailable | Code::StaleLeader)
 }
 

@@ -47,18 +47,18 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PAUSE_REFUSED: Duration = Duration::from_secs(30);
 
 /// Why a stream ended.
-enum End {
+enum StreamEnd {
     /// It broke, or the server stops.
     Broken(FsError),
     /// The server does not know the session any more.
     Expired,
 }
 
-impl From<FsError> for End {
-    fn from(e: FsError) -> End {
+impl From<FsError> for StreamEnd {
+    fn from(e: FsError) -> StreamEnd {
         match e.code {
-            Code::SessionExpired => End::Expired,
-            _ => End::Broken(e),
+            Code::SessionExpired => StreamEnd::Expired,
+            _ => StreamEnd::Broken(e),
         }
     }
 }
@@ -68,7 +68,7 @@ pub(super) fn spawn(session: Arc<Session>) -> Result<()> {
     let threads = session.threads;
     session.begin_beats();
     let body = async move {
-        live(&session).await;
+        run_session(&session).await;
         // A waiter may restart in the same cache directory, so release the session first.
         let closed = session.closed.clone();
         drop(session);
@@ -79,7 +79,7 @@ pub(super) fn spawn(session: Arc<Session>) -> Result<()> {
 }
 
 /// Everything the thread does, until the session closes.
-async fn live(session: &Session) {
+async fn run_session(session: &Session) {
     let mut client = match session_client(&session.server) {
         Ok(client) => client,
         Err(e) => return tracing::error!("{e}"),
@@ -87,8 +87,8 @@ async fn live(session: &Session) {
     let mut closing = session.closing.subscribe();
     let closing = async { closing.wait_for(|closing| *closing).await.map(drop) };
     tokio::select! {
-        () = keep(session, &mut client) => {}
-        () = beats(session) => {}
+        () = keep_stream_open(session, &mut client) => {}
+        () = run_clock_checks(session) => {}
         () = Box::pin(transport::keep(&session.server)) => {}
         _ = closing => {}
     }
@@ -96,7 +96,7 @@ async fn live(session: &Session) {
 }
 
 /// Checks the clock periodically, even while the server is unreachable. Never returns.
-async fn beats(session: &Session) {
+async fn run_clock_checks(session: &Session) {
     loop {
         session.tick();
         sleep_until(session.next_beat()).await;
@@ -104,13 +104,13 @@ async fn beats(session: &Session) {
 }
 
 /// Keeps a control stream open. Never returns.
-async fn keep(session: &Session, client: &mut SessionClient<Channel>) {
+async fn keep_stream_open(session: &Session, client: &mut SessionClient<Channel>) {
     let mut pause = PAUSE_MIN;
     loop {
         let mut stream = Stream::new(session, client.clone());
         match stream.run().await {
-            End::Expired => renew_session(session, client).await,
-            End::Broken(e) => {
+            StreamEnd::Expired => renew_session(session, client).await,
+            StreamEnd::Broken(e) => {
                 if stream.attached {
                     pause = PAUSE_MIN;
                 } else {
@@ -211,9 +211,9 @@ impl<'a> Stream<'a> {
     }
 
     /// Runs until the stream ends.
-    async fn run(&mut self) -> End {
+    async fn run(&mut self) -> StreamEnd {
         match self.attach().await {
-            Ok((say, hear)) => self.exchange(say, hear).await,
+            Ok((sender, incoming)) => self.exchange(sender, incoming).await,
             Err(e) => e.into(),
         }
     }
@@ -223,19 +223,21 @@ impl<'a> Stream<'a> {
     ) -> Result<(mpsc::Sender<v1::FromClient>, tonic::Streaming<v1::FromServer>)> {
         let identity = self.session.identity();
         self.session.outbox.rewind();
-        let (say, said) = mpsc::channel(OUTGOING);
+        let (sender, outgoing) = mpsc::channel(OUTGOING);
         let attach = v1::Attach {
             sid: identity.sid,
             epoch: identity.epoch,
             features: establish::features(),
         };
         let first = v1::FromClient { kind: Some(Say::Attach(attach)) };
-        say.try_send(first).expect("the channel is empty");
+        sender.try_send(first).expect("the channel is empty");
         self.session.metrics.sent(Verb::Control);
         let no_answer = |_| FsError::new(Code::Unavailable, "no answer to attach");
-        let opened = timeout(REPLY_TIMEOUT, self.client.control(ReceiverStream::new(said))).await;
-        let mut hear = opened.map_err(no_answer)?.map_err(|s| status::to_error(&s))?.into_inner();
-        let answer = timeout(REPLY_TIMEOUT, hear.message()).await.map_err(no_answer)?;
+        let opened =
+            timeout(REPLY_TIMEOUT, self.client.control(ReceiverStream::new(outgoing))).await;
+        let mut incoming =
+            opened.map_err(no_answer)?.map_err(|s| status::to_error(&s))?.into_inner();
+        let answer = timeout(REPLY_TIMEOUT, incoming.message()).await.map_err(no_answer)?;
         let attached = match answer.map_err(|s| status::to_error(&s))?.and_then(|m| m.kind) {
             Some(Hear::Attached(attached)) => attached.into_result()?,
             other => {
@@ -246,7 +248,7 @@ impl<'a> Stream<'a> {
         self.settle(attached).await?;
         self.attached = true;
         self.session.answered(None);
-        Ok((say, hear))
+        Ok((sender, incoming))
     }
 
     /// Handles what happened to the session while there was no stream.
@@ -310,13 +312,13 @@ impl<'a> Stream<'a> {
 
     async fn exchange(
         &mut self,
-        say: mpsc::Sender<v1::FromClient>,
-        mut hear: tonic::Streaming<v1::FromServer>,
-    ) -> End {
+        sender: mpsc::Sender<v1::FromClient>,
+        mut incoming: tonic::Streaming<v1::FromServer>,
+    ) -> StreamEnd {
         let mut waiting: VecDeque<v1::FromClient> = VecDeque::new();
         loop {
             if self.session.state().expired {
-                return End::Expired;
+                return StreamEnd::Expired;
             }
             waiting.extend(self.session.outbox.take());
             if let Err(e) = self.renew_if_due(&mut waiting) {
@@ -324,7 +326,7 @@ impl<'a> Stream<'a> {
             }
             let beat = self.session.next_beat();
             tokio::select! {
-                message = hear.message() => match message {
+                message = incoming.message() => match message {
                     Ok(Some(message)) => {
                         if let Err(end) = self.handle_message(message) {
                             return end;
@@ -333,7 +335,7 @@ impl<'a> Stream<'a> {
                     Ok(None) => return FsError::new(Code::Unavailable, "stream ended").into(),
                     Err(s) => return status::to_error(&s).into(),
                 },
-                permit = say.reserve(), if !waiting.is_empty() => match permit {
+                permit = sender.reserve(), if !waiting.is_empty() => match permit {
                     Ok(permit) => permit.send(waiting.pop_front().expect("it is not empty")),
                     Err(_) => return FsError::new(Code::Unavailable, "stream closed").into(),
                 },
@@ -363,7 +365,7 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
-    fn handle_message(&mut self, message: v1::FromServer) -> Result<(), End> {
+    fn handle_message(&mut self, message: v1::FromServer) -> Result<(), StreamEnd> {
         let nobody = || FsError::new(Code::NotConnected, "the client was dropped");
         let events = self.session.events().ok_or_else(nobody)?;
         let number = message.push;

@@ -8,7 +8,7 @@ use dfs_proto::v1::Attached;
 pub(super) struct ServerFeatures {
     ordered_calls: bool,
     made_directories: bool,
-    made_symlinks: bool,
+    accepts_symlink_inodes: bool,
     calls_in_turn: bool,
     dependent_calls: bool,
     batched_releases: bool,
@@ -25,7 +25,7 @@ impl ServerFeatures {
         ServerFeatures {
             ordered_calls: attached.ordered_calls,
             made_directories: attached.made_directories,
-            made_symlinks: attached.made_symlinks,
+            accepts_symlink_inodes: attached.made_symlinks,
             calls_in_turn: attached.calls_in_turn,
             dependent_calls: attached.dependent_calls,
             batched_releases: attached.batched_releases,
@@ -51,8 +51,8 @@ impl Session {
     }
 
     /// Whether the server accepts symbolic links with client-chosen inode numbers.
-    pub(crate) fn made_symlinks(&self) -> bool {
-        self.state().features.made_symlinks
+    pub(crate) fn accepts_symlink_inodes(&self) -> bool {
+        self.state().features.accepts_symlink_inodes
     }
 
     /// Whether the server can order a call after all earlier ones.

@@ -31,7 +31,7 @@ use features::ServerFeatures;
 pub use mount_id::MountId;
 use ops::Ops;
 use outbox::Outbox;
-pub(crate) use resume::{Resumed, resume};
+pub(crate) use resume::{ResumedSession, resume};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};

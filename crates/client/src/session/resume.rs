@@ -10,7 +10,7 @@ use dfs_proto::v1;
 
 /// A session that the server still has.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Resumed {
+pub(crate) struct ResumedSession {
     pub(crate) sid: u64,
     pub(crate) server_time: Timestamp,
 }
@@ -28,7 +28,7 @@ pub(crate) async fn resume(
     config: &Config,
     mount: &MountId,
     file_system: u64,
-) -> Result<Option<Resumed>> {
+) -> Result<Option<ResumedSession>> {
     let granted =
         establish::first(&config.server, mount, &config.description, &SystemClock).await?;
     if file_system != 0 && granted.file_system != 0 && granted.file_system != file_system {
@@ -49,5 +49,5 @@ pub(crate) async fn resume(
         let _ = session_client(&config.server)?.reclaim_done(done).await;
     }
     let server_time = super::time_of(SystemClock.steady_nanos(), granted.wall_offset_nanos);
-    Ok(granted.is_resumed.then_some(Resumed { sid, server_time }))
+    Ok(granted.is_resumed.then_some(ResumedSession { sid, server_time }))
 }

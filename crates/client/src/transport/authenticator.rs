@@ -33,7 +33,10 @@ impl TicketAuthenticator {
 
     /// Presents a ticket. Returns the user's server credentials and their lifetime. Errors:
     /// `Unavailable`; `NotPermitted` without a valid ticket.
-    pub(crate) async fn introduce(&self, bearer: TicketOwner) -> Result<(Credentials, Duration)> {
+    pub(crate) async fn authenticate(
+        &self,
+        bearer: TicketOwner,
+    ) -> Result<(Credentials, Duration)> {
         let Opened { channel, host, binding } = self.connection().await?;
         let (token, ticket) =
             on_blocking_thread(move || Ticket::initiate(&host, &binding, Some(&bearer))).await?;

@@ -1,6 +1,6 @@
 //! Client certificates: enrollment, and renewal before expiry.
 
-use super::connector::{over, reach_one, reason};
+use super::connector::{channel_over, reach_one, reason};
 use crate::config::Address;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -223,7 +223,7 @@ pub(super) async fn open(server: &str, connector: Connector) -> Result<Opened> {
         _ => away(reason(&error)),
     })?;
     let binding = dfs_tls::binding(&stream)?;
-    let channel = Box::pin(over(stream)).await.map_err(|error| away(reason(&error)))?;
+    let channel = Box::pin(channel_over(stream)).await.map_err(|error| away(reason(&error)))?;
     Ok(Opened { channel, host: host(&reached).to_owned(), binding })
 }
 

@@ -66,7 +66,7 @@ pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
         if Instant::now() < deadline {
             for host in candidates(server).await?.into_iter().filter(|h| waiting.insert(h.clone()))
             {
-                running.spawn(async { (Box::pin(answering(&host)).await, host) });
+                running.spawn(async { (Box::pin(connect_responsive(&host)).await, host) });
             }
         }
         while let Ok(ended) = timeout(RETRY_INTERVAL, running.join_next()).await {
@@ -81,7 +81,7 @@ pub(super) async fn reach_one(server: &str) -> io::Result<(String, TcpStream)> {
 }
 
 /// Connects to a name server, once a second connection has shown that it is not frozen.
-async fn answering(host: &str) -> io::Result<TcpStream> {
+async fn connect_responsive(host: &str) -> io::Result<TcpStream> {
     let greeted = async { timeout(CONNECT_TIMEOUT, link::greet(connect(host).await?)).await? };
     Ok(tokio::try_join!(connect(host), greeted)?.0)
 }
@@ -122,7 +122,9 @@ async fn encrypted(
 }
 
 /// A channel over an open connection.
-pub(super) async fn over(stream: impl Wire + 'static) -> Result<Channel, tonic::transport::Error> {
+pub(super) async fn channel_over(
+    stream: impl Wire + 'static,
+) -> Result<Channel, tonic::transport::Error> {
     let mut stream = Some(TokioIo::new(stream));
     let connector = service_fn(move |_: Uri| {
         // The channel cannot reconnect.

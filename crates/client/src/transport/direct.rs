@@ -6,7 +6,7 @@ mod connection;
 use super::channel::direct_calls;
 use super::stream::{CallPosition, CallStream, PendingReply};
 use crate::config::Address;
-use crate::sending;
+use crate::direct_send;
 use connection::Connection;
 use dfs_core::limits::PIPELINED_CALLS;
 use dfs_proto::status;
@@ -19,10 +19,10 @@ use tonic::Status;
 
 /// Records that a call was written to the connection, and its position there. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sent(Arc<Sending>);
+pub(crate) struct Sent(Arc<SendProgress>);
 
 #[derive(Debug, Default)]
-struct Sending {
+struct SendProgress {
     written: AtomicBool,
     place: OnceLock<CallPosition>,
 }
@@ -72,7 +72,7 @@ impl Direct {
         sent: &Sent,
         after: &[&Sent],
     ) -> Option<Result<PendingReply, Status>> {
-        if !sending::may() {
+        if !direct_send::is_allowed() {
             return None;
         }
         let after = after.iter().map(|sent| sent.0.place.get()).collect::<Option<Vec<_>>>()?;
@@ -98,9 +98,9 @@ impl Direct {
     }
 
     /// Reads replies without delay, because a caller is about to wait for them.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn poll_replies_now(&self) {
         if let Some(Some(Driver::Sender(connection))) = self.driver.get() {
-            connection.hurry();
+            connection.poll_replies_now();
         }
     }
 

@@ -69,7 +69,7 @@ impl Vfs {
         }
         if let Some(size) = set.size {
             let attr = match fh.filter(|fh| self.strict.has(*fh)) {
-                Some(fh) => self.cut_strict(creds, ino, fh, size).await?,
+                Some(fh) => self.truncate_strict(creds, ino, fh, size).await?,
                 None => self.content.writer.set_size(creds, ino, fh, size).await?,
             };
             set.size = None;
@@ -123,7 +123,10 @@ impl Vfs {
     /// clearly may (`docs/internals/design/delegated-directories.md`).
     fn change_deferred(&self, creds: &Credentials, attr: &Attr, set: &SetAttr) -> bool {
         let new = SetAttr { mode: set.mode, uid: set.uid, gid: set.gid, ..SetAttr::default() };
-        if new.is_empty() || !may_plainly(creds, attr, &new) || self.may_exceed_quota(attr, set) {
+        if new.is_empty()
+            || !may_change_without_side_effects(creds, attr, &new)
+            || self.may_exceed_quota(attr, set)
+        {
             return false;
         }
         let changed = self.client.pending.creates.change(attr.ino, &new);
@@ -229,7 +232,7 @@ fn acl_among(all: &Xattrs) -> Result<Option<Acl>> {
 
 /// Whether the caller may change mode and owner without side effects, that is, without set-ID bits
 /// or an ACL.
-fn may_plainly(creds: &Credentials, attr: &Attr, new: &SetAttr) -> bool {
+fn may_change_without_side_effects(creds: &Credentials, attr: &Attr, new: &SetAttr) -> bool {
     !attr.has_xattrs && may_change(creds, attr, new)
 }
 
@@ -273,15 +276,23 @@ mod tests {
             (to(None, Some(8)), false),
             (to(Some(8), None), false),
         ] {
-            assert_eq!(may_plainly(&owner, &file, &new), by_owner, "{new:?}");
-            assert!(!may_plainly(&other, &file, &new), "{new:?} by another");
+            assert_eq!(may_change_without_side_effects(&owner, &file, &new), by_owner, "{new:?}");
+            assert!(!may_change_without_side_effects(&other, &file, &new), "{new:?} by another");
             let set_id = new.mode == Some(0o4755);
-            assert_eq!(may_plainly(&Credentials::root(), &file, &new), !set_id, "{new:?} by root");
+            assert_eq!(
+                may_change_without_side_effects(&Credentials::root(), &file, &new),
+                !set_id,
+                "{new:?} by root"
+            );
         }
         let with_bits = Attr { mode: 0o2755, ..file.clone() };
-        assert!(!may_plainly(&Credentials::root(), &with_bits, &to(Some(8), None)));
+        assert!(!may_change_without_side_effects(
+            &Credentials::root(),
+            &with_bits,
+            &to(Some(8), None)
+        ));
         let with_list = Attr { has_xattrs: true, ..file };
-        assert!(!may_plainly(&Credentials::root(), &with_list, &mode(0o600)));
+        assert!(!may_change_without_side_effects(&Credentials::root(), &with_list, &mode(0o600)));
     }
 
     #[test]

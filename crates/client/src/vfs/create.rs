@@ -2,7 +2,7 @@
 
 use super::{Entry, Found, Vfs};
 use crate::client::Client;
-use crate::metadata::{Key, Naming, Parent};
+use crate::metadata::{Key, LinkOrRename, Parent};
 use crate::pending::creates::ReservedInode;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Kind, MKDIR_MODE, MODE_MASK, NewMode};
@@ -91,7 +91,7 @@ impl Vfs {
             at,
             ..request.clone()
         };
-        if self.client.session.made_symlinks()
+        if self.client.session.accepts_symlink_inodes()
             && let Some(entry) = self.create_early(creds, dir, name, kind, child, early).await?
         {
             return Ok(entry);
@@ -122,20 +122,20 @@ impl Vfs {
             self.content.save(ino).await?;
             let entry = self.make(creds, dir, name, vec![Key::Attr(ino)], request).await?;
             self.content.services.files.set_linkable(ino, false);
-            return Ok(entry.for_once());
+            return Ok(entry.uncached());
         }
         // No early acknowledgement if the server might be full.
         let roomy = self.client.pending.creates.has_room(self.client.clock.now());
-        let naming = Naming { dir, ino, old: None, new: Name::new(name)? };
+        let naming = LinkOrRename { dir, ino, old: None, new: Name::new(name)? };
         let request_at = |at| v1::LinkReq { at: Some(convert::time_to(at)), ..request.clone() };
         if roomy
             && self.name_early(creds, naming, ChangeKind::ExclusiveCreate, request_at).await?
             && let Found::Entry(entry) = self.lookup(creds, dir, name).await?
         {
-            return Ok(entry.for_once());
+            return Ok(entry.uncached());
         }
         self.client.metadata.mark_shared(ino);
-        self.make(creds, dir, name, vec![Key::Attr(ino)], request).await.map(Entry::for_once)
+        self.make(creds, dir, name, vec![Key::Attr(ino)], request).await.map(Entry::uncached)
     }
 
     async fn make<Q>(

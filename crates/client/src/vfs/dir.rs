@@ -103,7 +103,7 @@ impl Vfs {
         let fh = self.dirs.last.fetch_add(1, Ordering::Relaxed) + 1;
         let listing = self.client.metadata.listing(ino).filter(|_| checked);
         let small = positions == Positions::Small;
-        let open = match small || self.client.is_away() || self.client.kernel.is_busy(ino) {
+        let open = match small || self.client.is_unreachable() || self.client.kernel.is_busy(ino) {
             // The kernel would serve the entries to other handles, or for too long.
             true => DirOpen::Plain,
             false => self.dirs.mode(ino, |mode| mode.open(listing.as_ref().map(|l| l.id))),
@@ -143,7 +143,7 @@ impl Vfs {
         };
         let mut page =
             self.list(&handle, &mut walk, cookie_at(cookies, after)?, max, want_attrs).await?;
-        call_small(cookies, after, &mut page);
+        assign_small_cookies(cookies, after, &mut page);
         Ok(page)
     }
 
@@ -238,7 +238,7 @@ fn cookie_at(cookies: &Mutex<Vec<u64>>, position: u64) -> Result<u64> {
 }
 
 /// Assigns the small positions after `after` to the entries.
-fn call_small(cookies: &Mutex<Vec<u64>>, after: u64, page: &mut [Listed]) {
+fn assign_small_cookies(cookies: &Mutex<Vec<u64>>, after: u64, page: &mut [Listed]) {
     let mut cookies = cookies.lock().expect("a panic under this lock is a bug already reported");
     for (at, item) in (after as usize..).zip(page) {
         if cookies.get(at) != Some(&item.cookie) {
@@ -271,20 +271,20 @@ mod tests {
         let far = 1 << 62;
         let mut first = page(&[1, 2, far]);
         assert_eq!(cookie_at(&cookies, 0).unwrap(), 0);
-        call_small(&cookies, 0, &mut first);
+        assign_small_cookies(&cookies, 0, &mut first);
         assert_eq!(first.iter().map(|item| item.cookie).collect::<Vec<_>>(), [1, 2, 3]);
         // The kernel had no room for the last one.
         let mut next = page(&[far, far + 1]);
-        call_small(&cookies, 2, &mut next);
+        assign_small_cookies(&cookies, 2, &mut next);
         assert_eq!(next[1].cookie, 4);
         // Back, and to the end again.
-        call_small(&cookies, 0, &mut page(&[1]));
+        assign_small_cookies(&cookies, 0, &mut page(&[1]));
         assert_eq!(
             (cookie_at(&cookies, 2).unwrap(), cookie_at(&cookies, 4).unwrap()),
             (2, far + 1)
         );
         assert!(cookie_at(&cookies, 5).is_err() && cookie_at(&cookies, u64::MAX).is_err());
-        call_small(&cookies, 1, &mut page(&[7]));
+        assign_small_cookies(&cookies, 1, &mut page(&[7]));
         assert!(cookie_at(&cookies, 3).is_err(), "the listing has changed");
     }
 }

@@ -19,7 +19,7 @@ const WAL_INDEX_IN_USE: u64 = 128;
 impl Vfs {
     /// Whether only programs of this mount may share `lock`. An unknown name is assumed to be a WAL
     /// index, which is too strict for other programs that lock exactly this byte.
-    fn one_client(&self, ino: Ino, lock: &RecordLock) -> bool {
+    fn is_single_client_lock(&self, ino: Ino, lock: &RecordLock) -> bool {
         let in_use =
             !lock.exclusive && (lock.start, lock.end) == (WAL_INDEX_IN_USE, WAL_INDEX_IN_USE);
         in_use
@@ -40,7 +40,7 @@ impl Vfs {
             exclusive: lock.exclusive,
             start: lock.start,
             end: last_byte(lock),
-            one_client: self.one_client(ino, lock),
+            one_client: self.is_single_client_lock(ino, lock),
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
@@ -83,7 +83,7 @@ impl Vfs {
             self.client.locks.remove(ino, lock);
             self.client.locks.doubt(ino, lock);
         }
-        let one_client = self.one_client(ino, lock);
+        let one_client = self.is_single_client_lock(ino, lock);
         let request = v1::LockReq {
             ino: ino.0,
             owner: lock.owner,

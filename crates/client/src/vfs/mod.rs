@@ -11,10 +11,10 @@ mod create;
 mod dir;
 mod early_attr;
 mod early_create;
+mod early_link;
 mod lock;
 mod mount_point;
 mod names;
-mod naming;
 mod open;
 mod prefetch;
 mod read;
@@ -84,7 +84,7 @@ impl Vfs {
         let client = Client::connect(config, mount, kernel, runtime).await?;
         let content = Content::start_after_replay(&client, cache, &commits)?;
         client.run()?;
-        let started = Vfs::over(Arc::clone(&client), content).await;
+        let started = Vfs::from_parts(Arc::clone(&client), content).await;
         if started.is_err() {
             // Its session would otherwise compete with that of the next attempt.
             client.session.close().await;
@@ -93,7 +93,7 @@ impl Vfs {
     }
 
     /// Creates the file system interface of a running client.
-    pub(crate) async fn over(client: Arc<Client>, content: Arc<Content>) -> Result<Vfs> {
+    pub(crate) async fn from_parts(client: Arc<Client>, content: Arc<Content>) -> Result<Vfs> {
         let lease = timeout(FIRST_LEASE, client.session.gate_until(None)).await;
         lease.map_err(|_| FsError::new(Code::Unavailable, "the server granted no lease"))??;
         let sent = timeout(FIRST_LEASE, content.sender.send_recovered_creates()).await;
@@ -145,7 +145,7 @@ impl Vfs {
 
     /// Whether the server is believed to be unreachable.
     pub fn is_away(&self) -> bool {
-        self.client.is_away()
+        self.client.is_unreachable()
     }
 
     /// Refuses a change on a read-only mount.

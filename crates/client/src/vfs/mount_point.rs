@@ -104,7 +104,7 @@ impl Vfs {
             loop {
                 sleep(STALE_AFTER).await;
                 if self.client.config.patience == RetryPolicy::Hard
-                    && self.client.is_away()
+                    && self.client.is_unreachable()
                     && let Some(known) = known()
                 {
                     return known;

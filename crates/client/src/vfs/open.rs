@@ -71,7 +71,7 @@ impl Vfs {
             }
         };
         let entry = self.entry(dir, &name, attr);
-        Ok((if reply.created { entry } else { entry.for_once() }, opened))
+        Ok((if reply.created { entry } else { entry.uncached() }, opened))
     }
 
     /// Like [`create`](Vfs::create) without a request, for a file opened for writing in a delegated
@@ -106,7 +106,7 @@ impl Vfs {
     /// Errors: `AccessDenied`, `ReadOnly`, `IsDirectory`, `Stale`; for writing those of taking the
     /// lease: `WouldBlock`, `Busy` after the configured wait, `Interrupted`.
     pub async fn open(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
-        self.check_for_squashed(creds, ino, wanted(flags)).await?;
+        self.check_for_squashed(creds, ino, required_access(flags)).await?;
         match flags.strict || self.is_strict(ino).await? {
             true => self.open_strict(creds, ino, flags).await,
             false => self.content.open(creds, ino, flags).await,
@@ -117,7 +117,7 @@ impl Vfs {
     /// not opened. The server does not check `creds`, which may lack supplementary groups.
     pub fn open_now(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
         let Client { session, config, metadata, .. } = &*self.client;
-        let is_clear = |attr: Attr| permits_in_any_group(creds, &attr, wanted(flags));
+        let is_clear = |attr: Attr| permits_in_any_group(creds, &attr, required_access(flags));
         let is_permitted =
             !session.root_squash() || !config.multiuser && metadata.attr(ino).is_some_and(is_clear);
         match is_permitted && self.is_strict_now(ino) == Some(false) {
@@ -170,7 +170,7 @@ impl Vfs {
 }
 
 /// The permissions that an open needs.
-fn wanted(flags: OpenFlags) -> u32 {
+fn required_access(flags: OpenFlags) -> u32 {
     let read = if flags.execute { access::EXEC } else { access::READ };
     let read = if flags.read { read } else { 0 };
     let write = if flags.write || flags.truncate { access::WRITE } else { 0 };

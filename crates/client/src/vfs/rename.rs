@@ -3,7 +3,7 @@
 use super::{RenameFlags, Vfs};
 use crate::client::{Client, change};
 use crate::kernel::StaleEntry;
-use crate::metadata::{Edit, Key, NameChange, Naming, RequestStamp, Target};
+use crate::metadata::{Edit, Key, LinkOrRename, NameChange, RequestStamp, Target};
 use crate::pending::queue::Place;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
@@ -52,7 +52,7 @@ impl Vfs {
         };
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
         if let Some(ino) = moved.filter(|_| plain && place.check().is_ok()) {
-            let naming = Naming { dir, ino, old: Some(name.clone()), new: name2.clone() };
+            let naming = LinkOrRename { dir, ino, old: Some(name.clone()), new: name2.clone() };
             if self.rename_early(creds, naming, &request).await? {
                 return Ok(());
             }
@@ -61,7 +61,7 @@ impl Vfs {
             self.content.services.files.forget_quotas(moved.filter(|_| !flags.exchange));
         }
         if let Some(ino) = moved.filter(|_| victim.is_some()) {
-            Box::pin(self.content.save_if_cramped(ino)).await?;
+            Box::pin(self.content.save_if_space_is_short(ino)).await?;
         }
         let mut touched = Key::touched_by(dir, &name);
         touched.extend(Key::touched_by(dir2, &name2));
@@ -92,7 +92,7 @@ impl Vfs {
     async fn rename_early(
         &self,
         creds: &Credentials,
-        naming: Naming,
+        naming: LinkOrRename,
         request: &v1::RenameReq,
     ) -> Result<bool> {
         let (dir, ino, new) = (naming.dir, naming.ino, naming.new.clone());

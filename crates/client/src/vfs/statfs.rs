@@ -16,24 +16,24 @@ const STALE_AFTER: Duration = Duration::from_secs(1);
 const CACHED_MAX: usize = 64;
 
 /// Totals, and the inodes that can still be created if a quota limits them.
-type Found = (StatFs, Option<u64>);
+type CachedTotals = (StatFs, Option<u64>);
 
 /// The most recent totals with their inodes and times, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Totals(Mutex<Vec<(Ino, BootTime, Found)>>);
+pub(super) struct Totals(Mutex<Vec<(Ino, BootTime, CachedTotals)>>);
 
 impl Totals {
-    fn all(&self) -> MutexGuard<'_, Vec<(Ino, BootTime, Found)>> {
+    fn all(&self) -> MutexGuard<'_, Vec<(Ino, BootTime, CachedTotals)>> {
         self.0.lock().expect("a panic under this lock is a bug already reported")
     }
 
     /// The totals of this inode, or else the latest of any.
-    fn last(&self, ino: Ino) -> Option<(Ino, BootTime, Found)> {
+    fn last(&self, ino: Ino) -> Option<(Ino, BootTime, CachedTotals)> {
         let all = self.all();
         all.iter().find(|cached| cached.0 == ino).or(all.last()).copied()
     }
 
-    fn put(&self, ino: Ino, at: BootTime, totals: Found) {
+    fn put(&self, ino: Ino, at: BootTime, totals: CachedTotals) {
         let mut all = self.all();
         all.retain(|cached| cached.0 != ino);
         if all.len() == CACHED_MAX {
@@ -56,7 +56,7 @@ impl Vfs {
     /// all closed files to a reachable server.
     pub async fn statfs_at(&self, ino: Ino) -> Result<(StatFs, Option<u64>)> {
         let now = self.client.clock.now();
-        if !self.client.is_away() {
+        if !self.client.is_unreachable() {
             // Returning cached totals would not send the pending changes.
             let _ = timeout(STALE_AFTER, self.client.send_pending_changes()).await;
         }
@@ -72,7 +72,7 @@ impl Vfs {
         })
     }
 
-    async fn fetch_totals(&self, ino: Ino) -> Result<Found> {
+    async fn fetch_totals(&self, ino: Ino) -> Result<CachedTotals> {
         let request = v1::StatFsReq { ino: ino.0, ..v1::StatFsReq::default() };
         let reply = self.client.call(&Credentials::root(), request).await?;
         let totals = StatFs {

@@ -70,7 +70,7 @@ impl Handle {
     }
 }
 
-fn says_strict(all: &Xattrs) -> bool {
+fn has_strict_attribute(all: &Xattrs) -> bool {
     all.iter().any(|(name, value)| name == MODE && value == b"strict")
 }
 
@@ -87,7 +87,7 @@ impl Vfs {
         match self.client.config.strict {
             true => Some(true),
             false if !metadata.attr(ino)?.has_xattrs => Some(false),
-            false => metadata.xattrs(ino).map(|all| says_strict(&all)),
+            false => metadata.xattrs(ino).map(|all| has_strict_attribute(&all)),
         }
     }
 
@@ -95,7 +95,7 @@ impl Vfs {
     pub(super) async fn is_strict(&self, ino: Ino) -> Result<bool> {
         match self.is_strict_now(ino) {
             Some(known) => Ok(known),
-            None => Ok(says_strict(&*self.xattrs(ino).await?)),
+            None => Ok(has_strict_attribute(&*self.xattrs(ino).await?)),
         }
     }
 
@@ -141,7 +141,7 @@ impl Vfs {
         let handle = Arc::new(Handle { ino, creds: creds.clone(), flags, options, file, reported });
         self.strict.open.write().insert(opened.fh, handle);
         if flags.truncate
-            && let Err(error) = self.cut_strict(creds, ino, opened.fh, 0).await
+            && let Err(error) = self.truncate_strict(creds, ino, opened.fh, 0).await
         {
             self.release(opened.fh)?;
             return Err(error);
@@ -242,12 +242,12 @@ impl Vfs {
 
     /// Records that the kernel caches pages of a handle's file, if it is in strict mode. It does
     /// that for mappings and sendfile(2) even with direct I/O.
-    pub(super) fn note_pages_strict(&self, fh: u64) {
-        self.strict.get(fh).iter().for_each(|handle| handle.file.note_pages());
+    pub(super) fn record_pages_strict(&self, fh: u64) {
+        self.strict.get(fh).iter().for_each(|handle| handle.file.record_pages());
     }
 
     /// Atomically sets the size of a handle's file.
-    pub(super) async fn cut_strict(
+    pub(super) async fn truncate_strict(
         &self,
         creds: &Credentials,
         ino: Ino,

@@ -185,7 +185,7 @@ impl Walk {
         page: v1::ReadDirRep,
     ) -> Result<bool> {
         let mark = page.mark.unwrap_or_default();
-        self.check_whole(&mark, page.dir.as_ref());
+        self.check_consistent(&mark, page.dir.as_ref());
         if let Some(attr) = page.dir {
             client.metadata.store_attr(stamp, &mark, convert::attr_from(attr)?);
         }
@@ -219,7 +219,7 @@ impl Walk {
     /// version. It is as of the first page, whose promise guarantees an invalidation with a higher
     /// sequence number before any later change of names (PROTOCOL 3.2, 3.3). Changes elsewhere
     /// raise the numbers of later pages and are irrelevant.
-    fn check_whole(&mut self, mark: &v1::Mark, dir: Option<&v1::Attr>) {
+    fn check_consistent(&mut self, mark: &v1::Mark, dir: Option<&v1::Attr>) {
         let Some(fresh) = &mut self.fresh else { return };
         let dir_ver = dir.map(|dir| dir.dir_ver);
         let version = *fresh.version.get_or_insert((dir_ver, mark.as_of));

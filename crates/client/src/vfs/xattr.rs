@@ -29,7 +29,7 @@ impl Vfs {
         }
         let all = self.xattrs(ino).await?;
         match all.binary_search_by(|(n, _)| n.as_slice().cmp(name)) {
-            Ok(at) if !self.is_spent(ino, name) => Ok(all[at].1.clone()),
+            Ok(at) if !self.is_removed_by_commit(ino, name) => Ok(all[at].1.clone()),
             Ok(_) | Err(_) => {
                 let text = format!("inode {ino} has no attribute '{}'", name.escape_ascii());
                 Err(FsError::new(Code::NoData, text))
@@ -55,7 +55,7 @@ impl Vfs {
         let shown = |name: &[u8]| {
             let hidden =
                 matches!(namespace(name), Ok(Namespace::Trusted)) && !creds.may(Privilege::Admin);
-            !hidden && !self.is_spent(ino, name)
+            !hidden && !self.is_removed_by_commit(ino, name)
         };
         let names = all.iter().map(|(name, _)| name).filter(|name| shown(name));
         let mut names: Vec<Vec<u8>> = names.cloned().collect();
@@ -187,11 +187,11 @@ impl Vfs {
 
     /// Commits earlier writes before this attribute changes, since their commit would remove it.
     async fn save_before(&self, ino: Ino, name: &[u8]) -> Result<()> {
-        if self.is_spent(ino, name) { self.content.save(ino).await } else { Ok(()) }
+        if self.is_removed_by_commit(ino, name) { self.content.save(ino).await } else { Ok(()) }
     }
 
     /// Whether committing the unsaved writes will remove the attribute.
-    fn is_spent(&self, ino: Ino, name: &[u8]) -> bool {
+    fn is_removed_by_commit(&self, ino: Ino, name: &[u8]) -> bool {
         name == CAPABILITY && self.content.services.files.is_written(ino)
     }
 

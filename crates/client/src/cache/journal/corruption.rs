@@ -3,7 +3,7 @@
 use super::{Header, MAGIC, MAGIC_1, Record, StoredJournal, record};
 use crate::cache::disk::{io_error, read_zero_filled};
 use crate::cache::map::FileMap;
-use crate::cache::sums::Known;
+use crate::cache::sums::RangeSum;
 use dfs_core::Result;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
@@ -22,7 +22,7 @@ pub fn is_corrupt(journal: &[u8]) -> bool {
     let Some((first, payload)) = rest.split_first_chunk::<{ record::LEN }>() else { return false };
     let is_flipped = match Record::decode(first, salt) {
         Some(Record::Bytes(range, crc)) => {
-            let known = Known { range: Range::new(0, range.len()), crc };
+            let known = RangeSum { range: Range::new(0, range.len()), crc };
             known.mismatch(0, payload).is_some_and(|mismatch| mismatch.is_single_bit())
         }
         _ => (0..8 * record::LEN).any(|bit| {
@@ -67,9 +67,9 @@ impl StoredJournal {
             for part in range.cut(super::CHECK_STEP) {
                 let read = read_zero_filled(working, part, &mut bytes);
                 read.map_err(|e| io_error("verify the unsaved data of", &self.path, &e))?;
-                sums.extend(Known::of(part.start, &bytes, CHECKSUM_BLOCK));
+                sums.extend(RangeSum::of(part.start, &bytes, CHECKSUM_BLOCK));
             }
-            if Known::of_all(&sums) != crc {
+            if RangeSum::of_all(&sums) != crc {
                 return Ok(false);
             }
             map.fresh.add_known(&sums);

@@ -24,13 +24,13 @@ impl WorkingFile {
     ///
     /// Errors: those of the cache's file system.
     pub fn enter_passthrough(&self) -> Result<bool> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         let whole = state.map.extent();
         if state.gone || !state.map.present.covers(whole) {
             return Ok(false);
         }
         self.to_disk(&mut state)?;
-        if !state.clear_for_others()? {
+        if !state.prepare_passthrough()? {
             return Ok(false);
         }
         state.passthrough.active = true;
@@ -67,7 +67,7 @@ impl WorkingFile {
 
     /// Moves a passthrough file to a version that differs in `changed`. Those ranges become missing
     /// but stay on disk until they are filled. Only bytes past the new end are removed.
-    pub(super) fn follow(
+    pub(super) fn advance_in_place(
         &self,
         state: &mut State,
         ver: u64,
@@ -103,7 +103,7 @@ impl State {
     }
 
     /// `range` was read, and its bytes match their checksums.
-    pub(super) fn read_right(&mut self, range: Range) {
+    pub(super) fn mark_read_verified(&mut self, range: Range) {
         if self.passthrough.unread.is_empty() {
             return;
         }
@@ -116,7 +116,7 @@ impl State {
     }
 
     /// Makes the bytes on disk match the map. Returns false if that cannot be guaranteed.
-    fn clear_for_others(&mut self) -> Result<bool> {
+    fn prepare_passthrough(&mut self) -> Result<bool> {
         let whole = self.map.extent();
         let unread = |hole: &Range| self.passthrough.unread.overlaps(*hole);
         let holes: Vec<Range> = self.map.holes.iter().filter(unread).collect();
@@ -144,7 +144,7 @@ impl State {
     }
 
     /// Extends a passthrough file to `end` as it is filled.
-    pub(super) fn reach_to(&mut self, end: u64) -> Result<()> {
+    pub(super) fn extend_to(&mut self, end: u64) -> Result<()> {
         let Some(file) = self.disk_file()?.filter(|_| self.passthrough.active) else {
             return Ok(());
         };

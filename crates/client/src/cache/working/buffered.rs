@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The buffered writes of one file.
 #[derive(Debug, Default)]
-pub(super) struct Buffered {
+pub(super) struct WriteQueue {
     queue: Mutex<Queue>,
     /// Queue length, readable without the lock. Decremented after a write is applied.
     waiting: AtomicUsize,
@@ -25,7 +25,7 @@ pub(super) struct Buffered {
 
 #[derive(Debug, Default)]
 struct Queue {
-    terms: Terms,
+    condition: BufferCondition,
     writes: VecDeque<Slot>,
     /// The error with which the first write failed.
     stuck: Option<FsError>,
@@ -33,12 +33,12 @@ struct Queue {
 
 /// The condition for buffering: the write ends at or below `end`, on version `base_ver`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Terms {
+pub(super) struct BufferCondition {
     pub(super) end: u64,
     pub(super) base_ver: u64,
 }
 
-impl Buffered {
+impl WriteQueue {
     /// Whether any write is queued. Takes no lock.
     pub(super) fn is_waiting(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
@@ -46,18 +46,18 @@ impl Buffered {
 
     /// Tries to queue a write. No lock is held while its slot is written.
     pub(super) fn try_enqueue(&self, slots: &Slots, ino: Ino, range: Range, data: &[u8]) -> bool {
-        let terms = {
+        let condition = {
             let queue = self.queue.lock();
-            if range.end > queue.terms.end || queue.stuck.is_some() {
+            if range.end > queue.condition.end || queue.stuck.is_some() {
                 return false;
             }
-            queue.terms
+            queue.condition
         };
-        let Some(slot) = slots.put(ino, terms.base_ver, range.start, data) else {
+        let Some(slot) = slots.put(ino, condition.base_ver, range.start, data) else {
             return false;
         };
         let mut queue = self.queue.lock();
-        if queue.terms != terms {
+        if queue.condition != condition {
             drop(queue);
             slots.free(&slot);
             return false;
@@ -109,7 +109,7 @@ impl Buffered {
     }
 
     /// Sets the condition for further writes.
-    pub(super) fn set_terms(&self, terms: Terms) {
-        self.queue.lock().terms = terms;
+    pub(super) fn set_condition(&self, condition: BufferCondition) {
+        self.queue.lock().condition = condition;
     }
 }

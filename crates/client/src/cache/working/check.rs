@@ -8,7 +8,7 @@
 
 use super::State;
 use crate::cache::journal::Record;
-use crate::cache::sums::Known;
+use crate::cache::sums::RangeSum;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -22,7 +22,7 @@ impl State {
     pub(super) fn drop_corrupt(&mut self, start: u64, bytes: &[u8]) -> bool {
         let mut corrupt = self.map.clean_mismatches(start, bytes);
         corrupt.retain(|_| !self.may_have_stores());
-        corrupt.iter().for_each(|mismatch| self.forget_broken(mismatch.range));
+        corrupt.iter().for_each(|mismatch| self.forget_corrupt(mismatch.range));
         !corrupt.is_empty()
     }
 
@@ -54,8 +54,8 @@ impl State {
         &self,
         range: Range,
         data: &[u8],
-        sums: Vec<Known>,
-    ) -> Result<Vec<Known>> {
+        sums: Vec<RangeSum>,
+    ) -> Result<Vec<RangeSum>> {
         let cut = self.map.fresh.partly(range);
         if cut.is_empty() {
             return Ok(sums);
@@ -71,19 +71,19 @@ impl State {
                 false => rest.end = part.start,
             }
         }
-        all.extend(Known::of(rest.start, new(rest), CHECKSUM_BLOCK));
+        all.extend(RangeSum::of(rest.start, new(rest), CHECKSUM_BLOCK));
         Ok(all)
     }
 
     /// The checksums of what remains of the unsaved pieces that `range` cuts when it is removed.
     /// The remainder of a piece that does not match its checksum does not match the new one either.
-    pub(super) fn sums_after_removal(&self, range: Range) -> Result<Vec<Known>> {
+    pub(super) fn sums_after_removal(&self, range: Range) -> Result<Vec<RangeSum>> {
         let mut all = Vec::new();
         for piece in self.map.fresh.partly(range) {
             let bytes = self.bytes_of(piece)?;
             let wrong = u32::from(!self.map.fresh.broken(piece.start, &bytes).is_empty());
             let parts = left_of(piece, &bytes, range).into_iter();
-            all.extend(parts.map(|known| Known { crc: known.crc ^ wrong, ..known }));
+            all.extend(parts.map(|known| RangeSum { crc: known.crc ^ wrong, ..known }));
         }
         Ok(all)
     }
@@ -95,11 +95,11 @@ impl State {
             self.passthrough.mark_verified(piece);
             return Ok(Some(bytes));
         }
-        self.forget_broken(piece);
+        self.forget_corrupt(piece);
         Ok(None)
     }
 
-    pub(super) fn forget_broken(&mut self, piece: Range) {
+    pub(super) fn forget_corrupt(&mut self, piece: Range) {
         tracing::warn!(path = %self.path.display(), ?piece,
             "cached bytes do not match their checksum: fetching them again");
         self.map.forget(piece);
@@ -108,7 +108,7 @@ impl State {
 
     /// Verifies the clean pieces that a change of `range` splits, and checksums their remainders in
     /// small parts, so that the next change has little to verify.
-    pub(super) fn verify_cut(&mut self, range: Range) -> Result<Vec<Known>> {
+    pub(super) fn verify_cut(&mut self, range: Range) -> Result<Vec<RangeSum>> {
         let mut left = Vec::new();
         let whole = self.map.sums.partly(range);
         let parts = self.map.left_in(range);
@@ -121,7 +121,7 @@ impl State {
             let bytes = self.bytes_of(known.range)?;
             match crc32c::crc32c(&bytes) == known.crc {
                 true => left.extend(left_of(known.range, &bytes, range)),
-                false => self.forget_broken(known.range),
+                false => self.forget_corrupt(known.range),
             }
         }
         Ok(left)
@@ -139,7 +139,7 @@ impl State {
     }
 
     /// `Kept` records for all loose bytes, one per block.
-    pub(super) fn all_kept(&self) -> Result<Vec<Record>> {
+    pub(super) fn all_kept_records(&self) -> Result<Vec<Record>> {
         let mut records = Vec::new();
         for loose in self.map.loose.iter() {
             let mut at = loose.start;
@@ -154,16 +154,16 @@ impl State {
 }
 
 /// The checksums of what a change of `range` leaves of `piece`.
-fn left_of(piece: Range, bytes: &[u8], range: Range) -> Vec<Known> {
+fn left_of(piece: Range, bytes: &[u8], range: Range) -> Vec<RangeSum> {
     let before = piece.intersect(Range::new(0, range.start));
     let behind = piece.intersect(Range::new(range.end, u64::MAX));
     let place =
         |part: Range| (part.start - piece.start) as usize..(part.end - piece.start) as usize;
-    let sums = |part: Range| Known::of(part.start, &bytes[place(part)], LEFT_PART);
+    let sums = |part: Range| RangeSum::of(part.start, &bytes[place(part)], LEFT_PART);
     [before, behind].into_iter().filter(|part| !part.is_empty()).flat_map(sums).collect()
 }
 
 /// `Kept` records for these remainders.
-pub(super) fn kept_records(left: &[Known]) -> Vec<Record> {
+pub(super) fn kept_records(left: &[RangeSum]) -> Vec<Record> {
     left.iter().map(|known| Record::Kept(known.range, known.crc)).collect()
 }

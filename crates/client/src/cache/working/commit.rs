@@ -59,7 +59,7 @@ impl WorkingFile {
     ///
     /// Errors: that of a buffered write that cannot be applied.
     pub fn dirty_snapshot(&self) -> Result<Snapshot> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if let Err(error) = state.sum_for_commit() {
             tracing::warn!(ino = %self.ino, %error, "mapped stores may be committed late");
         }
@@ -129,11 +129,11 @@ impl WorkingFile {
 
     fn empty(&self, state: &mut State, ver: u64, size: u64) -> Result<()> {
         if state.passthrough.is_active() {
-            return self.follow(state, ver, size, &[Range::ALL]);
+            return self.advance_in_place(state, ver, size, &[Range::ALL]);
         }
         state.file.set_len(0).map_err(|e| state.err("truncate", &e))?;
         state.reset_state(ver, size);
-        self.fit(state, size)?;
+        self.spill_if_large(state, size)?;
         state.file.set_len(size).map_err(|e| state.err("set the size of", &e))?;
         self.account(state)
     }
@@ -160,9 +160,9 @@ impl WorkingFile {
         changed: &[Range],
     ) -> Result<()> {
         if state.passthrough.is_active() {
-            return self.follow(state, ver, size, changed);
+            return self.advance_in_place(state, ver, size, changed);
         }
-        self.fit(state, size)?;
+        self.spill_if_large(state, size)?;
         let tail = Range::new(size.min(state.map.size), u64::MAX);
         for range in changed.iter().chain([&tail]) {
             state.map.forget(*range);
@@ -196,7 +196,7 @@ impl WorkingFile {
         } else {
             state.replace_by(&fresh)?;
         }
-        self.put(&mut state, file);
+        self.set_file(&mut state, file);
         state.reset_state(ver, size);
         self.drop_idle_journal(&mut state)?;
         self.account(&state)
@@ -205,7 +205,7 @@ impl WorkingFile {
     /// Hard-links the file for the recovery area, with zeros in uncached ranges. Both names share
     /// their data until [`abandon`](WorkingFile::abandon). A passthrough file is copied instead.
     pub(crate) fn link_out(&self, to: &Path) -> Result<PreservedWork> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if state.gone {
             return Err(crate::cache::journal::gone(self.ino));
         }

@@ -9,7 +9,7 @@ use super::{State, WorkingFile};
 use crate::cache::disk::{self, DISK_BLOCK};
 use crate::cache::exclusive::is_exclusively_open;
 use crate::cache::journal::Record;
-use crate::cache::sums::Known;
+use crate::cache::sums::RangeSum;
 use dfs_core::Result;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
@@ -151,7 +151,7 @@ impl WorkingFile {
     fn mark_stored(&self, state: &mut State, part: Range, bytes: &[u8]) -> Result<()> {
         self.record(state, &[Record::Unsaved(part)], &[])?;
         // Later stores differ from these checksums and are found after the commit.
-        state.map.wrote_known(part, &Known::of(part.start, bytes, CHECKSUM_BLOCK), Vec::new());
+        state.map.wrote_known(part, &RangeSum::of(part.start, bytes, CHECKSUM_BLOCK), Vec::new());
         state.changed(part);
         Ok(())
     }
@@ -170,7 +170,7 @@ impl WorkingFile {
 
     /// Marks stores in the pieces that a change of `range` splits as unsaved work, before those
     /// pieces are verified.
-    pub(super) fn take_cut(&self, state: &mut State, range: Range) -> Result<()> {
+    pub(super) fn take_stores_at_edges(&self, state: &mut State, range: Range) -> Result<()> {
         if !state.passthrough.mapped || range.is_empty() {
             return Ok(());
         }

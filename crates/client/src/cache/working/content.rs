@@ -1,12 +1,12 @@
 //! Reading, filling and changing the bytes of a working file.
 
 use super::check::kept_records;
-use super::guard::Locked;
+use super::guard::StateGuard;
 use super::state::UploadedRange;
 use super::{State, WorkingFile};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
-use crate::cache::sums::Known;
+use crate::cache::sums::RangeSum;
 use crate::cache::write_buffer::RecoveredWrite;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::range::Range;
@@ -73,7 +73,7 @@ impl WorkingFile {
         let range = range.intersect(state.map.extent());
         for gap in state.map.present.gaps(range) {
             state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
-            state.reach_to(gap.end)?;
+            state.extend_to(gap.end)?;
             state.map.filled_hole(gap);
             state.passthrough.mark_verified(gap);
             state.row_changed = true;
@@ -88,7 +88,7 @@ impl WorkingFile {
     /// Memory: `range` and up to two more blocks.
     pub fn read(&self, range: Range, buf: &mut Vec<u8>) -> Result<ReadOutcome> {
         buf.clear();
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         let want = range.intersect(state.map.extent());
         if !state.map.present.covers(want) {
             return Ok(ReadOutcome::Missing(state.map.missing(want)));
@@ -115,7 +115,7 @@ impl WorkingFile {
             }
         }
         state.verify_unsaved(uncut.start, buf)?;
-        state.read_right(uncut);
+        state.mark_read_verified(uncut);
         buf.truncate((want.end - uncut.start) as usize);
         buf.drain(..(want.start - uncut.start) as usize);
         state.clear_holes(want, buf);
@@ -126,7 +126,7 @@ impl WorkingFile {
     /// Overlays the unsaved changes on `base`, which holds `range` of version `ver`, and resizes it
     /// to the part of `range` inside the file. Returns false if the file's version has changed.
     pub fn overlay(&self, ver: u64, range: Range, base: &mut Vec<u8>) -> Result<bool> {
-        let state = self.settled()?;
+        let state = self.lock_applied()?;
         if ver != state.map.base_ver {
             return Ok(false);
         }
@@ -162,14 +162,14 @@ impl WorkingFile {
         if range.end > FILE_SIZE_MAX {
             return Err(FsError::from(Code::FileTooBig));
         }
-        self.write_under(&mut *self.settled()?, off, data)
+        self.write_locked(&mut *self.lock_applied()?, off, data)
     }
 
     /// Like [`write`](WorkingFile::write), for non-empty data and with the lock held.
-    pub(super) fn write_under(&self, state: &mut State, off: u64, data: &[u8]) -> Result<()> {
+    pub(super) fn write_locked(&self, state: &mut State, off: u64, data: &[u8]) -> Result<()> {
         let range = Range::of_len(off, data.len() as u64);
-        let sums = Known::of(off, data, CHECKSUM_BLOCK);
-        self.take_cut(state, range)?;
+        let sums = RangeSum::of(off, data, CHECKSUM_BLOCK);
+        self.take_stores_at_edges(state, range)?;
         let left = state.verify_cut(range)?;
         let after = state.sums_after_write(range, data, sums.clone())?;
         let known = self.record_write(state, range, data, &sums, &left)?;
@@ -196,12 +196,12 @@ impl WorkingFile {
         state: &mut State,
         range: Range,
         data: &[u8],
-        sums: &[Known],
-        left: &[Known],
+        sums: &[RangeSum],
+        left: &[RangeSum],
     ) -> Result<bool> {
-        let crc = Known::of_all(sums);
+        let crc = RangeSum::of_all(sums);
         let mut records = kept_records(left);
-        if self.takes_in_memory(state, range)? {
+        if self.can_write_in_memory(state, range)? {
             records.push(Record::Bytes(range, crc));
             self.record(state, &records, data)?;
             return Ok(false);
@@ -219,7 +219,7 @@ impl WorkingFile {
     ///
     /// Errors: `FileTooBig`, and those of the cache's file system.
     pub fn truncate(&self, size: u64) -> Result<()> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if size == state.map.size {
             return Ok(());
         }
@@ -232,13 +232,13 @@ impl WorkingFile {
     ///
     /// Errors: as for [`truncate`](WorkingFile::truncate).
     pub fn punch(&self, range: Range, keep_size: bool) -> Result<()> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if !keep_size && range.end > state.map.size && !range.is_empty() {
             self.resize(&mut state, range.end)?;
         }
         let range = range.intersect(state.map.extent());
         if !range.is_empty() {
-            self.take_cut(&mut state, range)?;
+            self.take_stores_at_edges(&mut state, range)?;
             let left = state.verify_cut(range)?;
             let remaining = state.sums_after_removal(range)?;
             let mut records = kept_records(&left);
@@ -261,7 +261,7 @@ impl WorkingFile {
     /// fallocate(2) without flags: extends the file to contain `range`. No space is reserved,
     /// because it is needed on the servers rather than here.
     pub fn allocate(&self, range: Range, keep_size: bool) -> Result<()> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if !keep_size && range.end > state.map.size && !range.is_empty() {
             self.resize(&mut state, range.end)?;
         }
@@ -276,7 +276,7 @@ impl WorkingFile {
         let len: u64 = ranges.iter().map(|range| range.len()).sum();
         let mut all = Vec::with_capacity(usize::try_from(len).unwrap_or(0));
         for &range in ranges {
-            let mut state = self.settled()?;
+            let mut state = self.lock_applied()?;
             let from = all.len();
             state.file.append(range, &mut all).map_err(|e| state.err("read", &e))?;
             let bytes = &mut all[from..];
@@ -292,7 +292,7 @@ impl WorkingFile {
     /// `None` if `range` is not entirely unsaved or changes during the read.
     pub fn read_ahead(&self, range: Range) -> Result<Option<(u64, Vec<u8>)>> {
         let id = {
-            let mut state = self.settled()?;
+            let mut state = self.lock_applied()?;
             if !state.map.dirty.covers(range) || state.map.holes.overlaps(range) {
                 return Ok(None);
             }
@@ -304,7 +304,7 @@ impl WorkingFile {
         let mut bytes = Vec::with_capacity(usize::try_from(range.len()).unwrap_or(0));
         for at in (range.start..range.end).step_by(AHEAD_STEP as usize) {
             // Locks per step, so that writers can proceed.
-            let mut state = self.settled()?;
+            let mut state = self.lock_applied()?;
             if !state.ahead.iter().any(|sent| sent.id == id) {
                 return Ok(None);
             }
@@ -324,9 +324,9 @@ impl WorkingFile {
         if size > FILE_SIZE_MAX {
             return Err(FsError::from(Code::FileTooBig));
         }
-        self.fit(state, size)?;
+        self.spill_if_large(state, size)?;
         let cut = Range::new(size, state.map.size);
-        self.take_cut(state, cut)?;
+        self.take_stores_at_edges(state, cut)?;
         let left = state.verify_cut(cut)?;
         let remaining = state.sums_after_removal(cut)?;
         let mut records = kept_records(&left);
@@ -353,22 +353,22 @@ impl WorkingFile {
     /// Verifies the clean bytes of `range`. Returns how many there are and how many were corrupt.
     pub fn check(&self, range: Range) -> Result<(u64, u64)> {
         let pieces = self.lock().map.sums.overlapping(range);
-        let (mut bytes, mut damaged) = (0, 0);
+        let (mut bytes, mut corrupt_bytes) = (0, 0);
         for piece in pieces {
             // Locks per piece, so that readers and writers can proceed.
-            let mut state = self.settled()?;
+            let mut state = self.lock_applied()?;
             if !state.map.sums.overlapping(piece).contains(&piece) {
                 continue;
             }
             bytes += piece.len();
             let found = state.bytes_of(piece)?;
             if state.drop_corrupt(piece.start, &found) {
-                damaged += piece.len();
+                corrupt_bytes += piece.len();
             } else {
                 state.passthrough.mark_verified(piece);
             }
         }
-        Ok((bytes, damaged))
+        Ok((bytes, corrupt_bytes))
     }
 
     /// Whether unsaved bytes were found to be corrupt, so that the work must not be committed.
@@ -382,14 +382,16 @@ impl WorkingFile {
     pub fn write_buffered(&self, off: u64, data: &[u8]) -> Result<()> {
         let range = Range::of_len(off, data.len() as u64);
         let slots = &self.shared.slots;
-        match !self.is_cheap(range) && self.buffered.try_enqueue(slots, self.ino, range, data) {
+        match !self.can_write_directly(range)
+            && self.buffered.try_enqueue(slots, self.ino, range, data)
+        {
             true => Ok(()),
             false => self.write(off, data),
         }
     }
 
     /// Whether a direct write needs neither a journal record nor a wait for the lock.
-    fn is_cheap(&self, range: Range) -> bool {
+    fn can_write_directly(&self, range: Range) -> bool {
         !self.buffered.is_waiting()
             && self.state.try_lock().is_some_and(|state| state.map.dirty.covers(range))
     }
@@ -402,7 +404,7 @@ impl WorkingFile {
         while self.buffered.is_waiting()
             && let Some(state) = self.state.try_lock()
         {
-            drop(Locked::new(self, state));
+            drop(StateGuard::new(self, state));
             self.buffered.check()?;
         }
         Ok(())

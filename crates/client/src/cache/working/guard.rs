@@ -6,19 +6,19 @@ use std::ops::{Deref, DerefMut};
 
 /// The file's lock, taken with the queue applied. Dropping it updates the buffering condition.
 #[derive(Debug)]
-pub(super) struct Locked<'a> {
+pub(super) struct StateGuard<'a> {
     file: &'a WorkingFile,
     state: MutexGuard<'a, State>,
 }
 
-impl<'a> Locked<'a> {
-    pub(super) fn new(file: &'a WorkingFile, mut state: MutexGuard<'a, State>) -> Locked<'a> {
+impl<'a> StateGuard<'a> {
+    pub(super) fn new(file: &'a WorkingFile, mut state: MutexGuard<'a, State>) -> StateGuard<'a> {
         apply_queued(file, &mut state);
-        Locked { file, state }
+        StateGuard { file, state }
     }
 }
 
-impl Deref for Locked<'_> {
+impl Deref for StateGuard<'_> {
     type Target = State;
 
     fn deref(&self) -> &State {
@@ -26,17 +26,17 @@ impl Deref for Locked<'_> {
     }
 }
 
-impl DerefMut for Locked<'_> {
+impl DerefMut for StateGuard<'_> {
     fn deref_mut(&mut self) -> &mut State {
         &mut self.state
     }
 }
 
-impl Drop for Locked<'_> {
+impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
-        let terms = self.state.terms();
-        if std::mem::replace(&mut self.state.terms, terms) != terms {
-            self.file.buffered.set_terms(terms);
+        let condition = self.state.condition();
+        if std::mem::replace(&mut self.state.condition, condition) != condition {
+            self.file.buffered.set_condition(condition);
             // Writes queued meanwhile were accepted under the old condition.
             apply_queued(self.file, &mut self.state);
         }
@@ -44,5 +44,5 @@ impl Drop for Locked<'_> {
 }
 
 fn apply_queued(file: &WorkingFile, state: &mut State) {
-    file.buffered.apply(&file.shared.slots, |slot| file.write_under(state, slot.off, slot.data()));
+    file.buffered.apply(&file.shared.slots, |slot| file.write_locked(state, slot.off, slot.data()));
 }

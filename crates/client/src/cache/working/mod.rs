@@ -28,11 +28,11 @@ use super::descriptors::Descriptor;
 use super::disk;
 use super::index::{FileSummary, Row};
 use super::journal::{Header, Journal, Owner, Record, Unsaved};
-use buffered::Buffered;
+use buffered::WriteQueue;
 use dfs_core::range::RangeSet;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
-use guard::Locked;
+use guard::StateGuard;
 use parking_lot::Mutex;
 use state::{Backing, State};
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ pub struct WorkingFile {
     /// The part of `disk_bytes` that is still only in memory.
     held_bytes: AtomicU64,
     /// Writes that are acknowledged but not yet applied.
-    buffered: Buffered,
+    buffered: WriteQueue,
     state: Mutex<State>,
 }
 
@@ -75,10 +75,10 @@ impl WorkingFile {
     ) -> Result<WorkingFile> {
         let (ver, size) = match &start {
             Start::Unsaved(..) => return WorkingFile::try_open(shared, ino, counted, start),
-            Start::Known(map) => (map.base_ver, map.size),
+            Start::Indexed(map) => (map.base_ver, map.size),
             Start::New(ver, size)
-            | Start::Void(ver, size)
-            | Start::Kept(ver, size)
+            | Start::Obsolete(ver, size)
+            | Start::InIndex(ver, size)
             | Start::Diskless(ver, size) => (*ver, *size),
         };
         WorkingFile::try_open(shared, ino, counted, start).or_else(|error| {
@@ -97,16 +97,16 @@ impl WorkingFile {
             dirty_bytes: AtomicU64::new(0),
             disk_bytes: AtomicU64::new(counted),
             held_bytes: AtomicU64::new(0),
-            buffered: Buffered::default(),
+            buffered: WriteQueue::default(),
             state: Mutex::new(state),
         };
         working.drop_idle_journal(&mut working.lock_unloaded())?;
-        working.count_first(new)?;
+        working.account_at_open(new)?;
         Ok(working)
     }
 
     /// Accounts for the disk usage at open. `new` means that the file was created or emptied.
-    fn count_first(&self, new: bool) -> Result<()> {
+    fn account_at_open(&self, new: bool) -> Result<()> {
         let state = self.lock_unloaded();
         if new {
             self.count_disk(0);
@@ -177,7 +177,7 @@ impl WorkingFile {
     }
 
     /// Locks the state, loading it from the index if necessary.
-    fn lock(&self) -> Locked<'_> {
+    fn lock(&self) -> StateGuard<'_> {
         let mut state = self.lock_unloaded();
         if std::mem::take(&mut state.in_index) {
             self.load(&mut state);
@@ -186,12 +186,12 @@ impl WorkingFile {
     }
 
     /// Locks the state without loading from the index. Enough for anything but the clean data.
-    fn lock_unloaded(&self) -> Locked<'_> {
-        Locked::new(self, self.state.lock())
+    fn lock_unloaded(&self) -> StateGuard<'_> {
+        StateGuard::new(self, self.state.lock())
     }
 
     /// Takes the lock; fails if a queued write cannot be applied.
-    fn settled(&self) -> Result<Locked<'_>> {
+    fn lock_applied(&self) -> Result<StateGuard<'_>> {
         let state = self.lock();
         self.buffered.check().map(|()| state)
     }
@@ -223,7 +223,7 @@ impl WorkingFile {
     fn account(&self, state: &State) -> Result<()> {
         self.count_unsaved(state);
         let now = state.file.allocated().map_err(|e| state.err("inspect", &e))?;
-        self.hold(if state.file.on_disk().is_some() { 0 } else { now });
+        self.count_memory(if state.file.on_disk().is_some() { 0 } else { now });
         if !state.gone {
             self.count_disk(now);
         }
@@ -287,7 +287,7 @@ impl WorkingFile {
             // The new journal has no payloads.
             self.to_disk(state)?;
             let path = self.shared.directory.unsaved(self.ino);
-            let mut records = state.all_kept()?;
+            let mut records = state.all_kept_records()?;
             records.extend(Record::minimal(&state.map));
             self.shared.spares.replaced(self.ino);
             let header = self.header(state);

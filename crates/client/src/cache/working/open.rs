@@ -1,8 +1,8 @@
 //! Opening a working file.
 
-use super::buffered::Terms;
+use super::buffered::BufferCondition;
 use super::state::Backing;
-use super::store::{Store, open_or_make};
+use super::store::{Store, open_or_create};
 use super::{Shared, State};
 use crate::cache::descriptors::Descriptor;
 use crate::cache::disk::io_error;
@@ -22,13 +22,13 @@ pub(in crate::cache) enum Start {
     /// Empty, with this version and size. No file exists, and none is created yet for a small file.
     New(u64, u64),
     /// Like `New`, but an obsolete file exists on disk.
-    Void(u64, u64),
+    Obsolete(u64, u64),
     /// Like `New`, but no file is created whatever the size.
     Diskless(u64, u64),
     /// With the clean data that the index describes.
-    Known(FileMap),
+    Indexed(FileMap),
     /// With clean data of this version and size, stored in the index itself.
-    Kept(u64, u64),
+    InIndex(u64, u64),
     /// With the clean data that the index describes plus a journal, and the clean bytes themselves
     /// if they are stored in the index.
     Unsaved(FileMap, Box<StoredJournal>, Option<Vec<u8>>),
@@ -37,30 +37,32 @@ pub(in crate::cache) enum Start {
 impl Start {
     /// Whether the file is created or emptied.
     pub(super) fn is_new(&self) -> bool {
-        matches!(self, Start::New(..) | Start::Void(..) | Start::Diskless(..))
+        matches!(self, Start::New(..) | Start::Obsolete(..) | Start::Diskless(..))
     }
 }
 
 /// What a working file contains when it is opened.
-struct Content {
+struct InitialData {
     map: FileMap,
     file: Store,
     journal: Option<Journal>,
     corrupt: bool,
 }
 
-impl Content {
-    fn open(shared: &Shared, ino: Ino, path: &Path, start: Start) -> Result<Content> {
-        let clean = |map, file| Content { map, file, journal: None, corrupt: false };
+impl InitialData {
+    fn open(shared: &Shared, ino: Ino, path: &Path, start: Start) -> Result<InitialData> {
+        let clean = |map, file| InitialData { map, file, journal: None, corrupt: false };
         let in_memory = |ver, size| Ok(clean(FileMap::new(ver, size), Store::Memory(Vec::new())));
         let (mut map, is_new, work) = match start {
             Start::New(ver, size) if size <= SMALL_MAX => return in_memory(ver, size),
-            Start::Kept(ver, size) | Start::Diskless(ver, size) => return in_memory(ver, size),
-            Start::New(ver, size) | Start::Void(ver, size) => (FileMap::new(ver, size), true, None),
-            Start::Known(map) => (map, false, None),
+            Start::InIndex(ver, size) | Start::Diskless(ver, size) => return in_memory(ver, size),
+            Start::New(ver, size) | Start::Obsolete(ver, size) => {
+                (FileMap::new(ver, size), true, None)
+            }
+            Start::Indexed(map) => (map, false, None),
             Start::Unsaved(map, found, kept) => (map, false, Some((found, kept))),
         };
-        let file = open_or_make(shared, ino, path, is_new)?;
+        let file = open_or_create(shared, ino, path, is_new)?;
         let (mut journal, mut corrupt) = (None, false);
         if let Some((found, kept)) = work {
             let kept = kept.unwrap_or_default();
@@ -71,7 +73,7 @@ impl Content {
             corrupt = !is_mapped && !found.verify_writes(&mut map, &file)?;
         }
         set_size(&file, path, map.size)?;
-        Ok(Content { map, file: Store::Disk(Descriptor::new(path, file)), journal, corrupt })
+        Ok(InitialData { map, file: Store::Disk(Descriptor::new(path, file)), journal, corrupt })
     }
 }
 
@@ -80,15 +82,16 @@ impl State {
     pub(super) fn open(shared: &Shared, ino: Ino, start: Start) -> Result<State> {
         let path = shared.directory.data(ino);
         let new = start.is_new();
-        let in_index = matches!(start, Start::Kept(..));
-        let from_index = matches!(start, Start::Known(..) | Start::Unsaved(..));
+        let in_index = matches!(start, Start::InIndex(..));
+        let from_index = matches!(start, Start::Indexed(..) | Start::Unsaved(..));
         let (mut verifier, mut boot) = (shared.directory.verifier(), shared.directory.boot());
         let (mut owner, mut since) = (Owner::default(), Timestamp::default());
         if let Start::Unsaved(_, found, _) = &start {
             (owner, since) = (found.header.owner.clone(), found.header.time);
             (verifier, boot) = (found.header.verifier, found.header.boot);
         }
-        let Content { map, file, journal, corrupt } = Content::open(shared, ino, &path, start)?;
+        let InitialData { map, file, journal, corrupt } =
+            InitialData::open(shared, ino, &path, start)?;
         if file.on_disk().is_some() {
             shared.open.fetch_add(1, Ordering::Relaxed);
         }
@@ -110,7 +113,7 @@ impl State {
             row_changed: new,
             whole_row: new,
             gone: false,
-            terms: Terms::default(),
+            condition: BufferCondition::default(),
             map,
             in_index,
             from_index,

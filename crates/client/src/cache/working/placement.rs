@@ -1,7 +1,7 @@
 //! Moves a working file's bytes between memory, the index and the disk, also after its file on disk
 //! has failed or was removed.
 
-use super::store::{HELD_MANY, Store, open_or_make};
+use super::store::{HELD_MANY, Store, open_or_create};
 use super::{State, WorkingFile};
 use crate::cache::descriptors::Descriptor;
 use crate::cache::directory::{DATA_DIRS, make_dir};
@@ -21,7 +21,7 @@ const JOURNAL_MAX: u64 = 256 * 1024;
 
 impl WorkingFile {
     /// Records that `now` bytes of this file are only in memory.
-    pub(super) fn hold(&self, now: u64) {
+    pub(super) fn count_memory(&self, now: u64) {
         let before = self.held_bytes.swap(now, Ordering::Relaxed);
         let more = now.wrapping_sub(before);
         let all = self.shared.held.fetch_add(more, Ordering::Relaxed);
@@ -31,7 +31,7 @@ impl WorkingFile {
     }
 
     /// Frees the in-memory data if the index has it. It is reloaded on demand.
-    pub(in crate::cache) fn leave_to_index(&self) {
+    pub(in crate::cache) fn unload(&self) {
         let mut state = self.lock_unloaded();
         let in_use = state.file.on_disk().is_some() || state.map.has_work();
         let known = !state.row_changed && !state.gone && !state.is_blank();
@@ -41,7 +41,7 @@ impl WorkingFile {
         state.map = FileMap::new(state.map.base_ver, state.map.base_size);
         state.file = Store::Memory(Vec::new());
         state.in_index = true;
-        self.hold(0);
+        self.count_memory(0);
     }
 
     /// Creates the file on disk and writes the in-memory data to it.
@@ -60,7 +60,7 @@ impl WorkingFile {
             }
             false => self.shared.directory.data(self.ino),
         };
-        let file = open_or_make(&self.shared, self.ino, &path, true)?;
+        let file = open_or_create(&self.shared, self.ino, &path, true)?;
         let filled = fill(&file, bytes, state.map.size).map_err(|e| io_error("fill", &path, &e));
         let journal = state.journal.as_mut();
         let stored = filled.and_then(|()| {
@@ -70,7 +70,7 @@ impl WorkingFile {
             disk::remove(&path)?;
         }
         stored?;
-        self.put(state, file);
+        self.set_file(state, file);
         state.row_changed = true;
         self.account(state)
     }
@@ -81,7 +81,7 @@ impl WorkingFile {
     }
 
     /// Switches the storage to `file`.
-    pub(super) fn put(&self, state: &mut State, file: File) {
+    pub(super) fn set_file(&self, state: &mut State, file: File) {
         if state.file.on_disk().is_none() {
             self.shared.open.fetch_add(1, Ordering::Relaxed);
         }
@@ -89,12 +89,12 @@ impl WorkingFile {
     }
 
     /// Moves the data to disk if `size` is too large for memory.
-    pub(super) fn fit(&self, state: &mut State, size: u64) -> Result<()> {
+    pub(super) fn spill_if_large(&self, state: &mut State, size: u64) -> Result<()> {
         if size > SMALL_MAX { self.to_disk(state) } else { Ok(()) }
     }
 
     /// Whether `range` can be written in memory. If not, moves the data to disk.
-    pub(super) fn takes_in_memory(&self, state: &mut State, range: Range) -> Result<bool> {
+    pub(super) fn can_write_in_memory(&self, state: &mut State, range: Range) -> Result<bool> {
         let journal = state.journal.as_ref().map_or(0, |journal| journal.len());
         let fits = range.end.max(state.map.size) <= SMALL_MAX && journal < JOURNAL_MAX;
         // Adjacent clean bytes must be in the index, unless a journal already covers the file.
@@ -153,8 +153,8 @@ impl WorkingFile {
             disk::remove(&fresh)?;
             state.copy_out(&fresh)?;
             std::fs::rename(&fresh, &state.path).map_err(|e| state.err("replace", &e))?;
-            let file = open_or_make(&self.shared, self.ino, &state.path, false)?;
-            self.put(&mut state, file);
+            let file = open_or_create(&self.shared, self.ino, &state.path, false)?;
+            self.set_file(&mut state, file);
         } else if is_lost {
             let (ver, size) = (state.map.base_ver, state.map.size);
             self.discard(&mut state, ver, size);
@@ -169,7 +169,7 @@ impl WorkingFile {
 
 impl Drop for WorkingFile {
     fn drop(&mut self) {
-        self.hold(0);
+        self.count_memory(0);
         if self.lock_unloaded().file.on_disk().is_some() {
             self.shared.open.fetch_sub(1, Ordering::Relaxed);
         }

@@ -2,7 +2,7 @@
 
 use crate::cache::directory::CacheDir;
 use crate::cache::disk;
-use crate::cache::index::{Index, Known};
+use crate::cache::index::{Index, IndexedData};
 use crate::cache::map::FileMap;
 use crate::cache::monitor::Monitor;
 use crate::cache::spare::Spares;
@@ -100,7 +100,7 @@ impl Shared {
     /// fetch.
     pub fn known(&self, ino: Ino, ver: u64, size: u64) -> Option<(FileMap, Option<Vec<u8>>)> {
         match self.index.load(ino, ver, size) {
-            Ok(known) => known.map(|Known { holes, sums, content }| {
+            Ok(known) => known.map(|IndexedData { holes, sums, content }| {
                 (FileMap::with_content(ver, size, holes, sums), content)
             }),
             Err(e) => {

@@ -1,6 +1,6 @@
 //! The state of a working file and its transitions. They take no lock and do no accounting.
 
-use super::buffered::Terms;
+use super::buffered::BufferCondition;
 use super::store::Store;
 use crate::cache::disk::{DISK_BLOCK, FILL_STEP, io_error};
 use crate::cache::journal::{Journal, Owner, Record};
@@ -56,7 +56,7 @@ pub(super) struct State {
     /// Removed from the cache: nothing is accounted or journaled any more.
     pub(super) gone: bool,
     /// The condition for buffering writes, as last published to the queue.
-    pub(super) terms: Terms,
+    pub(super) condition: BufferCondition,
 }
 
 /// Bytes that were read for an upload ahead of the commit.
@@ -114,14 +114,14 @@ impl State {
     }
 
     /// Writes are not buffered in passthrough mode or where they could need more space.
-    pub(super) fn terms(&self) -> Terms {
+    pub(super) fn condition(&self) -> BufferCondition {
         let map = &self.map;
         let ours = self.journal.is_some() && map.has_work() && !self.gone;
         let read_here = !self.passthrough.is_active() && !self.passthrough.mapped;
         let stored = self.file.on_disk().is_some() && !self.from_index && map.holes.is_empty();
         match ours && read_here && stored && map.present.covers(map.extent()) {
-            true => Terms { end: map.size, base_ver: map.base_ver },
-            false => Terms::default(),
+            true => BufferCondition { end: map.size, base_ver: map.base_ver },
+            false => BufferCondition::default(),
         }
     }
 
@@ -132,7 +132,7 @@ impl State {
         self.map = FileMap { sums, ..FileMap::new(ver, size) };
         self.passthrough.mark_verified(Range::ALL);
         (self.whole_row, self.corrupt) = (true, false);
-        self.void_snapshot();
+        self.invalidate_snapshot();
     }
 
     /// Replaces the working file. After a crash, the last record shows that the journal is
@@ -156,10 +156,10 @@ impl State {
     pub(super) fn moved_to(&mut self, ver: u64, size: u64) {
         let map = &mut self.map;
         (map.base_ver, map.base_size, map.min_size, map.size) = (ver, size, size, size);
-        self.void_snapshot();
+        self.invalidate_snapshot();
     }
 
-    fn void_snapshot(&mut self) {
+    fn invalidate_snapshot(&mut self) {
         self.snapshot += 1;
         self.rewritten.clear();
         self.ahead.clear();

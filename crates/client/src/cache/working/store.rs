@@ -156,7 +156,7 @@ impl Shared {
 }
 
 /// Opens or creates a working file, and its directory if necessary. `empty` truncates it.
-pub(super) fn open_or_make(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
+pub(super) fn open_or_create(shared: &Shared, ino: Ino, path: &Path, empty: bool) -> Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(empty).mode(0o600);
     let opened = match descriptors::open(&options, path) {

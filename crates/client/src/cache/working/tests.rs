@@ -7,7 +7,7 @@ use super::*;
 use crate::cache::Cache;
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::StoredJournal;
-use crate::cache::sums::Known;
+use crate::cache::sums::RangeSum;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::Range;
 use proptest::prelude::*;
@@ -36,7 +36,7 @@ enum Op {
     Advance { changed: Range, byte: u8, size: u64 },
     Reset,
     Ahead(Range),
-    Buffered { writes: Vec<(u64, u64, u8)>, ready: bool, kill: bool },
+    WriteQueue { writes: Vec<(u64, u64, u8)>, ready: bool, kill: bool },
 }
 
 fn place() -> impl Strategy<Value = u64> {
@@ -75,7 +75,7 @@ fn any_op() -> impl Strategy<Value = Op> {
         1 => Just(Op::Reset),
         3 => stretch().prop_map(Op::Ahead),
         2 => (prop::collection::vec((place(), 1..6000u64, 1..255u8), 1..6), any::<bool>(), any::<bool>())
-            .prop_map(|(writes, ready, kill)| Op::Buffered { writes, ready, kill }),
+            .prop_map(|(writes, ready, kill)| Op::WriteQueue { writes, ready, kill }),
     ]
 }
 
@@ -224,7 +224,7 @@ impl Model {
         {
             let file = self.file();
             let mut state = file.lock();
-            let sums = Known::of(at, &bytes, CHECKSUM_BLOCK);
+            let sums = RangeSum::of(at, &bytes, CHECKSUM_BLOCK);
             let left = state.verify_cut(range).unwrap();
             file.record_write(&mut state, range, &bytes, &sums, &left).unwrap();
             let part = &bytes[..bytes.len().min(reached as usize)];
@@ -351,7 +351,7 @@ impl Model {
                 let (ver, size) = (self.file().version(), self.file().size());
                 self.file().reset(ver, size).unwrap();
             }
-            Op::Buffered { writes, ready, kill } => self.buffered(writes, ready, kill),
+            Op::WriteQueue { writes, ready, kill } => self.buffered(writes, ready, kill),
             Op::Reset => assert_eq!(self.file().reset(5, 5).unwrap_err().code, Code::Busy),
         }
     }

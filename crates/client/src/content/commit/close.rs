@@ -6,7 +6,7 @@ use super::{CommitPurpose, Committer};
 use crate::config::RetryPolicy;
 use crate::content::file::File;
 use crate::transport::Sent;
-use crate::{interrupt, sending};
+use crate::{direct_send, interrupt};
 use dfs_core::{Code, FsError, Result};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ impl Committer {
         let client = &self.services.client;
         let Ok(handle) = self.services.files.handles.get(fh) else { return CommitPurpose::Show };
         let (ino, uid) = (handle.file.ino, handle.creds.uid);
-        let enough = sending::may()
+        let enough = direct_send::is_allowed()
             && client.pending.creates.has(ino)
             // A soft mount can time out.
             && client.config.patience == RetryPolicy::Hard
@@ -39,17 +39,17 @@ impl Committer {
         sent: &Sent,
         work: Pin<Box<impl Future<Output = Result<T>> + Send + 'static>>,
     ) -> Result<Option<T>> {
-        let (committer, file, its) =
+        let (committer, file, task_sent) =
             (self.services.dispatcher.retain(self), Arc::clone(file), sent.clone());
         file.lock().closing += 1;
-        let task = sending::begin(&self.services.client.runtime, async move {
+        let task = direct_send::begin(&self.services.client.runtime, async move {
             let result = work.await;
             let is_last = {
                 let mut state = file.lock();
                 state.closing -= 1;
                 state.closing == 0
             };
-            if its.is_set() {
+            if task_sent.is_set() {
                 if let Err(error) = &result {
                     tracing::warn!(path = committer.services.client.metadata.named(file.ino), %error, "cannot commit a closed file yet");
                 }
@@ -82,8 +82,9 @@ impl Committer {
             Some(EarlyClose { follows_create: true, .. }) => return Ok(()),
             Some(EarlyClose { sent, .. }) => sent.clone(),
         };
-        let (committer, its) = (self.services.dispatcher.retain(self), sent.clone());
-        let work = Box::pin(async move { committer.sender.send_create_only(ino, Some(its)).await });
+        let (committer, task_sent) = (self.services.dispatcher.retain(self), sent.clone());
+        let work =
+            Box::pin(async move { committer.sender.send_create_only(ino, Some(task_sent)).await });
         self.run_for_close(file, &sent, work).await.map(drop)
     }
 

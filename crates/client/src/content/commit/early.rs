@@ -5,9 +5,9 @@
 //! second close orders its commit after the create, so neither close waits for a reply.
 
 use crate::client::Client;
+use crate::direct_send;
 use crate::metadata::Key;
-use crate::pending::queue::{Place, Sending};
-use crate::sending;
+use crate::pending::queue::{Place, SendOptions};
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
 use dfs_core::change_queue::{Change, ChangeKind};
@@ -36,11 +36,11 @@ impl EarlyClose {
         made_at: Option<u64>,
     ) -> Option<Result<v1::CommitRep>> {
         let (ino, pending) = (Ino(request.ino), &client.pending);
-        let is_possible = client.session.ordered_calls() && sending::may();
+        let is_possible = client.session.ordered_calls() && direct_send::is_allowed();
         let dir = client.metadata.home(ino).filter(|_| is_possible)?;
         let change = Change::new(ChangeKind::Update, self.uid, Some(ino)).with_names(dir, []);
         let direct = Some(self.sent.clone());
-        let sending = Sending { direct, holds: vec![dir], made_at, ..Sending::default() };
+        let sending = SendOptions { direct, holds: vec![dir], made_at, ..SendOptions::default() };
         // Checked again, because only a later recall of the directory waits for this commit.
         let (_, place) =
             pending.queue.push_applied(change, || Some((client.metadata.home(ino)?, sending)))?;

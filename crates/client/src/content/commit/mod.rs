@@ -151,24 +151,24 @@ impl Committer {
         purpose: CommitPurpose,
     ) -> Result<bool> {
         let early = purpose.early().cloned();
-        let (committer, its) = (self.services.dispatcher.retain(self), Arc::clone(file));
+        let (committer, task_file) = (self.services.dispatcher.retain(self), Arc::clone(file));
         let work = Box::pin(async move {
-            let _turn = match its.commit_queue.try_lock() {
+            let _turn = match task_file.commit_queue.try_lock() {
                 Ok(turn) => turn,
                 Err(_) => {
-                    committer.services.client.rpc.hurry();
-                    its.commit_queue.lock().await
+                    committer.services.client.rpc.poll_replies_now();
+                    task_file.commit_queue.lock().await
                 }
             };
-            let result = committer.commit_until_clean(&its, &purpose).await;
+            let result = committer.commit_until_clean(&task_file, &purpose).await;
             if let Err(e) = &result {
                 committer
                     .services
                     .files
                     .refusals()
-                    .extend(lacks_room(e).then(|| (its.ino, e.clone())));
-                committer.give_up_if_hopeless(&its, e).await;
-                let mut state = its.lock();
+                    .extend(lacks_room(e).then(|| (task_file.ino, e.clone())));
+                committer.recover_if_unsavable(&task_file, e).await;
+                let mut state = task_file.lock();
                 state.failures += 1;
                 if e.code == Code::QuotaExceeded {
                     // The next write that extends the file asks the server.
@@ -412,13 +412,13 @@ impl Committer {
     }
 
     /// After a failed commit: gives up corrupt or cancelled work.
-    async fn give_up_if_hopeless(&self, file: &Arc<File>, error: &FsError) {
+    async fn recover_if_unsavable(&self, file: &Arc<File>, error: &FsError) {
         let reason = match file.view().working.is_corrupt() {
             true => CORRUPT.into(),
             false if is_cancellation(error) => error.message.clone().into(),
             false => return,
         };
-        self.give_up(file, reason).await;
+        self.recover_and_release(file, reason).await;
     }
 }
 

@@ -65,7 +65,7 @@ impl Committer {
     }
 
     /// Moves the unsaved work to the recovery area, and releases the lease.
-    pub(crate) async fn give_up(&self, file: &Arc<File>, reason: Cow<'static, str>) {
+    pub(crate) async fn recover_and_release(&self, file: &Arc<File>, reason: Cow<'static, str>) {
         let held = {
             let mut state = file.lock();
             let Some(held) = state.machine.committable() else { return };

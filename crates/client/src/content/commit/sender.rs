@@ -10,14 +10,14 @@ use crate::client::{Client, change};
 use crate::content::file::File;
 use crate::content::remote::system;
 use crate::content::services::Services;
+use crate::direct_send;
 use crate::metadata::{Key, LocalChange};
 use crate::pending::compat::read_deferred;
 use crate::pending::creates::{CreateSendGuard, DEFER_MAX, PendingCreate, ReservedInode, is_final};
 use crate::pending::journal::{Record, Slot};
 use crate::pending::queue::fences::Origin;
-use crate::pending::queue::{Sending, lost_lock};
+use crate::pending::queue::{SendOptions, lost_lock};
 use crate::recovered::{Meta, RecoveryArea};
-use crate::sending;
 use crate::transport::Sent;
 use dfs_core::access::Credentials;
 use dfs_core::attr::Kind;
@@ -89,7 +89,7 @@ impl CommitSender {
         if let Some(create) = &create {
             create.attach_to(&mut request, self.services.files.changed_at(ino));
         }
-        let direct = sent.filter(|_| create.is_some() && sending::may());
+        let direct = sent.filter(|_| create.is_some() && direct_send::is_allowed());
         // No other client knows the file, so the cached attributes stay valid.
         let touched = if direct.is_some() { Vec::new() } else { vec![Key::Attr(ino)] };
         // Empty lock files do not wait for each other.
@@ -97,7 +97,7 @@ impl CommitSender {
         let order = (direct.is_none() && !is_lock).then_some(Order::AfterLocks);
         let (uid, made_at) = file.map(|file| last_write(file)).unwrap_or_default();
         let (pending, is_probed) = (&self.services.client.pending, !request.attrs_only);
-        let sending = Sending { direct, order, made_at, is_probed, ..Sending::default() };
+        let sending = SendOptions { direct, order, made_at, is_probed, ..SendOptions::default() };
         let update = Change::new(ChangeKind::Update, uid, Some(ino));
         let place = match &create {
             Some(create) => pending.creates.enqueue(create, sending),
@@ -169,7 +169,7 @@ impl CommitSender {
     }
 
     fn reserve_inodes(&self) {
-        let Some(age) = self.services.client.pending.creates.runs_low() else { return };
+        let Some(age) = self.services.client.pending.creates.refill_generation() else { return };
         let client = Arc::clone(&self.services.client);
         self.services.client.runtime.spawn(async move {
             let request = v1::ReserveReq { caller: None, count: RESERVED_PER_REQUEST };
@@ -217,7 +217,7 @@ impl CommitSender {
         if !self.services.client.pending.creates.has(ino) {
             return Ok(());
         }
-        self.services.client.rpc.hurry();
+        self.services.client.rpc.poll_replies_now();
         let cut = |e| Err(FsError::new(Code::Io, format!("deferred create task failed: {e}")));
         crate::interrupt::wait(self.spawn_deferred_create(ino)).await?.unwrap_or_else(cut)
     }

@@ -38,11 +38,11 @@ pub(crate) struct Handle {
     pub(crate) read_ahead: OnceLock<Reservation>,
     /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
     born: (u64, u64, u64),
-    recent: Mutex<Recent>,
+    recent: Mutex<RecentReads>,
 }
 
 #[derive(Debug, Default)]
-struct Recent {
+struct RecentReads {
     /// Failures of the file this handle has reported.
     reported: u64,
     sequence: Sequence,
@@ -65,7 +65,7 @@ impl Handle {
             state.writer = creds.uid;
         }
         let born = (state.losses, state.lock_losses, state.lock_breaks);
-        let recent = Recent { reported: state.failures, ..Recent::default() };
+        let recent = RecentReads { reported: state.failures, ..RecentReads::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
         Handle { file, flags, creds, origin, snapshot, read_ahead, born, recent }
@@ -168,12 +168,12 @@ impl Handle {
 
 /// The open handles by number. Numbers are never reused.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct HandleTable {
     open: Mutex<HashMap<u64, Arc<Handle>>>,
     last: AtomicU64,
 }
 
-impl Table {
+impl HandleTable {
     /// Adds a handle and returns it with its number.
     pub(crate) fn add(&self, handle: Handle) -> (u64, Arc<Handle>) {
         let fh = self.last.fetch_add(1, Ordering::Relaxed) + 1;

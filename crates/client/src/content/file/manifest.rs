@@ -54,7 +54,7 @@ impl Manifest {
     }
 
     /// Records the extents that a reply lists for `part`.
-    pub(crate) fn learn(&mut self, part: Range, extents: Vec<Extent>) {
+    pub(crate) fn record_extents(&mut self, part: Range, extents: Vec<Extent>) {
         self.clear(part);
         for extent in extents {
             let inside = extent.range.intersect(part);
@@ -98,7 +98,7 @@ impl Manifest {
         self.clear(behind);
         self.known.insert(behind);
         for change in changes {
-            self.learn(change.range, vec![change.clone()]);
+            self.record_extents(change.range, vec![change.clone()]);
             if matches!(change.source, Source::Inline(_)) {
                 self.committed_inline += change.range.len() + EXTENT_BYTES;
             }
@@ -203,7 +203,7 @@ mod tests {
         let name = ObjectName { ino: Ino(7), born: 3, n: 1 };
         let mut manifest = Manifest::new(3, 100);
         let object = Extent { range: Range::new(10, 90), source: Source::Object(name, 5) };
-        manifest.learn(Range::new(0, 100), vec![object]);
+        manifest.record_extents(Range::new(0, 100), vec![object]);
         manifest.commit(4, 60, 70, &[inline(20, b"abc")]);
         let after = &manifest.sources(Range::new(22, 65))[1];
         assert_eq!(after.range, Range::new(23, 60));
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn unknown_returns_the_first_range_without_extents() {
         let mut manifest = Manifest::new(1, 100);
-        manifest.learn(Range::new(0, 40), Vec::new());
+        manifest.record_extents(Range::new(0, 40), Vec::new());
         assert_eq!(manifest.unknown(Range::new(10, 60)), Some(Range::new(40, 60)));
         assert_eq!(manifest.unknown(Range::new(0, 40)), None);
         assert_eq!(manifest.unknown(Range::new(100, 200)), None);
@@ -225,7 +225,7 @@ mod tests {
         let name = ObjectName { ino: Ino(7), born: 3, n: 1 };
         let object = Extent { range: Range::new(10, 50), source: Source::Object(name, 0) };
         let mut old = Manifest::new(3, 80);
-        old.learn(Range::ALL, vec![object, inline(60, b"abcd")]);
+        old.record_extents(Range::ALL, vec![object, inline(60, b"abcd")]);
         let mut new = old.clone();
         new.commit(4, 80, 90, &[inline(20, b"xyz"), inline(62, b"cD")]);
         let same: Vec<Range> = old.same_as(&new).iter().collect();

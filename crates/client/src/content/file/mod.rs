@@ -307,7 +307,7 @@ impl State {
     }
 
     /// Whether the server may have no room for the unsaved work.
-    pub(crate) fn is_cramped(&self) -> bool {
+    pub(crate) fn may_lack_space(&self) -> bool {
         self.failure.is_some() || self.bytes_max.is_some()
     }
 

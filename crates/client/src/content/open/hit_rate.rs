@@ -23,7 +23,8 @@ impl Opener {
             Some(file) => Some(Arc::clone(&file.view().working)),
             None => self.services.cache.get(ino)?,
         };
-        let complete = working.filter(|its| its.missing(Range::new(0, its.size())).is_empty());
+        let complete =
+            working.filter(|working| working.missing(Range::new(0, working.size())).is_empty());
         Ok(complete.map(|working| working.version()))
     }
 

@@ -232,9 +232,9 @@ impl Fetcher {
 }
 
 /// The request for a part.
-type Fetching = JoinHandle<Result<(Part, Vec<Bytes>)>>;
+type PartFetch = JoinHandle<Result<(Part, Vec<Bytes>)>>;
 
-async fn fill_oldest(view: &View, running: &mut VecDeque<Fetching>) -> Result<()> {
+async fn fill_oldest(view: &View, running: &mut VecDeque<PartFetch>) -> Result<()> {
     let Some(oldest) = running.pop_front() else { return Ok(()) };
     let Some((part, pieces)) = joined(Some(oldest.await))? else { return Ok(()) };
     view.working.fill_pieces(part.ver, part.range.start, &slices(&pieces)).map(drop)

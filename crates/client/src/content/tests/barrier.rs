@@ -7,12 +7,12 @@ use dfs_core::range::Range;
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 
-/// A kernel whose invalidations complete only at `go_on`.
+/// A kernel whose invalidations complete only at `resume`.
 #[derive(Default)]
 struct SlowKernel(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
 impl SlowKernel {
-    fn go_on(&self) {
+    fn resume(&self) {
         let waiting = std::mem::take(&mut *self.0.lock().unwrap());
         waiting.into_iter().for_each(|done| done());
     }
@@ -58,7 +58,7 @@ async fn waited(rig: &Rig, kernel: &SlowKernel, work: impl Future) -> bool {
             () = tokio::task::yield_now() => {}
         }
     }
-    kernel.go_on();
+    kernel.resume();
     work.await;
     true
 }

@@ -226,7 +226,7 @@ fn restart_reclaims_a_deferred_file_and_drops_other_reserved_inodes() {
         assert!(request.grants.iter().any(|grant| grant.ino == ino.0 && grant.write));
         assert!(rig.client.pending.creates.take_reserved(Default::default()).is_none());
         assert!(make(&rig, "b").is_none());
-        ContentHooks::tell(&*rig.content, ino).await.unwrap().unwrap();
+        ContentHooks::send_create(&*rig.content, ino).await.unwrap().unwrap();
         assert_eq!(rig.fake.lock().names, [b"a"]);
     });
 }

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// A file at the server.
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(super) struct StoredFile {
     pub(super) manifest: Manifest,
     pub(super) attr_ver: u64,
     pub(super) mtime: v1::Timestamp,
@@ -32,7 +32,7 @@ pub(super) struct Stored {
 
 #[derive(Debug, Default)]
 pub(super) struct Store {
-    pub(super) files: BTreeMap<u64, Stored>,
+    pub(super) files: BTreeMap<u64, StoredFile>,
     pub(super) objects: HashMap<(u64, u64, u32), Vec<u8>>,
     /// The last version or grant number.
     pub(super) next: u64,
@@ -98,11 +98,11 @@ impl Store {
             self.objects.insert((ino, ver, 0), bytes.to_vec());
             let range = Range::new(0, size);
             let extent = dfs_core::extent::Extent { range, source: Source::Object(name, 0) };
-            manifest.learn(range, vec![extent]);
+            manifest.record_extents(range, vec![extent]);
         }
         let held = self.files.get(&ino).and_then(|file| file.held);
         let stored =
-            Stored { manifest, attr_ver: ver, mtime: Default::default(), mode: 0o644, held };
+            StoredFile { manifest, attr_ver: ver, mtime: Default::default(), mode: 0o644, held };
         self.files.insert(ino, stored);
     }
 

@@ -327,7 +327,7 @@ fn regression_pages_of_a_file_that_was_to_be_removed_are_remembered() {
 fn regression_capability_given_to_unsaved_writes_stays() {
     run(async {
         let rig = Rig::new().await;
-        let vfs = Vfs::over(Arc::clone(&rig.client), Arc::clone(&rig.content)).await.unwrap();
+        let vfs = Vfs::from_parts(Arc::clone(&rig.client), Arc::clone(&rig.content)).await.unwrap();
         for (ino, name, commits) in [(7, &b"user.x"[..], 0), (8, b"security.capability", 1)] {
             let fh = rig.create(ino).await;
             rig.content.write(fh, 0, b"program", false).await.unwrap();
@@ -383,7 +383,7 @@ fn snapshot_handle_stays_on_its_version() {
         let opened = rig.content.open(&root(), Ino(3), flags("r")).await.unwrap();
         assert!(opened.direct_io);
         rig.publish(3, &[2; 10]);
-        assert_eq!(ContentHooks::restate(&*rig.content).pins.len(), 1);
+        assert_eq!(ContentHooks::reclaim_state(&*rig.content).pins.len(), 1);
         let fresh = rig.open(3, "r").await;
         assert_eq!(rig.content.read(fresh, 0, 100).await.unwrap(), [2; 10]);
         assert_eq!(rig.content.read(opened.fh, 1_999_999, 100).await.unwrap(), [1]);

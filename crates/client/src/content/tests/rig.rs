@@ -8,13 +8,13 @@ use crate::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use crate::content::Content;
 use crate::content::read::fetch::Fetcher;
 use crate::content::read::prefetch::Prefetcher;
+use crate::direct_send;
 use crate::kernel::{KernelCache, NoKernel, StaleEntry};
 use crate::locks::HeldLocks;
 use crate::metadata::Metadata;
 use crate::metrics::Metrics;
 use crate::recovered::RecoveryArea;
 use crate::rpc::Rpc;
-use crate::sending;
 use crate::session::{Events, MountId, Session};
 use crate::types::{OpenFlags, Opened};
 use dfs_core::Ino;
@@ -278,7 +278,7 @@ pub(super) async fn asked<T: Send + 'static>(work: impl Future<Output = T> + Sen
         let _inside = runtime.enter();
         let mut work = Box::pin(work);
         let mut cx = Context::from_waker(Waker::noop());
-        match sending::allowed(|| work.as_mut().poll(&mut cx)) {
+        match direct_send::allowed(|| work.as_mut().poll(&mut cx)) {
             Poll::Ready(done) => runtime.spawn(async { done }),
             Poll::Pending => runtime.spawn(work),
         }

@@ -39,7 +39,7 @@ fn close_commits_for_visibility_and_fsync_for_durability() {
 fn syncfs_makes_all_open_files_durable_or_fails() {
     run(async {
         let rig = Rig::build(|_| {}, |_, fake| fake.lock().relaxed = true).await;
-        let vfs = Vfs::over(Arc::clone(&rig.client), Arc::clone(&rig.content)).await.unwrap();
+        let vfs = Vfs::from_parts(Arc::clone(&rig.client), Arc::clone(&rig.content)).await.unwrap();
         for ino in [7, 8] {
             let fh = rig.create(ino).await;
             rig.content.write(fh, 0, b"unsaved", false).await.unwrap();

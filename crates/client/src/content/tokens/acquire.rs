@@ -143,7 +143,7 @@ impl Tokens {
             state.cache.surplus()
         };
         if let Some(oldest) = surplus {
-            self.give_back_later(file, oldest, Range::ALL);
+            self.return_token_later(file, oldest, Range::ALL);
         }
         let permit = self.use_tokens(access, lock, Range::ALL);
         Ok(permit.map(|permit| Permit { page: Some(page), ..permit }))

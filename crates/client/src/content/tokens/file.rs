@@ -118,7 +118,7 @@ impl TokenFile {
     }
 
     /// Records that the kernel is about to cache pages, which must be dropped with their tokens.
-    pub(crate) fn note_pages(&self) {
+    pub(crate) fn record_pages(&self) {
         self.state().has_pages = true;
     }
 

@@ -25,12 +25,12 @@ impl Tokens {
     /// Returns a recalled part of a token in the background.
     pub(crate) fn recall(self: &Arc<Self>, ino: Ino, id: GrantId, wanted: Range) {
         match self.find(ino) {
-            Some(file) => self.give_back_later(&file, id, wanted),
+            Some(file) => self.return_token_later(&file, id, wanted),
             None => self.release_later(ino, id, Range::ALL),
         }
     }
 
-    pub(super) fn give_back_later(
+    pub(super) fn return_token_later(
         self: &Arc<Self>,
         file: &Arc<TokenFile>,
         id: GrantId,

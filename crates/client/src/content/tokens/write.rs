@@ -137,7 +137,7 @@ impl Tokens {
                 tokens.doubt(&file);
             }
             drop(permit);
-            tokens.tidy_up(&file);
+            tokens.retire_and_evict(&file);
             committed
         });
         joined(Some(self.client.wait_for_save(task).await?)).map(drop)
@@ -212,7 +212,7 @@ impl Tokens {
             self.abandon(file, &mut state);
         }
         drop(state);
-        self.tidy_up(file);
+        self.retire_and_evict(file);
         Ok(())
     }
 
@@ -224,10 +224,10 @@ impl Tokens {
         state.losses += 1;
         self.abandon(file, &mut state);
         drop(state);
-        self.tidy_up(file);
+        self.retire_and_evict(file);
     }
 
-    fn tidy_up(self: &Arc<Self>, file: &Arc<TokenFile>) {
+    fn retire_and_evict(self: &Arc<Self>, file: &Arc<TokenFile>) {
         self.retire_if_unused(file);
         self.evict();
     }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// What to copy from where to where.
 #[derive(Clone, Copy, Debug)]
-struct Copy {
+struct CopyRequest {
     src_off: u64,
     dst_off: u64,
     len: u64,
@@ -47,7 +47,7 @@ impl Writer {
             self.revalidator.current(&system(), from.file.ino, true, 0).await?;
         }
         let len = len.min(from.file.view().working.size().saturating_sub(src_off));
-        let copy = Copy { src_off, dst_off, len };
+        let copy = CopyRequest { src_off, dst_off, len };
         if len == 0 {
             return Ok(0);
         }
@@ -88,7 +88,7 @@ impl Writer {
         from: &Arc<File>,
         by: &Handle,
         held: HeldLease,
-        copy: Copy,
+        copy: CopyRequest,
     ) -> Result<()> {
         let to = &by.file;
         let request = v1::CloneReq {

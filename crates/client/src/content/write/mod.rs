@@ -39,7 +39,7 @@ type Write = fn(&WorkingFile, u64, &[u8]) -> Result<()>;
 
 /// The position of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum WritePosition {
     Offset(u64),
     /// The current end of the file.
     End,
@@ -47,12 +47,12 @@ enum At {
     Pages(u64),
 }
 
-impl At {
-    fn behind(self, bytes: u64) -> At {
+impl WritePosition {
+    fn behind(self, bytes: u64) -> WritePosition {
         match self {
-            At::Offset(off) => At::Offset(off + bytes),
-            At::Pages(off) => At::Pages(off + bytes),
-            At::End => At::End,
+            WritePosition::Offset(off) => WritePosition::Offset(off + bytes),
+            WritePosition::Pages(off) => WritePosition::Pages(off + bytes),
+            WritePosition::End => WritePosition::End,
         }
     }
 }
@@ -95,7 +95,7 @@ impl Writer {
         kill_suid: bool,
     ) -> Result<usize> {
         let handle = self.services.files.writable_handle(fh)?;
-        let at = if handle.flags.append { At::End } else { At::Offset(off) };
+        let at = if handle.flags.append { WritePosition::End } else { WritePosition::Offset(off) };
         self.write_at(&handle, at, data, kill_suid).await
     }
 
@@ -108,7 +108,7 @@ impl Writer {
         kill_suid: bool,
     ) -> Result<usize> {
         let handle = self.services.files.writeback_handle(fh)?;
-        let written = self.write_at(&handle, At::Pages(off), data, kill_suid).await?;
+        let written = self.write_at(&handle, WritePosition::Pages(off), data, kill_suid).await?;
         let closed = handle.file.lock().closed;
         if closed {
             self.committer.commit(&handle.file).await?;
@@ -119,7 +119,7 @@ impl Writer {
     async fn write_at(
         &self,
         handle: &Handle,
-        at: At,
+        at: WritePosition,
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
@@ -151,9 +151,9 @@ impl Writer {
         }
         self.services.client.session.lease_left()?;
         let len = data.len() as u64;
-        let is_cramped = file.lock().bytes_max.is_some_and(|max| off.saturating_add(len) > max);
+        let may_lack_space = file.lock().bytes_max.is_some_and(|max| off.saturating_add(len) > max);
         let is_throttled = file.view().working.dirty_bytes() > self.dirty_bound();
-        if is_cramped || is_throttled || !self.services.cache.has_room(len) {
+        if may_lack_space || is_throttled || !self.services.cache.has_room(len) {
             return None;
         }
         let (_shared, _alone);
@@ -198,7 +198,7 @@ impl Writer {
     async fn write_parts(
         &self,
         handle: &Handle,
-        at: At,
+        at: WritePosition,
         data: &[u8],
         kill_suid: bool,
     ) -> Result<usize> {
@@ -207,7 +207,9 @@ impl Writer {
             let next = &data[done..data.len().min(done + part)];
             match self.write_part(handle, at.behind(done as u64), next, kill_suid).await {
                 Ok(()) => done += next.len(),
-                Err(e) if e.code == Code::NoSpace && at != At::End && part > PART_MIN => {
+                Err(e)
+                    if e.code == Code::NoSpace && at != WritePosition::End && part > PART_MIN =>
+                {
                     part = (part / 2).max(PART_MIN);
                 }
                 Err(e) if e.code == Code::NoSpace && done > 0 => break,
@@ -220,13 +222,13 @@ impl Writer {
     async fn write_part(
         &self,
         handle: &Handle,
-        at: At,
+        at: WritePosition,
         data: &[u8],
         kill_suid: bool,
     ) -> Result<()> {
         let (file, queue) = (&handle.file, &self.services.client.pending.queue);
         // The stores in a page have already succeeded, so they are kept even if they are fenced.
-        let is_page = matches!(at, At::Pages(_));
+        let is_page = matches!(at, WritePosition::Pages(_));
         let place = (!is_page).then(|| queue.push_waiting_update(handle.creds.uid, Some(file.ino)));
         self.throttle(file).await?;
         self.space.make_room(data.len() as u64).await?;
@@ -240,12 +242,12 @@ impl Writer {
             self.check_quota(file, at, data.len() as u64).await?;
             handle.usable(true).and(place.as_deref().map_or(Ok(()), Place::check))?;
             let staged = match at {
-                At::End => {
+                WritePosition::End => {
                     let _gate = file.gate.write().await;
                     let end = file.view().working.size();
                     self.stage(file, end, data, WorkingFile::write, kill_suid)
                 }
-                At::Offset(off) | At::Pages(off) => {
+                WritePosition::Offset(off) | WritePosition::Pages(off) => {
                     let _gate = file.gate.read().await;
                     let staged = self.stage(file, off, data, WorkingFile::write, kill_suid);
                     // They may have been made at any time since the open.
@@ -274,9 +276,13 @@ impl Writer {
 
     /// Fails with `QuotaExceeded` if a write would extend the file beyond its quotas. Most programs
     /// ignore the error of `close`.
-    async fn check_quota(&self, file: &File, at: At, len: u64) -> Result<()> {
+    async fn check_quota(&self, file: &File, at: WritePosition, len: u64) -> Result<()> {
         let working = Arc::clone(&file.view().working);
-        let start = if let At::Offset(off) | At::Pages(off) = at { off } else { working.size() };
+        let start = if let WritePosition::Offset(off) | WritePosition::Pages(off) = at {
+            off
+        } else {
+            working.size()
+        };
         let end = start.saturating_add(len);
         let fits = end <= working.size() || file.lock().bytes_max.is_none_or(|max| end <= max);
         if fits || self.services.client.pending.creates.has(file.ino) {

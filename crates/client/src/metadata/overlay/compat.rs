@@ -1,6 +1,6 @@
 //! Compatibility: the public methods that apply, confirm and undo one kind of change each.
 
-use super::{AttrChange, LocalChange, Naming, NewInode, Parent};
+use super::{AttrChange, LinkOrRename, LocalChange, NewInode, Parent};
 use crate::metadata::{Metadata, RequestStamp, Stale};
 use dfs_core::Ino;
 use dfs_core::attr::{Attr, Kind, SetAttr};
@@ -48,7 +48,7 @@ impl Metadata {
     /// [`confirm_link`](Self::confirm_link) or [`undo_link`](Self::undo_link).
     pub fn name_early(
         &self,
-        naming: &Naming,
+        naming: &LinkOrRename,
         at: Timestamp,
         may: impl FnOnce(&Attr, &Attr) -> bool,
     ) -> Option<u64> {
@@ -131,7 +131,7 @@ impl Metadata {
         &self,
         stamp: RequestStamp,
         mark: &v1::Mark,
-        naming: &Naming,
+        naming: &LinkOrRename,
         dir: Attr,
         attr: Attr,
         number: u64,
@@ -140,7 +140,7 @@ impl Metadata {
     }
 
     /// Undoes change `number`, which the server refused.
-    pub fn undo_link(&self, naming: &Naming, number: u64) {
+    pub fn undo_link(&self, naming: &LinkOrRename, number: u64) {
         self.undo(&naming.change(0, number));
     }
 

@@ -35,7 +35,7 @@ pub(crate) struct AttrChange {
 
 /// A link or rename within one directory.
 #[derive(Clone, Debug)]
-pub struct Naming {
+pub struct LinkOrRename {
     /// The directory.
     pub dir: Ino,
     /// The file.
@@ -46,7 +46,7 @@ pub struct Naming {
     pub new: Name,
 }
 
-impl Naming {
+impl LinkOrRename {
     fn change(&self, version: u64, number: u64) -> LocalChange {
         let change = LocalChange::of(self.ino, version, number);
         change.with_names(self.dir, self.old.as_ref(), Some(&self.new))
@@ -54,8 +54,8 @@ impl Naming {
 }
 
 impl Metadata {
-    /// Creates an inode ahead of the server, if `dir` is delegated, its extended attributes are known
-    /// and the name is free. `child` derives the inode from the directory, or declines.
+    /// Creates an inode ahead of the server, if `dir` is delegated, its extended attributes are
+    /// known and the name is free. `child` derives the inode from the directory, or declines.
     pub(crate) fn create_early(
         &self,
         dir: Ino,
@@ -63,7 +63,7 @@ impl Metadata {
         child: impl FnOnce(&Parent) -> Option<NewInode>,
     ) -> Option<Attr> {
         let mut cache = self.cache();
-        if !cache.is_ours(dir) || cache.name(dir, name) != Some(Target::Absent) {
+        if !cache.can_change_names(dir) || cache.name(dir, name) != Some(Target::Absent) {
             return None;
         }
         let NewInode { attr, xattrs } = child(&cache.parent(dir)?)?;
@@ -78,7 +78,7 @@ impl Metadata {
         let dir_ver = parent.dir_ver;
         let mut home = None;
         if directory {
-            cache.found_empty(attr.ino);
+            cache.add_empty_directory(attr.ino);
         } else {
             if attr.kind == Kind::File {
                 cache.unconfirmed.files.insert(attr.ino, attr.clone());
@@ -115,9 +115,9 @@ impl Metadata {
         }
     }
 
-    /// Removes a name ahead of the server, if `dir` is delegated, `name` leads to `victim`, and `may`
-    /// accepts both. The victim must be an empty directory, a file with one link that is not `open`,
-    /// or a private file with several links.
+    /// Removes a name ahead of the server, if `dir` is delegated, `name` leads to `victim`, and
+    /// `may` accepts both. The victim must be an empty directory, a file with one link that is not
+    /// `open`, or a private file with several links.
     pub(crate) fn remove_name_early(
         &self,
         dir: Ino,
@@ -128,12 +128,13 @@ impl Metadata {
         may: impl FnOnce(&Parent, &Attr) -> bool,
     ) -> Option<LocalChange> {
         let mut cache = self.cache();
-        let known = cache.is_ours(dir) && cache.name(dir, name) == Some(Target::Present(victim));
+        let known =
+            cache.can_change_names(dir) && cache.name(dir, name) == Some(Target::Present(victim));
         let child = cache.attr(victim).cloned().filter(|_| known)?;
         let directory = child.kind == Kind::Directory;
         let one_of_many = !directory && child.nlink > 1;
         let possible = match directory {
-            true => child.size == 0 && cache.is_ours(victim),
+            true => child.size == 0 && cache.can_change_names(victim),
             false if one_of_many => cache.is_private(dir, victim),
             false => !open && child.nlink == 1 && !cache.unconfirmed.files.contains_key(&victim),
         };
@@ -166,12 +167,12 @@ impl Metadata {
     /// name is free and `may` accepts directory and file.
     pub(crate) fn add_name_early(
         &self,
-        naming: &Naming,
+        naming: &LinkOrRename,
         at: Timestamp,
         may: impl FnOnce(&Parent, &Attr) -> bool,
     ) -> Option<LocalChange> {
         let mut cache = self.cache();
-        let Naming { dir, ino, old, new } = naming;
+        let LinkOrRename { dir, ino, old, new } = naming;
         let (dir, ino) = (*dir, *ino);
         let free =
             cache.name(dir, new) == Some(Target::Absent) && !cache.unconfirmed.is_removed(dir, new);
@@ -179,7 +180,7 @@ impl Metadata {
         let possible = free && old.as_ref().is_none_or(moves);
         // A link needs a private file. A rename changes only the ctime that others can see.
         let uncounted = old.is_some() || cache.is_private(dir, ino);
-        if !possible || !uncounted || !cache.is_ours(dir) {
+        if !possible || !uncounted || !cache.can_change_names(dir) {
             return None;
         }
         let links = i32::from(old.is_none());
@@ -260,7 +261,7 @@ impl Metadata {
 
 impl Cache {
     /// Whether a key has local changes that the server has not confirmed.
-    pub(in crate::metadata) fn is_deferring(&self, key: &Key) -> bool {
+    pub(in crate::metadata) fn has_unconfirmed(&self, key: &Key) -> bool {
         let (Key::Attr(ino) | Key::Name(ino, _) | Key::Listing(ino) | Key::Dir(ino)) = key;
         let any = !self.unconfirmed.dirs.is_empty();
         any && (self.unconfirmed.dirs.contains_key(ino) || self.unconfirmed.pending.has(*ino))
@@ -282,7 +283,7 @@ impl Cache {
     }
 
     /// Caches a locally created directory as empty and delegated.
-    fn found_empty(&mut self, dir: Ino) {
+    fn add_empty_directory(&mut self, dir: Ino) {
         let known = self.dirs.get_or_insert_mut(dir, Dir::default);
         known.listing = Some(Listing::new(0, Arc::default()));
         known.delegated = Some(self.unconfirmed.delegation());

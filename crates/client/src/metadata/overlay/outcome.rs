@@ -124,7 +124,7 @@ impl Cache {
                 self.set_name(dir.ino, name, None);
             }
         }
-        match self.is_deferring(&Key::Attr(dir.ino)) {
+        match self.has_unconfirmed(&Key::Attr(dir.ino)) {
             // The local state is newer.
             true => self.changed_here(Key::Attr(dir.ino), as_of),
             false => self.own_dir(stamp, as_of, mark.promised_dir_attr, dir),
@@ -141,7 +141,7 @@ impl Cache {
         let (as_of, ino) = (Seq(mark.as_of), change.ino);
         self.unconfirmed.pending.end(ino, change.number);
         self.end_local_change(change);
-        match self.is_deferring(&Key::Attr(ino)) {
+        match self.has_unconfirmed(&Key::Attr(ino)) {
             // The local state is newer.
             true => self.changed_here(Key::Attr(ino), as_of),
             // The cached extended attributes stay, because the version was predicted.

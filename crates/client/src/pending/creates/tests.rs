@@ -16,15 +16,15 @@ fn file(n: u64, dir: u64) -> Arc<PendingCreate> {
 #[test]
 fn preallocated_numbers_are_used_once_and_can_be_invalidated() {
     let (all, now) = (Creates::default(), BootTime::default());
-    let age = all.runs_low().unwrap();
-    assert!(all.runs_low().is_none(), "a request is in flight");
+    let age = all.refill_generation().unwrap();
+    assert!(all.refill_generation().is_none(), "a request is in flight");
     all.fill(age, [reserved(7), reserved(8)]);
     let first = all.take_reserved(now).unwrap();
     all.put_back(first);
     assert_eq!(all.take_reserved(now).unwrap().ino, Ino(7));
     all.pause(now);
     assert!(all.take_reserved(now).is_none() && all.take_reserved(now + PAUSE).is_some());
-    let age = all.runs_low().unwrap();
+    let age = all.refill_generation().unwrap();
     all.drop_reserved();
     all.fill(age, [reserved(9)]);
     assert!(all.take_reserved(now + PAUSE).is_none(), "they are of an old generation");

@@ -33,7 +33,7 @@ pub(crate) struct Queue {
 
 /// How a change is sent.
 #[derive(Debug, Default)]
-pub(crate) struct Sending {
+pub(crate) struct SendOptions {
     /// Lets the first thread that polls the call send it directly, and is set if it did. The call
     /// is then executed even if this process dies.
     pub(crate) direct: Option<Sent>,
@@ -53,7 +53,7 @@ pub(crate) struct Sending {
 
 #[derive(Debug)]
 struct Entry {
-    sending: Sending,
+    sending: SendOptions,
     is_journaled: bool,
     slot: Option<Slot>,
     cancelled: Option<FsError>,
@@ -97,16 +97,25 @@ impl Queue {
     /// Appends a change that has no local effect yet. The refusal of an earlier one can cancel it, so
     /// call this before its caller waits for anything.
     pub(crate) fn push_waiting_update(self: &Arc<Self>, uid: u32, ino: Option<Ino>) -> Arc<Place> {
-        self.push(Change::new(ChangeKind::Update, uid, ino), Stage::Waiting, Sending::default())
+        self.push(Change::new(ChangeKind::Update, uid, ino), Stage::Waiting, SendOptions::default())
     }
 
     /// The same for a removal or rename.
     pub(crate) fn push_waiting_removal(self: &Arc<Self>, uid: u32) -> Arc<Place> {
-        self.push(Change::new(ChangeKind::Removal, uid, None), Stage::Waiting, Sending::default())
+        self.push(
+            Change::new(ChangeKind::Removal, uid, None),
+            Stage::Waiting,
+            SendOptions::default(),
+        )
     }
 
     /// Appends a change. It is journaled unless it is [`Stage::Waiting`].
-    pub(crate) fn push(self: &Arc<Self>, change: Change, stage: Stage, how: Sending) -> Arc<Place> {
+    pub(crate) fn push(
+        self: &Arc<Self>,
+        change: Change,
+        stage: Stage,
+        how: SendOptions,
+    ) -> Arc<Place> {
         self.insert(&mut self.entries.lock(), change, stage, how)
     }
 
@@ -115,7 +124,7 @@ impl Queue {
     pub(crate) fn push_applied<T>(
         self: &Arc<Self>,
         change: Change,
-        apply: impl FnOnce() -> Option<(T, Sending)>,
+        apply: impl FnOnce() -> Option<(T, SendOptions)>,
     ) -> Option<(T, Arc<Place>)> {
         let mut entries = self.entries.lock();
         let (applied, sending) = apply()?;
@@ -127,7 +136,7 @@ impl Queue {
         entries: &mut ChangeQueue<Entry>,
         change: Change,
         stage: Stage,
-        sending: Sending,
+        sending: SendOptions,
     ) -> Arc<Place> {
         let cancelled = self.admit(change.uid, change.kind, sending.made_at).err();
         let is_journaled = stage != Stage::Waiting;
@@ -261,8 +270,8 @@ impl Place {
     }
 
     /// Returns when the change may be sent outside the direct connection, which has no order. Calls
-    /// `hurry` before it waits. Errors: as for [`check`](Self::check).
-    pub(crate) async fn wait_for_turn(&self, hurry: impl Fn()) -> Result<()> {
+    /// `poll_replies_now` before it waits. Errors: as for [`check`](Self::check).
+    pub(crate) async fn wait_for_turn(&self, poll_replies_now: impl Fn()) -> Result<()> {
         let turn = || {
             let mut entries = self.queue.entries.lock();
             let entry = &entries.get_mut(self.number)?.value;
@@ -279,7 +288,7 @@ impl Place {
         };
         let turn_or_hurry = || {
             turn().or_else(|| {
-                hurry();
+                poll_replies_now();
                 None
             })
         };
@@ -353,7 +362,7 @@ mod tests {
     }
 
     fn recorded(queue: &Arc<Queue>, kind: ChangeKind, ino: u64) -> Arc<Place> {
-        let sending = Sending { holds: vec![Ino(ino / 10)], ..Sending::default() };
+        let sending = SendOptions { holds: vec![Ino(ino / 10)], ..SendOptions::default() };
         let place = queue.push(Change::new(kind, 7, Some(Ino(ino))), Stage::Acknowledged, sending);
         assert!(place.record(|| Some(one_call::Request::Unlink(Default::default()))));
         place
@@ -375,7 +384,7 @@ mod tests {
     fn regression_change_that_cannot_be_sent_directly_waits_for_the_locks_of_its_user() {
         let queue = Arc::new(Queue::default());
         let lock = recorded(&queue, ChangeKind::ExclusiveCreate, 10);
-        let sending = Sending { direct: Some(Sent::default()), ..Sending::default() };
+        let sending = SendOptions { direct: Some(Sent::default()), ..SendOptions::default() };
         let change = Change::new(ChangeKind::Update, 7, Some(Ino(20)));
         let place = queue.push(change, Stage::Applied, sending);
         assert_eq!(place.predecessors(true).map(|calls| calls.len()), Some(0));
@@ -407,7 +416,7 @@ mod tests {
         let during = queue.position();
         lock.end(Some(&Code::Exists.into()));
         let is_cancelled = |made_at| {
-            let sending = Sending { made_at: Some(made_at), ..Sending::default() };
+            let sending = SendOptions { made_at: Some(made_at), ..SendOptions::default() };
             let commit = Change::new(ChangeKind::Update, 7, Some(Ino(20)));
             queue.push(commit, Stage::Waiting, sending).check().is_err()
         };

@@ -49,7 +49,7 @@ struct Shared {
     calls: CallStream,
     /// Asks the background thread to yield the connection.
     wanted: Notify,
-    thread: Mutex<Thread>,
+    thread: Mutex<ReaderState>,
     due: Condvar,
 }
 
@@ -63,11 +63,11 @@ struct State {
 }
 
 #[derive(Debug, Default)]
-struct Thread {
+struct ReaderState {
     /// The thread checks again after the pause without being woken.
     awake: bool,
     /// The thread must read replies immediately.
-    hurried: bool,
+    is_urgent: bool,
     /// Calls sent so far.
     sent: u64,
     closed: bool,
@@ -99,9 +99,9 @@ impl Connection {
             thread: Mutex::default(),
             due: Condvar::new(),
         });
-        let its = Arc::clone(&shared);
+        let reader = Arc::clone(&shared);
         let thread = thread::Builder::new().name("dfs-line".to_owned());
-        thread.spawn(move || its.run()).map_err(failed)?;
+        thread.spawn(move || reader.run()).map_err(failed)?;
         Ok(Connection(shared))
     }
 
@@ -122,9 +122,9 @@ impl Connection {
     }
 
     /// Makes the background thread read outstanding replies immediately.
-    pub(super) fn hurry(&self) {
+    pub(super) fn poll_replies_now(&self) {
         if self.0.calls.under_way() > 0 {
-            self.0.thread.lock().hurried = true;
+            self.0.thread.lock().is_urgent = true;
             self.0.due.notify_one();
         }
     }
@@ -182,23 +182,23 @@ impl Shared {
         let (mut seen, mut idle) = (0, 0);
         loop {
             let mut thread = self.thread.lock();
-            if !thread.awake && !thread.hurried && !thread.closed {
+            if !thread.awake && !thread.is_urgent && !thread.closed {
                 self.due.wait(&mut thread);
             }
-            if !thread.hurried && !thread.closed {
+            if !thread.is_urgent && !thread.closed {
                 self.due.wait_for(&mut thread, PAUSE);
             }
             if thread.closed {
                 return;
             }
-            let hurried = std::mem::take(&mut thread.hurried);
+            let is_urgent = std::mem::take(&mut thread.is_urgent);
             let busy = std::mem::replace(&mut seen, thread.sent) != thread.sent;
-            idle = if busy || hurried { 0 } else { idle + 1 };
+            idle = if busy || is_urgent { 0 } else { idle + 1 };
             // Stays awake while replies are outstanding, since no further sender may come.
             thread.awake = idle <= IDLE_PAUSES || self.calls.under_way() > 0;
             drop(thread);
             // Senders read replies too.
-            if hurried || !busy {
+            if is_urgent || !busy {
                 self.read_replies();
             }
         }

@@ -32,7 +32,7 @@ async fn send(direct: &Arc<Direct>, request: one_call::Request) -> Option<(Pendi
     let sent = spawn_blocking(move || {
         let sent = Sent::default();
         let sending = || direct.send(|| Some(request), &sent, &[]);
-        let answering = sending::allowed(sending)?;
+        let answering = direct_send::allowed(sending)?;
         Some((answering.unwrap(), sent.is_set()))
     });
     sent.await.unwrap()
@@ -112,7 +112,7 @@ fn direct_call_is_ordered_only_after_calls_of_the_same_stream() {
             let sent = Sent::default();
             let after: Vec<&Sent> = after.iter().collect();
             let sending = || direct.send(get_attr, &sent, &after);
-            (sending::allowed(sending).map(Result::unwrap), sent)
+            (direct_send::allowed(sending).map(Result::unwrap), sent)
         });
         sent.await.unwrap()
     }
@@ -175,7 +175,7 @@ fn background_reader_yields_the_direct_connection_to_senders() {
         let (waiting, _) = send(&direct, get_attr().unwrap()).await.unwrap();
         let first = server.next().await.id;
         for _ in 0..20 {
-            direct.hurry();
+            direct.poll_replies_now();
             // The background thread may not have run yet.
             let (answering, sent) = loop {
                 if let Some(sent) = send(&direct, get_attr().unwrap()).await {

@@ -54,7 +54,7 @@ impl Drop for Waiting {
 
 impl Fake {
     /// Applies the injected fault to a call. Returns a refusal, if that is the fault.
-    async fn befall(&self, fate: &Option<Fate>) -> Result<Option<Fail>, Status> {
+    async fn apply_fate(&self, fate: &Option<Fate>) -> Result<Option<Fail>, Status> {
         match fate {
             None | Some(Fate::LoseAnswer | Fate::Move) => Ok(None),
             Some(Fate::Lose) => Err(Status::unavailable("lost")),
@@ -99,7 +99,7 @@ impl Meta for Fake {
     async fn lookup(&self, request: Request<LookupReq>) -> Reply<EntryRep> {
         let request = request.into_inner();
         let fate = self.arrived("lookup", request.caller);
-        if let Some(fail) = self.befall(&fate).await? {
+        if let Some(fail) = self.apply_fate(&fate).await? {
             return Ok(Response::new(EntryRep { fail: Some(fail), ..EntryRep::default() }));
         }
         let reply = self.with(|s| {
@@ -113,7 +113,7 @@ impl Meta for Fake {
     async fn get_attr(&self, request: Request<GetAttrReq>) -> Reply<AttrRep> {
         let request = request.into_inner();
         let fate = self.arrived("get_attr", request.caller);
-        if let Some(fail) = self.befall(&fate).await? {
+        if let Some(fail) = self.apply_fate(&fate).await? {
             return Ok(Response::new(AttrRep { fail: Some(fail), ..AttrRep::default() }));
         }
         let reply = self.with(|s| AttrRep {
@@ -128,7 +128,7 @@ impl Meta for Fake {
         let request = request.into_inner();
         let caller = request.caller.clone().unwrap_or_default();
         let fate = self.arrived("mkdir", request.caller);
-        if let Some(fail) = self.befall(&fate).await? {
+        if let Some(fail) = self.apply_fate(&fate).await? {
             return Ok(Response::new(EntryRep { fail: Some(fail), ..EntryRep::default() }));
         }
         let reply = self.with(|s| {
@@ -156,7 +156,7 @@ impl Meta for Fake {
     async fn unlink(&self, request: Request<UnlinkReq>) -> Reply<RemoveRep> {
         let request = request.into_inner();
         let fate = self.arrived("unlink", request.caller);
-        if let Some(fail) = self.befall(&fate).await? {
+        if let Some(fail) = self.apply_fate(&fate).await? {
             return Ok(Response::new(RemoveRep { fail: Some(fail), ..RemoveRep::default() }));
         }
         let reply = self.with(|s| {
@@ -251,7 +251,7 @@ impl Coherence for Locks {
         let request = request.into_inner();
         let fate = self.0.arrived("lock", request.caller.clone());
         self.0.with(|s| s.lock_calls.push(request.clone()));
-        if let Some(fail) = self.0.befall(&fate).await? {
+        if let Some(fail) = self.0.apply_fate(&fate).await? {
             return Ok(Response::new(LockRep { fail: Some(fail), ..LockRep::default() }));
         }
         let reply = self.0.with(|s| LockRep {

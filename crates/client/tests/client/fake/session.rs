@@ -58,10 +58,10 @@ impl Session for Fake {
         &self,
         request: Request<Streaming<FromClient>>,
     ) -> Result<Response<Self::ControlStream>, Status> {
-        let (say, said) = mpsc::channel(1000);
+        let (sender, outgoing) = mpsc::channel(1000);
         let mut heard = request.into_inner();
         let fake = self.clone();
-        self.with(|s| s.stream = Some(say));
+        self.with(|s| s.stream = Some(sender));
         tokio::spawn(async move {
             while let Ok(Some(message)) = heard.message().await {
                 if let Some(kind) = message.kind {
@@ -69,7 +69,7 @@ impl Session for Fake {
                 }
             }
         });
-        Ok(Response::new(ReceiverStream::new(said)))
+        Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
     async fn reclaim(&self, request: Request<ReclaimReq>) -> Result<Response<ReclaimRep>, Status> {

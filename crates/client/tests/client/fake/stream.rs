@@ -1,7 +1,7 @@
 //! The fake's call stream, with the calls that tests send over it.
 
 use super::Fake;
-use dfs_client::sending::allowed;
+use dfs_client::direct_send::allowed;
 use dfs_proto::status;
 use dfs_proto::v1::calls_server::Calls;
 use dfs_proto::v1::meta_server::Meta;

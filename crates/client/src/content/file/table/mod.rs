@@ -13,7 +13,7 @@ mod unsaved;
 use crate::cache::Cache;
 use crate::client::Client;
 use crate::content::file::File;
-use crate::content::file::handle::{Handle, Table};
+use crate::content::file::handle::{Handle, HandleTable};
 use crate::content::file::pages::{PageStates, Pages};
 use crate::content::file::view::View;
 use crate::pending::queue::lost_lock;
@@ -38,7 +38,7 @@ pub(crate) struct FileTable {
     files: Mutex<Files>,
     refusals: Mutex<HashMap<Ino, FsError>>,
     /// The open handles.
-    pub(crate) handles: Table,
+    pub(crate) handles: HandleTable,
     pub(crate) spares: spares::Spares,
     /// Wakes the background task.
     pub(crate) wakeups: Arc<Wakeups>,
@@ -82,7 +82,7 @@ impl FileTable {
                 sweep_at: IDLE_FILES_MAX,
             }),
             refusals: Mutex::default(),
-            handles: Table::default(),
+            handles: HandleTable::default(),
             spares: spares::Spares::default(),
             wakeups: Arc::default(),
         })

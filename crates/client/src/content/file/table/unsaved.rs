@@ -14,7 +14,7 @@ impl FileTable {
         let mut unsaved: BTreeMap<Ino, UnsavedFile> = BTreeMap::new();
         for create in self.client.pending.creates.all() {
             let since = self.client.clock.now().since(create.created);
-            unsaved.insert(create.reserved.ino, self.about(create.reserved.ino, since));
+            unsaved.insert(create.reserved.ino, self.describe(create.reserved.ino, since));
         }
         for file in self.all() {
             let state = file.lock();
@@ -22,7 +22,7 @@ impl FileTable {
             if !(state.has_work() || state.losses > 0 && state.view.working.has_work()) {
                 continue;
             }
-            let about = self.about(file.ino, self.working_since(&state));
+            let about = self.describe(file.ino, self.working_since(&state));
             let entry = unsaved.entry(file.ino).or_insert(about);
             entry.bytes = state.view.working.dirty_bytes();
             entry.why = state.failure.as_ref().map(FsError::to_string).unwrap_or_default();
@@ -39,7 +39,7 @@ impl FileTable {
         self.all().iter().find(|file| is_stranded(&file.lock())).map(|file| file.ino)
     }
 
-    fn about(&self, ino: Ino, since: Duration) -> UnsavedFile {
+    fn describe(&self, ino: Ino, since: Duration) -> UnsavedFile {
         let path = self.client.metadata.last_path(ino);
         let path = if path.starts_with(b"/") { path } else { Vec::new() };
         let since_ms = since.as_millis() as u64;

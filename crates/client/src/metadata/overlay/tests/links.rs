@@ -20,15 +20,15 @@ fn with_a_file() -> Metadata {
     metadata
 }
 
-fn naming(old: Option<u64>, new: u64) -> Naming {
-    Naming { dir: DIR, ino: FILE, old: old.map(name), new: name(new) }
+fn naming(old: Option<u64>, new: u64) -> LinkOrRename {
+    LinkOrRename { dir: DIR, ino: FILE, old: old.map(name), new: name(new) }
 }
 
 fn at(seconds: i64) -> Timestamp {
     Timestamp { seconds, ..Timestamp::default() }
 }
 
-fn give(metadata: &Metadata, naming: &Naming, when: i64) -> Option<u64> {
+fn give(metadata: &Metadata, naming: &LinkOrRename, when: i64) -> Option<u64> {
     metadata.name_early(naming, at(when), |_, _| true)
 }
 

@@ -29,7 +29,7 @@ pub fn allowed<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Whether this thread may send.
-pub(crate) fn may() -> bool {
+pub(crate) fn is_allowed() -> bool {
     ALLOWED.get()
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn begin<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
 ) -> StartedTask<T> {
-    if !may() {
+    if !is_allowed() {
         return StartedTask::Running(runtime.spawn(work));
     }
     let mut work: Pin<Box<dyn Future<Output = T> + Send>> =
@@ -85,13 +85,13 @@ mod tests {
 
     #[test]
     fn thread_may_send_inside_and_only_there() {
-        assert!(!may());
+        assert!(!is_allowed());
         allowed(|| {
-            allowed(|| assert!(may()));
-            assert!(may());
+            allowed(|| assert!(is_allowed()));
+            assert!(is_allowed());
         });
         let panics = catch_unwind(AssertUnwindSafe(|| allowed(|| panic!("as a request may"))));
-        assert!(panics.is_err() && !may());
+        assert!(panics.is_err() && !is_allowed());
     }
 
     /// Awaits a task, driving its runtime on another thread.

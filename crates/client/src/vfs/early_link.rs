@@ -3,7 +3,7 @@
 
 use super::Vfs;
 use crate::client::early::Confirmation;
-use crate::metadata::{Naming, Parent};
+use crate::metadata::{LinkOrRename, Parent};
 use crate::transport::Call;
 use dfs_core::Result;
 use dfs_core::access::Credentials;
@@ -19,7 +19,7 @@ impl Vfs {
     pub(super) async fn name_early<Q>(
         &self,
         creds: &Credentials,
-        naming: Naming,
+        naming: LinkOrRename,
         kind: ChangeKind,
         request: impl FnOnce(Timestamp) -> Q,
     ) -> Result<bool>
