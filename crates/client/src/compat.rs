@@ -2,7 +2,9 @@
 
 use crate::cache::{Cache, RoomOutcome, WorkingFile};
 use crate::config::Wire;
-use crate::metadata::{Metadata, Naming, ReleasedPromises, RequestStamp, Stale, Target};
+use crate::locks::HeldLocks;
+use crate::metadata::{LinkOrRename, Metadata, ReleasedPromises, RequestStamp, Stale, Target};
+use crate::recovered::RecoveryArea;
 use crate::rpc::Rpc;
 use crate::transport::{reach, secured};
 use bytes::Bytes;
@@ -15,6 +17,7 @@ use dfs_core::{BootTime, Ino, Result};
 use dfs_proto::v1;
 use hyper_util::rt::TokioIo;
 use std::io;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 use tonic::transport::Uri;
 use tower::{Service, service_fn};
@@ -22,6 +25,10 @@ use tower::{Service, service_fn};
 /// Declares the old names of one module's items. It is a macro so that the module need not import
 /// this one, which would be an import cycle.
 macro_rules! deprecated_names {
+    (root) => {
+        #[doc(hidden)]
+        pub use self::direct_send as sending;
+    };
     (cache) => {
         #[deprecated]
         #[doc(hidden)]
@@ -45,7 +52,10 @@ macro_rules! deprecated_names {
     (metadata) => {
         #[deprecated]
         #[doc(hidden)]
-        pub use self::{NameChange as Renamed, ReleasedPromises as GivenUp, RequestStamp as Asked};
+        pub use self::{
+            LinkOrRename as Naming, NameChange as Renamed, ReleasedPromises as GivenUp,
+            RequestStamp as Asked,
+        };
     };
     (rpc) => {
         #[deprecated]
@@ -114,7 +124,7 @@ impl Metadata {
         &self,
         stamp: RequestStamp,
         mark: &v1::Mark,
-        naming: &Naming,
+        naming: &LinkOrRename,
         dir: Attr,
         (attr, number): (Attr, u64),
     ) {
@@ -214,7 +224,7 @@ impl Metadata {
     }
 
     #[deprecated(note = "use `undo_link`")]
-    pub fn not_named(&self, naming: &Naming, number: u64) {
+    pub fn not_named(&self, naming: &LinkOrRename, number: u64) {
         self.undo_link(naming, number);
     }
 
@@ -236,6 +246,14 @@ impl Metadata {
     #[deprecated(note = "use `undo_create`")]
     pub fn unmade(&self, dir: Ino, name: &Name, ino: Ino) {
         self.undo_create(dir, name, ino);
+    }
+}
+
+#[doc(hidden)]
+impl HeldLocks {
+    #[deprecated(note = "use `reclaim_state`")]
+    pub fn restate(&self) -> Vec<v1::ReclaimLock> {
+        self.reclaim_state()
     }
 }
 
@@ -304,3 +322,10 @@ impl WorkingFile {
         self.apply_buffered()
     }
 }
+
+// The standard mutexes of release aa3fa6a implied these.
+impl RefUnwindSafe for Cache {}
+impl RefUnwindSafe for RecoveryArea {}
+impl RefUnwindSafe for WorkingFile {}
+impl UnwindSafe for Cache {}
+impl UnwindSafe for WorkingFile {}

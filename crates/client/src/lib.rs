@@ -3,6 +3,8 @@
 //! The FUSE driver, the commands and the libraries call [`vfs::Vfs`]. It serves metadata from
 //! [`metadata`] and file data from [`content`], which stores it in [`cache`]. Misses and changes go
 //! to the server through [`rpc`], and [`session`] keeps the lease alive and receives invalidations.
+//! The cache is a whole-file cache, but it fills and evicts large files by ranges.
+//!
 //! Cached metadata is used only under a valid lease and callback promise. The coherence rules are
 //! in `dfs-core`, and the server is authoritative.
 
@@ -14,6 +16,7 @@ pub mod client;
 pub mod clock;
 pub mod config;
 pub mod content;
+pub mod direct_send;
 pub mod interrupt;
 mod invalidate;
 pub mod kernel;
@@ -23,11 +26,12 @@ pub mod metrics;
 mod pending;
 pub mod recovered;
 pub mod rpc;
-pub mod sending;
 pub mod session;
 pub mod transport;
 pub mod types;
 pub mod vfs;
+
+deprecated_names!(root);
 
 /// Reads the deferred creates of an earlier release, for tests with corrupt input. Fails with `Io`.
 #[doc(hidden)]

@@ -12,19 +12,19 @@
 //! operations            changes that the server has not confirmed (pending/journal.rs)
 //! deferred              earlier releases: creates not yet sent to the server (pending/compat.rs)
 //! fresh/                files about to replace working files; emptied at start
-//! overwritten/          earlier releases: bytes that such a mapping overwrote (overwritten.rs)
+//! overwritten/          earlier releases: bytes that such a mapping overwrote (compat.rs)
 //! recovered/            the recovery area
 //! ```
 
 use super::descriptors;
 use super::disk::{self, io_error};
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use rand::TryRng;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The subdirectories that always exist.
@@ -86,7 +86,7 @@ impl CacheDir {
         for name in DIRECTORIES {
             make_dir(&root.join(name))?;
         }
-        let uuid = read_or_make_uuid(&root.join("uuid"))?;
+        let uuid = read_or_create_uuid(&root.join("uuid"))?;
         Ok(CacheDir {
             root: root.to_owned(),
             uuid,
@@ -202,7 +202,7 @@ impl CacheDir {
     }
 
     fn has_lock(&self) -> bool {
-        let lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner).metadata();
+        let lock = self.lock.lock().metadata();
         lock.is_ok_and(|lock| descriptors::leads_to(&self.root().join("lock"), &lock))
     }
 
@@ -238,7 +238,7 @@ impl CacheDir {
         }
         let uuid = format!("{:032x}\n", u128::from_be_bytes(self.uuid()));
         disk::replace(&self.root.join("uuid"), uuid.as_bytes())?;
-        *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = lock;
+        *self.lock.lock() = lock;
         Ok(())
     }
 
@@ -269,7 +269,7 @@ pub fn make_dir(path: &Path) -> Result<()> {
         .map_err(|e| io_error("create directory", path, &e))
 }
 
-fn read_or_make_uuid(path: &Path) -> Result<[u8; 16]> {
+fn read_or_create_uuid(path: &Path) -> Result<[u8; 16]> {
     if let Ok(text) = std::fs::read_to_string(path)
         && let Some(uuid) = parse_id(text.trim())
     {

@@ -7,6 +7,7 @@
 //! Lock order: index writer, file list, one file, index reader. A method of a [`WorkingFile`] never
 //! calls the [`Cache`].
 
+mod compat;
 mod descriptors;
 mod directory;
 mod disk;
@@ -18,7 +19,6 @@ mod index;
 mod journal;
 mod map;
 mod monitor;
-mod overwritten;
 mod persist;
 mod read_ahead;
 mod recovery;
@@ -47,12 +47,13 @@ use dfs_core::{Ino, Result};
 use directory::CacheDir;
 use index::Index;
 use lru::LruCache;
+use parking_lot::Mutex;
 use persist::OpenFileLimits;
-use read_ahead::Windows;
+use read_ahead::ReadAhead;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use working::{Shared, Start};
 use write_buffer::Slots;
 
@@ -69,7 +70,7 @@ pub struct Cache {
     free_budget: AtomicU64,
     files: Mutex<Files>,
     /// The ranges that sequential readers are about to read.
-    read_ahead: Arc<Mutex<Windows>>,
+    pub(crate) read_ahead: ReadAhead,
     /// Held while the index is written.
     persisting: Mutex<()>,
 }
@@ -113,6 +114,12 @@ struct Entry {
     open: bool,
     /// The working file is in passthrough mode. Stale while the file is warm.
     passthrough: bool,
+}
+
+impl Entry {
+    fn new(ver: u64, size: u64, disk: u64) -> Entry {
+        Entry { ver, size, disk, used: 0, data_in_index: false, open: false, passthrough: false }
+    }
 }
 
 /// A file of the cache.
@@ -161,13 +168,9 @@ impl Cache {
         let (mut used, mut clock) = (0u64, 0);
         for file in listed {
             let entry = Entry {
-                ver: file.ver,
-                size: file.size,
-                disk: file.disk,
                 used: file.used,
                 data_in_index: file.data_in_index,
-                open: false,
-                passthrough: false,
+                ..Entry::new(file.ver, file.size, file.disk)
             };
             entries.push(file.ino, entry);
             used = used.saturating_add(file.disk);
@@ -191,7 +194,7 @@ impl Cache {
             open_limits,
             free_budget: AtomicU64::new(0),
             files: Mutex::new(files),
-            read_ahead: Arc::new(Mutex::new(Windows::new(limit_bytes))),
+            read_ahead: ReadAhead::new(limit_bytes),
             persisting: Mutex::new(()),
         };
         cache.find_unsaved()?;
@@ -239,7 +242,7 @@ impl Cache {
 
     /// The working file of an inode, if there is one; counts as a use.
     pub fn get(&self, ino: Ino) -> Result<Option<Arc<WorkingFile>>> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         match files.touch(ino) {
             Some(entry) => self.warm_up(&mut files, ino, entry).map(Some),
             None => Ok(None),
@@ -250,24 +253,13 @@ impl Cache {
     /// existing one keeps its version, since another thread may be about to use or commit it.
     pub fn open_file(&self, ino: Ino, ver: u64, size: u64) -> Result<Arc<WorkingFile>> {
         self.limit_open_files();
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         if let Some(entry) = files.touch(ino) {
             return self.warm_up(&mut files, ino, entry);
         }
         let file = WorkingFile::open(&self.shared, ino, 0, Start::New(ver, size))?;
         let file = Arc::new(file);
-        files.add(
-            ino,
-            Entry {
-                ver,
-                size,
-                disk: 0,
-                used: 0,
-                data_in_index: false,
-                open: false,
-                passthrough: false,
-            },
-        );
+        files.add(ino, Entry::new(ver, size, 0));
         files.warm.insert(ino, Arc::clone(&file));
         Ok(file)
     }
@@ -275,7 +267,7 @@ impl Cache {
     /// Records whether a handle is open. An open file stays in the cache, but its clean data may be
     /// evicted. Counts as a use.
     pub fn set_open(&self, ino: Ino, open: bool) {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         files.touch(ino);
         if let Some(entry) = files.entries.peek_mut(&ino) {
             entry.open = open;
@@ -285,7 +277,7 @@ impl Cache {
     /// Removes a deleted inode, including unsaved work. The removal of its pin is persisted with
     /// the next pin change, which is safe because inode numbers are never reused.
     pub fn remove(&self, ino: Ino) -> Result<()> {
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         files.pins.remove(ino);
         match files.entries.peek(&ino).copied() {
             Some(entry) => self.drop_file(&mut files, ino, entry),
@@ -295,12 +287,12 @@ impl Cache {
 
     /// Whether an inode has a working file of any version.
     pub fn knows(&self, ino: Ino) -> bool {
-        self.lock().entries.contains(&ino)
+        self.files.lock().entries.contains(&ino)
     }
 
     /// The version of an inode's working file, if there is one. Does not count as a use.
     pub(crate) fn version(&self, ino: Ino) -> Option<u64> {
-        let files = self.lock();
+        let files = self.files.lock();
         let (cold, warm) = (files.entries.peek(&ino)?.ver, files.warm.get(&ino).cloned());
         drop(files);
         Some(warm.map_or(cold, |file| file.version()))
@@ -318,7 +310,7 @@ impl Cache {
 
     /// The unsaved work that was found when the cache was opened and is still unsaved.
     pub fn unsaved(&self) -> Result<Vec<Unsaved>> {
-        let found = self.lock().found.clone();
+        let found = self.files.lock().found.clone();
         let mut work = Vec::new();
         for ino in found {
             work.extend(self.get(ino)?.and_then(|file| file.unsaved()));
@@ -328,12 +320,12 @@ impl Cache {
 
     /// The work that cannot be replayed. Its files must be moved away before the cache is used.
     pub(crate) fn take_unusable(&self) -> Vec<Unusable> {
-        std::mem::take(&mut self.lock().unusable)
+        std::mem::take(&mut self.files.lock().unusable)
     }
 
     /// Current cache statistics.
     pub fn stats(&self) -> Stats {
-        let files = self.lock();
+        let files = self.files.lock();
         let dirty = files.warm.values().map(|file| file.dirty_bytes());
         Stats {
             files: files.entries.len(),
@@ -345,10 +337,6 @@ impl Cache {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Opens the working file of a known inode, if it is not open.
     fn warm_up(&self, files: &mut Files, ino: Ino, entry: Entry) -> Result<Arc<WorkingFile>> {
         if let Some(file) = files.warm.get(&ino) {
@@ -356,11 +344,11 @@ impl Cache {
         }
         let exists = || self.shared.directory.data(ino).exists();
         let start = if entry.data_in_index {
-            Start::Kept(entry.ver, entry.size)
+            Start::InIndex(entry.ver, entry.size)
         } else {
             match self.shared.known(ino, entry.ver, entry.size) {
-                Some((map, None)) if exists() => Start::Known(map),
-                _ if exists() => Start::Void(entry.ver, entry.size),
+                Some((map, None)) if exists() => Start::Indexed(map),
+                _ if exists() => Start::Obsolete(entry.ver, entry.size),
                 _ => Start::New(entry.ver, entry.size),
             }
         };
@@ -389,7 +377,7 @@ impl Cache {
 
     /// All files with cached data, most recently used first, followed by uncached pinned files.
     pub fn list(&self) -> Vec<CachedFile> {
-        let files = self.lock();
+        let files = self.files.lock();
         let here = files.entries.iter().map(|(&ino, entry)| {
             let warm = files.warm.get(&ino);
             CachedFile {
@@ -410,14 +398,6 @@ impl Cache {
         });
         let here = here.filter(|file| file.bytes > 0 || file.unsaved_bytes > 0 || file.pinned);
         here.chain(absent).collect()
-    }
-
-    /// Stores parts of version `ver` of a file, each with its offset, and removes the oldest parts
-    /// beyond the limit.
-    ///
-    /// Errors: those of the cache's file system.
-    pub fn keep_overwritten(&self, ino: Ino, ver: u64, parts: &[(u64, Vec<u8>)]) -> Result<()> {
-        overwritten::store(&self.shared.directory.overwritten(), self.limit, ino, ver, parts)
     }
 }
 

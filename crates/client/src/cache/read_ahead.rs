@@ -4,13 +4,13 @@
 //! the budget (the dynamic threshold of Choudhury and Hahne). The windows therefore converge on
 //! equal sizes, and a new reader finds room. Eviction takes reserved ranges last.
 
-use super::Cache;
 use dfs_core::Ino;
 use dfs_core::limits::CHECKSUM_BLOCK;
 use dfs_core::range::{Range, RangeSet};
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// All windows together take about 1/`BUDGET_PART` of the cache at most.
 const BUDGET_PART: u64 = 2;
@@ -21,7 +21,7 @@ const IDLE_TURNOVERS: u64 = 2;
 
 /// The reserved windows of all readers. Does no I/O. Its lock is taken last.
 #[derive(Debug)]
-pub(super) struct Windows {
+struct Windows {
     cache_bytes: u64,
     /// By reader, in order of the last read.
     windows: LruCache<u64, Window>,
@@ -48,18 +48,26 @@ pub(crate) struct Reservation {
     ino: Ino,
 }
 
-impl Cache {
+/// The reservations of all readers of one cache.
+#[derive(Debug)]
+pub(crate) struct ReadAhead(Arc<Mutex<Windows>>);
+
+impl ReadAhead {
+    pub(super) fn new(cache_bytes: u64) -> ReadAhead {
+        ReadAhead(Arc::new(Mutex::new(Windows::new(cache_bytes))))
+    }
+
     /// An empty reservation for a sequential reader of `ino`.
-    pub(crate) fn reserve_read_ahead(&self, ino: Ino) -> Reservation {
-        let mut windows = lock(&self.read_ahead);
+    pub(crate) fn reserve(&self, ino: Ino) -> Reservation {
+        let mut windows = self.0.lock();
         windows.last_reader += 1;
-        Reservation { windows: Arc::clone(&self.read_ahead), reader: windows.last_reader, ino }
+        Reservation { windows: Arc::clone(&self.0), reader: windows.last_reader, ino }
     }
 
     /// The reserved ranges of each file, in whole checksum blocks.
     pub(super) fn reserved_ranges(&self) -> HashMap<Ino, RangeSet> {
         let mut ranges: HashMap<Ino, RangeSet> = HashMap::new();
-        for (_, window) in &lock(&self.read_ahead).windows {
+        for (_, window) in &self.0.lock().windows {
             ranges.entry(window.ino).or_default().insert(window.range.align_out(CHECKSUM_BLOCK));
         }
         ranges
@@ -70,18 +78,18 @@ impl Reservation {
     /// Moves the window after a sequential `read`. `choose` receives the allowed length and returns
     /// the range to fetch, which is also the result.
     pub(crate) fn advance(&self, read: Range, choose: impl FnOnce(u64) -> Range) -> Range {
-        lock(&self.windows).advance(self.reader, self.ino, read, choose)
+        self.windows.lock().advance(self.reader, self.ino, read, choose)
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        lock(&self.windows).remove(self.reader);
+        self.windows.lock().remove(self.reader);
     }
 }
 
 impl Windows {
-    pub(super) fn new(cache_bytes: u64) -> Windows {
+    fn new(cache_bytes: u64) -> Windows {
         let windows = LruCache::unbounded();
         Windows { cache_bytes, windows, reserved_bytes: 0, read_bytes: 0, last_reader: 0 }
     }
@@ -122,10 +130,6 @@ impl Windows {
         self.reserved_bytes -= window.range.len();
         Some(window)
     }
-}
-
-fn lock(windows: &Mutex<Windows>) -> MutexGuard<'_, Windows> {
-    windows.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Recovery of what the previous daemon left in the cache directory: unsaved work, acknowledged
-//! writes, passthrough mappings, files without an index row, and rows without a file.
+//! writes, files without an index row, and rows without a file. `content/recovery.rs` states the
+//! order of all steps.
 
 use super::directory::{DATA_DIRS, ino_of};
 use super::journal::StoredJournal;
@@ -27,7 +28,7 @@ impl Cache {
     pub(super) fn find_unsaved(&self) -> Result<()> {
         let dir = self.shared.directory.unsaved_dir();
         let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             let path = dir.join(&name);
@@ -52,7 +53,7 @@ impl Cache {
 
     /// Passes the previous daemon's acknowledged writes to the files with unsaved work.
     pub(super) fn replay_acknowledged(&self, acknowledged: Vec<RecoveredWrite>) {
-        let files = self.lock();
+        let files = self.files.lock();
         for write in acknowledged {
             let ino = write.ino;
             let refused = match files.warm.get(&ino) {
@@ -69,10 +70,10 @@ impl Cache {
     fn recover_file(&self, files: &mut Files, ino: Ino, found: StoredJournal) -> Result<()> {
         let (ver, size) = (found.header.base_ver, found.header.base_size);
         match self.shared.directory.data(ino).metadata() {
-            Ok(working) if found.is_void(&working) => {
+            Ok(working) if found.is_obsolete(&working) => {
                 return disk::remove(&self.shared.directory.unsaved(ino));
             }
-            Err(_) if !found.has_its_bytes() => {
+            Err(_) if !found.has_payloads() => {
                 // It has no records, or it would be unusable.
                 return disk::remove(&self.shared.directory.unsaved(ino));
             }
@@ -81,21 +82,10 @@ impl Cache {
         let counted = files.entries.peek(&ino).map_or(0, |entry| entry.disk);
         let (map, data_in_index) =
             self.shared.known(ino, ver, size).unwrap_or_else(|| (FileMap::new(ver, size), None));
-        let data_in_index = data_in_index.filter(|_| found.has_its_bytes());
+        let data_in_index = data_in_index.filter(|_| found.has_payloads());
         let start = Start::Unsaved(map, Box::new(found), data_in_index);
         let file = Arc::new(WorkingFile::open(&self.shared, ino, counted, start)?);
-        files.add(
-            ino,
-            Entry {
-                ver,
-                size,
-                disk: counted,
-                used: 0,
-                data_in_index: false,
-                open: false,
-                passthrough: false,
-            },
-        );
+        files.add(ino, Entry::new(ver, size, counted));
         if file.has_work() {
             files.found.push(ino);
         }
@@ -105,54 +95,10 @@ impl Cache {
         Ok(())
     }
 
-    /// Returns the files that had writable passthrough mappings when the previous daemon ended; any
-    /// difference from their checksums is unsaved work. Call it once. Markers from an earlier boot
-    /// are ignored, because it is unknown which stores reached the disk.
-    ///
-    /// Errors: those of the cache's file system.
-    pub fn mapped_before(&self) -> Result<Vec<Arc<WorkingFile>>> {
-        let directory = &self.shared.directory;
-        let dir = directory.mapped_dir();
-        let list = std::fs::read_dir(&dir).map_err(|e| io_error("list", &dir, &e))?;
-        let mut mapped = Vec::new();
-        // Listed first, because the markers are rewritten.
-        for name in list.collect::<Vec<_>>() {
-            let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
-            let path = dir.join(&name);
-            let marker = match std::fs::read(&path) {
-                // A temporary file, which was renamed meanwhile.
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-                marker => marker.map_err(|e| io_error("read", &path, &e))?,
-            };
-            if let (Some(ino), Some(rest)) = (ino_of(&name), marker.strip_prefix(&directory.boot()))
-                && let Some(file) = self.get(ino)?
-            {
-                file.resume_stores(rest)?;
-                mapped.push(file);
-            } else {
-                disk::remove(&path)?;
-            }
-        }
-        Ok(mapped)
-    }
-
-    /// Adds the stores that release aa3fa6a left in mapped files to the [unsaved](Cache::unsaved)
-    /// work.
-    pub(crate) fn recover_mapped(&self) -> Result<()> {
-        for file in self.mapped_before()? {
-            file.recover_stores()?;
-            let mut files = self.lock();
-            if file.has_work() && !files.found.contains(&file.ino()) {
-                files.found.push(file.ino());
-            }
-        }
-        Ok(())
-    }
-
     /// Compares the data directories with the file list once. Meant for a background thread after
     /// startup: it locks the list for one file at a time and returns early when `stop` is set.
     pub fn sweep(&self, stop: &AtomicBool) -> Result<SweepReport> {
-        let before = self.lock().clock;
+        let before = self.files.lock().clock;
         let mut swept = SweepReport::default();
         let mut on_disk: HashSet<Ino> = HashSet::new();
         for n in 0..DATA_DIRS {
@@ -161,7 +107,7 @@ impl Cache {
             }
             swept.strays += self.sweep_data_dir(n, &mut on_disk)?;
         }
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let lost = |(ino, entry): (&Ino, &Entry)| {
             let has_file = entry.disk > 0 && !entry.data_in_index;
             let is_lost = entry.used <= before && has_file && !on_disk.contains(ino);
@@ -188,7 +134,7 @@ impl Cache {
         for name in list {
             let name = name.map_err(|e| io_error("list", &dir, &e))?.file_name();
             // Working files are created and listed under this lock.
-            let files = self.lock();
+            let files = self.files.lock();
             match ino_of(&name) {
                 Some(ino) if files.entries.contains(&ino) => {
                     on_disk.insert(ino);

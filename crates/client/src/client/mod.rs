@@ -5,13 +5,13 @@
 //! any request whose reply could depend on them.
 
 pub(crate) mod change;
-mod delegate;
 pub(crate) mod early;
 mod hooks;
 mod open_dirs;
 mod replies;
 
 pub use hooks::{BoxFuture, ContentHooks, ReclaimState};
+pub(crate) use open_dirs::OpenDirs;
 
 use crate::clock::{Clock, SystemClock};
 use crate::config::Config;
@@ -31,7 +31,6 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
 use dfs_core::{Ino, Result};
 use dfs_proto::{convert, v1};
-use open_dirs::OpenDirs;
 use std::future::Future;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -98,6 +97,7 @@ impl Client {
         };
         Ok(Arc::new(Client {
             metadata: Metadata::new(Arc::clone(&clock)),
+            open_dirs: OpenDirs::new(&session),
             config,
             clock,
             metrics,
@@ -109,7 +109,6 @@ impl Client {
             following: Arc::default(),
             runtime,
             hooks: OnceLock::new(),
-            open_dirs: OpenDirs::default(),
         }))
     }
 
@@ -148,7 +147,7 @@ impl Client {
     }
 
     /// Whether the server is believed to be unreachable.
-    pub(crate) fn is_away(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         self.session.lease_left().is_none() || !self.rpc.is_answering()
     }
 
@@ -194,7 +193,7 @@ impl Client {
     /// Returns when these changes are confirmed or undone.
     pub(crate) async fn wait_for(&self, changes: Barrier) {
         if !changes.is_passed() {
-            self.rpc.hurry();
+            self.rpc.poll_replies_now();
             changes.wait().await;
         }
     }
@@ -206,10 +205,10 @@ impl Client {
         files: Vec<Arc<PendingCreate>>,
     ) -> impl Future<Output = ()> + use<> {
         if !files.is_empty() {
-            self.rpc.hurry();
+            self.rpc.poll_replies_now();
         }
         let hooks = self.hooks();
-        let send = |file: Arc<PendingCreate>| Some(hooks.as_ref()?.tell(file.reserved.ino));
+        let send = |file: Arc<PendingCreate>| Some(hooks.as_ref()?.send_create(file.reserved.ino));
         let tasks: Vec<_> = files.into_iter().filter_map(send).collect();
         async move {
             for task in tasks {

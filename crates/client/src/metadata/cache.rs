@@ -3,7 +3,8 @@
 use super::demand::Demand;
 use super::entries::{Dir, Entry, Node, Reported};
 use super::listing::{Edit, LISTING_MAX, Listing};
-use super::recent::Recent;
+use super::long_listing::{self, Headroom};
+use super::recent::RecentChanges;
 use super::unconfirmed::UnconfirmedChanges;
 use super::{Key, PromiseSeq, RequestStamp, Stale, Target, Xattrs};
 use dfs_core::attr::Attr;
@@ -17,13 +18,6 @@ use std::sync::Arc;
 /// A local removal drops a longer listing, since searching it costs more than fetching it again.
 const SEARCHED_MAX: usize = 4096;
 
-/// Room that the next eviction frees below the limits.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Headroom {
-    pub(super) nodes: usize,
-    pub(super) weight: usize,
-}
-
 /// Attributes and names cached under callback promises, in LRU order.
 pub(super) struct Cache {
     pub(super) nodes: LruCache<Ino, Node>,
@@ -36,7 +30,7 @@ pub(super) struct Cache {
     /// Sum of the weights of `dirs`.
     pub(super) weight: usize,
     pub(super) headroom: Headroom,
-    pub(super) recent: Recent,
+    pub(super) recent: RecentChanges,
     pub(super) era: u64,
     /// Keys touched by running local changes.
     changing: HashMap<Key, usize>,
@@ -57,7 +51,7 @@ impl Cache {
             demand: Demand::new(),
             weight: 0,
             headroom: Headroom::default(),
-            recent: Recent::default(),
+            recent: RecentChanges::default(),
             era: 0,
             changing: HashMap::new(),
             unconfirmed: UnconfirmedChanges::default(),
@@ -97,7 +91,13 @@ impl Cache {
     }
 
     pub(super) fn listing(&mut self, dir: Ino) -> Option<Listing> {
-        self.drop_listing_without_attrs(dir);
+        if let Some(known) = self.dirs.peek(&dir)
+            && let Some(listing) = long_listing::without_attrs(&self.nodes, known)
+        {
+            // The listing and its attributes are fetched again together.
+            long_listing::promote_attrs(&mut self.nodes, &listing.items);
+            self.drop_listing(dir);
+        }
         let hidden = self.hidden(&Key::Listing(dir));
         self.dirs.get(&dir).filter(|_| !hidden)?.listing.clone()
     }
@@ -123,7 +123,7 @@ impl Cache {
                 && self.recent.allows(key, as_of)
                 && self.recent.allows(promise, as_of)
                 && !self.leaving.contains(promise)
-                && !self.is_deferring(key)
+                && !self.has_unconfirmed(key)
         })
     }
 
@@ -207,6 +207,12 @@ impl Cache {
         drop(listed);
         known.listing = Some(listing);
         self.weight += known.weight();
+    }
+
+    /// Follows each attempt to store a listing.
+    pub(super) fn after_listing(&mut self, dir: Ino, listing: &Listing) {
+        let needed = long_listing::after_store(&mut self.nodes, self.dirs.peek_mut(&dir), listing);
+        self.headroom = needed.unwrap_or(self.headroom);
     }
 
     /// A name whose state is unknown and a complete listing exclude each other.
@@ -403,7 +409,7 @@ impl Cache {
     /// too: only those replies needed it, and a new server may use lower sequence numbers.
     pub(super) fn next_era(&mut self, now: BootTime) -> Stale {
         self.era += 1;
-        self.recent = Recent::default();
+        self.recent = RecentChanges::default();
         self.clear(now)
     }
 

@@ -6,6 +6,7 @@
 //! was valid then; the caller checks the lease. There is one lock, never held across a wait.
 
 mod cache;
+mod delegation;
 mod demand;
 mod entries;
 mod kernel;
@@ -18,7 +19,6 @@ mod recent;
 #[cfg(test)]
 mod tests;
 mod unconfirmed;
-mod wanted;
 
 use crate::clock::Clock;
 use crate::kernel::StaleEntry;
@@ -29,7 +29,7 @@ use dfs_core::{BootTime, Ino, Seq};
 use dfs_proto::v1;
 pub use listing::{Edit, FIRST_COOKIE, Item, LISTING_MAX, Listing};
 use locations::Locations;
-pub use overlay::Naming;
+pub use overlay::LinkOrRename;
 pub(crate) use overlay::{AttrChange, LocalChange, NewInode, Parent};
 pub(crate) use prefetch::ENTRIES_PER_LOOKUP;
 use prefetch::Prefetch;

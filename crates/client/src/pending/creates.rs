@@ -11,7 +11,7 @@ mod tests;
 
 use super::journal::{Record, Slot};
 use super::queue::fences::Origin;
-use super::queue::{Place, Queue, Sending};
+use super::queue::{Place, Queue, SendOptions};
 use dfs_core::access::Credentials;
 use dfs_core::attr::{NewMode, SetAttr};
 use dfs_core::change_queue::{Change, ChangeKind, Stage};
@@ -19,9 +19,10 @@ use dfs_core::name::Name;
 use dfs_core::time::Timestamp;
 use dfs_core::{BootTime, Code, Fence, FsError, Ino};
 use dfs_proto::{convert, v1};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
@@ -64,7 +65,7 @@ pub(crate) struct PendingCreate {
     /// Mode and owner changes since the create.
     changed: Mutex<SetAttr>,
     /// Held while the create is sent. True once it is confirmed or abandoned.
-    over: Arc<tokio::sync::Mutex<bool>>,
+    is_done: Arc<tokio::sync::Mutex<bool>>,
 }
 
 impl PendingCreate {
@@ -77,7 +78,7 @@ impl PendingCreate {
         at: Timestamp,
         created: BootTime,
     ) -> PendingCreate {
-        let (is_exclusive, position, was_sent, slot, changed, over) = Default::default();
+        let (is_exclusive, position, was_sent, slot, changed, is_done) = Default::default();
         PendingCreate {
             reserved,
             dir,
@@ -91,7 +92,7 @@ impl PendingCreate {
             was_sent,
             slot,
             changed,
-            over,
+            is_done,
         }
     }
 
@@ -99,13 +100,9 @@ impl PendingCreate {
         Origin { uid: self.creds.uid, position: self.position }
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Mode and owner changes since the create, which are sent with it.
     fn changed(&self) -> SetAttr {
-        *self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.changed.lock()
     }
 
     /// A commit that carries only the create.
@@ -144,7 +141,7 @@ impl PendingCreate {
 /// The exclusive right to send a deferred create.
 pub(crate) struct CreateSendGuard {
     pub(crate) file: Arc<PendingCreate>,
-    over: OwnedMutexGuard<bool>,
+    is_done: OwnedMutexGuard<bool>,
 }
 
 /// A client's deferred creates and preallocated inode numbers.
@@ -179,14 +176,6 @@ impl Creates {
         Creates { queue: Arc::clone(queue), ..Creates::default() }
     }
 
-    fn files(&self) -> MutexGuard<'_, BTreeMap<Ino, Arc<PendingCreate>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pool(&self) -> MutexGuard<'_, InodePool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether no create is deferred.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
@@ -194,24 +183,24 @@ impl Creates {
 
     /// The guard to hold while creating a file.
     pub(crate) fn creation_guard(&self) -> RwLockReadGuard<'_, ()> {
-        self.creation_guard.read().unwrap_or_else(PoisonError::into_inner)
+        self.creation_guard.read()
     }
 
     /// Takes a preallocated number; `None` if there is none or deferral is paused.
     pub(crate) fn take_reserved(&self, now: BootTime) -> Option<ReservedInode> {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         if now < pool.paused_until { None } else { pool.numbers.pop_front() }
     }
 
     /// Returns an unused number.
     pub(crate) fn put_back(&self, reserved: ReservedInode) {
-        self.pool().numbers.push_front(reserved);
+        self.pool.lock().numbers.push_front(reserved);
     }
 
     /// The current generation, if the caller must reserve more numbers and pass them to
     /// [`fill`](Creates::fill).
-    pub(crate) fn runs_low(&self) -> Option<u64> {
-        let mut pool = self.pool();
+    pub(crate) fn refill_generation(&self) -> Option<u64> {
+        let mut pool = self.pool.lock();
         let low = !pool.reserving && pool.numbers.len() < POOL_LOW;
         pool.reserving |= low;
         low.then_some(pool.age)
@@ -219,7 +208,7 @@ impl Creates {
 
     /// Ends a reservation request and adds its numbers, if any.
     pub(crate) fn fill(&self, age: u64, numbers: impl IntoIterator<Item = ReservedInode>) {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         pool.reserving = false;
         if pool.age == age {
             pool.numbers.extend(numbers);
@@ -229,31 +218,31 @@ impl Creates {
     /// Drops the numbers of a lost server or session. Waits until every file created with one has
     /// its lease, so that it can be reclaimed.
     pub(crate) fn drop_reserved(&self) {
-        let _nobody_makes = self.creation_guard.write().unwrap_or_else(PoisonError::into_inner);
-        let mut pool = self.pool();
+        let _no_creation = self.creation_guard.write();
+        let mut pool = self.pool.lock();
         pool.numbers.clear();
         pool.age += 1;
     }
 
     /// Suspends deferral for a while, because the server refused a create.
     pub(crate) fn pause(&self, now: BootTime) {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         (pool.paused_until, pool.has_space_until) = (now + PAUSE, now);
     }
 
     /// Whether deferral is suspended.
     pub(crate) fn is_paused(&self, now: BootTime) -> bool {
-        now < self.pool().paused_until
+        now < self.pool.lock().paused_until
     }
 
     /// Records the free space report from the reply to a create.
     pub(crate) fn record_free_space(&self, roomy: bool, now: BootTime) {
-        self.pool().has_space_until = if roomy { now + FREE_SPACE_TTL } else { now };
+        self.pool.lock().has_space_until = if roomy { now + FREE_SPACE_TTL } else { now };
     }
 
     /// Whether a commit can be assumed not to fail for lack of space.
     pub(crate) fn has_room(&self, now: BootTime) -> bool {
-        now < self.pool().has_space_until
+        now < self.pool.lock().has_space_until
     }
 
     /// Registers a create and calls `create_locally`, which makes the file visible. If that returns
@@ -266,9 +255,9 @@ impl Creates {
         file: Arc<PendingCreate>,
         create_locally: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
-        let over = Arc::clone(&file.over).try_lock_owned().expect("not shared yet");
+        let is_done = Arc::clone(&file.is_done).try_lock_owned().expect("not shared yet");
         self.add(Arc::clone(&file));
-        let (reserved, guard) = (file.reserved, CreateSendGuard { file, over });
+        let (reserved, guard) = (file.reserved, CreateSendGuard { file, is_done });
         let created = self.record(&guard.file).then(create_locally).flatten();
         if created.is_none() {
             self.end(guard);
@@ -278,7 +267,7 @@ impl Creates {
     }
 
     fn add(&self, file: Arc<PendingCreate>) {
-        if self.files().insert(file.reserved.ino, file).is_none() {
+        if self.files.lock().insert(file.reserved.ino, file).is_none() {
             self.count.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -288,19 +277,19 @@ impl Creates {
         let mut record = Record::of_create(file.create_request());
         record.position = file.position;
         let record = if file.is_exclusive { record.exclusive(file.creds.uid) } else { record };
-        self.queue.journal.write(&mut file.slot(), record)
+        self.queue.journal.write(&mut file.slot.lock(), record)
     }
 
     /// Appends a request that carries a create to the queue. The retry of a postponed create cancels
     /// nothing if it fails again, because programs have had time to learn of the first failure.
-    pub(crate) fn enqueue(&self, file: &Arc<PendingCreate>, sending: Sending) -> Arc<Place> {
+    pub(crate) fn enqueue(&self, file: &Arc<PendingCreate>, sending: SendOptions) -> Arc<Place> {
         let kind = if file.is_exclusive { ChangeKind::ExclusiveCreate } else { ChangeKind::Update };
         let change = Change::new(kind, file.creds.uid, Some(file.reserved.ino));
         let is_retry = file.was_sent.load(Ordering::Relaxed);
         let stage = if is_retry { Stage::Applied } else { Stage::Acknowledged };
         let is_fenced = |at: &u64| self.queue.is_fenced(Origin { uid: change.uid, position: *at });
         let made_at = sending.made_at.filter(is_fenced).or(Some(file.position));
-        let sending = Sending { made_at, create: Some(Arc::clone(&file.slot)), ..sending };
+        let sending = SendOptions { made_at, create: Some(Arc::clone(&file.slot)), ..sending };
         let place =
             self.queue.push(change.with_names(file.dir, [file.name.clone()]), stage, sending);
         file.was_sent.store(true, Ordering::Relaxed);
@@ -312,7 +301,7 @@ impl Creates {
         if self.is_empty() {
             return Vec::new();
         }
-        let files = self.files();
+        let files = self.files.lock();
         let end = before.and_then(|ino| files.get(&ino)).map_or(u64::MAX, |own| own.position);
         let is_lock = |file: &&Arc<PendingCreate>| {
             let is_sent = file.was_sent.load(Ordering::Relaxed);
@@ -330,30 +319,30 @@ impl Creates {
     pub(crate) fn remove(&self, ino: Ino) {
         let Some(file) = self.get(ino) else { return };
         // First, or the next daemon could create the file again after its removal.
-        self.queue.journal.clear(file.slot().take());
-        if self.files().remove(&ino).is_some() {
+        self.queue.journal.clear(file.slot.lock().take());
+        if self.files.lock().remove(&ino).is_some() {
             self.count.fetch_sub(1, Ordering::AcqRel);
         }
     }
 
     /// Whether the file's create is deferred.
     pub(crate) fn has(&self, ino: Ino) -> bool {
-        !self.is_empty() && self.files().contains_key(&ino)
+        !self.is_empty() && self.files.lock().contains_key(&ino)
     }
 
     /// The deferred create of an inode, if any.
     pub(crate) fn get(&self, ino: Ino) -> Option<Arc<PendingCreate>> {
-        self.files().get(&ino).cloned()
+        self.files.lock().get(&ino).cloned()
     }
 
     /// All deferred creates.
     pub(crate) fn all(&self) -> Vec<Arc<PendingCreate>> {
-        self.files().values().cloned().collect()
+        self.files.lock().values().cloned().collect()
     }
 
     /// The deferred creates in a directory.
     pub(crate) fn within(&self, dir: Ino) -> Vec<Arc<PendingCreate>> {
-        self.files().values().filter(|file| file.dir == dir).cloned().collect()
+        self.files.lock().values().filter(|file| file.dir == dir).cloned().collect()
     }
 
     /// Changes the mode and owner of a deferred create. False if it is confirmed or being sent, or
@@ -361,9 +350,11 @@ impl Creates {
     pub(crate) fn change(&self, ino: Ino, set: &SetAttr) -> bool {
         let Some(file) = self.get(ino) else { return false };
         // The sender reads the change under this lock.
-        let Some(_over) = file.over.try_lock().ok().filter(|over| !**over) else { return false };
+        let Some(_is_done) = file.is_done.try_lock().ok().filter(|is_done| !**is_done) else {
+            return false;
+        };
         let before = file.changed();
-        let store = |set| *file.changed.lock().unwrap_or_else(PoisonError::into_inner) = set;
+        let store = |set| *file.changed.lock() = set;
         let (mode, uid, gid) =
             (set.mode.or(before.mode), set.uid.or(before.uid), set.gid.or(before.gid));
         store(SetAttr { mode, uid, gid, ..before });
@@ -380,13 +371,13 @@ impl Creates {
             return None;
         }
         let file = self.get(ino)?;
-        let over = Arc::clone(&file.over).lock_owned().await;
-        (!*over).then_some(CreateSendGuard { file, over })
+        let is_done = Arc::clone(&file.is_done).lock_owned().await;
+        (!*is_done).then_some(CreateSendGuard { file, is_done })
     }
 
     /// Ends a create that is confirmed or abandoned.
     pub(crate) fn end(&self, mut guard: CreateSendGuard) {
-        *guard.over = true;
+        *guard.is_done = true;
         self.remove(guard.file.reserved.ino);
     }
 }

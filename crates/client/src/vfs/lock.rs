@@ -19,7 +19,7 @@ const WAL_INDEX_IN_USE: u64 = 128;
 impl Vfs {
     /// Whether only programs of this mount may share `lock`. An unknown name is assumed to be a WAL
     /// index, which is too strict for other programs that lock exactly this byte.
-    fn one_client(&self, ino: Ino, lock: &RecordLock) -> bool {
+    fn is_single_client_lock(&self, ino: Ino, lock: &RecordLock) -> bool {
         let in_use =
             !lock.exclusive && (lock.start, lock.end) == (WAL_INDEX_IN_USE, WAL_INDEX_IN_USE);
         in_use
@@ -40,7 +40,7 @@ impl Vfs {
             exclusive: lock.exclusive,
             start: lock.start,
             end: last_byte(lock),
-            one_client: self.one_client(ino, lock),
+            one_client: self.is_single_client_lock(ino, lock),
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
@@ -83,7 +83,7 @@ impl Vfs {
             self.client.locks.remove(ino, lock);
             self.client.locks.doubt(ino, lock);
         }
-        let one_client = self.one_client(ino, lock);
+        let one_client = self.is_single_client_lock(ino, lock);
         let request = v1::LockReq {
             ino: ino.0,
             owner: lock.owner,
@@ -96,7 +96,8 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        let (stamp, losses) = (self.client.metadata.stamp(), self.content.files.lock_losses(ino));
+        let (stamp, losses) =
+            (self.client.metadata.stamp(), self.content.services.files.lock_losses(ino));
         let reply = match self.client.call(creds, request).await {
             Ok(reply) => reply,
             Err(e) => {
@@ -117,7 +118,7 @@ impl Vfs {
             self.revalidate_open_files(creds, ino, lock).await?;
         }
         // The reply, and fetching the newest version, can take longer than the session lease.
-        match self.content.files.lock_losses(ino) == losses {
+        match self.content.services.files.lock_losses(ino) == losses {
             true => Ok(()),
             false => Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost"))),
         }

@@ -61,7 +61,8 @@ impl Vfs {
                 let grant = reply.grant.as_ref().map(held);
                 let opened = self.content.opener.open_created(creds, &attr, grant, flags).await?;
                 let bytes_max = reply.grant.and_then(|grant| grant.file_bytes_max);
-                self.content.files.handles.get(opened.fh)?.file.lock().bytes_max = bytes_max;
+                self.content.services.files.handles.get(opened.fh)?.file.lock().bytes_max =
+                    bytes_max;
                 opened
             }
             false => {
@@ -70,7 +71,7 @@ impl Vfs {
             }
         };
         let entry = self.entry(dir, &name, attr);
-        Ok((if reply.created { entry } else { entry.for_once() }, opened))
+        Ok((if reply.created { entry } else { entry.uncached() }, opened))
     }
 
     /// Like [`create`](Vfs::create) without a request, for a file opened for writing in a delegated
@@ -105,7 +106,7 @@ impl Vfs {
     /// Errors: `AccessDenied`, `ReadOnly`, `IsDirectory`, `Stale`; for writing those of taking the
     /// lease: `WouldBlock`, `Busy` after the configured wait, `Interrupted`.
     pub async fn open(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Result<Opened> {
-        self.check_for_squashed(creds, ino, wanted(flags)).await?;
+        self.check_for_squashed(creds, ino, required_access(flags)).await?;
         match flags.strict || self.is_strict(ino).await? {
             true => self.open_strict(creds, ino, flags).await,
             false => self.content.open(creds, ino, flags).await,
@@ -116,7 +117,7 @@ impl Vfs {
     /// not opened. The server does not check `creds`, which may lack supplementary groups.
     pub fn open_now(&self, creds: &Credentials, ino: Ino, flags: OpenFlags) -> Option<Opened> {
         let Client { session, config, metadata, .. } = &*self.client;
-        let is_clear = |attr: Attr| permits_in_any_group(creds, &attr, wanted(flags));
+        let is_clear = |attr: Attr| permits_in_any_group(creds, &attr, required_access(flags));
         let is_permitted =
             !session.root_squash() || !config.multiuser && metadata.attr(ino).is_some_and(is_clear);
         match is_permitted && self.is_strict_now(ino) == Some(false) {
@@ -128,23 +129,23 @@ impl Vfs {
     /// Reopens a handle whose backing file the kernel refused, and disables passthrough. Call it
     /// before the handle is given to the kernel. Errors: `BadHandle`.
     pub fn open_without_passthrough(&self, fh: u64) -> Result<Opened> {
-        self.content.passthrough.open_without_passthrough(fh)
+        self.content.services.passthrough.open_without_passthrough(fh)
     }
 
     /// Disables passthrough. Call it before the first open.
     pub fn stop_passthrough(&self) {
-        self.content.passthrough.stop_passthrough();
+        self.content.services.passthrough.stop_passthrough();
     }
 
     /// Restricts passthrough to snapshots and old trees, also on a read-only mount. Call it before
     /// the first open.
     pub fn limit_passthrough_to_history(&self) {
-        self.content.passthrough.limit_to_history();
+        self.content.services.passthrough.limit_to_history();
     }
 
     /// Whether the kernel may read snapshots and old trees directly, but no other files.
     pub fn is_passthrough_limited_to_history(&self) -> bool {
-        self.content.passthrough.is_limited_to_history()
+        self.content.services.passthrough.is_limited_to_history()
     }
 
     /// The last reference to an open file is gone. Errors: `BadHandle`.
@@ -169,7 +170,7 @@ impl Vfs {
 }
 
 /// The permissions that an open needs.
-fn wanted(flags: OpenFlags) -> u32 {
+fn required_access(flags: OpenFlags) -> u32 {
     let read = if flags.execute { access::EXEC } else { access::READ };
     let read = if flags.read { read } else { 0 };
     let write = if flags.write || flags.truncate { access::WRITE } else { 0 };

@@ -1,6 +1,6 @@
 //! Strict mode: every read and write is ordered with those of other clients (PROTOCOL 4.4).
 //!
-//! The content layer's tokens execute them. A server that grants none executes each call itself.
+//! The content layer's tokens execute them. For a server that grants none, see `compat.rs`.
 
 use super::{OpenFlags, Opened, Seek, StrictOptions, Vfs};
 use crate::content::tokens::{self, TokenFile, Write};
@@ -9,9 +9,10 @@ use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::history::view::is_old;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::RwLock;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 /// If this attribute is `strict`, the file is opened in strict mode on every mount.
 const MODE: &[u8] = b"user.dfs.mode";
@@ -36,12 +37,12 @@ struct Handle {
 
 impl Handles {
     fn get(&self, fh: u64) -> Option<Arc<Handle>> {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).get(&fh).cloned()
+        self.open.read().get(&fh).cloned()
     }
 
     /// Whether a handle is in strict mode.
     pub fn has(&self, fh: u64) -> bool {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).contains_key(&fh)
+        self.open.read().contains_key(&fh)
     }
 }
 
@@ -69,7 +70,7 @@ impl Handle {
     }
 }
 
-fn says_strict(all: &Xattrs) -> bool {
+fn has_strict_attribute(all: &Xattrs) -> bool {
     all.iter().any(|(name, value)| name == MODE && value == b"strict")
 }
 
@@ -86,7 +87,7 @@ impl Vfs {
         match self.client.config.strict {
             true => Some(true),
             false if !metadata.attr(ino)?.has_xattrs => Some(false),
-            false => metadata.xattrs(ino).map(|all| says_strict(&all)),
+            false => metadata.xattrs(ino).map(|all| has_strict_attribute(&all)),
         }
     }
 
@@ -94,7 +95,7 @@ impl Vfs {
     pub(super) async fn is_strict(&self, ino: Ino) -> Result<bool> {
         match self.is_strict_now(ino) {
             Some(known) => Ok(known),
-            None => Ok(says_strict(&*self.xattrs(ino).await?)),
+            None => Ok(has_strict_attribute(&*self.xattrs(ino).await?)),
         }
     }
 
@@ -138,9 +139,9 @@ impl Vfs {
         let file = self.content.tokens.open(ino, options.write_back && flags.write);
         let reported = file.losses().into();
         let handle = Arc::new(Handle { ino, creds: creds.clone(), flags, options, file, reported });
-        self.strict.open.write().unwrap_or_else(PoisonError::into_inner).insert(opened.fh, handle);
+        self.strict.open.write().insert(opened.fh, handle);
         if flags.truncate
-            && let Err(error) = self.cut_strict(creds, ino, opened.fh, 0).await
+            && let Err(error) = self.truncate_strict(creds, ino, opened.fh, 0).await
         {
             self.release(opened.fh)?;
             return Err(error);
@@ -150,7 +151,7 @@ impl Vfs {
 
     /// Removes a closed handle, if it is in strict mode.
     pub(super) fn release_strict(&self, fh: u64) {
-        let handle = self.strict.open.write().unwrap_or_else(PoisonError::into_inner).remove(&fh);
+        let handle = self.strict.open.write().remove(&fh);
         if let Some(handle) = handle {
             self.content.tokens.close(&handle.file);
         }
@@ -241,12 +242,12 @@ impl Vfs {
 
     /// Records that the kernel caches pages of a handle's file, if it is in strict mode. It does
     /// that for mappings and sendfile(2) even with direct I/O.
-    pub(super) fn note_pages_strict(&self, fh: u64) {
-        self.strict.get(fh).iter().for_each(|handle| handle.file.note_pages());
+    pub(super) fn record_pages_strict(&self, fh: u64) {
+        self.strict.get(fh).iter().for_each(|handle| handle.file.record_pages());
     }
 
     /// Atomically sets the size of a handle's file.
-    pub(super) async fn cut_strict(
+    pub(super) async fn truncate_strict(
         &self,
         creds: &Credentials,
         ino: Ino,

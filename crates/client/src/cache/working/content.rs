@@ -1,12 +1,13 @@
 //! Reading, filling and changing the bytes of a working file.
 
-use super::commit::UploadedRange;
+use super::check::kept_records;
+use super::guard::StateGuard;
+use super::state::UploadedRange;
 use super::{State, WorkingFile};
-use crate::cache::disk::{DISK_BLOCK, FILL_STEP};
 use crate::cache::index::SMALL_MAX;
 use crate::cache::journal::Record;
-use crate::cache::sums::Known;
-use crate::cache::working::partial_blocks::kept_records;
+use crate::cache::sums::RangeSum;
+use crate::cache::write_buffer::RecoveredWrite;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -72,7 +73,7 @@ impl WorkingFile {
         let range = range.intersect(state.map.extent());
         for gap in state.map.present.gaps(range) {
             state.file.punch(gap).map_err(|e| state.err("punch a hole in", &e))?;
-            state.reach_to(gap.end)?;
+            state.extend_to(gap.end)?;
             state.map.filled_hole(gap);
             state.passthrough.mark_verified(gap);
             state.row_changed = true;
@@ -87,7 +88,7 @@ impl WorkingFile {
     /// Memory: `range` and up to two more blocks.
     pub fn read(&self, range: Range, buf: &mut Vec<u8>) -> Result<ReadOutcome> {
         buf.clear();
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         let want = range.intersect(state.map.extent());
         if !state.map.present.covers(want) {
             return Ok(ReadOutcome::Missing(state.map.missing(want)));
@@ -114,7 +115,7 @@ impl WorkingFile {
             }
         }
         state.verify_unsaved(uncut.start, buf)?;
-        state.read_right(uncut);
+        state.mark_read_verified(uncut);
         buf.truncate((want.end - uncut.start) as usize);
         buf.drain(..(want.start - uncut.start) as usize);
         state.clear_holes(want, buf);
@@ -125,7 +126,7 @@ impl WorkingFile {
     /// Overlays the unsaved changes on `base`, which holds `range` of version `ver`, and resizes it
     /// to the part of `range` inside the file. Returns false if the file's version has changed.
     pub fn overlay(&self, ver: u64, range: Range, base: &mut Vec<u8>) -> Result<bool> {
-        let state = self.settled()?;
+        let state = self.lock_applied()?;
         if ver != state.map.base_ver {
             return Ok(false);
         }
@@ -161,14 +162,14 @@ impl WorkingFile {
         if range.end > FILE_SIZE_MAX {
             return Err(FsError::from(Code::FileTooBig));
         }
-        self.write_under(&mut *self.settled()?, off, data)
+        self.write_locked(&mut *self.lock_applied()?, off, data)
     }
 
     /// Like [`write`](WorkingFile::write), for non-empty data and with the lock held.
-    pub(super) fn write_under(&self, state: &mut State, off: u64, data: &[u8]) -> Result<()> {
+    pub(super) fn write_locked(&self, state: &mut State, off: u64, data: &[u8]) -> Result<()> {
         let range = Range::of_len(off, data.len() as u64);
-        let sums = Known::of(off, data, CHECKSUM_BLOCK);
-        self.take_cut(state, range)?;
+        let sums = RangeSum::of(off, data, CHECKSUM_BLOCK);
+        self.take_stores_at_edges(state, range)?;
         let left = state.verify_cut(range)?;
         let after = state.sums_after_write(range, data, sums.clone())?;
         let known = self.record_write(state, range, data, &sums, &left)?;
@@ -195,12 +196,12 @@ impl WorkingFile {
         state: &mut State,
         range: Range,
         data: &[u8],
-        sums: &[Known],
-        left: &[Known],
+        sums: &[RangeSum],
+        left: &[RangeSum],
     ) -> Result<bool> {
-        let crc = Known::of_all(sums);
+        let crc = RangeSum::of_all(sums);
         let mut records = kept_records(left);
-        if self.takes_in_memory(state, range)? {
+        if self.can_write_in_memory(state, range)? {
             records.push(Record::Bytes(range, crc));
             self.record(state, &records, data)?;
             return Ok(false);
@@ -218,7 +219,7 @@ impl WorkingFile {
     ///
     /// Errors: `FileTooBig`, and those of the cache's file system.
     pub fn truncate(&self, size: u64) -> Result<()> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if size == state.map.size {
             return Ok(());
         }
@@ -231,13 +232,13 @@ impl WorkingFile {
     ///
     /// Errors: as for [`truncate`](WorkingFile::truncate).
     pub fn punch(&self, range: Range, keep_size: bool) -> Result<()> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if !keep_size && range.end > state.map.size && !range.is_empty() {
             self.resize(&mut state, range.end)?;
         }
         let range = range.intersect(state.map.extent());
         if !range.is_empty() {
-            self.take_cut(&mut state, range)?;
+            self.take_stores_at_edges(&mut state, range)?;
             let left = state.verify_cut(range)?;
             let remaining = state.sums_after_removal(range)?;
             let mut records = kept_records(&left);
@@ -260,7 +261,7 @@ impl WorkingFile {
     /// fallocate(2) without flags: extends the file to contain `range`. No space is reserved,
     /// because it is needed on the servers rather than here.
     pub fn allocate(&self, range: Range, keep_size: bool) -> Result<()> {
-        let mut state = self.settled()?;
+        let mut state = self.lock_applied()?;
         if !keep_size && range.end > state.map.size && !range.is_empty() {
             self.resize(&mut state, range.end)?;
         }
@@ -275,7 +276,7 @@ impl WorkingFile {
         let len: u64 = ranges.iter().map(|range| range.len()).sum();
         let mut all = Vec::with_capacity(usize::try_from(len).unwrap_or(0));
         for &range in ranges {
-            let mut state = self.settled()?;
+            let mut state = self.lock_applied()?;
             let from = all.len();
             state.file.append(range, &mut all).map_err(|e| state.err("read", &e))?;
             let bytes = &mut all[from..];
@@ -291,7 +292,7 @@ impl WorkingFile {
     /// `None` if `range` is not entirely unsaved or changes during the read.
     pub fn read_ahead(&self, range: Range) -> Result<Option<(u64, Vec<u8>)>> {
         let id = {
-            let mut state = self.settled()?;
+            let mut state = self.lock_applied()?;
             if !state.map.dirty.covers(range) || state.map.holes.overlaps(range) {
                 return Ok(None);
             }
@@ -303,7 +304,7 @@ impl WorkingFile {
         let mut bytes = Vec::with_capacity(usize::try_from(range.len()).unwrap_or(0));
         for at in (range.start..range.end).step_by(AHEAD_STEP as usize) {
             // Locks per step, so that writers can proceed.
-            let mut state = self.settled()?;
+            let mut state = self.lock_applied()?;
             if !state.ahead.iter().any(|sent| sent.id == id) {
                 return Ok(None);
             }
@@ -323,9 +324,9 @@ impl WorkingFile {
         if size > FILE_SIZE_MAX {
             return Err(FsError::from(Code::FileTooBig));
         }
-        self.fit(state, size)?;
+        self.spill_if_large(state, size)?;
         let cut = Range::new(size, state.map.size);
-        self.take_cut(state, cut)?;
+        self.take_stores_at_edges(state, cut)?;
         let left = state.verify_cut(cut)?;
         let remaining = state.sums_after_removal(cut)?;
         let mut records = kept_records(&left);
@@ -348,101 +349,77 @@ impl WorkingFile {
             false => state.sum_loose(),
         }
     }
-}
 
-impl State {
-    fn fill_gaps(&mut self, range: Range, start: u64, pieces: &[&[u8]]) -> Result<()> {
-        for gap in self.map.present.gaps(range) {
-            let parts = within(gap, start, pieces);
-            let written = self.file.write_pieces(&parts, gap.start, FILL_STEP);
-            written.map_err(|e| self.err("fill", &e))?;
-            let mut at = gap.start;
-            for part in parts {
-                self.map.filled(at, part);
-                at += part.len() as u64;
+    /// Verifies the clean bytes of `range`. Returns how many there are and how many were corrupt.
+    pub fn check(&self, range: Range) -> Result<(u64, u64)> {
+        let pieces = self.lock().map.sums.overlapping(range);
+        let (mut bytes, mut corrupt_bytes) = (0, 0);
+        for piece in pieces {
+            // Locks per piece, so that readers and writers can proceed.
+            let mut state = self.lock_applied()?;
+            if !state.map.sums.overlapping(piece).contains(&piece) {
+                continue;
             }
-            self.passthrough.mark_verified(gap);
-            self.row_changed = true;
+            bytes += piece.len();
+            let found = state.bytes_of(piece)?;
+            if state.drop_corrupt(piece.start, &found) {
+                corrupt_bytes += piece.len();
+            } else {
+                state.passthrough.mark_verified(piece);
+            }
+        }
+        Ok((bytes, corrupt_bytes))
+    }
+
+    /// Whether unsaved bytes were found to be corrupt, so that the work must not be committed.
+    pub fn is_corrupt(&self) -> bool {
+        self.lock_unloaded().corrupt
+    }
+
+    /// Like [`write`](WorkingFile::write), but may only queue the write, so the caller must call
+    /// [`apply_buffered`](WorkingFile::apply_buffered) afterwards. A queued write survives this
+    /// process, counts as unsaved and is visible to all readers.
+    pub fn write_buffered(&self, off: u64, data: &[u8]) -> Result<()> {
+        let range = Range::of_len(off, data.len() as u64);
+        let slots = &self.shared.slots;
+        match !self.can_write_directly(range)
+            && self.buffered.try_enqueue(slots, self.ino, range, data)
+        {
+            true => Ok(()),
+            false => self.write(off, data),
+        }
+    }
+
+    /// Whether a direct write needs neither a journal record nor a wait for the lock.
+    fn can_write_directly(&self, range: Range) -> bool {
+        !self.buffered.is_waiting()
+            && self.state.try_lock().is_some_and(|state| state.map.dirty.covers(range))
+    }
+
+    /// Applies the queued writes, unless another thread holds the lock.
+    ///
+    /// Errors: that of the failed write. It stays queued, and reads and commits of the file fail
+    /// until it succeeds.
+    pub fn apply_buffered(&self) -> Result<()> {
+        while self.buffered.is_waiting()
+            && let Some(state) = self.state.try_lock()
+        {
+            drop(StateGuard::new(self, state));
+            self.buffered.check()?;
         }
         Ok(())
     }
 
-    /// Zeroes known holes regardless of the bytes on disk. `buf` starts at `range.start`.
-    fn clear_holes(&self, range: Range, buf: &mut [u8]) {
-        if self.map.holes.overlaps(range) && self.may_have_stores() {
-            return;
+    /// Queues a write of an earlier daemon. Returns it if it does not belong to the current work.
+    pub(in crate::cache) fn replay_acknowledged(
+        &self,
+        acknowledged: RecoveredWrite,
+    ) -> Option<RecoveredWrite> {
+        let state = self.lock_unloaded();
+        if !state.map.has_work() || state.map.base_ver != acknowledged.base_ver {
+            return Some(acknowledged);
         }
-        for hole in self.map.holes.within(range) {
-            let at = (hole.start - range.start) as usize;
-            buf[at..at + hole.len() as usize].fill(0);
-        }
+        self.buffered.push_recovered(acknowledged.slot);
+        None
     }
-
-    /// Handles a partially failed write: the formerly clean bytes of `range` are undefined.
-    fn write_failed(&mut self, range: Range, known: bool) -> Result<()> {
-        self.map.forget(range);
-        self.map.fresh.remove(range);
-        self.changed(range);
-        // The size matters to passthrough handles only; reads are cut at the size of the map.
-        let _ = self.file.set_len(self.map.size);
-        if known { Ok(()) } else { self.undo() }
-    }
-
-    /// Records that the bytes of `range` have changed.
-    pub(super) fn changed(&mut self, range: Range) {
-        self.rewritten.insert(range);
-        self.invalidate_uploads(range);
-    }
-
-    /// Invalidates the early uploads that overlap `range`.
-    fn invalidate_uploads(&mut self, range: Range) {
-        self.ahead.retain(|sent| !sent.range.overlaps(range));
-        self.row_changed = true;
-    }
-
-    /// Whether writing `range` needs no additional disk space.
-    fn has_room(&self, range: Range) -> bool {
-        if self.from_index {
-            return false;
-        }
-        let is_stored = |part: Range| !self.map.holes.covers(part);
-        let block = range.align_out(DISK_BLOCK);
-        self.map.present.covers(range) && !self.map.holes.overlaps(range)
-            || block.len() == DISK_BLOCK && self.map.present.within(block).any(is_stored)
-    }
-
-    /// Cancels the last record. If that leaves the journal idle, `settle` removes it.
-    fn undo(&mut self) -> Result<()> {
-        self.journal.as_mut().map_or(Ok(()), |journal| journal.undo())
-    }
-
-    /// Evicts the clean bytes in `range`.
-    pub(super) fn evict(&mut self, range: Range) -> Result<()> {
-        if self.passthrough.is_active() {
-            return Ok(());
-        }
-        for piece in self.map.sums.overlapping(range) {
-            self.map.forget(piece);
-            // The last block of the file is freed only as a whole.
-            let at_end = piece.end == self.map.size;
-            let end = if at_end { piece.end.next_multiple_of(DISK_BLOCK) } else { piece.end };
-            let piece = Range::new(piece.start, end);
-            self.file.punch(piece).map_err(|e| self.err("punch a hole in", &e))?;
-            self.row_changed = true;
-        }
-        Ok(())
-    }
-}
-
-/// The parts inside `range` of the consecutive `pieces`, which begin at `start`.
-fn within<'a>(range: Range, mut start: u64, pieces: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    let mut parts = Vec::with_capacity(pieces.len());
-    for piece in pieces {
-        let part = Range::of_len(start, piece.len() as u64).intersect(range);
-        if !part.is_empty() {
-            parts.push(&piece[(part.start - start) as usize..(part.end - start) as usize]);
-        }
-        start += piece.len() as u64;
-    }
-    parts
 }

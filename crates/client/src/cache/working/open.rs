@@ -1,9 +1,9 @@
 //! Opening a working file.
 
-use super::backing::Backing;
-use super::buffered::{Buffered, Terms};
-use super::store::{Store, open_or_make};
-use super::{Shared, State, WorkingFile};
+use super::buffered::BufferCondition;
+use super::state::Backing;
+use super::store::{Store, open_or_create};
+use super::{Shared, State};
 use crate::cache::descriptors::Descriptor;
 use crate::cache::disk::io_error;
 use crate::cache::index::SMALL_MAX;
@@ -15,46 +15,54 @@ use dfs_core::{Ino, Result};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::Ordering;
 
 /// The initial state of a working file.
 pub(in crate::cache) enum Start {
     /// Empty, with this version and size. No file exists, and none is created yet for a small file.
     New(u64, u64),
     /// Like `New`, but an obsolete file exists on disk.
-    Void(u64, u64),
+    Obsolete(u64, u64),
     /// Like `New`, but no file is created whatever the size.
     Diskless(u64, u64),
     /// With the clean data that the index describes.
-    Known(FileMap),
+    Indexed(FileMap),
     /// With clean data of this version and size, stored in the index itself.
-    Kept(u64, u64),
+    InIndex(u64, u64),
     /// With the clean data that the index describes plus a journal, and the clean bytes themselves
     /// if they are stored in the index.
     Unsaved(FileMap, Box<StoredJournal>, Option<Vec<u8>>),
 }
 
+impl Start {
+    /// Whether the file is created or emptied.
+    pub(super) fn is_new(&self) -> bool {
+        matches!(self, Start::New(..) | Start::Obsolete(..) | Start::Diskless(..))
+    }
+}
+
 /// What a working file contains when it is opened.
-struct Content {
+struct InitialData {
     map: FileMap,
     file: Store,
     journal: Option<Journal>,
     corrupt: bool,
 }
 
-impl Content {
-    fn open(shared: &Shared, ino: Ino, path: &Path, start: Start) -> Result<Content> {
-        let clean = |map, file| Content { map, file, journal: None, corrupt: false };
+impl InitialData {
+    fn open(shared: &Shared, ino: Ino, path: &Path, start: Start) -> Result<InitialData> {
+        let clean = |map, file| InitialData { map, file, journal: None, corrupt: false };
         let in_memory = |ver, size| Ok(clean(FileMap::new(ver, size), Store::Memory(Vec::new())));
         let (mut map, is_new, work) = match start {
             Start::New(ver, size) if size <= SMALL_MAX => return in_memory(ver, size),
-            Start::Kept(ver, size) | Start::Diskless(ver, size) => return in_memory(ver, size),
-            Start::New(ver, size) | Start::Void(ver, size) => (FileMap::new(ver, size), true, None),
-            Start::Known(map) => (map, false, None),
+            Start::InIndex(ver, size) | Start::Diskless(ver, size) => return in_memory(ver, size),
+            Start::New(ver, size) | Start::Obsolete(ver, size) => {
+                (FileMap::new(ver, size), true, None)
+            }
+            Start::Indexed(map) => (map, false, None),
             Start::Unsaved(map, found, kept) => (map, false, Some((found, kept))),
         };
-        let file = open_or_make(shared, ino, path, is_new)?;
+        let file = open_or_create(shared, ino, path, is_new)?;
         let (mut journal, mut corrupt) = (None, false);
         if let Some((found, kept)) = work {
             let kept = kept.unwrap_or_default();
@@ -65,50 +73,29 @@ impl Content {
             corrupt = !is_mapped && !found.verify_writes(&mut map, &file)?;
         }
         set_size(&file, path, map.size)?;
-        Ok(Content { map, file: Store::Disk(Descriptor::new(path, file)), journal, corrupt })
+        Ok(InitialData { map, file: Store::Disk(Descriptor::new(path, file)), journal, corrupt })
     }
 }
 
-impl WorkingFile {
-    /// Opens the working file. `counted` is the disk usage already accounted for it. A clean file
-    /// that cannot be opened starts empty and in memory.
-    pub(in crate::cache) fn open(
-        shared: &Arc<Shared>,
-        ino: Ino,
-        counted: u64,
-        start: Start,
-    ) -> Result<WorkingFile> {
-        let (ver, size) = match &start {
-            Start::Unsaved(..) => return WorkingFile::try_open(shared, ino, counted, start),
-            Start::Known(map) => (map.base_ver, map.size),
-            Start::New(ver, size)
-            | Start::Void(ver, size)
-            | Start::Kept(ver, size)
-            | Start::Diskless(ver, size) => (*ver, *size),
-        };
-        WorkingFile::try_open(shared, ino, counted, start).or_else(|error| {
-            shared.suspect(&error);
-            shared.remove_or_leave(&shared.directory.data(ino));
-            WorkingFile::try_open(shared, ino, counted, Start::Diskless(ver, size))
-        })
-    }
-
-    fn try_open(shared: &Arc<Shared>, ino: Ino, counted: u64, start: Start) -> Result<WorkingFile> {
+impl State {
+    /// Opens the data and the journal that `start` describes.
+    pub(super) fn open(shared: &Shared, ino: Ino, start: Start) -> Result<State> {
         let path = shared.directory.data(ino);
-        let new = matches!(start, Start::New(..) | Start::Void(..) | Start::Diskless(..));
-        let in_index = matches!(start, Start::Kept(..));
-        let from_index = matches!(start, Start::Known(..) | Start::Unsaved(..));
+        let new = start.is_new();
+        let in_index = matches!(start, Start::InIndex(..));
+        let from_index = matches!(start, Start::Indexed(..) | Start::Unsaved(..));
         let (mut verifier, mut boot) = (shared.directory.verifier(), shared.directory.boot());
         let (mut owner, mut since) = (Owner::default(), Timestamp::default());
         if let Start::Unsaved(_, found, _) = &start {
             (owner, since) = (found.header.owner.clone(), found.header.time);
             (verifier, boot) = (found.header.verifier, found.header.boot);
         }
-        let Content { map, file, journal, corrupt } = Content::open(shared, ino, &path, start)?;
+        let InitialData { map, file, journal, corrupt } =
+            InitialData::open(shared, ino, &path, start)?;
         if file.on_disk().is_some() {
             shared.open.fetch_add(1, Ordering::Relaxed);
         }
-        let state = State {
+        Ok(State {
             path,
             file,
             owner,
@@ -126,39 +113,12 @@ impl WorkingFile {
             row_changed: new,
             whole_row: new,
             gone: false,
-            terms: Terms::default(),
+            condition: BufferCondition::default(),
             map,
             in_index,
             from_index,
             journal,
-        };
-        let working = WorkingFile::with(state, shared, ino, counted);
-        working.drop_idle_journal(&mut working.lock_unloaded())?;
-        working.count_first(new)?;
-        Ok(working)
-    }
-
-    /// Accounts for the disk usage at open. `new` means that the file was created or emptied.
-    fn count_first(&self, new: bool) -> Result<()> {
-        let state = self.lock_unloaded();
-        if new {
-            self.count_disk(0);
-        } else if !state.in_index {
-            self.account(&state)?;
-        }
-        Ok(())
-    }
-
-    fn with(state: State, shared: &Arc<Shared>, ino: Ino, counted: u64) -> WorkingFile {
-        WorkingFile {
-            ino,
-            shared: Arc::clone(shared),
-            dirty_bytes: AtomicU64::new(0),
-            disk_bytes: AtomicU64::new(counted),
-            held_bytes: AtomicU64::new(0),
-            buffered: Buffered::default(),
-            state: Mutex::new(state),
-        }
+        })
     }
 }
 

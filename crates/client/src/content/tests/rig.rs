@@ -6,17 +6,15 @@ use crate::client::{Client, ContentHooks};
 use crate::clock::{Clock, ManualClock, SystemClock};
 use crate::config::{Address, Config, RdwrLease, Reads, RetryPolicy};
 use crate::content::Content;
-use crate::content::lease::LeaseManager;
 use crate::content::read::fetch::Fetcher;
 use crate::content::read::prefetch::Prefetcher;
-use crate::content::version::VersionTracker;
+use crate::direct_send;
 use crate::kernel::{KernelCache, NoKernel, StaleEntry};
 use crate::locks::HeldLocks;
 use crate::metadata::Metadata;
 use crate::metrics::Metrics;
 use crate::recovered::RecoveryArea;
 use crate::rpc::Rpc;
-use crate::sending;
 use crate::session::{Events, MountId, Session};
 use crate::types::{OpenFlags, Opened};
 use dfs_core::Ino;
@@ -47,8 +45,6 @@ pub(super) struct Rig {
 
 /// The components that only tests access directly.
 pub(in crate::content) struct Internals {
-    pub(in crate::content) versions: Arc<VersionTracker>,
-    pub(in crate::content) leases: Arc<LeaseManager>,
     pub(in crate::content) fetcher: Arc<Fetcher>,
     pub(in crate::content) prefetcher: Arc<Prefetcher>,
 }
@@ -185,7 +181,7 @@ impl Rig {
             runtime: tokio::runtime::Handle::current(),
             pending: Default::default(),
             following: Default::default(),
-            open_dirs: Default::default(),
+            open_dirs: crate::client::OpenDirs::new(&session),
             hooks: OnceLock::new(),
             config,
             clock,
@@ -198,7 +194,8 @@ impl Rig {
         let events = Arc::downgrade(&client);
         client.session.run(events as Weak<dyn Events>).unwrap();
         client.session.gate().await.unwrap();
-        content.sender.open_journal(&content.cache).unwrap();
+        content.sender.open_journal(&content.services.cache).unwrap();
+        content.services.cache.recover_mapped().unwrap();
         content.rescuer.recover(&Default::default()).unwrap();
         Rig { fake, content, client, _dir: dir }
     }
@@ -281,7 +278,7 @@ pub(super) async fn asked<T: Send + 'static>(work: impl Future<Output = T> + Sen
         let _inside = runtime.enter();
         let mut work = Box::pin(work);
         let mut cx = Context::from_waker(Waker::noop());
-        match sending::allowed(|| work.as_mut().poll(&mut cx)) {
+        match direct_send::allowed(|| work.as_mut().poll(&mut cx)) {
             Poll::Ready(done) => runtime.spawn(async { done }),
             Poll::Pending => runtime.spawn(work),
         }

@@ -1,17 +1,20 @@
 //! The state of one file in strict mode.
 
 use super::range_lock::RangeLock;
+use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::range::{Range, RangeSet};
 use dfs_core::read_ahead::Sequence;
 use dfs_core::stores::Stripes;
 use dfs_core::time::Timestamp;
 use dfs_core::token::TokenCache;
-use dfs_core::{BootTime, FsError, GrantId, Ino};
+use dfs_core::{BootTime, FsError, GrantId, Ino, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// A file that is open in strict mode. Lock order: `requests`, `ranges`, `state`.
@@ -110,18 +113,30 @@ impl TokenFile {
     }
 
     pub(super) fn state(&self) -> StateGuard<'_> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         StateGuard { before: state.memory(), state, usage: &self.usage }
     }
 
     /// Records that the kernel is about to cache pages, which must be dropped with their tokens.
-    pub(crate) fn note_pages(&self) {
+    pub(crate) fn record_pages(&self) {
         self.state().has_pages = true;
     }
 
     /// How often unsaved data of this file was lost.
     pub(crate) fn losses(&self) -> u64 {
         self.state().losses
+    }
+
+    /// Waits until no part of `range` is being fetched ahead.
+    pub(super) async fn wait_for_read_ahead(&self, range: Range) -> Result<()> {
+        loop {
+            let mut fetched = pin!(self.fetched.notified());
+            fetched.as_mut().enable();
+            if !self.state().fetching.overlaps(range) {
+                return Ok(());
+            }
+            interrupt::wait(fetched).await?;
+        }
     }
 }
 

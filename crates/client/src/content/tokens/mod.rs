@@ -12,31 +12,29 @@ mod commit;
 mod file;
 mod range_lock;
 mod read;
-mod read_ahead;
 mod recall;
 mod write;
 
 pub(crate) use file::TokenFile;
 pub(crate) use write::{Write, lost};
 
-use super::file::table::FileTable;
 use super::services::Services;
 use crate::client::Client;
+use commit::TokenCommitter;
 use dfs_core::attr::Attr;
 use dfs_core::limits::TOKEN_CACHE_MAX;
 use dfs_core::range::Range;
-use dfs_core::stores::Stripes;
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
 use file::Usage;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The files that are open in strict mode.
 pub(crate) struct Tokens {
     client: Arc<Client>,
-    /// Tells whether other handles read a file through the whole-file cache.
-    cached_files: Arc<FileTable>,
+    committer: TokenCommitter,
     /// Lock order: this, then the state of a file.
     files: Mutex<BTreeMap<Ino, Arc<TokenFile>>>,
     usage: Arc<Usage>,
@@ -46,27 +44,26 @@ impl Tokens {
     pub(super) fn new(services: &Services) -> Arc<Tokens> {
         Arc::new(Tokens {
             client: Arc::clone(&services.client),
-            cached_files: Arc::clone(&services.files),
+            committer: TokenCommitter {
+                client: Arc::clone(&services.client),
+                cached_files: Arc::clone(&services.files),
+            },
             files: Mutex::default(),
             usage: Arc::default(),
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, BTreeMap<Ino, Arc<TokenFile>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn find(&self, ino: Ino) -> Option<Arc<TokenFile>> {
-        self.table().get(&ino).cloned()
+        self.files.lock().get(&ino).cloned()
     }
 
     fn all(&self) -> Vec<Arc<TokenFile>> {
-        self.table().values().cloned().collect()
+        self.files.lock().values().cloned().collect()
     }
 
     /// Counts a new handle of a file. `buffers`: it writes with write-back.
     pub(crate) fn open(&self, ino: Ino, buffers: bool) -> Arc<TokenFile> {
-        let mut table = self.table();
+        let mut table = self.files.lock();
         let file = table.entry(ino).or_insert_with(|| TokenFile::new(ino, &self.usage));
         let mut state = file.state();
         state.handles += 1;
@@ -83,7 +80,7 @@ impl Tokens {
 
     /// Forgets a file that has neither handles nor unsaved data, and releases its tokens.
     fn retire_if_unused(self: &Arc<Self>, file: &Arc<TokenFile>) {
-        let mut table = self.table();
+        let mut table = self.files.lock();
         let mut state = file.state();
         if state.handles == 0 && !state.is_dirty() && state.commits == 0 {
             table
@@ -163,28 +160,16 @@ impl Tokens {
             state.cache.evict_except(kept);
         }
     }
+}
 
-    /// The striping of a file; `None` without file stores. It is read once while the file is open.
-    async fn stripes(&self, file: &TokenFile) -> Result<Option<Stripes>> {
-        let known = file.state().stripes;
-        if known.is_some() {
-            return Ok(known);
+/// Runs a step that may be repeated. If the session expires during it, its error is `Fenced`,
+/// after which an access starts again with new tokens.
+async fn repeatable<T>(client: &Client, step: impl Future<Output = Result<T>>) -> Result<T> {
+    let session = client.session.identity();
+    step.await.map_err(|error| match error.code {
+        Code::Io if client.session.identity() != session => {
+            FsError::new(Code::Fenced, error.message)
         }
-        let Some(default) = self.client.rpc.stripes().await else { return Ok(None) };
-        let stripes = Some(default.of_file(&*self.client.xattrs(file.ino).await?));
-        file.state().stripes = stripes;
-        Ok(stripes)
-    }
-
-    /// Runs a step that may be repeated. If the session expires during it, its error is `Fenced`,
-    /// after which an access starts again with new tokens.
-    async fn repeatable<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
-        let session = self.client.session.identity();
-        step.await.map_err(|error| match error.code {
-            Code::Io if self.client.session.identity() != session => {
-                FsError::new(Code::Fenced, error.message)
-            }
-            _ => error,
-        })
-    }
+        _ => error,
+    })
 }

@@ -1,7 +1,7 @@
 //! Returns tokens: on a recall, and when they are in doubt or no longer needed.
 
-use super::Tokens;
 use super::file::{State, TokenFile};
+use super::{Tokens, repeatable};
 use crate::content::remote::system;
 use dfs_core::limits::RECALL_HARD;
 use dfs_core::planted::{Fault, planted};
@@ -25,12 +25,12 @@ impl Tokens {
     /// Returns a recalled part of a token in the background.
     pub(crate) fn recall(self: &Arc<Self>, ino: Ino, id: GrantId, wanted: Range) {
         match self.find(ino) {
-            Some(file) => self.give_back_later(&file, id, wanted),
+            Some(file) => self.return_token_later(&file, id, wanted),
             None => self.release_later(ino, id, Range::ALL),
         }
     }
 
-    pub(super) fn give_back_later(
+    pub(super) fn return_token_later(
         self: &Arc<Self>,
         file: &Arc<TokenFile>,
         id: GrantId,
@@ -141,7 +141,7 @@ impl Tokens {
         let part = (range != Range::ALL).then(|| convert::range_to(range));
         let request =
             v1::ReleaseReq { ino: ino.0, grant: id.0, fence: id.0, part, ..Default::default() };
-        match self.repeatable(self.client.rpc.call(&system(), request)).await {
+        match repeatable(&self.client, self.client.rpc.call(&system(), request)).await {
             Err(error) if error.code != Code::Fenced => Err(error),
             _ => Ok(()),
         }

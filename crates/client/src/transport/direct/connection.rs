@@ -13,7 +13,8 @@ use crate::transport::stream::{CallPosition, CallStream, PendingReply};
 use crate::transport::written::WriteCounter;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::one_call;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
@@ -48,7 +49,7 @@ struct Shared {
     calls: CallStream,
     /// Asks the background thread to yield the connection.
     wanted: Notify,
-    thread: Mutex<Thread>,
+    thread: Mutex<ReaderState>,
     due: Condvar,
 }
 
@@ -62,11 +63,11 @@ struct State {
 }
 
 #[derive(Debug, Default)]
-struct Thread {
+struct ReaderState {
     /// The thread checks again after the pause without being woken.
     awake: bool,
     /// The thread must read replies immediately.
-    hurried: bool,
+    is_urgent: bool,
     /// Calls sent so far.
     sent: u64,
     closed: bool,
@@ -98,9 +99,9 @@ impl Connection {
             thread: Mutex::default(),
             due: Condvar::new(),
         });
-        let its = Arc::clone(&shared);
+        let reader = Arc::clone(&shared);
         let thread = thread::Builder::new().name("dfs-line".to_owned());
-        thread.spawn(move || its.run()).map_err(failed)?;
+        thread.spawn(move || reader.run()).map_err(failed)?;
         Ok(Connection(shared))
     }
 
@@ -109,7 +110,7 @@ impl Connection {
         let shared = &self.0;
         let begun = Instant::now();
         loop {
-            if let Ok(state) = shared.state.try_lock() {
+            if let Some(state) = shared.state.try_lock() {
                 return Some(ConnectionGuard { shared, state });
             }
             if begun.elapsed() > ENTER {
@@ -121,9 +122,9 @@ impl Connection {
     }
 
     /// Makes the background thread read outstanding replies immediately.
-    pub(super) fn hurry(&self) {
+    pub(super) fn poll_replies_now(&self) {
         if self.0.calls.under_way() > 0 {
-            self.0.thread().hurried = true;
+            self.0.thread.lock().is_urgent = true;
             self.0.due.notify_one();
         }
     }
@@ -167,13 +168,9 @@ impl ConnectionGuard<'_> {
 }
 
 impl Shared {
-    fn thread(&self) -> MutexGuard<'_, Thread> {
-        self.thread.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes sure that the background thread reads the reply to a call just sent.
     fn was_sent(&self) {
-        let mut thread = self.thread();
+        let mut thread = self.thread.lock();
         thread.sent += 1;
         if !std::mem::replace(&mut thread.awake, true) {
             self.due.notify_one();
@@ -184,25 +181,24 @@ impl Shared {
     fn run(&self) {
         let (mut seen, mut idle) = (0, 0);
         loop {
-            let mut thread = self.thread();
-            if !thread.awake && !thread.hurried && !thread.closed {
-                thread = self.due.wait(thread).unwrap_or_else(PoisonError::into_inner);
+            let mut thread = self.thread.lock();
+            if !thread.awake && !thread.is_urgent && !thread.closed {
+                self.due.wait(&mut thread);
             }
-            if !thread.hurried && !thread.closed {
-                let waited = self.due.wait_timeout(thread, PAUSE);
-                thread = waited.unwrap_or_else(PoisonError::into_inner).0;
+            if !thread.is_urgent && !thread.closed {
+                self.due.wait_for(&mut thread, PAUSE);
             }
             if thread.closed {
                 return;
             }
-            let hurried = std::mem::take(&mut thread.hurried);
+            let is_urgent = std::mem::take(&mut thread.is_urgent);
             let busy = std::mem::replace(&mut seen, thread.sent) != thread.sent;
-            idle = if busy || hurried { 0 } else { idle + 1 };
+            idle = if busy || is_urgent { 0 } else { idle + 1 };
             // Stays awake while replies are outstanding, since no further sender may come.
             thread.awake = idle <= IDLE_PAUSES || self.calls.under_way() > 0;
             drop(thread);
             // Senders read replies too.
-            if hurried || !busy {
+            if is_urgent || !busy {
                 self.read_replies();
             }
         }
@@ -214,13 +210,13 @@ impl Shared {
             return;
         }
         // The current holder reads them.
-        let Ok(state) = self.state.try_lock() else { return };
+        let Some(state) = self.state.try_lock() else { return };
         let Some(runtime) = &state.runtime else { return };
         runtime.block_on(async {
             // Consumes a stale notification; a sender that still waits keeps notifying.
             std::pin::pin!(self.wanted.notified()).enable();
             // The drop notifies only once.
-            if self.thread().closed {
+            if self.thread.lock().closed {
                 return;
             }
             tokio::select! {
@@ -234,10 +230,10 @@ impl Shared {
 impl Drop for Connection {
     /// Safe on any thread, including one of a runtime.
     fn drop(&mut self) {
-        self.0.thread().closed = true;
+        self.0.thread.lock().closed = true;
         self.0.due.notify_one();
         self.0.wanted.notify_one();
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.state.lock();
         if let Some(runtime) = state.runtime.take() {
             runtime.shutdown_background();
         }

@@ -1,4 +1,5 @@
-//! Strict mode with a server that grants no tokens: the server executes each read and write.
+//! Compatibility: strict mode with a server of release 6834e99, which grants no tokens and executes
+//! each read and write itself.
 
 use super::Vfs;
 use crate::client::Client;
@@ -49,7 +50,7 @@ impl Vfs {
                 off: write.at.map(|at| at.saturating_add(done)),
                 crc: crc32c::crc32c(piece),
                 data: piece.to_vec().into(),
-                tell: self.content.files.is_read_here(ino),
+                tell: self.content.services.files.is_read_here(ino),
             };
             let apply = move |client: &Client, _: &v1::CommitRep| {
                 client.wrote_in_strict_mode(ino, false);

@@ -1,4 +1,4 @@
-//! Selects the inodes for a request for delegations, and records the result
+//! Tracks delegations and private files, and selects the inodes for a request for delegations
 //! (`docs/internals/design/delegated-directories.md`).
 
 use super::cache::Cache;
@@ -40,7 +40,7 @@ impl Metadata {
     /// the cached tree that contains both, nearest first.
     pub(crate) fn wanted_delegations(&self, missed: Ino, budget: Budget) -> Vec<Ino> {
         let now = self.clock.now();
-        self.cache().wanted(now, missed, budget)
+        self.cache().select_for_delegation(now, missed, budget)
     }
 
     /// Records that the reply to a local change, valid at `as_of`, delegated a directory.
@@ -61,6 +61,19 @@ impl Metadata {
         cache.demand.answered(now, wanted.iter().map(|ino| (*ino, granted.contains(ino))));
         for &ino in wanted.iter().filter(|ino| granted.contains(ino)) {
             cache.delegated_on_request(stamp, as_of, ino);
+        }
+    }
+
+    /// The directory of a private file.
+    pub(crate) fn home(&self, ino: Ino) -> Option<Ino> {
+        self.cache().home(ino)
+    }
+
+    /// Marks a file as no longer private, because it gets a name that other clients can find.
+    pub fn mark_shared(&self, ino: Ino) {
+        let mut cache = self.cache();
+        if let Some(node) = cache.nodes.peek_mut(&ino) {
+            node.home = None;
         }
     }
 }
@@ -118,7 +131,7 @@ impl Cache {
         inos
     }
 
-    fn wanted(
+    fn select_for_delegation(
         &self,
         now: BootTime,
         missed: Ino,
@@ -150,6 +163,58 @@ impl Cache {
         }
         wanted.truncate(inodes);
         wanted
+    }
+
+    /// Records a delegation, unless it has ended since: an `undelegate` that overtook the reply has
+    /// raised the listing's sequence number.
+    pub(super) fn delegated(&mut self, stamp: RequestStamp, as_of: Seq, dir: Ino) {
+        let valid = stamp.era == self.era && self.recent.allows(&Key::Listing(dir), as_of);
+        let known = self.dirs.get_mut(&dir).filter(|known| valid && known.delegated.is_none());
+        if let Some(known) = known {
+            known.delegated = Some(self.unconfirmed.delegation());
+        }
+    }
+
+    /// Whether a directory is delegated.
+    pub(super) fn is_delegated(&mut self, dir: Ino) -> bool {
+        self.dirs.get(&dir).is_some_and(|known| known.delegated.is_some())
+    }
+
+    /// Ends a delegation, because another client accesses the inode at `seq`.
+    pub(super) fn undelegate(&mut self, ino: Ino, seq: Seq, now: BootTime) {
+        self.recent.raise(Key::Listing(ino), seq);
+        self.demand.recalled(now, ino);
+        if let Some(known) = self.dirs.peek_mut(&ino) {
+            known.delegated = None;
+        }
+        if let Some(node) = self.nodes.peek_mut(&ino) {
+            node.delegated = false;
+        }
+    }
+
+    /// Whether a directory is delegated and has no attribute change in flight, which a namespace
+    /// change could overtake.
+    pub(super) fn can_change_names(&mut self, dir: Ino) -> bool {
+        !self.unconfirmed.pending.has(dir) && self.is_quiet(dir)
+    }
+
+    /// Whether a directory is delegated and no synchronous request is changing it.
+    pub(super) fn is_quiet(&mut self, dir: Ino) -> bool {
+        let busy = [Key::Attr(dir), Key::Listing(dir), Key::Dir(dir)];
+        !busy.iter().any(|key| self.hidden(key)) && self.is_delegated(dir)
+    }
+
+    /// Whether a file in `dir` is private, so that no other client can know of it.
+    pub(super) fn is_private(&self, dir: Ino, ino: Ino) -> bool {
+        let delegated = self.dirs.peek(&dir).and_then(|known| known.delegated);
+        let home = self.nodes.peek(&ino).and_then(|node| node.home);
+        delegated.is_some_and(|delegation| home == Some((dir, delegation)))
+    }
+
+    /// The directory of a private file.
+    pub(super) fn home(&self, ino: Ino) -> Option<Ino> {
+        let (dir, _) = self.nodes.peek(&ino)?.home?;
+        self.is_private(dir, ino).then_some(dir)
     }
 }
 
@@ -183,7 +248,13 @@ mod tests {
         metadata
     }
 
-    fn wanted(metadata: &Metadata, missed: u64, dir: u64, origin: u64, inodes: usize) -> Vec<u64> {
+    fn select_for_delegation(
+        metadata: &Metadata,
+        missed: u64,
+        dir: u64,
+        origin: u64,
+        inodes: usize,
+    ) -> Vec<u64> {
         let budget = Budget { inodes, dir: Ino(dir), origin: Ino(origin) };
         metadata.wanted_delegations(Ino(missed), budget).iter().map(|ino| ino.0).collect()
     }
@@ -191,11 +262,14 @@ mod tests {
     #[test]
     fn request_covers_the_smallest_tree_that_contains_the_burst() {
         let metadata = tree();
-        assert_eq!(wanted(&metadata, 2, 2, 2, 99), [2, 20, 21]);
-        assert_eq!(wanted(&metadata, 21, 2, 2, 99), [21, 2, 20]);
-        assert_eq!(wanted(&metadata, 4, 4, 5, 99), [4, 40, 41, 2, 20, 21, 5, 50, 51]);
-        assert_eq!(wanted(&metadata, 4, 4, 3, 99).len(), 15);
-        assert_eq!(wanted(&metadata, 4, 4, 3, 4), [4, 40, 41, 2]);
+        assert_eq!(select_for_delegation(&metadata, 2, 2, 2, 99), [2, 20, 21]);
+        assert_eq!(select_for_delegation(&metadata, 21, 2, 2, 99), [21, 2, 20]);
+        assert_eq!(
+            select_for_delegation(&metadata, 4, 4, 5, 99),
+            [4, 40, 41, 2, 20, 21, 5, 50, 51]
+        );
+        assert_eq!(select_for_delegation(&metadata, 4, 4, 3, 99).len(), 15);
+        assert_eq!(select_for_delegation(&metadata, 4, 4, 3, 4), [4, 40, 41, 2]);
     }
 
     #[test]
@@ -203,7 +277,7 @@ mod tests {
         let metadata = tree();
         let asked = [5, 50, 40, 41].map(Ino);
         metadata.delegations_granted(metadata.stamp(), Seq(2), &asked, &[Ino(40)]);
-        assert_eq!(wanted(&metadata, 4, 4, 5, 99), [4, 2, 20, 21]);
+        assert_eq!(select_for_delegation(&metadata, 4, 4, 5, 99), [4, 2, 20, 21]);
     }
 
     #[test]
