@@ -1,10 +1,14 @@
 //! Time types: a boot-time clock for leases, and wall time for file times only. Also the parser of
 //! durations in options.
 
+use jiff::SignedDuration;
+use jiff::civil::Date;
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
-use time::UtcDateTime;
+
+/// The day on which Unix time begins.
+pub(crate) const UNIX_EPOCH: Date = Date::constant(1970, 1, 1);
 
 /// A reading of this machine's own clock that counts suspend (`CLOCK_BOOTTIME`). Readings of two
 /// machines are never compared (PROTOCOL 1, "Time").
@@ -54,15 +58,14 @@ impl Timestamp {
 
     /// The UTC date in the proleptic Gregorian calendar, and the second within that day.
     pub fn date(self) -> (String, i64) {
-        // The library ends at year 9999, but a file can have any time. The calendar repeats every
+        // jiff ends at year 9999, but a file can have any time. The calendar repeats every
         // 400 years, so only the position within that cycle is converted.
         const CYCLE_YEARS: i64 = 400;
         const CYCLE_SECONDS: i64 = 146_097 * DAY_SECONDS;
         const DAY_SECONDS: i64 = 86_400;
-        let date = UtcDateTime::from_unix_timestamp(self.seconds.rem_euclid(CYCLE_SECONDS))
-            .expect("the years from 1970 to 2369 are in range");
+        let date = UNIX_EPOCH + SignedDuration::from_secs(self.seconds.rem_euclid(CYCLE_SECONDS));
         let year = i64::from(date.year()) + self.seconds.div_euclid(CYCLE_SECONDS) * CYCLE_YEARS;
-        let (month, day) = (u8::from(date.month()), date.day());
+        let (month, day) = (date.month(), date.day());
         (format!("{year:04}-{month:02}-{day:02}"), self.seconds.rem_euclid(DAY_SECONDS))
     }
 }
@@ -79,7 +82,7 @@ impl fmt::Display for Timestamp {
 /// Parses a whole number with one of `units`, such as `ms`, `s`, `min` or `h`, in either case. The
 /// unit `""` admits a bare number of seconds. `None` for any other text, or if it does not fit.
 pub fn parse_duration(text: &str, units: &[&str]) -> Option<Duration> {
-    // The library reads `5M` as months and `1 5s` as 15 s, and a sum of terms can make it panic.
+    // humantime reads `5M` as months and `1 5s` as 15 s, and a sum of terms can make it panic.
     let text = text.to_ascii_lowercase();
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
     let implied = if unit.is_empty() { "s" } else { "" };

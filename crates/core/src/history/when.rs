@@ -1,8 +1,8 @@
 //! Times as people type them.
 
 use super::retention::DAY;
-use crate::time::Timestamp;
-use time::{Date, Month, Time};
+use crate::time::{Timestamp, UNIX_EPOCH};
+use jiff::civil::{Date, Time};
 
 /// The accepted forms, for messages.
 pub const FORMS: &str = "such as '10m ago', 15:30, 'yesterday 17:00' or '2026-01-31 10:00'";
@@ -25,20 +25,20 @@ pub fn parse(text: &str, now: Timestamp, from_local: impl Fn(i64) -> i64) -> Opt
     }
     let (day, rest) = split_day(&text)?;
     let (clock, offset) = split_zone(&rest)?;
-    let (time, nanos) = match clock.trim_end() {
-        "" => (Time::MIDNIGHT, 0),
+    let time = match clock.trim_end() {
+        "" => Time::midnight(),
         clock => time_of(clock.strip_prefix([' ', 't', '_'])?)?,
     };
     let to_utc = |naive| offset.map_or_else(|| from_local(naive), |by| naive - by);
     let midnight = match day {
-        Day::Date(date) => date.midnight().as_utc().unix_timestamp(),
+        Day::Date(date) => date.duration_since(UNIX_EPOCH).as_secs(),
         Day::Before(days) => {
             let candidates = [1, 0, -1].map(|next| (now.seconds.div_euclid(DAY) + next) * DAY);
             candidates.into_iter().find(|start| to_utc(*start) <= now.seconds)? - days * DAY
         }
     };
-    let second = (time - Time::MIDNIGHT).whole_seconds();
-    Some(Timestamp { seconds: to_utc(midnight + second), nanos })
+    let second = time.duration_since(Time::midnight()).as_secs();
+    Some(Timestamp { seconds: to_utc(midnight + second), nanos: time.subsec_nanosecond() as u32 })
 }
 
 /// The time of a name such as `@10m ago` in `.snapshots`, if that depends on `now`.
@@ -52,10 +52,10 @@ pub fn of_relative_name(name: &[u8], now: Timestamp) -> Option<Timestamp> {
 /// Splits a path at its first relative time: the `.snapshots` directory, the name, and the rest.
 pub fn split_relative(path: &[u8], now: Timestamp) -> Option<(Vec<u8>, &[u8], Vec<u8>)> {
     let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
-    let is_it = |pair: &[&[u8]]| {
+    let is_relative = |pair: &[&[u8]]| {
         pair[0] == super::SNAPSHOTS_DIR.as_bytes() && of_relative_name(pair[1], now).is_some()
     };
-    let at = names.windows(2).position(is_it)? + 1;
+    let at = names.windows(2).position(is_relative)? + 1;
     Some((names[..at].join(&b'/'), names[at], names[at + 1..].join(&b'/')))
 }
 
@@ -76,7 +76,8 @@ fn split_day(text: &str) -> Option<(Day, String)> {
         return Some((Day::Before(0), format!(" {text}")));
     }
     let (date, rest) = text.split_at_checked("YYYY-MM-DD".len())?;
-    Some((Day::Date(date_of(date)?), rest.to_owned()))
+    // No other form that jiff accepts has this length.
+    Some((Day::Date(date.parse().ok()?), rest.to_owned()))
 }
 
 fn number(text: &str, digits: std::ops::RangeInclusive<usize>) -> Option<i64> {
@@ -86,17 +87,12 @@ fn number(text: &str, digits: std::ops::RangeInclusive<usize>) -> Option<i64> {
 
 /// The seconds of a duration such as `1h 30 minutes`.
 fn seconds_of(text: &str) -> Option<i64> {
-    // The library reads `1 5s` as 15 s, and long sums can make it panic.
+    // Not jiff, which refuses units that repeat or ascend, and gives months no fixed length.
+    // humantime reads `1 5s` as 15 s, and long sums can make it panic.
     let numbers = text.split(|c: char| c.is_ascii_alphabetic()).map(str::trim);
     let is_plain = numbers.filter(|part| !part.is_empty()).all(|n| number(n, 1..=9).is_some());
     let text = Some(text.trim()).filter(|text| is_plain && text.len() <= 64)?;
     humantime::parse_duration(text).ok()?.as_secs().try_into().ok()
-}
-
-fn date_of(text: &str) -> Option<Date> {
-    let [year, month, day] = text.split('-').collect::<Vec<_>>()[..] else { return None };
-    let month = Month::try_from(number(month, 2..=2)? as u8).ok()?;
-    Date::from_calendar_date(number(year, 4..=4)? as i32, month, number(day, 2..=2)? as u8).ok()
 }
 
 /// Splits off a zone, as seconds east of UTC.
@@ -111,7 +107,7 @@ fn split_zone(text: &str) -> Option<(&str, Option<i64>)> {
     Some((&text[..at], Some(if text[at..].starts_with('-') { -seconds } else { seconds })))
 }
 
-fn time_of(text: &str) -> Option<(Time, u32)> {
+fn time_of(text: &str) -> Option<Time> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let (hour, minute, second) = match whole.split(':').collect::<Vec<_>>()[..] {
         [hour, minute] if whole == text => (hour, minute, "00"),
@@ -119,9 +115,9 @@ fn time_of(text: &str) -> Option<(Time, u32)> {
         _ => return None,
     };
     let [hour, minute, second] =
-        [number(hour, 1..=2)?, number(minute, 2..=2)?, number(second, 2..=2)?].map(|n| n as u8);
+        [number(hour, 1..=2)?, number(minute, 2..=2)?, number(second, 2..=2)?].map(|n| n as i8);
     let nanos = number(fraction, 1..=9)? * 10_i64.pow(9 - fraction.len() as u32);
-    Some((Time::from_hms(hour, minute, second).ok()?, nanos as u32))
+    Time::new(hour, minute, second, nanos as i32).ok()
 }
 
 #[cfg(test)]
@@ -154,6 +150,17 @@ mod tests {
         }
         let exact = Timestamp { seconds: TEN, nanos: 12_000 };
         assert_eq!(parsed(&exact.to_string()), Some(exact));
+    }
+
+    #[test]
+    fn dates_have_one_form_and_any_year_of_four_digits() {
+        for text in ["0000-01-01T00:00:00.000000000Z", "9999-12-31T23:59:59.999999999Z"] {
+            assert_eq!(parsed(text).unwrap().to_string(), text);
+        }
+        let compact = ["20260131", "20260131t1", "20260131 1", "20260131[]", "20260131   10:00"];
+        for wrong in compact.iter().chain(&["2026-0131 10:00", "+026-01-31", "23:59:60"]) {
+            assert_eq!(parsed(wrong), None, "{wrong}");
+        }
     }
 
     #[test]
