@@ -20,7 +20,6 @@
 
 mod delegation;
 mod event;
-mod eviction;
 mod heat;
 mod hold;
 mod intent;
