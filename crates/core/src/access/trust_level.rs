@@ -54,9 +54,12 @@ mod tests {
             [TrustLevel::Everybody, TrustLevel::One(Credentials::new(8, 8, Vec::new()))]
         {
             let machine = trust_level.admit(Credentials::new(8, 0, vec![1]), reach);
-            let acts = |said| machine.clone().among(users.clone(), said);
-            assert_eq!([None, Some(0), Some(8)].map(|said| acts(said).uid), [8, nobody, nobody]);
-            let who = acts(Some(5));
+            let effective = |claimed| machine.clone().among(users.clone(), claimed);
+            assert_eq!(
+                [None, Some(0), Some(8)].map(|claimed| effective(claimed).uid),
+                [8, nobody, nobody]
+            );
+            let who = effective(Some(5));
             assert_eq!((who.uid, who.gid, who.groups, who.reach), (5, 6, vec![7], reach));
         }
     }
@@ -74,10 +77,10 @@ mod tests {
             (&alice, 5, 1000),
         ];
         let reach = AccessScope { root: Ino(9), read_only: true };
-        for (trust_level, stated, acts) in cases {
+        for (trust_level, stated, effective) in cases {
             let who = trust_level.admit(user(stated), reach);
             assert_eq!(who.openers == Openers::Anybody, *trust_level == TrustLevel::Everybody);
-            assert_eq!((who.uid, who.reach), (acts, reach), "{trust_level:?} {stated}");
+            assert_eq!((who.uid, who.reach), (effective, reach), "{trust_level:?} {stated}");
         }
         assert_eq!(alice.admit(user(0), reach).privileges, user(1000).privileges);
     }

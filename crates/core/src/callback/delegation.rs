@@ -28,10 +28,10 @@ impl CallbackManager {
                 .all(|key| self.promises.holders(key).all(|holder| holder == session));
             // A kept attribute promise means that no other change to this directory is in flight.
             // While a recall is pending, its ack would end the new delegation.
-            let asked_back = self.is_recalled(session, dir);
+            let recalled = self.is_recalled(session, dir);
             if alone
                 && kept.contains(&Key::Attr(dir))
-                && (!asked_back || planted(Fault::DelegatedWhileAskedBack))
+                && (!recalled || planted(Fault::DelegatedWhileAskedBack))
             {
                 self.promises.delegate_to(session, dir);
                 delegated.push(dir);
@@ -42,12 +42,12 @@ impl CallbackManager {
 
     /// Whether the session has not answered an `Undelegate` of the directory.
     pub(super) fn is_recalled(&self, session: SessionId, dir: Ino) -> bool {
-        let asks = |push: &Push| match push {
+        let recalls = |push: &Push| match push {
             Push::Inval { items, .. } => items.contains(&Item::Undelegate { dir }),
             Push::DropAll { .. } | Push::Trim { .. } => false,
         };
-        let line = self.queues.get(&session);
-        line.is_some_and(|line| line.unacked.values().any(|unacked| asks(&unacked.push)))
+        let queue = self.queues.get(&session);
+        queue.is_some_and(|queue| queue.unacked.values().any(|unacked| recalls(&unacked.push)))
     }
 
     /// Restores the delegations that a session held before the server stopped. They last until the

@@ -23,50 +23,50 @@ impl<T> Default for Claims<T> {
 
 impl<T: Copy + Ord> Claims<T> {
     /// Adds a pair unless the session already has `limit`. Returns whether the pair is present.
-    pub fn add(&mut self, session: SessionId, thing: T, limit: usize) -> bool {
+    pub fn add(&mut self, session: SessionId, item: T, limit: usize) -> bool {
         let own = self.by_session.entry(session).or_default();
-        if own.len() >= limit && !own.contains(&thing) {
+        if own.len() >= limit && !own.contains(&item) {
             return false;
         }
-        own.insert(thing);
-        self.by_item.insert((thing, session));
+        own.insert(item);
+        self.by_item.insert((item, session));
         true
     }
 
     /// Removes a pair. Returns whether it was the item's last claim.
-    pub fn remove(&mut self, session: SessionId, thing: T) -> bool {
-        if !self.by_item.remove(&(thing, session)) {
+    pub fn remove(&mut self, session: SessionId, item: T) -> bool {
+        if !self.by_item.remove(&(item, session)) {
             return false;
         }
         let own = self.by_session.get_mut(&session).expect("session of a claim");
-        own.remove(&thing);
+        own.remove(&item);
         if own.is_empty() {
             self.by_session.remove(&session);
         }
-        !self.claimed(thing)
+        !self.claimed(item)
     }
 
     /// Removes all pairs of a session. Returns the items that are now unclaimed.
     pub fn clear(&mut self, session: SessionId) -> Vec<T> {
         let own = self.by_session.remove(&session).unwrap_or_default();
-        for thing in &own {
-            self.by_item.remove(&(*thing, session));
+        for item in &own {
+            self.by_item.remove(&(*item, session));
         }
-        own.into_iter().filter(|thing| !self.claimed(*thing)).collect()
+        own.into_iter().filter(|item| !self.claimed(*item)).collect()
     }
 
     /// Removes all claims on an item. Returns their sessions.
-    pub fn take(&mut self, thing: T) -> Vec<SessionId> {
-        let sessions: Vec<SessionId> = self.of(thing).collect();
+    pub fn take(&mut self, item: T) -> Vec<SessionId> {
+        let sessions: Vec<SessionId> = self.of(item).collect();
         for session in &sessions {
-            self.remove(*session, thing);
+            self.remove(*session, item);
         }
         sessions
     }
 
     /// The sessions that claim an item, by ID.
-    pub fn of(&self, thing: T) -> impl Iterator<Item = SessionId> + '_ {
-        self.between(thing, thing).map(|(_, session)| session)
+    pub fn of(&self, item: T) -> impl Iterator<Item = SessionId> + '_ {
+        self.between(item, item).map(|(_, session)| session)
     }
 
     /// The claims on the items from `first` to `last`, inclusive.
@@ -75,8 +75,8 @@ impl<T: Copy + Ord> Claims<T> {
     }
 
     /// Whether any session claims the item.
-    pub fn claimed(&self, thing: T) -> bool {
-        self.of(thing).next().is_some()
+    pub fn claimed(&self, item: T) -> bool {
+        self.of(item).next().is_some()
     }
 
     /// Number of pairs.

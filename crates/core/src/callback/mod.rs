@@ -196,7 +196,7 @@ impl CallbackManager {
 
     /// Records a promise if the session, the quotas and the key allow it.
     fn try_promise(&mut self, now: BootTime, session: SessionId, key: Key) -> bool {
-        let live = |line: &PushQueue| line.active && line.drop_all.is_none();
+        let live = |queue: &PushQueue| queue.active && queue.drop_all.is_none();
         if !self.queues.get(&session).is_some_and(live) || self.heat.is_hot(now, key) {
             return false; // H2
         }
@@ -252,7 +252,7 @@ impl CallbackManager {
 
     /// Pushes a session has not acknowledged.
     pub fn unacked(&self, session: SessionId) -> usize {
-        self.queues.get(&session).map_or(0, |line| line.unacked.len())
+        self.queues.get(&session).map_or(0, |queue| queue.unacked.len())
     }
 
     /// Sessions with an open or orphan hold on an inode.
@@ -278,7 +278,7 @@ impl CallbackManager {
             sessions: self.queues.len(),
             promises: self.promises.total(),
             mutations: self.mutations.len(),
-            unacked: self.queues.values().map(|line| line.unacked.len()).sum(),
+            unacked: self.queues.values().map(|queue| queue.unacked.len()).sum(),
             open_holds,
             weak_holds,
             orphans,

@@ -13,8 +13,8 @@ pub(super) struct Mutation {
     pushed: Option<PushState>,
 }
 
-#[derive(Debug)]
-struct PushState {
+#[derive(Debug, Default)]
+pub(super) struct PushState {
     items: Vec<Item>,
     origin_open: Vec<Ino>,
     /// Sessions whose ack is missing.
@@ -83,10 +83,10 @@ impl CallbackManager {
                     share.retain(|item| !notice.contains(item));
                     share.extend(notice);
                 }
-                None => self.queue(now, session, notice, number, None, out),
+                None => self.enqueue(now, session, notice, number, None, out),
             }
         }
-        self.send_shares(now, m, (items, origin_open), shares, number, out);
+        self.send_shares(now, m, PushState { items, origin_open, waiting: 0 }, shares, number, out);
     }
 
     /// Sends each session its invalidations, and lets the mutation wait for the acks.
@@ -94,16 +94,17 @@ impl CallbackManager {
         &mut self,
         now: BootTime,
         m: MutationId,
-        (items, origin_open): (Vec<Item>, Vec<Ino>),
+        mut pushed: PushState,
         shares: BTreeMap<SessionId, Vec<Item>>,
         number: Seq,
         out: &mut Vec<Effect>,
     ) {
         let waiting = shares.len();
+        pushed.waiting = waiting;
         let mutation = self.mutations.get_mut(&m).expect("a running mutation");
-        mutation.pushed = Some(PushState { items, origin_open, waiting });
+        mutation.pushed = Some(pushed);
         for (session, share) in shares {
-            self.queue(now, session, share, number, Some(m), out);
+            self.enqueue(now, session, share, number, Some(m), out);
         }
         if waiting == 0 {
             self.ready(m, out);
@@ -111,7 +112,7 @@ impl CallbackManager {
     }
 
     /// Removes one session from the wait set of `m`.
-    pub(super) fn cleared(&mut self, m: MutationId, out: &mut Vec<Effect>) {
+    pub(super) fn remove_awaited_session(&mut self, m: MutationId, out: &mut Vec<Effect>) {
         let Some(mutation) = self.mutations.get_mut(&m) else { return }; // aborted meanwhile
         let pushed = mutation.pushed.as_mut().expect("a mutation that is waited for was pushed");
         pushed.waiting -= 1;

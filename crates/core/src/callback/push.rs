@@ -7,7 +7,7 @@ use crate::{BootTime, Ino, Seq, SessionId};
 
 impl CallbackManager {
     /// Queues a session's share of a mutation's items; `waiter` waits for the ack.
-    pub(super) fn queue(
+    pub(super) fn enqueue(
         &mut self,
         now: BootTime,
         session: SessionId,
@@ -16,19 +16,19 @@ impl CallbackManager {
         waiter: Option<MutationId>,
         out: &mut Vec<Effect>,
     ) {
-        let line = self.queues.get_mut(&session).expect("line of a session with promises");
+        let queue = self.queues.get_mut(&session).expect("queue of a session with promises");
         let weight: usize = items.iter().map(Item::weight).sum();
-        if line.drop_all.is_none() && line.weight + weight > self.config.push_queue {
+        if queue.drop_all.is_none() && queue.weight + weight > self.config.push_queue {
             self.collapse(now, session, seq, out);
         }
-        let line = self.queues.get_mut(&session).expect("line of a session with promises");
-        if let Some(number) = line.drop_all {
+        let queue = self.queues.get_mut(&session).expect("queue of a session with promises");
+        if let Some(number) = queue.drop_all {
             // The pending `DropAll` covers these items too.
-            let unacked = line.unacked.get_mut(&number).expect("the unacknowledged `DropAll`");
+            let unacked = queue.unacked.get_mut(&number).expect("the unacknowledged `DropAll`");
             unacked.waiters.extend(waiter);
             return;
         }
-        let number = line.next_number();
+        let number = queue.next_number();
         for item in items.iter().filter(|item| item.uses_up()) {
             // The notice of a removal goes to sessions without a promise too.
             if self.promises.has(session, item.key()) {
@@ -38,26 +38,26 @@ impl CallbackManager {
         let push = Push::Inval { number, seq, items };
         out.push(Effect::Send { session, push: push.clone() });
         let waiters = waiter.into_iter().collect();
-        line.append(UnackedPush { push, sent: now, weight, waiters });
+        queue.append(UnackedPush { push, sent: now, weight, waiters });
     }
 
     /// H10: replaces all pushes of a session with one `DropAll`. Existing promises stay until its
     /// ack, so that new changes wait for it, and no new promises are issued. It inherits the send
     /// time of the oldest push, so that an unresponsive client gains no time.
     fn collapse(&mut self, now: BootTime, session: SessionId, seq: Seq, out: &mut Vec<Effect>) {
-        let line = self.queues.get_mut(&session).expect("line of a session with promises");
-        let (waiters, sent) = line.drain();
-        let number = line.next_number();
+        let queue = self.queues.get_mut(&session).expect("queue of a session with promises");
+        let (waiters, sent) = queue.drain();
+        let number = queue.next_number();
         let push = Push::DropAll { number, seq };
         out.push(Effect::Send { session, push: push.clone() });
         let sent = sent.unwrap_or(now);
-        line.append(UnackedPush { push, sent, weight: 1, waiters });
-        line.drop_all = Some(number);
+        queue.append(UnackedPush { push, sent, weight: 1, waiters });
+        queue.drop_all = Some(number);
     }
 
     /// H5: handles the ack of a push. Does nothing if the push is not outstanding.
     pub(super) fn settle(&mut self, session: SessionId, number: u64, out: &mut Vec<Effect>) {
-        let taken = self.queues.get_mut(&session).and_then(|line| line.take(number));
+        let taken = self.queues.get_mut(&session).and_then(|queue| queue.take(number));
         let Some(unacked) = taken else { return };
         match unacked.push {
             Push::Inval { items, .. } => {
@@ -75,7 +75,7 @@ impl CallbackManager {
             Push::Trim { .. } => self.trim_acked(session, number),
         }
         for m in unacked.waiters {
-            self.cleared(m, out);
+            self.remove_awaited_session(m, out);
         }
     }
 
@@ -106,24 +106,24 @@ impl CallbackManager {
     /// Resends all unacknowledged pushes. Acks may have been lost with the old stream, so the
     /// client acknowledges again those that it has already seen.
     pub(super) fn resend(&self, session: SessionId, out: &mut Vec<Effect>) {
-        let Some(line) = self.queues.get(&session) else { return };
-        for unacked in line.unacked.values() {
+        let Some(queue) = self.queues.get(&session) else { return };
+        for unacked in queue.unacked.values() {
             out.push(Effect::Send { session, push: unacked.push.clone() });
         }
     }
 
     /// H7: mutations stop waiting for the session, and its promises become weak holds.
     pub(super) fn void(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
-        let Some(line) = self.queues.get_mut(&session) else { return };
-        line.active = false;
-        let (waiters, _) = line.drain();
+        let Some(queue) = self.queues.get_mut(&session) else { return };
+        queue.active = false;
+        let (waiters, _) = queue.drain();
         let inos = self.drop_promises(session);
         let until = now + self.config.weak_hold_max;
         if self.holds.weaken(session, inos, until, &self.config) {
             self.timers.insert((until, Timer::Weak(session)));
         }
         for m in waiters {
-            self.cleared(m, out);
+            self.remove_awaited_session(m, out);
         }
     }
 
@@ -135,9 +135,9 @@ impl CallbackManager {
         out: &mut Vec<Effect>,
     ) {
         self.void(now, session, out);
-        if let Some(line) = self.queues.remove(&session) {
+        if let Some(queue) = self.queues.remove(&session) {
             // Its client may have another session soon.
-            self.pushes_above = self.pushes_above.max(line.last_number);
+            self.pushes_above = self.pushes_above.max(queue.last_number);
         }
         for ino in self.holds.remove_session(session) {
             self.free(now, ino, out);

@@ -40,9 +40,9 @@ impl CallbackManager {
 
     /// Schedules a `Trim` for the next step, because the session has too many promises.
     pub(super) fn schedule_trim(&mut self, now: BootTime, session: SessionId) {
-        let Some(line) = self.queues.get_mut(&session) else { return };
-        if line.trim.is_none() && line.drop_all.is_none() && !line.trim_wanted {
-            line.trim_wanted = true;
+        let Some(queue) = self.queues.get_mut(&session) else { return };
+        if queue.trim.is_none() && queue.drop_all.is_none() && !queue.trim_wanted {
+            queue.trim_wanted = true;
             self.timers.insert((now, Timer::Trim(session)));
         }
     }
@@ -50,22 +50,22 @@ impl CallbackManager {
     /// H12: sends the `Trim`.
     fn trim(&mut self, now: BootTime, session: SessionId, out: &mut Vec<Effect>) {
         let count = (self.promises.count(session) / TRIM_ONE_IN).max(1);
-        let Some(line) = self.queues.get_mut(&session).filter(|line| line.trim_wanted) else {
+        let Some(queue) = self.queues.get_mut(&session).filter(|queue| queue.trim_wanted) else {
             return; // voided or collapsed meanwhile
         };
-        line.trim_wanted = false;
-        let number = line.next_number();
+        queue.trim_wanted = false;
+        let number = queue.next_number();
         let push = Push::Trim { number, count };
         out.push(Effect::Send { session, push: push.clone() });
-        line.append(UnackedPush { push, sent: now, weight: 1, waiters: Vec::new() });
-        line.trim = Some(PendingTrim { number, left: count });
+        queue.append(UnackedPush { push, sent: now, weight: 1, waiters: Vec::new() });
+        queue.trim = Some(PendingTrim { number, left: count });
         let at = now + self.config.inval_deadline;
         self.timers.insert((at, Timer::TrimEnd(session, number)));
     }
 
     /// The client released `removed` promises.
     pub(super) fn record_trimmed(&mut self, session: SessionId, removed: usize) {
-        let trim = self.queues.get_mut(&session).and_then(|line| line.trim.as_mut());
+        let trim = self.queues.get_mut(&session).and_then(|queue| queue.trim.as_mut());
         if let Some(trim) = trim {
             trim.left = trim.left.saturating_sub(removed);
         }
@@ -73,9 +73,9 @@ impl CallbackManager {
 
     /// Handles the ack of a `Trim`. It ends now if enough was released, and else at its deadline.
     pub(super) fn trim_acked(&mut self, session: SessionId, number: u64) {
-        let Some(line) = self.queues.get_mut(&session) else { return };
-        if line.trim.as_ref().is_some_and(|trim| trim.number == number && trim.left == 0) {
-            line.trim = None;
+        let Some(queue) = self.queues.get_mut(&session) else { return };
+        if queue.trim.as_ref().is_some_and(|trim| trim.number == number && trim.left == 0) {
+            queue.trim = None;
         }
     }
 
@@ -88,8 +88,8 @@ impl CallbackManager {
         seq: &mut Sequencer,
         out: &mut Vec<Effect>,
     ) {
-        let Some(line) = self.queues.get_mut(&session) else { return };
-        let Some(trim) = line.trim.take_if(|trim| trim.number == number) else { return };
+        let Some(queue) = self.queues.get_mut(&session) else { return };
+        let Some(trim) = queue.trim.take_if(|trim| trim.number == number) else { return };
         let oldest = self.promises.oldest(session, trim.left);
         let items: Vec<Item> = oldest
             .into_iter()
@@ -99,7 +99,7 @@ impl CallbackManager {
             })
             .collect();
         if !items.is_empty() {
-            self.queue(now, session, items, seq.next(), None, out);
+            self.enqueue(now, session, items, seq.next(), None, out);
         }
     }
 }

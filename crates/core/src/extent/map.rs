@@ -42,8 +42,8 @@ pub fn cut(stripe: &[Extent], size: u64) -> Vec<Extent> {
 pub fn merge(extents: Vec<Extent>) -> Vec<Extent> {
     let mut out: Vec<Extent> = Vec::with_capacity(extents.len());
     for extent in extents {
-        let joined = out.last_mut().is_some_and(|last| join(last, &extent));
-        if !joined {
+        let concat = out.last_mut().is_some_and(|last| join(last, &extent));
+        if !concat {
             out.push(extent);
         }
     }
@@ -61,7 +61,7 @@ fn join(last: &mut Extent, next: &Extent) -> bool {
                 return false;
             }
         }
-        (Source::Inline(a), Source::Inline(b)) => *a = joined(std::mem::take(a), b),
+        (Source::Inline(a), Source::Inline(b)) => *a = concat(std::mem::take(a), b),
         (Source::Hole, Source::Hole) => {}
         _ => return false,
     }
@@ -70,7 +70,7 @@ fn join(last: &mut Extent, next: &Extent) -> bool {
 }
 
 /// Concatenates `first` and `next`, reusing the buffer of `first` if it is not shared.
-fn joined(first: Bytes, next: &[u8]) -> Bytes {
+fn concat(first: Bytes, next: &[u8]) -> Bytes {
     let mut both = first.try_into_mut().unwrap_or_else(|shared| {
         let mut copy = BytesMut::with_capacity(shared.len() + next.len());
         copy.extend_from_slice(&shared);

@@ -57,7 +57,7 @@ fn assert_well_formed(extents: &[Extent]) {
 }
 
 /// Applies `changes` to a map, one at a time.
-fn laid(map: Vec<Extent>, changes: &[Extent]) -> Vec<Extent> {
+fn with_changes(map: Vec<Extent>, changes: &[Extent]) -> Vec<Extent> {
     changes.iter().fold(map, |map, change| overlay(&map, from_ref(change)))
 }
 
@@ -70,7 +70,7 @@ proptest! {
         for (change, size) in changes {
             let last = states.last().unwrap();
             let last = size.map_or_else(|| last.clone(), |size| cut(last, size));
-            states.push(laid(last, &[change]));
+            states.push(with_changes(last, &[change]));
         }
         let patches: Vec<_> = states.windows(2).map(|two| Patch::between(&two[0], &two[1])).collect();
         for (patch, two) in patches.iter().zip(states.windows(2)) {
@@ -89,10 +89,10 @@ proptest! {
     fn extent_compaction_changes_no_byte(before in prop::collection::vec(change(), 1..16),
                                          after in prop::collection::vec(change(), 0..8),
                                          selected in any::<u64>()) {
-        let old = laid(Vec::new(), &before);
+        let old = with_changes(Vec::new(), &before);
         let pieces = plan(&old, Range::new(0, SPACE)).into_iter().enumerate();
         let read: Vec<_> = pieces.filter(|(n, _)| selected >> n & 1 == 1).map(|p| p.1).collect();
-        let now = laid(old, &after);
+        let now = with_changes(old, &after);
         let object = name(77);
         let new = replace(&now, &read, object);
         assert_well_formed(&new);

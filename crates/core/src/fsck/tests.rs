@@ -52,7 +52,7 @@ fn in_object(start: u64, end: u64) -> Extent {
 }
 
 /// The damage found after applying `change` to the rows.
-fn damages(change: impl FnOnce(&mut Rows)) -> Vec<Inconsistency> {
+fn inconsistencies(change: impl FnOnce(&mut Rows)) -> Vec<Inconsistency> {
     let mut rows = Rows::new();
     change(&mut rows);
     rows.checked().damages
@@ -72,17 +72,17 @@ fn fsck_of_an_intact_tree_finds_nothing() {
 #[test]
 fn fsck_finds_invalid_entries_and_names() {
     let name = |name: &str| Name::new(name.as_bytes()).unwrap();
-    let nowhere = damages(|rows| rows.names[1].2 = Ino(99));
+    let nowhere = inconsistencies(|rows| rows.names[1].2 = Ino(99));
     let lost = Inconsistency::Nowhere { dir: ROOT, name: name("a"), ino: Ino(99) };
     assert_eq!(nowhere, [lost, Inconsistency::Links { ino: FILE, said: 2, found: 1 }]);
-    let kind = damages(|rows| rows.names[2].3 = Kind::Fifo);
+    let kind = inconsistencies(|rows| rows.names[2].3 = Kind::Fifo);
     assert_eq!(kind, [Inconsistency::Kind { dir: DIR, name: name("b"), ino: FILE }]);
-    let unnamed = damages(|rows| {
+    let unnamed = inconsistencies(|rows| {
         rows.names.truncate(1);
         (rows.inodes[0].size, rows.inodes[1].size) = (1, 0);
     });
     assert_eq!(unnamed, [Inconsistency::Unnamed { ino: FILE, said: 2 }]);
-    let no_dir = damages(|rows| {
+    let no_dir = inconsistencies(|rows| {
         rows.inodes.remove(1);
         rows.names.remove(1);
         (rows.inodes[0].size, rows.inodes[0].nlink) = (1, 3);
@@ -94,17 +94,17 @@ fn fsck_finds_invalid_entries_and_names() {
 
 #[test]
 fn fsck_finds_wrong_counts_and_parents() {
-    let links = damages(|rows| rows.inodes[2].nlink = 5);
+    let links = inconsistencies(|rows| rows.inodes[2].nlink = 5);
     assert_eq!(links, [Inconsistency::Links { ino: FILE, said: 5, found: 2 }]);
-    let removed = damages(|rows| rows.inodes[2].nlink = 0);
+    let removed = inconsistencies(|rows| rows.inodes[2].nlink = 0);
     assert_eq!(removed, [Inconsistency::Links { ino: FILE, said: 0, found: 2 }]);
-    let links = damages(|rows| rows.inodes[0].nlink = 2);
+    let links = inconsistencies(|rows| rows.inodes[0].nlink = 2);
     assert_eq!(links, [Inconsistency::Links { ino: ROOT, said: 2, found: 3 }]);
-    let entries = damages(|rows| rows.inodes[1].size = 7);
+    let entries = inconsistencies(|rows| rows.inodes[1].size = 7);
     assert_eq!(entries, [Inconsistency::Entries { dir: DIR, said: 7, found: 1 }]);
-    let parent = damages(|rows| rows.inodes[1].parent = FILE);
+    let parent = inconsistencies(|rows| rows.inodes[1].parent = FILE);
     assert_eq!(parent, [Inconsistency::Parent { dir: DIR, said: FILE, found: ROOT }]);
-    let names = damages(|rows| {
+    let names = inconsistencies(|rows| {
         rows.names.push((ROOT, "again", DIR, Kind::Directory));
         (rows.inodes[0].size, rows.inodes[0].nlink) = (3, 4);
     });
@@ -113,7 +113,7 @@ fn fsck_finds_wrong_counts_and_parents() {
 
 #[test]
 fn fsck_finds_directory_cycles() {
-    let circle = damages(|rows| {
+    let circle = inconsistencies(|rows| {
         for (ino, above) in [(4, 5), (5, 6), (6, 4)] {
             let blank = new_inode::blank(Ino(ino), Kind::Directory, Timestamp::default());
             rows.inodes.push(Attr { nlink: 3, size: 1, parent: Ino(above), ..blank });
@@ -126,7 +126,7 @@ fn fsck_finds_directory_cycles() {
 #[test]
 fn fsck_finds_invalid_extents() {
     let found = |ino, index, extents: &[Extent]| {
-        let found = damages(|rows| rows.stripes = vec![(ino, index, extents.to_vec())]);
+        let found = inconsistencies(|rows| rows.stripes = vec![(ino, index, extents.to_vec())]);
         match &found[..] {
             [] => "",
             [Inconsistency::Extents { what, .. }] => what,
@@ -161,8 +161,8 @@ fn corrupt_object_range_maps_to_the_file_range() {
 
 #[test]
 fn fsck_finds_a_file_that_has_lost_a_stripe() {
-    assert_eq!(damages(|rows| rows.inodes[2].blocks = 1), []);
-    let lost = damages(|rows| {
+    assert_eq!(inconsistencies(|rows| rows.inodes[2].blocks = 1), []);
+    let lost = inconsistencies(|rows| {
         rows.inodes[2].blocks = 1;
         rows.stripes.clear();
     });

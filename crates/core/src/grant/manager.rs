@@ -3,7 +3,7 @@
 use crate::planted::{Fault, planted};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::record::{Owner, Parts};
+use super::record::{Owner, TokenRanges};
 use super::{Effect, Grant, Mode, Reclaim, Request, Rescue, State};
 use crate::limits::GRANT_WAITERS;
 use crate::range::Range;
@@ -28,12 +28,12 @@ pub(super) struct HeldGrant {
     /// The holder released it while a commit was in flight; it ends with the last such commit.
     pub(super) released: bool,
     /// The remaining bytes of a token; `None` for a lease.
-    pub(super) parts: Option<Box<Parts>>,
+    pub(super) parts: Option<Box<TokenRanges>>,
 }
 
 impl HeldGrant {
     pub(super) fn new(grant: Grant) -> HeldGrant {
-        let parts = grant.token.then(|| Box::new(Parts::of(grant.range)));
+        let parts = grant.token.then(|| Box::new(TokenRanges::of(grant.range)));
         HeldGrant { grant, state: State::Held, commits: 0, released: false, parts }
     }
 
@@ -230,7 +230,7 @@ impl Manager {
 
     /// Grants what has become free, then recalls the grants that block the remaining waiters.
     pub(super) fn settle(&mut self, step: &mut Step) {
-        self.pump(step);
+        self.grant_waiters(step);
         self.recall_conflicting(step);
         debug_assert!(self.is_exclusive(), "I1: a write grant must be exclusive");
     }
@@ -246,7 +246,7 @@ impl Manager {
 
     /// Walks the queue in order and grants each request that conflicts with neither a grant nor an
     /// earlier waiting request (I12).
-    fn pump(&mut self, step: &mut Step) {
+    fn grant_waiters(&mut self, step: &mut Step) {
         let mut at = 0;
         while at < self.queue.len() {
             let request = self.queue[at];

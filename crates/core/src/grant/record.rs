@@ -59,7 +59,7 @@ impl Grant {
 
 /// The bytes of a token.
 #[derive(Debug, Default)]
-pub(super) struct Parts {
+pub(super) struct TokenRanges {
     /// The bytes that exclude other owners.
     pub(super) held: RangeSet,
     /// The held bytes for which a recall was sent.
@@ -68,9 +68,9 @@ pub(super) struct Parts {
     pub(super) returned: RangeSet,
 }
 
-impl Parts {
-    pub(super) fn of(range: Range) -> Parts {
-        let mut parts = Parts::default();
+impl TokenRanges {
+    pub(super) fn of(range: Range) -> TokenRanges {
+        let mut parts = TokenRanges::default();
         parts.held.insert(range);
         parts
     }

@@ -112,7 +112,7 @@ impl RecordLock {
     }
 
     /// Whether it admits others that `other` would not.
-    fn weaker(&self, other: &RecordLock) -> bool {
+    fn is_weaker_than(&self, other: &RecordLock) -> bool {
         other.exclusive && !self.exclusive || other.one_client && !self.one_client
     }
 }

@@ -11,27 +11,27 @@ pub(super) struct HeldLocks(Vec<RecordLock>);
 
 impl HeldLocks {
     /// Removes `range` from the locks of this owner and kind.
-    pub fn clear(&mut self, whose: (Owner, Kind), range: Range) {
-        self.replace(whose, range, None);
+    pub fn clear(&mut self, owner_kind: (Owner, Kind), range: Range) {
+        self.replace(owner_kind, range, None);
     }
 
     /// Sets `lock`, replacing its owner's locks in that range. Returns whether any of them was
     /// weakened, which may unblock waiters.
     pub fn set(&mut self, lock: RecordLock) -> bool {
-        let whose = (lock.owner, lock.kind);
+        let owner_kind = (lock.owner, lock.kind);
         // A lock of unknown kind is also weakened when its kind becomes known.
         let weaker = |l: &RecordLock| {
-            is_of(l, whose)
+            is_of(l, owner_kind)
                 && l.range.overlaps(lock.range)
-                && (lock.weaker(l) || l.kind != lock.kind)
+                && (lock.is_weaker_than(l) || l.kind != lock.kind)
         };
         let weaker = self.0.iter().any(weaker);
-        self.replace(whose, lock.range, Some(lock));
+        self.replace(owner_kind, lock.range, Some(lock));
         weaker
     }
 
-    fn replace(&mut self, whose: (Owner, Kind), range: Range, new: Option<RecordLock>) {
-        let mut own: Vec<RecordLock> = self.0.extract_if(.., |l| is_of(l, whose)).collect();
+    fn replace(&mut self, owner_kind: (Owner, Kind), range: Range, new: Option<RecordLock>) {
+        let mut own: Vec<RecordLock> = self.0.extract_if(.., |l| is_of(l, owner_kind)).collect();
         let outside = |l: RecordLock| {
             let before = Range::new(l.range.start, l.range.end.min(range.start));
             let after = Range::new(l.range.start.max(range.end), l.range.end);
@@ -54,9 +54,9 @@ impl HeldLocks {
     }
 
     /// Whether unlocking `range` splits a lock in two.
-    pub fn splits(&self, whose: (Owner, Kind), range: Range) -> bool {
+    pub fn splits(&self, owner_kind: (Owner, Kind), range: Range) -> bool {
         let inside = |l: &RecordLock| l.range.start < range.start && range.end < l.range.end;
-        self.0.iter().any(|l| is_of(l, whose) && inside(l))
+        self.0.iter().any(|l| is_of(l, owner_kind) && inside(l))
     }
 
     /// Removes all locks of a session.

@@ -69,12 +69,12 @@ impl LockTable {
             Event::Cancel { req } => {
                 if let Some(ino) = self.requests.get(&req).copied() {
                     self.deny(ino, req, Denial::Interrupted, &mut out);
-                    self.pump(ino, &mut out);
+                    self.grant_waiters(ino, &mut out);
                 }
             }
             Event::ReleaseOwner { ino, owner } => {
                 self.clear(ino, (owner, Kind::Any), Range::ALL);
-                self.pump(ino, &mut out);
+                self.grant_waiters(ino, &mut out);
             }
             Event::Gone { session } => self.remove_session(session, &mut out),
             Event::Lapsed { session } => self.lapse(session, &mut out),
@@ -101,12 +101,12 @@ impl LockTable {
         match obstacle {
             Blocker::Nothing => {
                 self.grant(ino, want, out);
-                return self.pump(ino, out);
+                return self.grant_waiters(ino, out);
             }
             Blocker::Lapsed => {}
             Blocker::Others if !want.wait => {
                 out.push(deny(Denial::WouldBlock));
-                return self.pump(ino, out);
+                return self.grant_waiters(ino, out);
             }
             Blocker::Others if self.deadlocks(ino, &want.lock) => {
                 return out.push(deny(Denial::Deadlock));
@@ -118,24 +118,24 @@ impl LockTable {
         self.requests.insert(want.req, ino);
         self.waiting.entry(want.lock.owner).or_default().insert(want.req);
         self.update_usage(ino, want.lock.owner.session);
-        self.pump(ino, out);
+        self.grant_waiters(ino, out);
     }
 
     fn unlock(
         &mut self,
         req: RequestId,
         ino: Ino,
-        whose: (Owner, Kind),
+        owner_kind: (Owner, Kind),
         range: Range,
         out: &mut Vec<Effect>,
     ) {
-        let splits = self.inodes.get(&ino).is_some_and(|i| i.held.splits(whose, range));
-        if splits && !self.is_within_quota(ino, whose.0.session) {
+        let splits = self.inodes.get(&ino).is_some_and(|i| i.held.splits(owner_kind, range));
+        if splits && !self.is_within_quota(ino, owner_kind.0.session) {
             return out.push(Effect::Denied { req, denial: Denial::NoLocks });
         }
-        self.clear(ino, whose, range);
+        self.clear(ino, owner_kind, range);
         out.push(Effect::Granted { req });
-        self.pump(ino, out);
+        self.grant_waiters(ino, out);
     }
 
     fn reclaim(&mut self, req: RequestId, ino: Ino, lock: RecordLock, out: &mut Vec<Effect>) {
@@ -155,21 +155,21 @@ impl LockTable {
             self.deny_session(*ino, session, out);
             self.remove_locks(session, *ino);
         }
-        self.pump_each(inos, out);
+        self.grant_waiters_of_each(inos, out);
     }
 
     fn lapse(&mut self, session: SessionId, out: &mut Vec<Effect>) {
         let inos = self.weights.inodes(session);
         self.lapsed.insert(session);
         inos.iter().for_each(|ino| self.deny_session(*ino, session, out));
-        self.pump_each(inos, out);
+        self.grant_waiters_of_each(inos, out);
     }
 
     fn lost(&mut self, session: SessionId, ino: Ino, out: &mut Vec<Effect>) {
         let taking = self.inodes.get(&ino).is_some_and(|i| i.revoking.contains(&session));
         if taking {
             self.remove_locks(session, ino);
-            self.pump(ino, out);
+            self.grant_waiters(ino, out);
         }
     }
 
@@ -181,10 +181,10 @@ impl LockTable {
         self.update_usage(ino, session);
     }
 
-    fn clear(&mut self, ino: Ino, whose: (Owner, Kind), range: Range) {
+    fn clear(&mut self, ino: Ino, owner_kind: (Owner, Kind), range: Range) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
-        inode.held.clear(whose, range);
-        self.update_usage(ino, whose.0.session);
+        inode.held.clear(owner_kind, range);
+        self.update_usage(ino, owner_kind.0.session);
     }
 
     /// Records and grants a lock. Returns whether that may unblock other requests.
@@ -210,7 +210,7 @@ impl LockTable {
     }
 
     /// Walks the wait queue of an inode and grants every request that it can.
-    fn pump(&mut self, ino: Ino, out: &mut Vec<Effect>) {
+    fn grant_waiters(&mut self, ino: Ino, out: &mut Vec<Effect>) {
         let mut place = 0;
         while let Some(want) = self.inodes.get(&ino).and_then(|i| i.queue.get(place)).copied() {
             match self.blocker(ino, &want.lock) {
@@ -238,9 +238,9 @@ impl LockTable {
         }
     }
 
-    fn pump_each(&mut self, inos: Vec<Ino>, out: &mut Vec<Effect>) {
+    fn grant_waiters_of_each(&mut self, inos: Vec<Ino>, out: &mut Vec<Effect>) {
         for ino in inos {
-            self.pump(ino, out);
+            self.grant_waiters(ino, out);
         }
     }
 

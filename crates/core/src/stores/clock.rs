@@ -82,7 +82,7 @@ impl Clock {
     /// The number for objects of mounts. On `None`, [share](Clock::share) a new one.
     pub fn shared(&self, now: BootTime) -> Option<u64> {
         self.shared
-            .filter(|(drawn, _)| now.since(*drawn) < SHARED.min(self.age / 2))
+            .filter(|(next_number, _)| now.since(*next_number) < SHARED.min(self.age / 2))
             .map(|(_, number)| number)
     }
 
@@ -98,7 +98,11 @@ impl Clock {
 
     /// The number that all copies in use are to get now, if it is time.
     pub fn renewal(&self, now: BootTime) -> Option<u64> {
-        let old = self.candidates.iter().rev().find(|(drawn, _)| now.since(*drawn) >= self.age);
+        let old = self
+            .candidates
+            .iter()
+            .rev()
+            .find(|(next_number, _)| now.since(*next_number) >= self.age);
         old.filter(|_| self.next - self.renewed > BLOCK).map(|(_, number)| *number)
     }
 
@@ -113,7 +117,7 @@ impl Clock {
 mod tests {
     use super::*;
 
-    fn drawn(clock: &mut Clock, written: &mut u64) -> u64 {
+    fn next_number(clock: &mut Clock, written: &mut u64) -> u64 {
         loop {
             match clock.allocate() {
                 Allocation::Number(number) => return number,
@@ -133,7 +137,7 @@ mod tests {
             let mut clock = Clock::lead(written);
             assert_eq!(clock.allocate(), Allocation::Raise(written + BLOCK));
             for _ in 0..draws {
-                let number = drawn(&mut clock, &mut written);
+                let number = next_number(&mut clock, &mut written);
                 assert!(last < number && number <= written);
                 last = number;
             }
@@ -164,20 +168,20 @@ mod tests {
     fn copies_are_renewed_to_an_old_number_when_enough_are_used() {
         let (mut clock, mut written) = (Clock::lead(0), 0);
         let at = |seconds| BootTime(Duration::from_secs(seconds));
-        let old = drawn(&mut clock, &mut written);
+        let old = next_number(&mut clock, &mut written);
         clock.keep(at(0), old);
-        let new = drawn(&mut clock, &mut written);
+        let new = next_number(&mut clock, &mut written);
         clock.keep(at(60), new);
         assert_eq!(clock.renewal(at(120)), None, "few numbers were used");
         for _ in 0..9 {
-            drawn(&mut clock, &mut written);
+            next_number(&mut clock, &mut written);
         }
         assert_eq!((clock.renewal(at(119)), clock.renewal(at(120))), (None, Some(old)));
         assert_eq!(clock.renewal(at(180)), Some(new));
         clock.renewed(old);
         assert_eq!(clock.renewal(at(180)), None);
         for _ in 0..11 {
-            drawn(&mut clock, &mut written);
+            next_number(&mut clock, &mut written);
         }
         assert_eq!(clock.renewal(at(180)), Some(new));
     }

@@ -1,7 +1,7 @@
 //! An incrementally updated digest of a large set. Equal sets have equal digests, and comparing the
 //! parts narrows down a difference.
 
-use super::placement::{hash_of, mixed};
+use super::placement::{hash_of, mix_bits};
 
 /// Number of parts. Items are assigned to them by a hash of the name.
 pub const PARTS: usize = 256;
@@ -18,7 +18,7 @@ impl Default for Digest {
 
 /// Hashes a name and a number into 64 bits.
 fn hash(name: &str, born: u64) -> u64 {
-    mixed(hash_of(name) ^ mixed(born))
+    mix_bits(hash_of(name) ^ mix_bits(born))
 }
 
 /// The part that a name belongs to.
@@ -41,7 +41,7 @@ impl Digest {
 
     /// A hash of the whole set.
     pub fn root(&self) -> u64 {
-        self.0.iter().fold(0, |root, part| mixed(root ^ part))
+        self.0.iter().fold(0, |root, part| mix_bits(root ^ part))
     }
 
     /// The parts, for a peer whose root differs.

@@ -131,7 +131,7 @@ mod tests {
         members.alive(at(now)).into_iter().map(|store| store.address).collect()
     }
 
-    fn tell(from: &mut Members, to: &mut Members, now: u64) {
+    fn send_gossip(from: &mut Members, to: &mut Members, now: u64) {
         to.merge(from.gossip(at(now)), at(now));
     }
 
@@ -143,17 +143,17 @@ mod tests {
         for now in (0..100).step_by(10) {
             // "b" relays between the others, and "c" dies.
             if now < 30 {
-                tell(&mut c, &mut b, now);
+                send_gossip(&mut c, &mut b, now);
             }
-            tell(&mut a, &mut b, now);
-            tell(&mut b, &mut a, now);
+            send_gossip(&mut a, &mut b, now);
+            send_gossip(&mut b, &mut a, now);
             let known = if now <= 50 { &["a", "b", "c"][..] } else { &["a", "b"] };
             assert_eq!(alive(&a, now), known, "{now}");
         }
         // "c" restarts with a fresh counter.
         let mut c = Members::new("c");
         c.list(all(), at(100));
-        tell(&mut c, &mut b, 100);
+        send_gossip(&mut c, &mut b, 100);
         assert_eq!(alive(&b, 100), ["a", "b", "c"]);
     }
 
@@ -162,11 +162,11 @@ mod tests {
         let [mut b, mut c] = ["b", "c"].map(Members::new);
         b.list(["b", "c"].map(store).to_vec(), at(0));
         c.list(["b", "c"].map(store).to_vec(), at(0));
-        (0..9).for_each(|now| tell(&mut c, &mut b, now));
+        (0..9).for_each(|now| send_gossip(&mut c, &mut b, now));
         let mut c = Members::new("c");
-        tell(&mut b, &mut c, 20);
+        send_gossip(&mut b, &mut c, 20);
         assert_eq!(alive(&c, 20), ["b", "c"], "it learns of the others from one of them");
-        tell(&mut c, &mut b, 20);
+        send_gossip(&mut c, &mut b, 20);
         assert_eq!(alive(&b, 45), ["b", "c"], "its heartbeat counts as new");
         assert_eq!((b.other(3), b.other(4)), (Some("c"), Some("c")));
         assert_eq!(Members::new("a").other(1), None);

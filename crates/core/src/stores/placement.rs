@@ -41,14 +41,16 @@ pub struct Key {
 
 /// The key of an object. `width` is used only if the object's number encodes no stripe index.
 pub fn key_of(name: ObjectName, width: u32) -> Key {
-    Key { file: mixed(name.ino.0), rotation: stripe_index(name.n, width) }
+    Key { file: mix_bits(name.ino.0), rotation: stripe_index(name.n, width) }
 }
 
 /// All stores in order of preference for a key. The first ones hold the replicas.
 pub fn ranked(stores: &[Store], key: Key) -> Vec<&Store> {
     let draw = |store: &Store| {
         let own = hash_of(&store.address);
-        (0..store.weight).map(|ticket| mixed(key.file ^ own.wrapping_add(u64::from(ticket)))).max()
+        (0..store.weight)
+            .map(|ticket| mix_bits(key.file ^ own.wrapping_add(u64::from(ticket))))
+            .max()
     };
     let mut drawn: Vec<_> = stores.iter().map(|store| (draw(store), store)).collect();
     drawn.sort_unstable_by(|a, b| (b.0, &b.1.address).cmp(&(a.0, &a.1.address)));
@@ -99,7 +101,7 @@ pub(super) fn hash_of(text: &str) -> u64 {
 }
 
 /// Spreads a number over all 64 bits (the finalizer of splitmix64).
-pub(super) fn mixed(number: u64) -> u64 {
+pub(super) fn mix_bits(number: u64) -> u64 {
     let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

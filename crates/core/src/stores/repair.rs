@@ -173,7 +173,7 @@ mod tests {
         held.map(|(store, held)| (store.to_owned(), held)).into()
     }
 
-    fn look(leaving: &[&str], holders: &Holders, is_needed: bool) -> Repair {
+    fn plan_repair(leaving: &[&str], holders: &Holders, is_needed: bool) -> Repair {
         let key = key_of(ObjectName { ino: Ino(7), born: 1, n: 0 }, 1);
         repair(&stores(leaving), key, holders, 3, is_needed)
     }
@@ -182,17 +182,17 @@ mod tests {
     fn replicas_are_created_only_for_needed_underreplicated_items() {
         let newer = ReplicaRecord { version: 9, ..A };
         let few = holders([("a", newer), ("b", A)]);
-        let repair = look(&[], &few, true);
+        let repair = plan_repair(&[], &few, true);
         let [Order::Copy { from, to, version: 9 }] = &repair.orders[..] else {
             panic!("{repair:?}")
         };
         assert!(from == "a" && ["c", "d"].contains(&to.as_str()));
-        assert_eq!(look(&[], &few, false), Repair::default());
+        assert_eq!(plan_repair(&[], &few, false), Repair::default());
         assert_eq!(
-            look(&[], &holders([("a", A), ("b", A), ("c", newer)]), true),
+            plan_repair(&[], &holders([("a", A), ("b", A), ("c", newer)]), true),
             Repair::default()
         );
-        assert_eq!(look(&[], &holders([]), true), Repair::default());
+        assert_eq!(plan_repair(&[], &holders([]), true), Repair::default());
     }
 
     #[test]
@@ -223,19 +223,22 @@ mod tests {
     #[test]
     fn draining_store_drops_its_replica_once_others_have_enough() {
         let has = holders([("a", A), ("b", A), ("c", A)]);
-        let repair = look(&["a"], &has, true);
+        let repair = plan_repair(&["a"], &has, true);
         let order = Order::Copy { from: "b".into(), to: "d".into(), version: 5 };
         assert_eq!(repair, Repair { orders: vec![order], moved: vec![] });
         let has = holders([("a", A), ("b", A), ("c", A), ("d", A)]);
-        assert_eq!(look(&["a"], &has, true), Repair { orders: vec![], moved: vec!["a".into()] });
+        assert_eq!(
+            plan_repair(&["a"], &has, true),
+            Repair { orders: vec![], moved: vec!["a".into()] }
+        );
         // The last replica is on a draining store.
-        assert_eq!(look(&["a"], &holders([("a", A)]), true).orders.len(), 3);
+        assert_eq!(plan_repair(&["a"], &holders([("a", A)]), true).orders.len(), 3);
     }
 
     #[test]
     fn regression_draining_every_store_drops_no_replica() {
         let has = holders([("a", A), ("b", A), ("c", A)]);
-        assert_eq!(look(&["a", "b", "c", "d"], &has, true), Repair::default());
+        assert_eq!(plan_repair(&["a", "b", "c", "d"], &has, true), Repair::default());
     }
 
     #[test]
@@ -248,7 +251,7 @@ mod tests {
             ("d", ReplicaRecord { version: 9, ..A }),
         ]);
         let order = Order::Delete { to: "d".into(), tombstone: gone };
-        assert_eq!(look(&[], &has, true).orders, [order]);
+        assert_eq!(plan_repair(&[], &has, true).orders, [order]);
         let mut renewal = Renewal::new(10, 1);
         assert!(
             renewal.outdated(&has).is_empty() && !renewal.has(&has, false),

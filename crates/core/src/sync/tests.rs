@@ -14,7 +14,7 @@ fn other(thing: EntryContent) -> State {
 }
 
 /// A file as the server reports it, without a checksum.
-fn told(state: &State, version: u64) -> RemoteState {
+fn remote_file(state: &State, version: u64) -> RemoteState {
     let mut state = state.clone();
     if let EntryContent::File { checksum, .. } = &mut state.thing {
         *checksum = None;
@@ -56,7 +56,7 @@ fn step(line: &str) -> Step {
     let letters: Vec<char> = line.chars().collect();
     let agreed =
         state(letters[0]).map(|state| RemoteState { state, version: version(letters[0]), ino: 0 });
-    let there = state(letters[2]).map(|state| told(&state, version(letters[2])));
+    let there = state(letters[2]).map(|state| remote_file(&state, version(letters[2])));
     decide(agreed.as_ref(), state(letters[1]).as_ref(), there.as_ref())
 }
 
@@ -139,7 +139,7 @@ fn no_step_loses_what_was_not_agreed() {
 #[test]
 fn comparison_settles_files_of_the_same_size() {
     let (here, there) = (file(3, 2, NEW), file(3, 2, OLD));
-    let mut there = told(&there, 9);
+    let mut there = remote_file(&there, 9);
     assert_eq!(decide(None, Some(&here), Some(&there)), Step::Compare);
     there.state.thing = EntryContent::File { size: 3, checksum: Some(2) };
     let kept = there.state.kept;
@@ -153,7 +153,7 @@ fn comparison_settles_files_of_the_same_size() {
 fn version_that_was_used_again_is_compared() {
     let a = file(3, 1, OLD);
     let agreed = RemoteState { state: a.clone(), version: 1, ino: 0 };
-    let mut there = told(&file(3, 2, NEW), 1);
+    let mut there = remote_file(&file(3, 2, NEW), 1);
     let changed = file(4, 3, NEW);
     for here in [&a, &changed] {
         assert_eq!(decide(Some(&agreed), Some(here), Some(&there)), Step::Compare);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// An ACL as acl(5) describes it.
 #[derive(Debug, Default)]
-struct Manual {
+struct ReferenceAcl {
     user_obj: u32,
     users: BTreeMap<u32, u32>,
     group_obj: u32,
@@ -18,7 +18,7 @@ struct Manual {
     other: u32,
 }
 
-impl Manual {
+impl ReferenceAcl {
     fn entries(&self) -> Vec<Entry> {
         let entry = |tag, perm| Entry { tag, perm };
         let mut all = vec![entry(Tag::UserObj, self.user_obj)];
@@ -64,13 +64,13 @@ impl Manual {
     }
 }
 
-fn manual() -> impl Strategy<Value = Manual> {
+fn any_reference_acl() -> impl Strategy<Value = ReferenceAcl> {
     let named = || prop::collection::btree_map(10..14u32, 0..8u32, 0..3);
     (0..8u32, named(), 0..8u32, named(), prop::option::of(0..8u32), 0..8u32).prop_map(
         |(user_obj, users, group_obj, groups, mask, other)| {
             let needed = !users.is_empty() || !groups.is_empty();
             let mask = if needed { mask.or(Some(5)) } else { mask };
-            Manual { user_obj, users, group_obj, groups, mask, other }
+            ReferenceAcl { user_obj, users, group_obj, groups, mask, other }
         },
     )
 }
@@ -88,7 +88,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
     #[test]
-    fn acl_check_equals_the_manual(model in manual(), who in any_caller(), want in 0..8u32) {
+    fn acl_check_equals_the_manual(model in any_reference_acl(), who in any_caller(), want in 0..8u32) {
         let acl = Acl::new(model.entries()).unwrap();
         let file = inode(acl.mode());
         prop_assert_eq!(file.mode, model.mode());
@@ -101,14 +101,14 @@ proptest! {
     }
 
     #[test]
-    fn mode_without_acl_permits_no_more(model in manual(), who in any_caller(), want in 0..8u32) {
+    fn mode_without_acl_permits_no_more(model in any_reference_acl(), who in any_caller(), want in 0..8u32) {
         let acl = Acl::new(model.entries()).unwrap();
         let is_permitted = permits(&who, &inode(acl.mode()), Some(&acl), want);
         prop_assert!(is_permitted || !permits(&who, &inode(acl.mode_without()), None, want));
     }
 
     #[test]
-    fn acl_encoding_round_trips(model in manual()) {
+    fn acl_encoding_round_trips(model in any_reference_acl()) {
         let acl = Acl::new(model.entries()).unwrap();
         prop_assert_eq!(Acl::decode(&acl.encode()).unwrap(), acl);
     }
@@ -123,11 +123,11 @@ proptest! {
     }
 
     #[test]
-    fn acl_chmod_changes_only_the_mode_entries(model in manual(), mode in 0..0o1000u32) {
+    fn acl_chmod_changes_only_the_mode_entries(model in any_reference_acl(), mode in 0..0o1000u32) {
         let mut acl = Acl::new(model.entries()).unwrap();
         acl.set_mode(mode);
         prop_assert_eq!(acl.mode(), mode);
-        let expected = Manual {
+        let expected = ReferenceAcl {
             user_obj: mode >> 6,
             group_obj: if model.mask.is_some() { model.group_obj } else { mode >> 3 & 7 },
             mask: model.mask.map(|_| mode >> 3 & 7),
@@ -138,7 +138,7 @@ proptest! {
     }
 
     #[test]
-    fn acl_of_a_new_file_grants_no_more_than_mode_and_default(model in manual(), mode in 0..0o1000u32) {
+    fn acl_of_a_new_file_grants_no_more_than_mode_and_default(model in any_reference_acl(), mode in 0..0o1000u32) {
         let default = Acl::new(model.entries()).unwrap();
         let acl = default.inherited(mode);
         prop_assert_eq!(acl.mode(), default.mode() & mode);
@@ -152,15 +152,16 @@ proptest! {
 
 #[test]
 fn acl_of_three_entries_is_a_mode() {
-    let model = Manual { user_obj: 6, group_obj: 4, other: 4, ..Manual::default() };
+    let model = ReferenceAcl { user_obj: 6, group_obj: 4, other: 4, ..ReferenceAcl::default() };
     assert!(Acl::new(model.entries()).unwrap().is_mode());
-    let masked = Manual { mask: Some(7), ..model };
+    let masked = ReferenceAcl { mask: Some(7), ..model };
     assert!(!Acl::new(masked.entries()).unwrap().is_mode());
 }
 
 #[test]
 fn acl_invalid_encoding_or_entries_are_rejected() {
-    let good = Manual { users: BTreeMap::from([(5, 6)]), mask: Some(7), ..Manual::default() };
+    let good =
+        ReferenceAcl { users: BTreeMap::from([(5, 6)]), mask: Some(7), ..ReferenceAcl::default() };
     let bytes = Acl::new(good.entries()).unwrap().encode();
     let code = |bytes: &[u8]| Acl::decode(bytes).unwrap_err().code;
     for cut in 0..bytes.len() {

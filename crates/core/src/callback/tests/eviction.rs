@@ -13,17 +13,17 @@ const DIR: Ino = Ino(10);
 const FILE: Ino = Ino(11);
 const WANTED: [Key; 2] = [Key::Dir(DIR), Key::Attr(FILE)];
 
-struct Rig {
+struct Fixture {
     hub: CallbackManager,
     seq: Sequencer,
     mutations: u64,
 }
 
-impl Rig {
+impl Fixture {
     /// Both sessions cache the directory and the file.
-    fn shared() -> Rig {
+    fn shared() -> Fixture {
         let hub = CallbackManager::new(Config::default());
-        let mut rig = Rig { hub, seq: Sequencer::new(1), mutations: 0 };
+        let mut rig = Fixture { hub, seq: Sequencer::new(1), mutations: 0 };
         for session in [WRITER, READER] {
             rig.step(Event::Activate { session });
             for key in [Key::Dir(DIR), Key::Attr(DIR), Key::Attr(FILE)] {
@@ -71,8 +71,8 @@ impl Rig {
         WANTED.map(|key| self.hub.delegate_wanted(BootTime::default(), session, key))
     }
 
-    fn delegated() -> Rig {
-        let mut rig = Rig::shared();
+    fn delegated() -> Fixture {
+        let mut rig = Fixture::shared();
         let (number, _) = rig.evict(WRITER);
         rig.ack(READER, number, &[]);
         assert_eq!(rig.delegate(WRITER), [true, true]);
@@ -82,7 +82,7 @@ impl Rig {
 
 #[test]
 fn inodes_are_delegated_only_after_the_reader_has_acknowledged() {
-    let mut rig = Rig::shared();
+    let mut rig = Fixture::shared();
     let (number, items) = rig.evict(WRITER);
     let all = [Item::DirAll { dir: DIR }, Item::Attr { ino: DIR }, Item::Attr { ino: FILE }];
     assert_eq!(items, all);
@@ -94,7 +94,7 @@ fn inodes_are_delegated_only_after_the_reader_has_acknowledged() {
 
 #[test]
 fn reader_that_returns_prevents_the_delegation_but_an_open_hold_does_not() {
-    let mut rig = Rig::shared();
+    let mut rig = Fixture::shared();
     let (number, _) = rig.evict(WRITER);
     assert!(rig.read(READER, Key::Attr(DIR)));
     rig.ack(READER, number, &[FILE]);
@@ -103,7 +103,7 @@ fn reader_that_returns_prevents_the_delegation_but_an_open_hold_does_not() {
 
 #[test]
 fn sessions_that_evict_each_other_get_nothing() {
-    let mut rig = Rig::shared();
+    let mut rig = Fixture::shared();
     let (to_reader, _) = rig.evict(WRITER);
     let (to_writer, _) = rig.evict(READER);
     rig.ack(READER, to_reader, &[]);
@@ -114,7 +114,7 @@ fn sessions_that_evict_each_other_get_nothing() {
 
 #[test]
 fn only_a_change_by_another_session_prevents_the_delegation() {
-    let mut rig = Rig::shared();
+    let mut rig = Fixture::shared();
     let (number, _) = rig.evict(WRITER);
     rig.ack(READER, number, &[]);
     rig.begin(WRITER, vec![(IntentKey::Attr(DIR), Hold::Shared)]);
@@ -124,7 +124,7 @@ fn only_a_change_by_another_session_prevents_the_delegation() {
 
 #[test]
 fn file_stays_delegated_until_it_is_recalled_or_released() {
-    let mut rig = Rig::delegated();
+    let mut rig = Fixture::delegated();
     let m = rig.begin(SessionId(0), vec![(IntentKey::Attr(FILE), Hold::Exclusive)]);
     let push = |m, item| Event::Push { m, items: vec![item], origin_open: Vec::new() };
     let (number, _) = rig.pushed(push(m, Item::Attr { ino: FILE }));
@@ -136,7 +136,7 @@ fn file_stays_delegated_until_it_is_recalled_or_released() {
     assert_eq!(rig.hub.delegations(), [(DIR, WRITER)]);
     let forget = Event::Forget { session: WRITER, keys: vec![Key::Attr(FILE)] };
     for event in [forget, Event::Void { session: WRITER }] {
-        let mut rig = Rig::delegated();
+        let mut rig = Fixture::delegated();
         rig.step(event);
         assert_eq!(rig.hub.delegate_of(FILE), None);
     }
@@ -144,7 +144,7 @@ fn file_stays_delegated_until_it_is_recalled_or_released() {
 
 #[test]
 fn evicted_reader_is_readmitted_only_after_the_recall() {
-    let mut rig = Rig::delegated();
+    let mut rig = Fixture::delegated();
     rig.hub.readmit(DIR);
     assert!(rig.hub.has_evicted(DIR) && !rig.hub.promised(READER, Key::Dir(DIR)));
     rig.step(Event::Void { session: WRITER });
@@ -154,7 +154,7 @@ fn evicted_reader_is_readmitted_only_after_the_recall() {
 
 #[test]
 fn evicted_reader_is_told_of_a_removal_that_does_not_wait_for_it() {
-    let (mut rig, name) = (Rig::delegated(), Name::new(b"f").unwrap());
+    let (mut rig, name) = (Fixture::delegated(), Name::new(b"f").unwrap());
     let keys = [IntentKey::Name(DIR, name.clone()), IntentKey::Attr(FILE)];
     let m = rig.begin(WRITER, keys.map(|key| (key, Hold::Exclusive)).into());
     let items = vec![Item::DirNames { dir: DIR, names: vec![name] }, Item::Nlink0 { ino: FILE }];

@@ -26,13 +26,13 @@ fn conflict(a: &Keys, b: &Keys) -> bool {
 }
 
 #[derive(Default)]
-struct Checked {
+struct CheckedIntents {
     intents: Intents,
     wants: BTreeMap<MutationId, Keys>,
     running: BTreeSet<MutationId>,
 }
 
-impl Checked {
+impl CheckedIntents {
     fn grant(&mut self, m: MutationId) {
         for other in &self.running {
             assert!(
@@ -63,7 +63,7 @@ proptest! {
     fn h3_h4_h9_intents_exclude_keep_order_and_end(
         steps in prop::collection::vec((keys(), any::<prop::sample::Index>(), 0..3u8), 1..60)
     ) {
-        let mut all = Checked::default();
+        let mut all = CheckedIntents::default();
         for (n, (keys, which, action)) in steps.into_iter().enumerate() {
             let m = MutationId(n as u64);
             all.wants.insert(m, keys.clone());

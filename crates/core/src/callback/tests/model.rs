@@ -133,14 +133,14 @@ impl Client {
                 self.floor = self.floor.max(seq);
                 open.extend(&self.open);
             }
-            Push::Trim { count, .. } => self.give_up(count),
+            Push::Trim { count, .. } => self.release_promises(count),
         }
         self.held.extend(&open);
         self.outbox.push_back(Event::Ack { session, number, open, keep: Vec::new() });
     }
 
     /// Releases up to `count` promises.
-    pub fn give_up(&mut self, count: usize) {
+    pub fn release_promises(&mut self, count: usize) {
         let keys: BTreeSet<Key> = self.cache.keys().map(Entry::key).collect();
         let keys: Vec<Key> = keys.into_iter().take(count).collect();
         let session = self.id;

@@ -364,7 +364,7 @@ impl World {
                 self.clients[client].cut();
                 self.step(Event::Attach { session: self.clients[client].id });
             }
-            28 if b < 64 => self.clients[client].give_up(1),
+            28 if b < 64 => self.clients[client].release_promises(1),
             _ => {}
         }
         self.check_open();

@@ -12,14 +12,14 @@ use datadriven::TestCase;
 use std::fmt::Write;
 use std::time::Duration;
 
-struct Rig {
+struct Fixture {
     hub: CallbackManager,
     seq: Sequencer,
     now: BootTime,
 }
 
-fn rig(config: Config) -> Rig {
-    Rig { hub: CallbackManager::new(config), seq: Sequencer::new(1), now: BootTime::default() }
+fn rig(config: Config) -> Fixture {
+    Fixture { hub: CallbackManager::new(config), seq: Sequencer::new(1), now: BootTime::default() }
 }
 
 fn session(word: &str) -> SessionId {
@@ -186,7 +186,7 @@ fn session_event(verb: &str, words: &[&str]) -> Option<Event> {
     })
 }
 
-impl Rig {
+impl Fixture {
     fn step(&mut self, event: Event) -> String {
         self.hub.step(self.now, event, &mut self.seq).iter().map(show).collect()
     }

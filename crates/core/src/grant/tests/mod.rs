@@ -12,15 +12,15 @@ use std::time::Duration;
 use super::*;
 
 /// A table with its sequence numbers and clock.
-struct Bench {
+struct Fixture {
     table: GrantTable,
     seq: Sequencer,
     now: BootTime,
 }
 
-impl Bench {
-    fn new() -> Bench {
-        Bench { table: GrantTable::new(), seq: Sequencer::new(1), now: at(1_000_000) }
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { table: GrantTable::new(), seq: Sequencer::new(1), now: at(1_000_000) }
     }
 
     fn step(&mut self, event: Event) -> Vec<Effect> {

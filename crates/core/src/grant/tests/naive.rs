@@ -9,7 +9,7 @@ use crate::limits::RECALL_PROGRESS;
 
 /// A grant as an observer knows it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
+pub(super) struct ObservedGrant {
     pub(super) grant: Grant,
     /// `JournalLost` was ordered.
     pub(super) dying: bool,
@@ -17,10 +17,10 @@ pub(super) struct Known {
 
 /// Everything an observer knows.
 #[derive(Debug, Default)]
-pub(super) struct Naive {
-    pub(super) held: Vec<Known>,
+pub(super) struct NaiveModel {
+    pub(super) held: Vec<ObservedGrant>,
     /// In order of arrival.
-    pub(super) line: Vec<Request>,
+    pub(super) queue: Vec<Request>,
     pub(super) away: BTreeSet<SessionId>,
     /// Every grant ever issued.
     pub(super) ever: Vec<Grant>,
@@ -28,34 +28,38 @@ pub(super) struct Naive {
 }
 
 /// Two rights that exclude each other.
-fn clash(a: (SessionId, Ino, Mode, Range), b: (SessionId, Ino, Mode, Range)) -> bool {
+fn conflicts(a: (SessionId, Ino, Mode, Range), b: (SessionId, Ino, Mode, Range)) -> bool {
     let shared = a.2 == Mode::Read && b.2 == Mode::Read;
     a.0 != b.0 && a.1 == b.1 && !shared && a.3.start < b.3.end && b.3.start < a.3.end
 }
 
-fn right(grant: &Grant) -> (SessionId, Ino, Mode, Range) {
+fn granted_access(grant: &Grant) -> (SessionId, Ino, Mode, Range) {
     (grant.session, grant.ino, grant.mode, grant.range)
 }
 
-fn wish(request: &Request) -> (SessionId, Ino, Mode, Range) {
+fn requested_access(request: &Request) -> (SessionId, Ino, Mode, Range) {
     (request.session, request.ino, request.mode, request.required)
 }
 
-impl Naive {
+impl NaiveModel {
     /// Whether a request has to wait: for a holder, or for one of `earlier`.
     fn blocked(&self, request: &Request, earlier: &[Request]) -> bool {
-        self.held.iter().any(|known| clash(right(&known.grant), wish(request)))
-            || earlier.iter().any(|other| clash(wish(other), wish(request)))
+        self.held
+            .iter()
+            .any(|known| conflicts(granted_access(&known.grant), requested_access(request)))
+            || earlier
+                .iter()
+                .any(|other| conflicts(requested_access(other), requested_access(request)))
     }
 
     fn wanted(&self, grant: &Grant) -> bool {
-        self.line.iter().any(|waiter| clash(right(grant), wish(waiter)))
+        self.queue.iter().any(|waiter| conflicts(granted_access(grant), requested_access(waiter)))
     }
 
     /// Applies `event` and its effects to the model. A new request is queued first.
-    pub(super) fn see(&mut self, now: BootTime, event: &Event, effects: &[Effect]) {
+    pub(super) fn observe(&mut self, now: BootTime, event: &Event, effects: &[Effect]) {
         match *event {
-            Event::Request(request) => self.line.push(request),
+            Event::Request(request) => self.queue.push(request),
             Event::Lapsed { session } => drop(self.away.insert(session)),
             Event::Back { session } | Event::Gone { session } => drop(self.away.remove(&session)),
             _ => {}
@@ -86,7 +90,7 @@ impl Naive {
                     self.held.retain(|known| known.grant.id != *id);
                 }
                 Effect::Reclaimed { grant } => {
-                    self.held.push(Known { grant: *grant, dying: false })
+                    self.held.push(ObservedGrant { grant: *grant, dying: false })
                 }
                 Effect::Fenced { id, fence, .. } => {
                     let alive = self.held.iter().any(|known| {
@@ -98,19 +102,22 @@ impl Naive {
         }
     }
 
-    fn known(&self, id: GrantId) -> Known {
+    fn known(&self, id: GrantId) -> ObservedGrant {
         *self.held.iter().find(|known| known.grant.id == id).expect("an effect on a held grant")
     }
 
     fn granted(&mut self, now: BootTime, event: &Event, req: RequestId, grant: Grant, fresh: bool) {
-        let request = match self.line.iter().position(|waiter| waiter.req == req) {
+        let request = match self.queue.iter().position(|waiter| waiter.req == req) {
             Some(at) => {
-                let request = self.line[at];
-                for earlier in &self.line[..at] {
-                    assert!(!clash(wish(earlier), wish(&request)), "I12: {req} overtook");
+                let request = self.queue[at];
+                for earlier in &self.queue[..at] {
+                    assert!(
+                        !conflicts(requested_access(earlier), requested_access(&request)),
+                        "I12: {req} overtook"
+                    );
                 }
-                assert!(at + 1 == self.line.len() || request.deadline > now, "I11: late answer");
-                self.line.remove(at);
+                assert!(at + 1 == self.queue.len() || request.deadline > now, "I11: late answer");
+                self.queue.remove(at);
                 request
             }
             None => self.rescued(event, req),
@@ -128,9 +135,12 @@ impl Naive {
         assert!(grant.fence.0 > self.last_fence, "I2: fences grow");
         self.last_fence = grant.fence.0;
         for known in &self.held {
-            assert!(!clash(right(&known.grant), right(&grant)), "I1, I3: {known:?} {grant:?}");
+            assert!(
+                !conflicts(granted_access(&known.grant), granted_access(&grant)),
+                "I1, I3: {known:?} {grant:?}"
+            );
         }
-        self.held.push(Known { grant, dying: false });
+        self.held.push(ObservedGrant { grant, dying: false });
         self.ever.push(grant);
     }
 
@@ -138,24 +148,24 @@ impl Naive {
         let Event::Rescue(rescue) = *event else { panic!("{req} was granted without a request") };
         assert_eq!(rescue.req, req);
         let request = rescue_as_request(&rescue);
-        assert!(!self.blocked(&request, &self.line));
+        assert!(!self.blocked(&request, &self.queue));
         request
     }
 
     fn denied(&mut self, now: BootTime, event: &Event, req: RequestId, code: Code) {
-        let at = self.line.iter().position(|waiter| waiter.req == req);
+        let at = self.queue.iter().position(|waiter| waiter.req == req);
         let Some(at) = at else {
             let Event::Rescue(rescue) = event else { panic!("{req} was denied twice") };
             assert_eq!(code, Code::Fenced);
-            return assert!(self.blocked(&rescue_as_request(rescue), &self.line));
+            return assert!(self.blocked(&rescue_as_request(rescue), &self.queue));
         };
-        let request = self.line.remove(at);
+        let request = self.queue.remove(at);
         let new = matches!(event, Event::Request(new) if new.req == req);
         match code {
             Code::WouldBlock => {
-                assert!(new && request.nonblock && self.blocked(&request, &self.line));
+                assert!(new && request.nonblock && self.blocked(&request, &self.queue));
             }
-            Code::Deadlock => assert!(new && self.blocked(&request, &self.line)),
+            Code::Deadlock => assert!(new && self.blocked(&request, &self.queue)),
             Code::Busy => assert!(request.deadline <= now),
             Code::Interrupted => assert_eq!(*event, Event::Cancel { req }),
             Code::SessionExpired => {
@@ -167,7 +177,7 @@ impl Naive {
     }
 
     fn journal_lost(&mut self, now: BootTime, event: &Event, id: GrantId) {
-        let Known { grant, dying } = self.known(id);
+        let ObservedGrant { grant, dying } = self.known(id);
         assert!(!dying, "lost twice");
         let gone = *event == Event::Gone { session: grant.session };
         let away = self.away.contains(&grant.session);
@@ -182,7 +192,10 @@ impl Naive {
     pub(super) fn check(&self, now: BootTime, table: &GrantTable) {
         for (at, a) in self.held.iter().enumerate() {
             for b in &self.held[..at] {
-                assert!(!clash(right(&a.grant), right(&b.grant)), "I1: {a:?} {b:?}");
+                assert!(
+                    !conflicts(granted_access(&a.grant), granted_access(&b.grant)),
+                    "I1: {a:?} {b:?}"
+                );
             }
         }
         assert_eq!(table.grants().count(), self.held.len());
@@ -197,10 +210,10 @@ impl Naive {
                 assert!(known.dying, "K12");
             }
         }
-        for (at, waiter) in self.line.iter().enumerate() {
+        for (at, waiter) in self.queue.iter().enumerate() {
             assert!(table.waiting(waiter.req));
             assert!(waiter.deadline > now, "I11: {waiter:?}");
-            assert!(self.blocked(waiter, &self.line[..at]), "could be granted: {waiter:?}");
+            assert!(self.blocked(waiter, &self.queue[..at]), "could be granted: {waiter:?}");
         }
         assert!(table.next_deadline().is_none_or(|at| at > now), "overdue after a step");
         for grant in &self.ever {

@@ -7,8 +7,8 @@ const A: u64 = 1;
 const B: u64 = 2;
 
 /// A recalled grant with a long-lived waiter, and the hard deadline of the recall.
-fn recalled() -> (Bench, Grant, BootTime) {
-    let mut b = Bench::new();
+fn recalled() -> (Fixture, Grant, BootTime) {
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.wait(10_000);
     let request =
@@ -21,7 +21,7 @@ fn recalled() -> (Bench, Grant, BootTime) {
 #[test]
 fn k7_progress_moves_the_soft_deadline_up_to_the_hard_one() {
     let (mut b, grant, hard) = recalled();
-    let progress = |b: &mut Bench, session, bytes| {
+    let progress = |b: &mut Fixture, session, bytes| {
         b.step(Event::Progress { session: SessionId(session), id: grant.id, bytes })
     };
     for second in 1..=4 {
@@ -51,7 +51,7 @@ fn k7_holder_with_an_open_file_keeps_the_grant_while_it_reports() {
 
 #[test]
 fn k7_progress_during_the_term_does_not_shorten_it() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.wait(1_000);
@@ -62,7 +62,7 @@ fn k7_progress_during_the_term_does_not_shorten_it() {
 #[test]
 fn k7_commit_in_flight_counts_as_progress() {
     let (mut b, grant, hard) = recalled();
-    let commits = |b: &mut Bench, begins| {
+    let commits = |b: &mut Fixture, begins| {
         b.step(Event::Commits { session: SessionId(A), id: grant.id, begins })
     };
     assert_eq!(commits(&mut b, true), []);
@@ -77,7 +77,7 @@ fn k7_commit_in_flight_counts_as_progress() {
 #[test]
 fn regression_k8_release_takes_effect_after_the_commit_in_flight() {
     let (mut b, grant, _) = recalled();
-    let commits = |b: &mut Bench, begins| {
+    let commits = |b: &mut Fixture, begins| {
         b.step(Event::Commits { session: SessionId(A), id: grant.id, begins })
     };
     commits(&mut b, true);
@@ -90,7 +90,7 @@ fn regression_k8_release_takes_effect_after_the_commit_in_flight() {
 
 #[test]
 fn k8_released_grant_is_not_given_to_its_session_again() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.step(Event::Commits { session: SessionId(A), id: grant.id, begins: true });
     b.release(grant);

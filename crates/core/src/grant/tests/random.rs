@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::naive::Naive;
+use super::naive::NaiveModel;
 use super::*;
 
 #[derive(Clone, Debug)]
@@ -55,8 +55,8 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 struct World {
-    b: Bench,
-    naive: Naive,
+    b: Fixture,
+    naive: NaiveModel,
     sessions: Vec<SessionId>,
     next_session: u64,
     next_req: u64,
@@ -66,8 +66,8 @@ struct World {
 impl World {
     fn new() -> World {
         World {
-            b: Bench::new(),
-            naive: Naive::default(),
+            b: Fixture::new(),
+            naive: NaiveModel::default(),
             sessions: (1..=4).map(SessionId).collect(),
             next_session: 5,
             next_req: 1,
@@ -79,9 +79,9 @@ impl World {
         // Run expired deadlines first, because the model must see their effects before the event
         // changes the session's state.
         let due = self.b.step(Event::Tick);
-        self.naive.see(self.b.now, &Event::Tick, &due);
+        self.naive.observe(self.b.now, &Event::Tick, &due);
         let effects = self.b.step(event);
-        self.naive.see(self.b.now, &event, &effects);
+        self.naive.observe(self.b.now, &event, &effects);
         self.naive.check(self.b.now, &self.b.table);
     }
 
@@ -117,10 +117,10 @@ impl World {
                     token: false,
                 })
             }
-            Op::Cancel(n) if self.naive.line.is_empty() => {
+            Op::Cancel(n) if self.naive.queue.is_empty() => {
                 Event::Cancel { req: RequestId(n.index(9) as u64) }
             }
-            Op::Cancel(n) => Event::Cancel { req: n.get(&self.naive.line).req },
+            Op::Cancel(n) => Event::Cancel { req: n.get(&self.naive.queue).req },
             Op::Release(n) => {
                 let Grant { session, ino, id, fence, .. } = held(n)?.grant;
                 Event::Release { session, ino, id, fence }
@@ -182,7 +182,7 @@ impl World {
         self.leader += 1;
         self.b.table = GrantTable::new();
         self.b.seq = Sequencer::new(self.leader);
-        self.naive.line.clear();
+        self.naive.queue.clear();
         self.naive.away.clear();
         for known in std::mem::take(&mut self.naive.held) {
             if !known.dying {

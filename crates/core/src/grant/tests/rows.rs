@@ -7,7 +7,7 @@ const C: u64 = 3;
 
 #[test]
 fn k1_free_request_is_granted_with_a_new_fence_and_its_term() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     assert_eq!(grant.range, Range::ALL);
     assert_eq!(grant.min_until, b.now + HOLD);
@@ -18,8 +18,8 @@ fn k1_free_request_is_granted_with_a_new_fence_and_its_term() {
 
 #[test]
 fn k1_grant_takes_the_free_part_of_desired_around_required() {
-    let mut b = Bench::new();
-    let part = |b: &Bench, req, session, start, end| Request {
+    let mut b = Fixture::new();
+    let part = |b: &Fixture, req, session, start, end| Request {
         required: Range::new(start, end),
         desired: Range::new(start, end),
         ..b.ask(req, session, Mode::Write)
@@ -41,7 +41,7 @@ fn k1_grant_takes_the_free_part_of_desired_around_required() {
 
 #[test]
 fn k2_own_grant_satisfies_the_request_immediately() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     let effects = b.request(2, A, Mode::Read);
     assert_eq!(effects, [Effect::Granted { req: RequestId(2), grant, fresh: false }]);
@@ -51,8 +51,8 @@ fn k2_own_grant_satisfies_the_request_immediately() {
 /// before the server releases it, the session keeps it.
 #[test]
 fn regression_k2_passing_grant_stays_with_the_client_that_requests_it() {
-    let mut bench = Bench::new();
-    let ask = |bench: &Bench, req, passing| Request { passing, ..bench.ask(req, A, Mode::Write) };
+    let mut bench = Fixture::new();
+    let ask = |bench: &Fixture, req, passing| Request { passing, ..bench.ask(req, A, Mode::Write) };
     let (ours, theirs) = (ask(&bench, 1, true), ask(&bench, 2, false));
     let taken = granted(&bench.step(Event::Request(ours))).unwrap();
     assert!(taken.passing);
@@ -66,9 +66,9 @@ fn regression_k2_passing_grant_stays_with_the_client_that_requests_it() {
 /// grant that it requested itself replaces the lock.
 #[test]
 fn regression_k1_passing_grant_leaves_its_session_the_read_grant() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let read = granted(&bench.request(1, A, Mode::Read)).unwrap();
-    let ask = |bench: &Bench, req, passing| Request { passing, ..bench.ask(req, A, Mode::Write) };
+    let ask = |bench: &Fixture, req, passing| Request { passing, ..bench.ask(req, A, Mode::Write) };
     let ours = ask(&bench, 2, true);
     let taken = granted(&bench.step(Event::Request(ours))).unwrap();
     bench.release(taken);
@@ -82,7 +82,7 @@ fn regression_k1_passing_grant_leaves_its_session_the_read_grant() {
 
 #[test]
 fn k2_recalled_holder_queues_behind_the_waiter() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     assert_eq!(b.request(3, A, Mode::Write), []);
@@ -95,7 +95,7 @@ fn k2_recalled_holder_queues_behind_the_waiter() {
 
 #[test]
 fn k3_nonblocking_request_is_refused_without_recall() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     let request = Request { nonblock: true, ..b.ask(2, B, Mode::Write) };
     let effects = b.step(Event::Request(request));
@@ -106,7 +106,7 @@ fn k3_nonblocking_request_is_refused_without_recall() {
 
 #[test]
 fn k4_conflicting_request_waits_and_recall_states_the_remaining_term() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.wait(2_000);
     assert_eq!(b.request(2, B, Mode::Write), [recall(grant, 3_000)]);
@@ -118,7 +118,7 @@ fn k4_conflicting_request_waits_and_recall_states_the_remaining_term() {
 
 #[test]
 fn k5_next_grant_is_recalled_immediately_for_remaining_waiters() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let first = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.request(3, C, Mode::Write);
@@ -129,14 +129,14 @@ fn k5_next_grant_is_recalled_immediately_for_remaining_waiters() {
 
 #[test]
 fn k6_recall_deadlines_count_from_the_end_of_the_term() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     let end = grant.min_until;
     b.request(2, B, Mode::Write);
     let (soft, hard) = (end + Duration::from_secs(10), end + limits::RECALL_HARD);
     assert_eq!(b.state(grant), Some(State::Recalling { soft, hard, flushed: 0 }));
     assert_eq!(b.table.next_deadline(), Some(soft));
-    let mut late = Bench::new();
+    let mut late = Fixture::new();
     let grant = late.write(1, A);
     late.wait(20_000);
     assert_eq!(late.request(2, B, Mode::Write), [recall(grant, 0)]);
@@ -145,7 +145,7 @@ fn k6_recall_deadlines_count_from_the_end_of_the_term() {
 
 #[test]
 fn k8_release_grants_the_range_to_the_next_waiters() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Read);
     b.request(3, C, Mode::Read);
@@ -160,7 +160,7 @@ fn k8_release_grants_the_range_to_the_next_waiters() {
 
 #[test]
 fn k9_release_and_commit_of_another_grant_are_fenced() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let old = b.write(1, A);
     b.release(old);
     let Grant { session, ino, id, fence, .. } = old;
@@ -177,7 +177,7 @@ fn k9_release_and_commit_of_another_grant_are_fenced() {
 
 #[test]
 fn k10_unanswered_recall_revokes_but_regrants_only_when_durable() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     assert_eq!(b.wait(14_999), []);
@@ -191,7 +191,7 @@ fn k10_unanswered_recall_revokes_but_regrants_only_when_durable() {
 
 #[test]
 fn k10_expired_recall_revokes_only_when_a_request_waits() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.step(Event::Cancel { req: RequestId(2) });
@@ -203,7 +203,7 @@ fn k10_expired_recall_revokes_only_when_a_request_waits() {
 
 #[test]
 fn k11_durable_loss_frees_the_bytes() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     assert_eq!(b.durable(grant), []);
@@ -217,7 +217,7 @@ fn k11_durable_loss_frees_the_bytes() {
 
 #[test]
 fn k12_lapsed_holder_loses_its_grant_to_the_first_request() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     assert_eq!(b.step(Event::Lapsed { session: SessionId(A) }), []);
     assert_eq!(b.request(2, B, Mode::Write), [journal_lost(grant)]);
@@ -226,7 +226,7 @@ fn k12_lapsed_holder_loses_its_grant_to_the_first_request() {
 
 #[test]
 fn k12_lapse_revokes_wanted_grants_and_fails_own_requests() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.request(3, A, Mode::Write);
@@ -240,7 +240,7 @@ fn k12_lapse_revokes_wanted_grants_and_fails_own_requests() {
 
 #[test]
 fn k12_session_that_comes_back_without_conflict_keeps_everything() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.step(Event::Cancel { req: RequestId(2) });
@@ -253,7 +253,7 @@ fn k12_session_that_comes_back_without_conflict_keeps_everything() {
 
 #[test]
 fn k13_gone_drops_reads_and_waiters_and_revokes_writes() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let write = b.write(1, A);
     let other = Request { ino: Ino(8), ..b.ask(2, A, Mode::Read) };
     let read = granted(&b.step(Event::Request(other))).expect("free");
@@ -271,8 +271,8 @@ fn k13_gone_drops_reads_and_waiters_and_revokes_writes() {
 
 #[test]
 fn count_of_a_session_is_what_it_holds_and_waits_for() {
-    let mut b = Bench::new();
-    let counts = |b: &Bench| [A, B, C].map(|session| b.table.count(SessionId(session)));
+    let mut b = Fixture::new();
+    let counts = |b: &Fixture| [A, B, C].map(|session| b.table.count(SessionId(session)));
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.request(3, B, Mode::Read);
@@ -284,7 +284,7 @@ fn count_of_a_session_is_what_it_holds_and_waits_for() {
 
 #[test]
 fn k14_cancel_and_deadline_remove_the_waiter() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     b.write(1, A);
     b.wait(limits::LEASE_HOLD_MIN.as_millis() as u64);
     b.request(2, B, Mode::Write);
@@ -299,7 +299,7 @@ fn k14_cancel_and_deadline_remove_the_waiter() {
 
 #[test]
 fn k14_leaving_writer_lets_the_readers_behind_it_pass() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     b.request(1, A, Mode::Read);
     b.request(2, B, Mode::Write);
     assert_eq!(b.request(3, C, Mode::Read), []);
@@ -310,7 +310,7 @@ fn k14_leaving_writer_lets_the_readers_behind_it_pass() {
 
 #[test]
 fn k14_line_has_a_bound() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     b.write(1, A);
     for req in 0..crate::limits::GRANT_WAITERS as u64 {
         b.request(10 + req, B, Mode::Write);
@@ -320,7 +320,7 @@ fn k14_line_has_a_bound() {
 
 #[test]
 fn k15_second_reader_that_wants_to_write_gets_deadlock() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let first = granted(&b.request(1, A, Mode::Read)).expect("free");
     let second = granted(&b.request(2, B, Mode::Read)).expect("free");
     assert_eq!(b.request(3, A, Mode::Write), [recall(second, 5_000)]);
@@ -335,7 +335,7 @@ fn k15_second_reader_that_wants_to_write_gets_deadlock() {
 
 #[test]
 fn k16_commit_is_allowed_while_held_and_while_recalled() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     assert!(b.may_commit(grant));
     b.request(2, B, Mode::Write);
@@ -351,7 +351,7 @@ fn k16_commit_is_allowed_while_held_and_while_recalled() {
 
 #[test]
 fn k17_reclaim_restores_the_grant_with_its_old_fence() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let old = b.write(1, A);
     b.table = GrantTable::new();
     b.seq = Sequencer::new(2);
@@ -367,7 +367,7 @@ fn k17_reclaim_restores_the_grant_with_its_old_fence() {
 
 #[test]
 fn k17_conflicting_or_never_issued_reclaim_is_fenced() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let held = b.write(1, A);
     let last = b.seq.last().0;
     let claim = |session, ino, id, fence| Reclaim {
@@ -395,7 +395,7 @@ fn k17_conflicting_or_never_issued_reclaim_is_fenced() {
 
 #[test]
 fn k18_rescue_issues_a_new_grant_without_conflicts() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let lost = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.wait(15_000);
@@ -421,7 +421,7 @@ fn k18_rescue_issues_a_new_grant_without_conflicts() {
 
 #[test]
 fn pump_grants_neighbouring_readers_together_and_no_reader_before_an_earlier_writer() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let first = b.write(1, A);
     b.request(2, B, Mode::Read);
     b.request(3, C, Mode::Read);
@@ -439,7 +439,7 @@ fn pump_grants_neighbouring_readers_together_and_no_reader_before_an_earlier_wri
 
 #[test]
 fn i11_every_step_handles_expired_deadlines_first() {
-    let mut b = Bench::new();
+    let mut b = Fixture::new();
     let grant = b.write(1, A);
     b.request(2, B, Mode::Write);
     b.request(3, C, Mode::Write);

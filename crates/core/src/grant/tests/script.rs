@@ -12,7 +12,7 @@ use super::*;
 
 /// A bench that names grants by the order in which they were given.
 struct Script {
-    b: Bench,
+    b: Fixture,
     given: Vec<Grant>,
 }
 
@@ -193,7 +193,7 @@ fn parse(key: &str, value: &str) -> u64 {
 #[test]
 fn grant_scripts() {
     walk("testdata/grant", |file| {
-        let mut script = Script { b: Bench::new(), given: Vec::new() };
+        let mut script = Script { b: Fixture::new(), given: Vec::new() };
         file.run(|case| script.run(case));
     });
 }

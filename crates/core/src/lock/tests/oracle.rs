@@ -53,7 +53,7 @@ impl Oracle {
         }
     }
 
-    fn takeable(&self, session: SessionId, ino: Ino) -> bool {
+    fn is_revocable(&self, session: SessionId, ino: Ino) -> bool {
         self.lapsed.contains(&session) || self.taking.contains(&(session, ino))
     }
 
@@ -74,8 +74,8 @@ impl Oracle {
     }
 
     /// The conflicting owners whose locks cannot be revoked.
-    fn lasting(&self, request: &LockRequest) -> BTreeSet<Owner> {
-        let lasts = |owner: &Owner| !self.takeable(owner.session, request.ino);
+    fn irrevocable_owners(&self, request: &LockRequest) -> BTreeSet<Owner> {
+        let lasts = |owner: &Owner| !self.is_revocable(owner.session, request.ino);
         self.holders_against(request).into_iter().filter(lasts).collect()
     }
 
@@ -87,7 +87,7 @@ impl Oracle {
             for request in self.wishes.iter().filter(|w| w.lock.kind != Kind::Flock) {
                 let counts = !strictly || request.lock.kind.deadlocks();
                 if counts && reached.contains(&request.lock.owner) {
-                    let holders = self.lasting(request).into_iter();
+                    let holders = self.irrevocable_owners(request).into_iter();
                     reached.extend(holders.filter(|holder| kind_of(*holder).deadlocks()));
                 }
             }
@@ -107,7 +107,7 @@ impl Oracle {
     }
 
     fn blocked_by_live(&self, request: &LockRequest) -> bool {
-        !self.lasting(request).is_empty()
+        !self.irrevocable_owners(request).is_empty()
     }
 
     fn blocked(&self, request: &LockRequest) -> bool {
@@ -119,13 +119,15 @@ impl Oracle {
     fn deadlock(&self, request: &LockRequest) -> bool {
         let me = request.lock.owner;
         let reaches = |holder| self.reaches(holder, me, false);
-        request.lock.kind.deadlocks() && self.lasting(request).into_iter().any(reaches)
+        request.lock.kind.deadlocks() && self.irrevocable_owners(request).into_iter().any(reaches)
     }
 
     /// Whether the request is in a cycle that should have been reported as a deadlock.
-    fn circle(&self, request: &LockRequest) -> bool {
-        let holders =
-            self.lasting(request).into_iter().filter(|holder| kind_of(*holder).deadlocks());
+    fn is_in_cycle(&self, request: &LockRequest) -> bool {
+        let holders = self
+            .irrevocable_owners(request)
+            .into_iter()
+            .filter(|holder| kind_of(*holder).deadlocks());
         let mut reach = holders.map(|holder| self.reaches(holder, request.lock.owner, true));
         request.lock.kind.deadlocks() && reach.any(|reached| reached)
     }
@@ -173,7 +175,7 @@ impl Oracle {
                 request.wait || !self.blocked_by_live(request),
                 "{request:?} should be refused"
             );
-            assert!(!self.circle(request), "{request:?} waits for ever: {self:?}");
+            assert!(!self.is_in_cycle(request), "{request:?} waits for ever: {self:?}");
         }
         for holders in self.held.values() {
             for (one, _) in holders.iter().filter(|(_, exclusive)| **exclusive) {

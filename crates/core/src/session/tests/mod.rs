@@ -9,15 +9,15 @@ use std::time::Duration;
 use super::*;
 
 /// A table with its sequence numbers and clock.
-struct Bench {
+struct Fixture {
     table: SessionTable,
     seq: Sequencer,
     now: BootTime,
 }
 
-impl Bench {
-    fn new(config: Config) -> Bench {
-        Bench { table: SessionTable::new(config), seq: Sequencer::new(1), now: at(100_000) }
+impl Fixture {
+    fn new(config: Config) -> Fixture {
+        Fixture { table: SessionTable::new(config), seq: Sequencer::new(1), now: at(100_000) }
     }
 
     fn step(&mut self, event: Event) -> Vec<Effect> {

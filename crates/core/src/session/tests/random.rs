@@ -47,7 +47,7 @@ struct Observer {
 }
 
 impl Observer {
-    fn see(&mut self, now: BootTime, effects: &[Effect]) {
+    fn observe(&mut self, now: BootTime, effects: &[Effect]) {
         for effect in effects {
             match effect {
                 Effect::JournalOpen { session } => {
@@ -98,7 +98,7 @@ impl Observer {
         }
     }
 
-    fn check(&self, b: &Bench) {
+    fn check(&self, b: &Fixture) {
         let listed: Vec<_> = b.table.sessions().map(|info| info.sid).collect();
         assert_eq!(listed, self.journal.keys().copied().collect::<Vec<_>>());
         assert_eq!(b.table.in_grace(), self.grace_ends_due == 1);
@@ -150,11 +150,11 @@ proptest! {
         ops in prop::collection::vec(op(), 1..120),
     ) {
         let courtesy_max = Duration::from_secs(60);
-        let mut b = Bench::new(Config { lost_max: 4, courtesy_max, ..Config::default() });
+        let mut b = Fixture::new(Config { lost_max: 4, courtesy_max, ..Config::default() });
         let mut observer = Observer { grace_ends_due: 1, ..Observer::default() };
         let mut leader_epoch = 1;
         let effects = b.restart(vec![], leader_epoch);
-        observer.see(b.now, &effects);
+        observer.observe(b.now, &effects);
         for op in &ops {
             let effects = match op {
                 Op::Wait(ms, true) => b.wait(*ms),
@@ -172,7 +172,7 @@ proptest! {
                     None => continue,
                 },
             };
-            observer.see(b.now, &effects);
+            observer.observe(b.now, &effects);
             observer.check(&b);
         }
     }

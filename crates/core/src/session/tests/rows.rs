@@ -6,8 +6,8 @@ use crate::{Fence, Ino};
 const LAPSE_MS: u64 = 15_325;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-fn bench() -> Bench {
-    Bench::new(Config::default())
+fn bench() -> Fixture {
+    Fixture::new(Config::default())
 }
 
 fn grant(ino: u64, fence: u64) -> LostItem {
@@ -137,7 +137,7 @@ fn s6_tick_lapses_and_every_step_ticks_first() {
 
 #[test]
 fn s7_conflict_is_journaled_once_and_too_many_end_the_session() {
-    let mut b = Bench::new(Config { lost_max: 1, ..Config::default() });
+    let mut b = Fixture::new(Config { lost_max: 1, ..Config::default() });
     let (sid, _) = b.establish(1, 1);
     b.wait(LAPSE_MS);
     let item = grant(7, 70);
@@ -152,7 +152,7 @@ fn s7_conflict_is_journaled_once_and_too_many_end_the_session() {
 
 #[test]
 fn s7_active_session_that_lost_too_much_is_not_renewed_and_ends_at_its_lapse() {
-    let mut b = Bench::new(Config { lost_max: 1, ..Config::default() });
+    let mut b = Fixture::new(Config { lost_max: 1, ..Config::default() });
     let (sid, epoch) = b.establish(1, 1);
     for fence in [70, 71] {
         let item = grant(7, fence);
@@ -177,7 +177,7 @@ fn s8_courtesy_ends_after_its_longest_time() {
 
 #[test]
 fn s1_full_table_evicts_the_longest_lapsed_session_or_refuses() {
-    let mut b = Bench::new(Config { sessions_max: 2, ..Config::default() });
+    let mut b = Fixture::new(Config { sessions_max: 2, ..Config::default() });
     let (first, _) = b.establish(1, 1);
     b.wait(1_000);
     b.establish(2, 1);
@@ -240,7 +240,7 @@ fn s11_load_opens_the_reclaim_window() {
     let mut empty = bench();
     assert_eq!(empty.restart(vec![], 2), [Effect::GraceEnd]);
     let long = Config { term: Duration::from_secs(60), ..Config::default() };
-    let mut b = Bench::new(long);
+    let mut b = Fixture::new(long);
     b.restart(vec![record(1, 5, vec![])], 2);
     assert_eq!(b.table.next_deadline(), Some(b.now + Duration::from_millis(60_550)));
 }

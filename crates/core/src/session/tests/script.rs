@@ -12,7 +12,7 @@ use crate::{Fence, Ino};
 
 /// A bench that journals, and names sessions by the order of their opening.
 struct Script {
-    b: Bench,
+    b: Fixture,
     journal: Vec<OpenSession>,
     opened: Vec<(SessionId, Seq)>,
 }
@@ -161,7 +161,7 @@ fn number(case: &TestCase, key: &str) -> Option<u64> {
 #[test]
 fn session_scripts() {
     walk("testdata/session", |file| {
-        let b = Bench::new(Config::default());
+        let b = Fixture::new(Config::default());
         let mut script = Script { b, journal: Vec::new(), opened: Vec::new() };
         file.run(|case| script.run(case));
     });

@@ -44,7 +44,7 @@ fn run(steps: &[Step]) {
         world.step(step);
         world.check();
     }
-    world.heal();
+    world.reconnect_all();
 }
 
 #[test]

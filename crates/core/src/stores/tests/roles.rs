@@ -56,7 +56,7 @@ pub struct NameServer {
 }
 
 impl NameServer {
-    pub fn hear(&mut self, store: usize, disk: &Disk) {
+    pub fn record_report(&mut self, store: usize, disk: &Disk) {
         self.table.values_mut().for_each(|holders| holders.retain(|who, _| *who != address(store)));
         self.table.retain(|_, holders| !holders.is_empty());
         for (name, held) in &disk.copies {

@@ -182,7 +182,7 @@ impl World {
             Step::DeletePath(store, which) => self.delete_path(store, pick(PATHS, which).unwrap()),
             Step::Register(store) if self.up[store] => self.register(store),
             Step::Look(old, which) => {
-                self.with(old, |world, names, leads| world.look(names, leads, which))
+                self.with(old, |world, names, leads| world.check_replicas(names, leads, which))
             }
             Step::Renew(old) => self.with(old, World::renew),
             Step::Deliver(which) if !self.network.is_empty() => {
@@ -213,7 +213,7 @@ impl World {
                     .known
                     .clone()
                     .into_iter()
-                    .for_each(|store| names.hear(store, &world.disks[store]));
+                    .for_each(|store| names.record_report(store, &world.disks[store]));
             });
         }
     }
@@ -269,7 +269,7 @@ impl World {
         name.starts_with('/') || self.files.contains(name) || upload
     }
 
-    fn look(&mut self, names: &mut NameServer, leads: bool, which: u8) {
+    fn check_replicas(&mut self, names: &mut NameServer, leads: bool, which: u8) {
         let Some((name, holders)) = pick(names.table.clone(), which) else { return };
         let needed = self.is_needed(names, &name);
         // The collector commits a checkpoint before it deletes, which fails on a deposed leader.
@@ -402,7 +402,7 @@ impl World {
     }
 
     /// Reconnects all nodes and checks that they converge.
-    pub fn heal(&mut self) {
+    pub fn reconnect_all(&mut self) {
         self.network.clear();
         self.up = [true; STORES];
         for _ in 0..3 {
@@ -412,7 +412,9 @@ impl World {
             }
         }
         for name in self.names.last().unwrap().table.clone().into_keys().enumerate() {
-            self.with(false, |world, names, leads| world.look(names, leads, name.0 as u8));
+            self.with(false, |world, names, leads| {
+                world.check_replicas(names, leads, name.0 as u8)
+            });
             while let Some(message) = self.network.pop() {
                 self.deliver(message);
                 self.before = self.disks.clone();
