@@ -1,8 +1,8 @@
 //! What `dfs-fuse --help` prints.
 
-use dfs_core::limits::{JEOPARDY, LEASE_WAIT_MAX};
+use crate::options::table::{Row, SECTIONS};
 
-/// The part of the help text that contains no defaults.
+/// The text before the mount options.
 const HEAD: &str = "\
 Mount a dfs file system
 
@@ -26,65 +26,52 @@ Arguments:
   -h, --help             print this help
 ";
 
-/// The help text; the defaults in it are taken from where they are set.
-pub fn text() -> String {
-    format!(
-        "\
-{HEAD}
-Cache:
-  cache=DIR              cache directory; each mount needs its own
-                         (default: below /var/cache/dfs, for users below ~/.cache/dfs)
-  cache_size=SIZE        cache size, in bytes or with a suffix such as 20G; at least 64m
-                         (default: a tenth of the disk, at most half of the free space)
-  passthrough=on|off     let the kernel read large cached files directly; on needs ro to apply to
-                         live files (default: only for snapshots and old trees)
-
-Access:
-  ro, rw                 mount read-only or for reading and writing (default: rw)
-  allow_other            allow access by other users (default for root; users need user_allow_other
-                         in /etc/fuse.conf)
-  noallow_other          deny access by other users (default for non-root users)
-  invite=LINE            enroll as `dfs login LINE` does, unless this machine is already enrolled
-  oracle=zookeeper[/PATH]
-                         find the leader through the ZooKeeper servers in SOURCE (zk1,zk2,zk3:/)
-  sec=krb5               authenticate with your Kerberos ticket, as `dfs login --krb5` does
-  multiuser              authenticate each user by Kerberos ticket; users without one map to nobody
-  dev, suid, exec        as in mount(8) (default for root; users get nodev,nosuid)
-
-Waiting:
-  hard                   wait indefinitely for an unreachable server (default)
-  soft[=TIME]            fail with an error after that time (default: {soft})
-  bg                     if the server is unreachable, return and keep trying in the background
-  fg                     fail if the server is unreachable for 5 s (default)
-  lease_wait=TIME        longest wait for another client's write lease (default: {wait})
-
-  TIME is in seconds, or as in 30s, 5m or 1h.
-
-Sharing:
-  mode=close             close-to-open consistency: other clients see writes after close (default)
-  mode=strict            each read sees every write before it, on all machines
-  write_back=on|off      in strict mode, keep writes in memory for up to 5 s (default: off)
-  reads=follow           open readers see each new version of a file (default)
-  reads=snapshot         open readers keep the version they opened
-  rdwr_lease=try         opening read-write takes the write lease if it is free (default)
-  rdwr_lease=open        opening read-write waits for the write lease
-  dirsync, sync          changes of directories, and with sync also writes, wait until durable
-  rwlock=on|off          opening for reading takes a read lease too (default: off)
-
-Logs and metrics:
-  log=LEVEL              error, warn, info, debug or trace, or a filter (default: info)
-  log_file=PATH          log file (default: log/dfs-fuse.log in the cache directory)
-  log_format=text|json   plain text, or one JSON object per line (default: text)
-  metrics_listen=ADDR    serve Prometheus metrics at HOST:PORT, without authentication
-
-Changing a mount:
-  mount -o remount,ro MOUNTPOINT   refuse changes from now on; fails while files are being written
-  Only ro and rw can be changed by a remount; for the other options above, unmount first.
-
-Generic mount(8) options such as defaults, noauto, nofail, _netdev, user and x-* are accepted.
+/// The text after them.
+const TAIL: &str = "
+SIZE is in bytes, or as in 20G. TIME is in seconds, or as in 30s, 5m or 1h.
 Exit status as in mount(8): 0 success, 1 usage, 2 system error, 4 internal error, 32 mount failed.
-",
-        soft = JEOPARDY.as_secs(),
-        wait = LEASE_WAIT_MAX.as_secs(),
-    )
+";
+
+/// The columns before a description, and those of a line.
+const INDENT: usize = 24;
+const WIDTH: usize = 100;
+
+/// The help text.
+pub fn text() -> String {
+    let sections = SECTIONS.iter().map(|(heading, rows)| {
+        format!("\n{heading}:\n{}", rows.iter().map(describe).collect::<String>())
+    });
+    format!("{HEAD}{}{TAIL}", sections.collect::<String>())
+}
+
+/// The lines of one row. Its description starts a new line if the spellings leave no room.
+fn describe(row: &Row) -> String {
+    let spellings: Vec<&str> = row.spellings.iter().map(|(spelling, _)| *spelling).collect();
+    let mut lines = vec![format!("  {:<1$} ", spellings.join(", "), INDENT - 3)];
+    let mut room = if lines[0].len() > INDENT { 0 } else { WIDTH - INDENT };
+    for word in row.description.split_whitespace().map(without_markup) {
+        if word.len() >= room {
+            lines.push(" ".repeat(INDENT));
+            room = WIDTH - INDENT;
+        }
+        room = room.saturating_sub(word.len() + 1);
+        *lines.last_mut().expect("the first line") += &format!(" {word}");
+    }
+    lines.iter().map(|line| line.trim_end().to_owned() + "\n").collect()
+}
+
+/// A word of Markdown without backticks, link brackets and a link target.
+fn without_markup(word: &str) -> String {
+    let (text, target) = word.split_once("](").unwrap_or((word, ""));
+    let after = target.split_once(')').map_or("", |(_, after)| after);
+    text.replace(['[', '`'], "") + after
+}
+
+#[test]
+fn help_is_wrapped_plain_text() {
+    let help = text();
+    assert!(help.lines().all(|line| line.len() <= WIDTH), "{help}");
+    assert!(!help.contains('`') && !help.contains(".md"), "{help}");
+    assert!(help.contains("\n  ro, rw                 Read-only or read-write. Default: rw\n"));
+    assert!(help.contains("(sequential consistency)."), "{help}");
 }

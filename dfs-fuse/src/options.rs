@@ -1,6 +1,7 @@
 //! The option list of a mount (`-o`).
 
 mod parse;
+pub(crate) mod table;
 mod value;
 
 use dfs_client::config::{RdwrLease, Reads, RetryPolicy};

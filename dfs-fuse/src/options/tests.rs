@@ -38,6 +38,10 @@ fn options_every_word_sets_its_field() {
         ("soft,hard", Options::default()),
         ("bg", with(|o| o.background = true)),
         ("bg,fg", Options::default()),
+        ("sec=krb5,multiuser", with(|o| (o.ticket, o.multiuser) = (true, true))),
+        ("mode=strict,write_back=on", with(|o| (o.strict, o.write_back) = (true, true))),
+        ("sec=sys,mode=close,write_back=off,log_format=text", Options::default()),
+        ("oracle=zookeeper/a/b", with(|o| o.oracle = Some("a/b".into()))),
         ("reads=snapshot", with(|o| o.reads = Reads::Snapshot)),
         ("reads=snapshot,reads=follow", Options::default()),
         ("rdwr_lease=open", with(|o| o.rdwr_lease = RdwrLease::Open)),
@@ -117,6 +121,11 @@ fn options_mistakes_are_named_in_one_line() {
         ("cache_size", "needs a value"),
         ("lease_wait", "needs a value"),
         ("log", "needs a value"),
+        ("write_back", "needs a value"),
+        ("defaults=1", "takes no value"),
+        ("mode=", "is unknown: write close or strict"),
+        ("sec=krb5p", "is unknown: write sys or krb5"),
+        ("oracle=etcd", "must be zookeeper[/PATH], not 'etcd'"),
     ] {
         let failure = Options::default().add(word, false).unwrap_err();
         assert_eq!(failure.message, format!("option '{word}' {why}"));
@@ -138,4 +147,24 @@ fn options_unknown_words_get_the_nearest_known_one() {
         assert!(Options::default().add(word, true).is_ok(), "sloppy");
     }
     assert!(Options::default().add("soft=x", true).is_err(), "sloppy still rejects invalid values");
+}
+
+/// `DFS_WRITE_HELP=1` updates the page.
+#[test]
+fn table_of_the_reference_page_is_current() {
+    let mut table = "| Option | Meaning | Default |\n|---|---|---|\n".to_owned();
+    for row in table::SECTIONS.iter().flat_map(|(_, rows)| *rows) {
+        let names: Vec<_> = row.spellings.iter().map(|(name, _)| format!("`{name}`")).collect();
+        let text = row.description;
+        let (meaning, default) = text.split_once(" Default:").unwrap_or((text, ""));
+        table += &format!("| {} |{meaning} |{default} |\n", names.join(", "));
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/mount-options.md");
+    let known = std::fs::read_to_string(path).unwrap();
+    let (head, rest) = known.split_once("| Option |").expect("the table");
+    let page = format!("{head}{table}\n{}", rest.split_once("\n\n").expect("its end").1);
+    if std::env::var_os("DFS_WRITE_HELP").is_some() {
+        return std::fs::write(path, page).unwrap();
+    }
+    assert!(page == known, "{path} is outdated: run this test with DFS_WRITE_HELP=1\n{table}");
 }

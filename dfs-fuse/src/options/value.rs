@@ -1,5 +1,7 @@
 //! Parses option values. Each error text is meant to follow the option as the user wrote it.
 
+use dfs_core::FsError;
+use dfs_tls::Invitation;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,13 +25,22 @@ pub fn time(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// One of several words.
-pub fn choice<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
-    if let Some((_, value)) = choices.iter().find(|(word, _)| *word == text) {
-        return Ok(*value);
+/// An invitation as `dfs invite` prints it.
+pub fn invitation(text: &str) -> Result<Invitation, String> {
+    text.parse().map_err(|e: FsError| format!("is {}", e.message))
+}
+
+/// The path of `zookeeper[/PATH]`.
+pub fn zookeeper_path(text: &str) -> Result<String, String> {
+    match text.split_once('/').unwrap_or((text, "")) {
+        ("zookeeper", path) => Ok(path.to_owned()),
+        _ => Err(format!("must be zookeeper[/PATH], not '{text}'")),
     }
-    let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-    Err(format!("is unknown: write {}", words.join(" or ")))
+}
+
+/// A log level or filter.
+pub fn log_filter(text: &str) -> Result<String, String> {
+    crate::logs::filter(text).map(|_| text.to_owned())
 }
 
 /// `HOST:PORT`. The host is resolved when the address is used.
