@@ -7,8 +7,9 @@
 
 use crate::waitlist;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::Mutex;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 deprecated_names!(busy_poll);
@@ -91,15 +92,15 @@ impl BusyPoll {
     /// Records that this thread has read operation `op` from thread `tid` (0: none).
     pub fn request_read(&self, tid: u32, op: &str) -> RequestGuard<'_> {
         let kind = Kind::of(op);
-        self.pace().request_read(self.since.elapsed(), tid, kind);
+        self.pace.lock().request_read(self.since.elapsed(), tid, kind);
         RequestGuard { busy_poll: self, kind, answers: true }
     }
 
     fn replied(&self, kind: Kind) {
-        let busy_wait = self.pace().replied(self.since.elapsed(), kind);
+        let busy_wait = self.pace.lock().replied(self.since.elapsed(), kind);
         if busy_wait {
             let seen = self.busy_wait();
-            self.pace().polled(seen);
+            self.pace.lock().polled(seen);
         }
     }
 
@@ -116,10 +117,6 @@ impl BusyPoll {
             (0..PAUSES).for_each(|_| std::hint::spin_loop());
         }
         false
-    }
-
-    fn pace(&self) -> MutexGuard<'_, RequestRate> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -282,9 +279,9 @@ mod tests {
     fn handed_off_request_records_no_reply() {
         let busy_poll = BusyPoll::new();
         busy_poll.request_read(7, "lookup").leave();
-        assert_eq!(busy_poll.pace().replied, Duration::ZERO);
+        assert_eq!(busy_poll.pace.lock().replied, Duration::ZERO);
         drop(busy_poll.request_read(7, "lookup"));
-        assert_ne!(busy_poll.pace().replied, Duration::ZERO);
+        assert_ne!(busy_poll.pace.lock().replied, Duration::ZERO);
     }
 
     #[test]

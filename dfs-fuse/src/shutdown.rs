@@ -6,9 +6,10 @@ use crate::notifier::Notifier;
 use crate::registry::CacheLock;
 use crate::utab;
 use dfs_client::vfs::Vfs;
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
@@ -71,7 +72,7 @@ impl Shutdown {
 
     /// Updates the daemon's status in the lock file.
     pub fn announce(&self, change: impl FnOnce(&mut Holder)) {
-        if let Some(lock) = &mut *self.lock.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(lock) = &mut *self.lock.lock() {
             lock.announce(change);
         }
     }
@@ -82,7 +83,7 @@ impl Shutdown {
         self.vfs.on_cache_recreated(move || {
             dfs_logs::reopen();
             let Some(shutdown) = shutdown.upgrade() else { return };
-            if let Some(lock) = &mut *shutdown.lock.lock().unwrap_or_else(PoisonError::into_inner) {
+            if let Some(lock) = &mut *shutdown.lock.lock() {
                 lock.restore();
             }
         });
@@ -112,7 +113,7 @@ impl Shutdown {
                 }
             }
             utab::remove(&self.mountpoint);
-            drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
+            drop(self.lock.lock().take());
         });
     }
 

@@ -8,9 +8,10 @@
 use crate::task_status::{self, Signals};
 use dfs_client::interrupt::Interrupt;
 use dfs_core::Ino;
+use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -133,7 +134,7 @@ impl WaitList {
 
     /// Puts a request on the list.
     pub fn add(&self, waiting: WaitingRequest) -> Registration {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let number = state.next;
         state.next += 1;
         state.waiting.insert(number, waiting);
@@ -145,20 +146,20 @@ impl WaitList {
 
     /// The caller of a request got a signal. Returns false if the request is not on the list.
     pub fn signal(&self, request: u64) -> bool {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let found = state.waiting.values_mut().find(|waiting| waiting.request == request);
         found.map(|waiting| waiting.signalled = true).is_some()
     }
 
     /// The waiting requests, oldest first.
     pub fn snapshot(&self) -> Vec<WaitingRequest> {
-        self.shared.lock().waiting.values().cloned().collect()
+        self.shared.state.lock().waiting.values().cloned().collect()
     }
 }
 
 impl Drop for WaitList {
     fn drop(&mut self) {
-        self.shared.lock().closed = true;
+        self.shared.state.lock().closed = true;
         self.shared.changed.notify_one();
         if let Some(watcher) = self.watcher.take() {
             let _ = watcher.join();
@@ -168,34 +169,29 @@ impl Drop for WaitList {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.shared.lock().waiting.remove(&self.number);
+        self.shared.state.lock().waiting.remove(&self.number);
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Scans the list once per [`CHECK_AFTER`], and sleeps while it stays empty.
     fn watch(&self) {
         let (mut behind, mut empty_rounds) = (0, 0);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while !state.closed {
             empty_rounds = if state.waiting.is_empty() { empty_rounds + 1 } else { 0 };
             if empty_rounds > IDLE_ROUNDS {
                 state.asleep = true;
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut state);
                 empty_rounds = 0;
                 continue;
             }
-            let waited = self.changed.wait_timeout(state, CHECK_AFTER);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut state, CHECK_AFTER);
             let (round, next) = due(&mut state, behind, Instant::now());
             behind = next;
             drop(state);
             let hit: Vec<_> = round.into_iter().filter(Candidate::is_hit).collect();
-            state = self.lock();
+            state = self.state.lock();
             for candidate in hit {
                 state.raise(candidate.number);
             }

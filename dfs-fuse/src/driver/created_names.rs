@@ -7,8 +7,9 @@ use crate::task_status;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The latest creations that are known. Far fewer can be unconfirmed.
@@ -163,7 +164,7 @@ impl<N: Names> CreatedNames<N> {
 
     /// The state, with `lost` up to date.
     fn lock(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let State { recent, lost, losses_seen, .. } = &mut *state;
         self.vfs.with_lost_inodes(|inodes| {
             if std::mem::replace(losses_seen, inodes.len()) != inodes.len() {
@@ -191,7 +192,7 @@ mod tests {
 
     impl Names for Directory {
         async fn find(&self, _: &Credentials, _: Ino, name: &[u8]) -> Result<Option<Ino>> {
-            if name == b"lock" { self.lock.lock().unwrap().clone() } else { Ok(None) }
+            if name == b"lock" { self.lock.lock().clone() } else { Ok(None) }
         }
 
         fn root(&self) -> Ino {
@@ -199,7 +200,7 @@ mod tests {
         }
 
         fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>)) {
-            read(&self.lost.lock().unwrap());
+            read(&self.lost.lock());
         }
     }
 
@@ -213,7 +214,7 @@ mod tests {
     }
 
     fn refuse(guard: &CreatedNames<Directory>) {
-        guard.vfs.lost.lock().unwrap().insert(MINE);
+        guard.vfs.lost.lock().insert(MINE);
     }
 
     async fn remove(guard: &CreatedNames<Directory>, process: u32) -> Option<Code> {
@@ -226,9 +227,9 @@ mod tests {
         let (guard, own) = (guard(), std::process::id());
         create(&guard, own, MINE);
         refuse(&guard);
-        *guard.vfs.lock.lock().unwrap() = Err(FsError::new(Code::Unavailable, "timeout"));
+        *guard.vfs.lock.lock() = Err(FsError::new(Code::Unavailable, "timeout"));
         assert_eq!(remove(&guard, own).await, Some(Code::Unavailable));
-        *guard.vfs.lock.lock().unwrap() = Ok(None);
+        *guard.vfs.lock.lock() = Ok(None);
         assert_eq!(remove(&guard, own).await, None);
     }
 

@@ -18,8 +18,8 @@ use dfs_core::lock::Kind;
 use dfs_core::{Code, FsError, Ino};
 use fuser::{ReplyEmpty, ReplyLock};
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Last byte of a lock that goes to the end of the file, as the kernel writes it.
 pub const TO_THE_END: u64 = i64::MAX as u64;
@@ -62,19 +62,19 @@ impl LockedInodes {
 impl Owners {
     /// `owner` asks for a lock on `ino` through `fh`.
     fn record(&self, ino: Ino, fh: u64, owner: u64) {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         all.through.entry((ino, fh)).or_default().insert(owner);
         all.inodes.insert(ino);
     }
 
     /// Whether the inode may have locks, so that every close must send FLUSH.
     pub fn need_flush(&self, ino: Ino) -> bool {
-        self.all().inodes.contains(ino)
+        self.0.lock().inodes.contains(ino)
     }
 
     /// The process `owner` closed a descriptor of `fh`, and so loses its locks.
     pub fn closed(&self, ino: Ino, fh: u64, owner: u64) {
-        if let Some(owners) = self.all().through.get_mut(&(ino, fh)) {
+        if let Some(owners) = self.0.lock().through.get_mut(&(ino, fh)) {
             owners.remove(&owner);
         }
     }
@@ -83,17 +83,13 @@ impl Owners {
     /// process that also locked the inode through another handle is excluded: it may have closed
     /// this one long ago, while a child kept it open.
     pub fn released(&self, ino: Ino, fh: u64) -> BTreeSet<u64> {
-        let through = &mut self.all().through;
+        let through = &mut self.0.lock().through;
         let Some(mut owners) = through.remove(&(ino, fh)) else { return BTreeSet::new() };
         for (_, elsewhere) in through.range((ino, 0)..=(ino, u64::MAX)) {
             owners.retain(|owner| !elsewhere.contains(owner));
         }
         owners.insert(fh);
         owners
-    }
-
-    fn all(&self) -> MutexGuard<'_, Locking> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -206,7 +202,7 @@ mod tests {
         assert!(owners.need_flush(Ino(2)), "{REMEMBERED} inodes");
         owners.record(Ino(others.end), 8, 1);
         others.for_each(|ino| assert!(owners.need_flush(Ino(ino)), "{ino}"));
-        let all = owners.all();
+        let all = owners.0.lock();
         assert!(all.inodes.recent.len() + all.inodes.older.len() <= 2 * REMEMBERED);
     }
 

@@ -7,8 +7,8 @@
 
 use dfs_client::vfs::Entry;
 use dfs_core::Ino;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// An entry that is unused for this long belongs to an `open` that was not repeated.
@@ -29,7 +29,7 @@ struct Retry {
 impl OpenRetries {
     /// Keeps `entry` for the next lookup by thread `tid`, unless that is 0 for an unknown thread.
     pub(super) fn add(&self, tid: u32, dir: Ino, name: Vec<u8>, entry: Entry) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|_, retry| retry.since.elapsed() < AGE_MAX);
         if tid != 0 {
             let entry = Entry { ttl: Duration::ZERO, ..entry };
@@ -39,12 +39,8 @@ impl OpenRetries {
 
     /// Takes the entry for this lookup, if there is one.
     pub(super) fn take(&self, tid: u32, dir: Ino, name: &[u8]) -> Option<Entry> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.get(&tid).filter(|retry| retry.dir == dir && retry.name == name)?;
         all.remove(&tid).filter(|retry| retry.since.elapsed() < AGE_MAX).map(|retry| retry.entry)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u32, Retry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

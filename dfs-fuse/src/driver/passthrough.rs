@@ -8,11 +8,12 @@ use dfs_client::vfs::{Opened, Vfs};
 use dfs_core::Ino;
 use fuser::{BackingId, FileHandle, FopenFlags, InitFlags, KernelConfig};
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The backing files registered with the kernel.
 #[derive(Debug)]
@@ -48,7 +49,7 @@ impl Backings {
 
     /// The reason why passthrough is disabled, if it is.
     pub fn without(&self) -> Option<String> {
-        self.lock().without.clone()
+        self.open.lock().without.clone()
     }
 
     /// Negotiates passthrough with the kernel. Returns false if it is unavailable.
@@ -59,7 +60,7 @@ impl Backings {
             Err(why) => why,
         };
         tracing::info!("every read passes through the daemon: {without}");
-        self.lock().without = Some(without);
+        self.open.lock().without = Some(without);
         false
     }
 
@@ -72,7 +73,7 @@ impl Backings {
         file: &File,
         register: impl FnOnce(&File) -> io::Result<BackingId>,
     ) -> Option<Arc<BackingId>> {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         if !open.inodes.contains_key(&ino) {
             if open.without.is_some() {
                 return None;
@@ -98,7 +99,7 @@ impl Backings {
     /// Removes a handle, and the registration with the inode's last handle. The kernel has already
     /// dropped both.
     pub fn released(&self, fh: u64) {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         let Some(ino) = open.handles.remove(&fh) else { return };
         if let Some(backing) = open.inodes.get_mut(&ino) {
             backing.handles -= 1;
@@ -106,10 +107,6 @@ impl Backings {
                 open.inodes.remove(&ino);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,8 +6,8 @@
 //! only their thread, so a change that directly follows a `stat` counts too, as in `rm` and `mv`.
 
 use dfs_client::vfs::CallStart;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A thread that has waited for nothing for this long has returned from its system call.
@@ -25,7 +25,7 @@ pub(super) struct SystemCalls(Mutex<HashMap<u32, (CallStart, Instant)>>);
 impl SystemCalls {
     /// Keeps `start` for the next requests of thread `tid`, unless that is 0 for an unknown thread.
     pub(super) fn keep(&self, tid: u32, start: CallStart) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|_, (_, replied)| replied.elapsed() < PAUSE_MAX);
         if tid != 0 {
             all.insert(tid, (start, Instant::now()));
@@ -34,12 +34,8 @@ impl SystemCalls {
 
     /// The start of the system call that the request `op` continues, if any.
     pub(super) fn continued_by(&self, tid: u32, op: &str) -> Option<CallStart> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let found = if resolves_path(op) { all.get(&tid).copied() } else { all.remove(&tid) };
         found.filter(|(_, replied)| replied.elapsed() < PAUSE_MAX).map(|(start, _)| start)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u32, (CallStart, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -35,11 +35,12 @@ use dfs_core::planted::{Fault, planted};
 use dfs_core::range::Range;
 use dfs_threads::Threads;
 use pages::{AddOutcome, Pages};
+use parking_lot::Mutex;
 use queue::{Done, Queue, SlowJob};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -101,8 +102,8 @@ impl Notifier {
     /// Stops the threads after the unmount and completes all queued work. Does not join them,
     /// because a notification may hang until the kernel has torn the mount down.
     pub fn close(&self) {
-        let mut done = self.shared.lock().close();
-        done.append(&mut self.shared.pages().close());
+        let mut done = self.shared.queue.lock().close();
+        done.append(&mut self.shared.pages.lock().close());
         self.shared.quick.notify_one();
         self.shared.slow.notify_one();
         call(done);
@@ -112,7 +113,7 @@ impl Notifier {
 impl KernelCache for Notifier {
     fn forget_attr(&self, ino: Ino) {
         let Some(sink) = self.shared.sink.get() else { return };
-        if self.shared.lock().add_attr(ino) {
+        if self.shared.queue.lock().add_attr(ino) {
             self.shared.quick.notify_one();
         } else {
             // The queue is full. This notification never blocks, so the caller can send it.
@@ -133,7 +134,7 @@ impl KernelCache for Notifier {
         let for_ever = planted(Fault::AckWaitsForLocks);
         let blocked = if for_ever { Duration::from_secs(3600) } else { BLOCKED };
         let finished =
-            self.shared.lock().add_batch(entries, listings, done, Instant::now() + blocked);
+            self.shared.queue.lock().add_batch(entries, listings, done, Instant::now() + blocked);
         self.shared.slow.notify_one();
         self.shared.quick.notify_one();
         call(finished);
@@ -143,7 +144,7 @@ impl KernelCache for Notifier {
         if self.shared.sink.get().is_none() {
             return done();
         }
-        let added = self.shared.pages().add(ino, range, done);
+        let added = self.shared.pages.lock().add(ino, range, done);
         match added {
             AddOutcome::Queued => {}
             AddOutcome::Refused(done) => done(),
@@ -152,7 +153,7 @@ impl KernelCache for Notifier {
                 let drops = async move { shared.drop_pages(ino).await };
                 if let Err(error) = self.threads.serve("dfs-notify-pages", drops) {
                     tracing::warn!(%ino, %error, "cannot start a thread; pages stay until the next open");
-                    let waiting = self.shared.pages().abandon(ino);
+                    let waiting = self.shared.pages.lock().abandon(ino);
                     call(waiting);
                 }
             }
@@ -172,13 +173,13 @@ impl KernelCache for Notifier {
     }
 
     fn bump_epoch(&self) {
-        self.shared.lock().epoch_wanted = true;
+        self.shared.queue.lock().epoch_wanted = true;
         self.shared.quick.notify_one();
     }
 
     fn is_busy(&self, dir: Ino) -> bool {
         let shared = &self.shared;
-        shared.no_epoch.load(Ordering::Relaxed) && shared.lock().is_busy(dir, Instant::now())
+        shared.no_epoch.load(Ordering::Relaxed) && shared.queue.lock().is_busy(dir, Instant::now())
     }
 
     fn look_up(&self, path: PathBuf, done: Box<dyn FnOnce() + Send>) {
@@ -202,22 +203,14 @@ impl Drop for Notifier {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pages(&self) -> MutexGuard<'_, Pages> {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The thread that drops the queued page ranges of one inode.
     async fn drop_pages(&self, ino: Ino) {
         let Some(sink) = self.sink.get() else { return };
         loop {
-            let next = self.pages().take(ino);
+            let next = self.pages.lock().take(ino);
             let Some(range) = next else { return };
             sink.pages(ino, range).await;
-            let done = self.pages().dropped(ino);
+            let done = self.pages.lock().dropped(ino);
             call(done);
         }
     }
@@ -248,7 +241,7 @@ impl Shared {
 
     /// The next action of `quick`; `None` after the unmount.
     fn next_quick(&self) -> Option<Quick> {
-        let (mut queue, now) = (self.lock(), Instant::now());
+        let (mut queue, now) = (self.queue.lock(), Instant::now());
         if queue.closed {
             return None;
         }
@@ -261,7 +254,7 @@ impl Shared {
 
     /// Records what `quick` has sent. Returns the callbacks of the completed batches.
     fn sent_quick(&self, attrs: bool, all_told: bool, answer: Option<Epoch>) -> Vec<Done> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.epoch_wanted |= !all_told;
         let mut done = if attrs { queue.attrs_sent() } else { Vec::new() };
         match answer {
@@ -280,8 +273,8 @@ impl Shared {
 
     async fn run_slow(&self) {
         let Some(sink) = self.sink.get() else { return };
-        while !self.lock().closed {
-            let next = self.lock().take_slow();
+        while !self.queue.lock().closed {
+            let next = self.queue.lock().take_slow();
             let Some(job) = next else {
                 self.slow.notified().await;
                 continue;
@@ -290,7 +283,7 @@ impl Shared {
                 SlowJob::Entry { entry, .. } => sink.entry(entry).await,
                 SlowJob::Listing { dir, .. } => sink.pages(*dir, Range::ALL).await,
             }
-            let done = self.lock().slow_sent(&job);
+            let done = self.queue.lock().slow_sent(&job);
             call(done);
         }
     }

@@ -4,8 +4,8 @@
 //! that inode from a reply that is now stale, if the woken program has not run yet.
 
 use dfs_core::Ino;
+use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,23 +24,19 @@ struct Recent {
 }
 
 impl RecentInodes {
-    fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that an inode is about to be sent to the kernel.
     pub fn record_sent(&self, ino: Ino) {
-        self.recent().record_sent(ino, Instant::now());
+        self.0.lock().record_sent(ino, Instant::now());
     }
 
     /// Records that the kernel forgot an inode, which proves that it had arrived.
     pub fn left(&self, ino: Ino) {
-        self.recent().sent.iter_mut().for_each(|sent| _ = sent.remove(&ino));
+        self.0.lock().sent.iter_mut().for_each(|sent| _ = sent.remove(&ino));
     }
 
     /// Whether the inode may still be on its way into the kernel.
     pub fn has(&self, ino: Ino) -> bool {
-        self.recent().sent.iter().any(|sent| sent.contains(&ino))
+        self.0.lock().sent.iter().any(|sent| sent.contains(&ino))
     }
 }
 
@@ -62,7 +58,7 @@ mod tests {
     #[test]
     fn inode_is_tracked_until_it_expires_or_is_forgotten() {
         let (recent_inodes, start) = (RecentInodes::default(), Instant::now());
-        let record_sent = |ino, at| recent_inodes.recent().record_sent(Ino(ino), start + at);
+        let record_sent = |ino, at| recent_inodes.0.lock().record_sent(Ino(ino), start + at);
         record_sent(1, Duration::ZERO);
         record_sent(2, SCHEDULING_DELAY / 2);
         recent_inodes.left(Ino(2));
