@@ -32,7 +32,7 @@ impl Format {
     }
 
     /// Joins the parts from [`split`](Format::split) into a line with a repeat count.
-    pub(crate) fn repeated(self, (time, rest): (&str, &str), count: u32, minutes: u64) -> String {
+    pub(crate) fn repeated(self, time: &str, rest: &str, count: u32, minutes: u64) -> String {
         let rest = rest.trim_end();
         match self {
             Format::Text => format!("{time} {rest} (repeated {count} times in {minutes} min)\n"),

@@ -54,7 +54,7 @@ impl Repeats {
             let is_over = now.duration_since(occurrence.at) >= REPEAT_INTERVAL;
             if is_over && occurrence.suppressed > 0 {
                 let minutes = now.duration_since(occurrence.at).as_secs() / 60;
-                lines += &self.format.repeated((time, text), occurrence.suppressed, minutes);
+                lines += &self.format.repeated(time, text, occurrence.suppressed, minutes);
             }
             !is_over
         });

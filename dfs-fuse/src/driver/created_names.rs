@@ -103,12 +103,13 @@ impl<N: Names> CreatedNames<N> {
     /// creation that it has lost, or something inside that which it has not created.
     pub(super) async fn check(
         &self,
-        (tid, creds): (u32, &Credentials),
+        tid: u32,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
     ) -> Result<()> {
         for lost in self.lost_by(tid) {
-            if Box::pin(self.concerns_winner(&lost, creds, (dir, name))).await? {
+            if Box::pin(self.concerns_winner(&lost, creds, dir, name)).await? {
                 for same in self.lock().lost.iter_mut().filter(|it| it.ino == lost.ino) {
                     same.first_refused.get_or_insert_with(Instant::now);
                 }
@@ -132,7 +133,8 @@ impl<N: Names> CreatedNames<N> {
         &self,
         lost: &Creation,
         creds: &Credentials,
-        (mut dir, name): (Ino, &[u8]),
+        mut dir: Ino,
+        name: &[u8],
     ) -> Result<bool> {
         // After an error it is unknown whose file this is, so the call must not proceed.
         let find = async |dir, name| match self.vfs.find(creds, dir, name).await {
@@ -218,7 +220,7 @@ mod tests {
     }
 
     async fn remove(guard: &CreatedNames<Directory>, process: u32) -> Option<Code> {
-        let checked = guard.check((process, &Credentials::root()), Ino::ROOT, b"lock").await;
+        let checked = guard.check(process, &Credentials::root(), Ino::ROOT, b"lock").await;
         checked.err().map(|error| error.code)
     }
 

@@ -26,7 +26,8 @@ pub fn write(
     fh: u64,
     off: u64,
     data: &[u8],
-    (flags, file_flags): (WriteFlags, OpenFlags),
+    flags: WriteFlags,
+    file_flags: OpenFlags,
     reply: ReplyWrite,
 ) {
     let vfs = call.vfs();

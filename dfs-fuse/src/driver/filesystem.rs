@@ -223,8 +223,7 @@ impl Filesystem for Driver {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let flags = (write_flags, flags);
-        data::write(self.call("write", req, ino), fh.0, offset, data, flags, reply);
+        data::write(self.call("write", req, ino), fh.0, offset, data, write_flags, flags, reply);
     }
 
     fn flush(

@@ -90,7 +90,7 @@ pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
         let creds = creds.using(&[dir]).await?;
-        created.check((tid, &creds), dir, &name).await?;
+        created.check(tid, &creds, dir, &name).await?;
         vfs.unlink(&creds, dir, &name).await
     };
     // This thread may send the request and reply itself.
@@ -102,7 +102,7 @@ pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
         let creds = creds.using(&[dir]).await?;
-        created.check((tid, &creds), dir, &name).await?;
+        created.check(tid, &creds, dir, &name).await?;
         vfs.rmdir(&creds, dir, &name).await
     };
     call.serve(reply, work, |reply, ()| reply.ok());
@@ -121,8 +121,8 @@ pub fn rename(
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
         let (creds, flags) = (creds.using(&[dir, to_dir]).await?, flags::rename(bits)?);
-        created.check((tid, &creds), dir, &name).await?;
-        created.check((tid, &creds), to_dir, &to_name).await?;
+        created.check(tid, &creds, dir, &name).await?;
+        created.check(tid, &creds, to_dir, &to_name).await?;
         let moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
         vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
         // Only the rename of a cached name returns early.
