@@ -187,20 +187,20 @@ mod tests {
     impl Workload {
         /// The state after thread 7 has sent just enough reads to trigger one poll, which
         /// succeeded.
-        fn quickly() -> Workload {
+        fn fast_caller() -> Workload {
             let mut workload =
                 Workload { pace: RequestRate::default(), now: Duration::from_secs(5) };
-            assert!(!workload.once(7, Kind::Reads), "first request");
+            assert!(!workload.serve_one(7, Kind::Reads), "first request");
             for nth in 1..QUICK_MIN {
-                assert!(!workload.once(7, Kind::Reads), "{nth}");
+                assert!(!workload.serve_one(7, Kind::Reads), "{nth}");
             }
-            assert!(workload.once(7, Kind::Reads));
+            assert!(workload.serve_one(7, Kind::Reads));
             workload.pace.polled(true);
             workload
         }
 
         /// Serves one request. Returns whether the replying thread should poll.
-        fn once(&mut self, caller: u32, kind: Kind) -> bool {
+        fn serve_one(&mut self, caller: u32, kind: Kind) -> bool {
             self.now += GAP;
             self.pace.request_read(self.now, caller, kind);
             self.pace.replied(self.now, kind)
@@ -209,50 +209,53 @@ mod tests {
 
     #[test]
     fn poll_follows_quick_requests_until_it_finds_nothing() {
-        let mut workload = Workload::quickly();
-        assert!(workload.once(0, Kind::Reads), "a release has no caller");
+        let mut workload = Workload::fast_caller();
+        assert!(workload.serve_one(0, Kind::Reads), "a release has no caller");
         workload.pace.polled(true);
-        assert!(workload.once(7, Kind::Reads));
+        assert!(workload.serve_one(7, Kind::Reads));
         workload.pace.polled(false);
-        assert!(!workload.once(7, Kind::Reads));
+        assert!(!workload.serve_one(7, Kind::Reads));
     }
 
     #[test]
     fn only_one_thread_polls_at_a_time() {
-        let mut workload = Workload::quickly();
-        assert!(workload.once(7, Kind::Reads));
-        assert!(!workload.once(7, Kind::Reads), "another thread is polling");
+        let mut workload = Workload::fast_caller();
+        assert!(workload.serve_one(7, Kind::Reads));
+        assert!(!workload.serve_one(7, Kind::Reads), "another thread is polling");
         workload.pace.polled(true);
-        assert!(workload.once(7, Kind::Reads));
+        assert!(workload.serve_one(7, Kind::Reads));
     }
 
     #[test]
     fn polling_stops_on_another_caller_a_change_or_a_pause() {
         let ends: [fn(&mut Workload) -> bool; 3] = [
-            |workload| workload.once(8, Kind::Reads),
-            |workload| workload.once(7, Kind::Changes),
+            |workload| workload.serve_one(8, Kind::Reads),
+            |workload| workload.serve_one(7, Kind::Changes),
             |workload| {
                 workload.now += SOON;
-                workload.once(7, Kind::Reads)
+                workload.serve_one(7, Kind::Reads)
             },
         ];
         for (nth, end) in ends.into_iter().enumerate() {
-            let mut workload = Workload::quickly();
+            let mut workload = Workload::fast_caller();
             assert!(!end(&mut workload), "{nth}");
-            assert!(!workload.once(workload.pace.caller, Kind::Reads), "{nth}: the count restarts");
+            assert!(
+                !workload.serve_one(workload.pace.caller, Kind::Reads),
+                "{nth}: the count restarts"
+            );
         }
     }
 
     #[test]
     fn metadata_query_neither_triggers_nor_resets_polling() {
-        let mut workload = Workload::quickly();
-        assert!(!workload.once(7, Kind::Asks));
-        assert!(workload.once(7, Kind::Reads));
+        let mut workload = Workload::fast_caller();
+        assert!(!workload.serve_one(7, Kind::Asks));
+        assert!(workload.serve_one(7, Kind::Reads));
         let mut workload = Workload { pace: RequestRate::default(), now: Duration::ZERO };
         for _ in 0..2 * QUICK_MIN {
-            assert!(!workload.once(7, Kind::Asks));
+            assert!(!workload.serve_one(7, Kind::Asks));
         }
-        assert!(!workload.once(7, Kind::Reads), "queries do not count");
+        assert!(!workload.serve_one(7, Kind::Reads), "queries do not count");
     }
 
     #[test]

@@ -16,13 +16,13 @@ pub fn run(remove_after: Option<u64>) -> Result<()> {
     Ok(())
 }
 
-fn fail(attempt: &str, folder: &Path, error: &std::io::Error) -> Failure {
-    Failure::system(format!("cannot {attempt} {}: {error}", folder.display()))
+fn fail(attempt: &str, dir: &Path, error: &std::io::Error) -> Failure {
+    Failure::system(format!("cannot {attempt} {}: {error}", dir.display()))
 }
 
 fn line(cache: &Unused) -> String {
-    let (folder, mib, days) = (cache.folder.display(), cache.bytes >> 20, cache.days());
-    let line = format!("{folder}: {}, {mib} MiB, unused for {days} days", cache.source);
+    let (dir, mib, days) = (cache.folder.display(), cache.bytes >> 20, cache.days());
+    let line = format!("{dir}: {}, {mib} MiB, unused for {days} days", cache.source);
     match cache.precious {
         true => line + ", may hold unsaved data: mount it or inspect it",
         false => line,
@@ -39,9 +39,9 @@ mod tests {
     fn caches_that_no_mount_uses_are_found() {
         let caches = tempfile::tempdir().unwrap();
         let cache = |name: &str| {
-            let folder = caches.path().join(name);
-            std::fs::create_dir_all(folder.join("unsaved")).unwrap();
-            let mut lock = CacheLock::take(&folder, Duration::ZERO).unwrap();
+            let dir = caches.path().join(name);
+            std::fs::create_dir_all(dir.join("unsaved")).unwrap();
+            let mut lock = CacheLock::take(&dir, Duration::ZERO).unwrap();
             lock.announce(|holder| holder.source = format!("{name}:/"));
             lock
         };

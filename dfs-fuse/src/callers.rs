@@ -32,7 +32,7 @@ pub fn credentials(tid: u32, uid: u32, gid: u32) -> Credentials {
         // The thread acts for another user, so its own groups and capabilities do not apply.
         return plain;
     }
-    let privileges = in_realm(tid, Privileges::of_capabilities(identity.capabilities));
+    let privileges = in_user_namespace(tid, Privileges::of_capabilities(identity.capabilities));
     Credentials { groups: identity.groups, privileges, ..plain }
 }
 
@@ -66,7 +66,7 @@ fn capabilities(tid: u32) -> Option<u64> {
 
 /// Confines the privileges of a thread in another user namespace to the IDs mapped there. If the
 /// mapping is unknown, the thread has no privileges.
-fn in_realm(tid: u32, privileges: Privileges) -> Privileges {
+fn in_user_namespace(tid: u32, privileges: Privileges) -> Privileges {
     if privileges.is_empty() {
         return privileges;
     }
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn privileges_in_the_own_namespace_apply_system_wide() {
         let all = Privileges::of_user(0);
-        assert_eq!(in_realm(std::process::id(), all.clone()), all);
-        assert!(in_realm(u32::MAX, all).is_empty(), "thread is gone");
+        assert_eq!(in_user_namespace(std::process::id(), all.clone()), all);
+        assert!(in_user_namespace(u32::MAX, all).is_empty(), "thread is gone");
     }
 }

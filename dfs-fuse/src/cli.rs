@@ -82,17 +82,17 @@ fn mount(mut parser: lexopt::Parser, helper: bool) -> Result<Invocation> {
     let mut lists = Vec::new();
     let mut places = Vec::new();
     let (mut foreground, mut fake, mut sloppy) = (false, false, false);
-    while let Some(arg) = parser.next().map_err(misuse)? {
+    while let Some(arg) = parser.next().map_err(usage_error)? {
         match arg {
             Short('h') | Long("help") => return Ok(Invocation::Help),
             Short('V') | Long("version") => return Ok(Invocation::Version),
-            Short('o') | Long("options") => lists.push(text(parser.value().map_err(misuse)?)?),
+            Short('o') | Long("options") => lists.push(text(parser.value().map_err(usage_error)?)?),
             Long("caches") if !helper => return caches(parser),
             Long("install-helpers") if !helper => return Ok(Invocation::InstallHelpers),
             Short('f') if helper => fake = true,
             Short('s') if helper => sloppy = true,
             Short('n' | 'v') if helper => {}
-            Short('t') if helper => drop(parser.value().map_err(misuse)?),
+            Short('t') if helper => drop(parser.value().map_err(usage_error)?),
             Short('N') if helper => {
                 return Err(Failure::usage(
                     "mount -N is not supported: run mount in that namespace, with nsenter(1)",
@@ -100,7 +100,7 @@ fn mount(mut parser: lexopt::Parser, helper: bool) -> Result<Invocation> {
             }
             Short('f') | Long("foreground") => foreground = true,
             Value(value) => places.push(value),
-            other => return Err(misuse(other.unexpected())),
+            other => return Err(usage_error(other.unexpected())),
         }
     }
     let Ok([source, mountpoint]) = <[OsString; 2]>::try_from(places) else {
@@ -129,14 +129,14 @@ fn mount(mut parser: lexopt::Parser, helper: bool) -> Result<Invocation> {
 
 fn caches(mut parser: lexopt::Parser) -> Result<Invocation> {
     let mut days = None;
-    while let Some(arg) = parser.next().map_err(misuse)? {
+    while let Some(arg) = parser.next().map_err(usage_error)? {
         match arg {
             Long("remove") => {
-                let value = text(parser.value().map_err(misuse)?)?;
+                let value = text(parser.value().map_err(usage_error)?)?;
                 let wrong = || Failure::usage(format!("--remove {value}: write a number of days"));
                 days = Some(value.parse().map_err(|_| wrong())?);
             }
-            other => return Err(misuse(other.unexpected())),
+            other => return Err(usage_error(other.unexpected())),
         }
     }
     Ok(Invocation::Caches(days))
@@ -145,7 +145,7 @@ fn caches(mut parser: lexopt::Parser) -> Result<Invocation> {
 fn unmount(mut parser: lexopt::Parser) -> Result<Invocation> {
     let mut args = UnmountArgs::default();
     let mut places = Vec::new();
-    while let Some(arg) = parser.next().map_err(misuse)? {
+    while let Some(arg) = parser.next().map_err(usage_error)? {
         match arg {
             Short('h') | Long("help") => return Ok(Invocation::Help),
             Short('V') | Long("version") => return Ok(Invocation::Version),
@@ -154,10 +154,10 @@ fn unmount(mut parser: lexopt::Parser) -> Result<Invocation> {
             Short('r') => args.read_only = true,
             Short('v') => args.verbose = true,
             Short('n') => {}
-            Short('N') => args.namespace = Some(parser.value().map_err(misuse)?),
-            Short('t' | 'o') => drop(parser.value().map_err(misuse)?),
+            Short('N') => args.namespace = Some(parser.value().map_err(usage_error)?),
+            Short('t' | 'o') => drop(parser.value().map_err(usage_error)?),
             Value(value) => places.push(value),
-            other => return Err(misuse(other.unexpected())),
+            other => return Err(usage_error(other.unexpected())),
         }
     }
     let Ok([mountpoint]) = <[OsString; 1]>::try_from(places) else {
@@ -173,7 +173,7 @@ fn text(value: OsString) -> Result<String> {
         .map_err(|bytes| Failure::usage(format!("argument {bytes:?} is not valid UTF-8")))
 }
 
-fn misuse(error: lexopt::Error) -> Failure {
+fn usage_error(error: lexopt::Error) -> Failure {
     Failure::usage(format!("{error}: see dfs-fuse --help"))
 }
 

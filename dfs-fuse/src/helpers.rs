@@ -18,8 +18,8 @@ pub fn install() -> Result<()> {
     Ok(())
 }
 
-fn install_in(folder: &Path, program: &Path) -> Result<()> {
-    let links = NAMES.map(|name| folder.join(name));
+fn install_in(dir: &Path, program: &Path) -> Result<()> {
+    let links = NAMES.map(|name| dir.join(name));
     let foreign = |link: &&std::path::PathBuf| {
         let target = std::fs::read_link(link);
         link.exists() && !target.is_ok_and(|target| target.ends_with("dfs-fuse"))
@@ -44,18 +44,18 @@ mod tests {
 
     #[test]
     fn links_replace_older_ones_and_nothing_else() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
         for program in ["/old/dfs-fuse", "/new/dfs-fuse"] {
-            install_in(folder.path(), Path::new(program)).unwrap();
+            install_in(dir.path(), Path::new(program)).unwrap();
             for name in NAMES {
                 assert_eq!(std::fs::read_link(at(name)).unwrap(), Path::new(program));
             }
         }
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), NAMES.len());
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), NAMES.len());
         std::fs::remove_file(at("mount.dfs")).unwrap();
         std::fs::write(at("mount.dfs"), "another program").unwrap();
-        let refused = install_in(folder.path(), Path::new("/dfs-fuse")).unwrap_err();
+        let refused = install_in(dir.path(), Path::new("/dfs-fuse")).unwrap_err();
         assert!(refused.message.contains("mount.dfs exists and is not ours"), "{refused}");
     }
 }

@@ -65,7 +65,7 @@ fn default_bytes(blocks: u64, available: u64, block_bytes: u64) -> u64 {
 
 /// The file that maps a mount point to its daemon's cache.
 pub fn record(mountpoint: &Path) -> PathBuf {
-    let folder = if nix::unistd::geteuid().is_root() {
+    let dir = if nix::unistd::geteuid().is_root() {
         PathBuf::from("/run/dfs")
     } else {
         match absolute_env("XDG_RUNTIME_DIR") {
@@ -73,15 +73,15 @@ pub fn record(mountpoint: &Path) -> PathBuf {
             None => caches().join("run"),
         }
     };
-    folder.join(hash(&[path_bytes(mountpoint)]))
+    dir.join(hash(&[path_bytes(mountpoint)]))
 }
 
 /// Creates a directory and its parents, accessible only to the owner.
-pub fn make_private(folder: &Path) -> std::io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| {
+pub fn make_private(dir: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| {
         // The failure concerns the deepest directory that exists, or the file in its place.
-        match folder.ancestors().find(|path| path.symlink_metadata().is_ok()) {
-            Some(path) if path != folder => {
+        match dir.ancestors().find(|path| path.symlink_metadata().is_ok()) {
+            Some(path) if path != dir => {
                 std::io::Error::new(error.kind(), format!("{}: {error}", path.display()))
             }
             _ => error,
@@ -118,32 +118,32 @@ mod tests {
 
     #[test]
     fn cache_folder_is_private_and_outside_the_mount() {
-        let folder = tempfile::tempdir().unwrap();
-        let cache = folder.path().join("a/b");
+        let dir = tempfile::tempdir().unwrap();
+        let cache = dir.path().join("a/b");
         let args = args(&format!("cache={},cache_size=1g", cache.display()));
         let place = choose(&args, Path::new("/mnt")).unwrap();
         assert_eq!((place.cache_bytes, &place.cache), (1 << 30, &cache));
         assert_eq!(place.log_file, cache.join("log/dfs-fuse.log"));
         assert_eq!(std::fs::metadata(&cache).unwrap().permissions().mode() & 0o777, 0o700);
-        let failure = choose(&args, &folder.path().canonicalize().unwrap()).unwrap_err();
+        let failure = choose(&args, &dir.path().canonicalize().unwrap()).unwrap_err();
         assert!(failure.message.contains("below the mount point"), "{failure}");
     }
 
     #[test]
     fn cache_is_the_same_for_every_spelling_of_a_source() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let at = |source: &str| {
             let line = ["dfs-fuse", source, "/mnt"].map(std::ffi::OsString::from);
             let crate::cli::Invocation::Mount(args) = crate::cli::parse(line).unwrap() else {
                 panic!("{source}: no mount");
             };
-            default_cache(folder.path(), &args, Path::new("/mnt"))
+            default_cache(dir.path(), &args, Path::new("/mnt"))
         };
-        let plain = folder.path().join(hash(&[b"h:7440/a", b"/mnt"]));
+        let plain = dir.path().join(hash(&[b"h:7440/a", b"/mnt"]));
         for source in ["h:7440/a", "h:/a", "h/a/", "h:7440:/a", "H:7440//a"] {
             assert_eq!(at(source), plain, "{source}");
         }
-        let slash = folder.path().join(hash(&[b"h:7440/a/", b"/mnt"]));
+        let slash = dir.path().join(hash(&[b"h:7440/a/", b"/mnt"]));
         std::fs::create_dir(&slash).unwrap();
         assert_eq!((at("h:7440/a/"), at("h:/a")), (slash.clone(), slash));
     }

@@ -234,21 +234,21 @@ mod tests {
     #[test]
     fn failures_of_fusermount_are_one_line() {
         use std::io::{Error, ErrorKind};
-        let said = "fusermount3: failed to open /etc/mtab\nfusermount3: option not allowed\n";
-        let error = Error::new(ErrorKind::PermissionDenied, said);
+        let stderr = "fusermount3: failed to open /etc/mtab\nfusermount3: option not allowed\n";
+        let error = Error::new(ErrorKind::PermissionDenied, stderr);
         assert_eq!(explain(&error), "fusermount3: option not allowed");
         assert!(explain(&Error::from_raw_os_error(2)).ends_with("fusermount3 installed?)"));
     }
 
     #[test]
     fn prepare_names_what_is_wrong_with_a_mount_point() {
-        let folder = tempfile::tempdir().unwrap();
-        let missing = prepare(&folder.path().join("none")).unwrap_err();
+        let dir = tempfile::tempdir().unwrap();
+        let missing = prepare(&dir.path().join("none")).unwrap_err();
         assert!(missing.message.ends_with("none does not exist"), "{missing}");
-        let file = folder.path().join("file");
+        let file = dir.path().join("file");
         std::fs::write(&file, "").unwrap();
         assert!(prepare(&file).unwrap_err().message.ends_with("file is not a directory"));
-        let dotted = folder.path().join(".");
-        assert_eq!(prepare(&dotted).unwrap(), folder.path().canonicalize().unwrap());
+        let dotted = dir.path().join(".");
+        assert_eq!(prepare(&dotted).unwrap(), dir.path().canonicalize().unwrap());
     }
 }

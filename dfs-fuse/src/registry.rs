@@ -67,9 +67,9 @@ impl CacheLock {
     /// Writes the record that maps the mount point to this cache.
     pub fn record(&mut self, mountpoint: &Path) -> std::io::Result<()> {
         let record = location::record(mountpoint);
-        if let Some(folder) = record.parent() {
-            location::make_private(folder)?;
-            sweep(folder)?;
+        if let Some(dir) = record.parent() {
+            location::make_private(dir)?;
+            sweep(dir)?;
         }
         std::fs::write(&record, self.cache.as_os_str().as_bytes())?;
         self.record = Some(record);
@@ -131,8 +131,8 @@ pub fn find(mountpoint: &Path) -> Option<Found> {
 }
 
 /// Removes the records of daemons that died without doing so themselves.
-fn sweep(folder: &Path) -> std::io::Result<()> {
-    for record in std::fs::read_dir(folder)? {
+fn sweep(dir: &Path) -> std::io::Result<()> {
+    for record in std::fs::read_dir(dir)? {
         let record = record?.path();
         if follow(&record).is_none() {
             let _ = std::fs::remove_file(record); // Another mount may have been faster.
@@ -205,15 +205,15 @@ mod tests {
 
     #[test]
     fn cache_lock_is_exclusive_and_leads_from_the_mount_point() {
-        let folder = tempfile::tempdir().unwrap();
-        let mountpoint = folder.path().join("mnt");
+        let dir = tempfile::tempdir().unwrap();
+        let mountpoint = dir.path().join("mnt");
         assert!(find(&mountpoint).is_none());
-        let mut lock = CacheLock::take(folder.path(), Duration::ZERO).unwrap();
+        let mut lock = CacheLock::take(dir.path(), Duration::ZERO).unwrap();
         let holder = Holder { pid: 77, source: "h:1/a=b".to_owned(), ..Holder::default() };
         lock.announce(|now| *now = holder.clone());
         lock.record(&mountpoint).unwrap();
 
-        let busy = CacheLock::take(folder.path(), Duration::ZERO).err().unwrap();
+        let busy = CacheLock::take(dir.path(), Duration::ZERO).err().unwrap();
         assert_eq!(busy.status, crate::exit::MOUNT);
         assert!(busy.message.contains("still in use by process 77"), "{busy}");
         let found = find(&mountpoint).unwrap();
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(found.wait(LONG), End::Left("/f".to_owned()));
         drop(lock);
         assert_eq!(found.wait(LONG), End::Left("/f".to_owned()));
-        let mut next = CacheLock::take(folder.path(), Duration::ZERO).unwrap();
+        let mut next = CacheLock::take(dir.path(), Duration::ZERO).unwrap();
         next.announce(|holder| holder.pid = 78);
         assert_eq!(found.wait(LONG), End::Saved);
         drop(next);
@@ -233,15 +233,15 @@ mod tests {
 
     #[test]
     fn cache_of_a_live_mount_is_refused_at_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut lock = CacheLock::take(folder.path(), Duration::ZERO).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut lock = CacheLock::take(dir.path(), Duration::ZERO).unwrap();
         let pid = std::process::id();
         // The mount table shows no dfs there, so this one is as good as unmounted.
-        let mountpoint = Some(folder.path().to_owned());
+        let mountpoint = Some(dir.path().to_owned());
         lock.announce(|holder| (holder.pid, holder.mountpoint) = (pid, mountpoint));
         let began = Instant::now();
         let wait = Duration::from_millis(100);
-        let busy = CacheLock::take(folder.path(), wait).err().unwrap();
+        let busy = CacheLock::take(dir.path(), wait).err().unwrap();
         assert!(began.elapsed() >= wait && busy.message.contains("try again"), "{busy}");
 
         let serving = Holder { pid, mountpoint: Some("/mnt".into()), ..Holder::default() };
@@ -251,9 +251,9 @@ mod tests {
 
     #[test]
     fn sweep_removes_records_of_dead_daemons_only() {
-        let folder = tempfile::tempdir().unwrap();
-        let (alive, dead) = (folder.path().join("alive"), folder.path().join("dead"));
-        let records = folder.path().join("records");
+        let dir = tempfile::tempdir().unwrap();
+        let (alive, dead) = (dir.path().join("alive"), dir.path().join("dead"));
+        let records = dir.path().join("records");
         std::fs::create_dir(&records).unwrap();
         for cache in [&alive, &dead] {
             std::fs::create_dir(cache).unwrap();

@@ -102,7 +102,7 @@ impl Shutdown {
                 let _ = sender.send(());
             });
             let saved = self.wait_for(&receiver);
-            match self.left(saved) {
+            match self.describe_unsaved(saved) {
                 None => {
                     self.announce(|holder| holder.left = None);
                     tracing::info!("unmounted");
@@ -134,14 +134,14 @@ impl Shutdown {
             }
             if silent_since.elapsed() >= REPORT_AFTER {
                 self.announce(|holder| {
-                    holder.left = holder.left.take().or_else(|| self.left(false))
+                    holder.left = holder.left.take().or_else(|| self.describe_unsaved(false))
                 });
             }
         }
     }
 
     /// Describes the unsaved data in one line. `ended`: the client has finished its shutdown.
-    fn left(&self, ended: bool) -> Option<String> {
+    fn describe_unsaved(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
         let why = if self.vfs.is_away() { "the server does not answer; " } else { "" };
         let pending = match unsaved.is_empty() {
@@ -151,18 +151,19 @@ impl Shutdown {
             }
             false => {
                 let fate = "it stays in the cache directory, and the next mount saves it";
-                Some(format!("{}: {why}{fate}", named(&unsaved)))
+                Some(format!("{}: {why}{fate}", list_first(&unsaved)))
             }
         };
         let recovered = self.vfs.recovered();
         let fate = "it is in the recovery area, see 'dfs recovered'";
-        let recovered = (!recovered.is_empty()).then(|| format!("{}: {fate}", named(&recovered)));
+        let recovered =
+            (!recovered.is_empty()).then(|| format!("{}: {fate}", list_first(&recovered)));
         pending.into_iter().chain(recovered).reduce(|one, other| format!("{one}; {other}"))
     }
 }
 
 /// The first few of `files`, in one line.
-fn named(files: &[String]) -> String {
+fn list_first(files: &[String]) -> String {
     let first = files[..files.len().min(NAMED)].join(", ").replace('\n', "\\n");
     match files.len().saturating_sub(NAMED) {
         0 => first,

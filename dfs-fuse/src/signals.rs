@@ -10,26 +10,26 @@ use std::time::Duration;
 /// How long a busy mount may continue after it was detached.
 const DETACHED_MAX: Duration = Duration::from_secs(5);
 
-fn ending() -> SigSet {
+fn termination_signals() -> SigSet {
     [Signal::SIGTERM, Signal::SIGINT].into_iter().collect()
 }
 
 /// Blocks the signals that [`watch`] handles, and SIGIO, which only reports that a cache file was
 /// opened. Call before any thread starts, because threads inherit the mask.
 pub fn block() -> Result<()> {
-    let mut blocked = ending();
+    let mut blocked = termination_signals();
     blocked.extend([Signal::SIGHUP, Signal::SIGIO]);
     blocked.thread_block().map_err(|e| Failure::system(format!("cannot block signals: {e}")))
 }
 
 /// Sets whether SIGTERM and SIGINT kill the process. For use before the mount exists.
 pub fn may_end(yes: bool) -> nix::Result<()> {
-    if yes { ending().thread_unblock() } else { ending().thread_block() }
+    if yes { termination_signals().thread_unblock() } else { termination_signals().thread_block() }
 }
 
 /// Waits for a termination signal.
 fn wait() -> nix::Result<Signal> {
-    let mut wanted = ending();
+    let mut wanted = termination_signals();
     wanted.add(Signal::SIGHUP);
     loop {
         match wanted.wait()? {

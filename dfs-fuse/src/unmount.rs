@@ -143,10 +143,10 @@ mod tests {
 
     #[test]
     fn regression_umount_waits_for_a_daemon_that_has_released_its_cache_to_exit() {
-        let folder = tempfile::tempdir().unwrap();
-        let mountpoint = folder.path().join("mnt");
+        let dir = tempfile::tempdir().unwrap();
+        let mountpoint = dir.path().join("mnt");
         let mut daemon = std::process::Command::new("sleep").arg("0.3").spawn().unwrap();
-        let mut lock = CacheLock::take(folder.path(), Duration::ZERO).unwrap();
+        let mut lock = CacheLock::take(dir.path(), Duration::ZERO).unwrap();
         lock.announce(|holder| holder.pid = daemon.id());
         lock.record(&mountpoint).unwrap();
         let found = registry::find(&mountpoint).unwrap();

@@ -13,7 +13,7 @@ const OPTIONS: &str = "helper=fuse.dfs,_netdev";
 
 /// Adds the entry for a mount by root. Without it, umount(8) does not wait for the daemon.
 pub fn add(source: &str, mountpoint: &Path) {
-    if !nix::unistd::geteuid().is_root() || is_there(mountpoint) {
+    if !nix::unistd::geteuid().is_root() || has_entry(mountpoint) {
         return;
     }
     let mut mount = Command::new("mount");
@@ -24,14 +24,14 @@ pub fn add(source: &str, mountpoint: &Path) {
 /// Removes the entry of an ended mount, unless umount(8) already did.
 pub fn remove(mountpoint: &Path) {
     let mounted = mountinfo::find(mountpoint).is_some_and(|m| m.fstype == mountinfo::FSTYPE);
-    if !mounted && nix::unistd::geteuid().is_root() && is_there(mountpoint) {
+    if !mounted && nix::unistd::geteuid().is_root() && has_entry(mountpoint) {
         run(Command::new("umount")
             .args(["-i", "--fake", "--no-canonicalize", "--"])
             .arg(mountpoint));
     }
 }
 
-fn is_there(mountpoint: &Path) -> bool {
+fn has_entry(mountpoint: &Path) -> bool {
     let table = std::fs::read(UTAB).unwrap_or_default();
     let mut words = table.split(|byte| byte.is_ascii_whitespace());
     words.any(|word| {

@@ -190,9 +190,9 @@ impl Shared {
             let (round, next) = due(&mut state, behind, Instant::now());
             behind = next;
             drop(state);
-            let hit: Vec<_> = round.into_iter().filter(Candidate::is_hit).collect();
+            let interrupted: Vec<_> = round.into_iter().filter(Candidate::is_interrupted).collect();
             state = self.state.lock();
-            for candidate in hit {
+            for candidate in interrupted {
                 state.raise(candidate.number);
             }
         }
@@ -245,7 +245,7 @@ struct Candidate {
 impl Candidate {
     /// Whether the thread has a signal that interrupts its request. If the thread is not visible,
     /// as in another PID namespace, any signal interrupts the operations that may fail with EINTR.
-    fn is_hit(&self) -> bool {
+    fn is_interrupted(&self) -> bool {
         let Some(status) = task_status::read(self.tid) else {
             return self.signalled && (WAITING.contains(&self.op) || changes_nothing(self.op));
         };

@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Counts kernel requests. Lookups of `slow` wait at the gate.
 #[derive(Default)]
-struct Asked {
+struct RequestCounts {
     lookups: AtomicUsize,
     getattrs: AtomicUsize,
     gate: Mutex<bool>,
@@ -30,7 +30,7 @@ struct Asked {
 }
 
 /// A root directory in which every name is a file that may be cached for long.
-struct Everything(Arc<Asked>);
+struct AnyNameFs(Arc<RequestCounts>);
 
 fn attr(ino: INodeNo) -> FileAttr {
     let (kind, perm) = match ino {
@@ -40,7 +40,7 @@ fn attr(ino: INodeNo) -> FileAttr {
     FileAttr { ino, kind, perm, nlink: 1, ..NO_ATTR }
 }
 
-impl Filesystem for Everything {
+impl Filesystem for AnyNameFs {
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         self.0.lookups.fetch_add(1, SeqCst);
         if name == "slow" {
@@ -59,25 +59,25 @@ impl Filesystem for Everything {
     }
 }
 
-struct Mounted {
-    asked: Arc<Asked>,
+struct TestMount {
+    counts: Arc<RequestCounts>,
     recent_inodes: Arc<RecentInodes>,
     device: Option<Device>,
     session: Option<BackgroundSession>,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
-impl Mounted {
-    fn new() -> Mounted {
+impl TestMount {
+    fn new() -> TestMount {
         dfs_fixtures::require_mounts();
-        let folder = tempfile::tempdir().unwrap();
-        let asked = Arc::new(Asked::default());
+        let dir = tempfile::tempdir().unwrap();
+        let counts = Arc::new(RequestCounts::default());
         let mut config = Config::default();
         config.n_threads = Some(2);
-        let session = Session::new(Everything(asked.clone()), folder.path(), &config).unwrap();
+        let session = Session::new(AnyNameFs(counts.clone()), dir.path(), &config).unwrap();
         let fd = session.as_fd().try_clone_to_owned().unwrap();
         let recent_inodes = Arc::<RecentInodes>::default();
-        let (numbers, mountpoint) = (IdMap::new(Ino(1), None), folder.path().to_owned());
+        let (numbers, mountpoint) = (IdMap::new(Ino(1), None), dir.path().to_owned());
         let device = Some(Device::for_session(
             session.notifier(),
             fd,
@@ -85,23 +85,23 @@ impl Mounted {
             recent_inodes.clone(),
             mountpoint,
         ));
-        Mounted { asked, recent_inodes, device, session: Some(session.spawn().unwrap()), folder }
+        TestMount { counts, recent_inodes, device, session: Some(session.spawn().unwrap()), dir }
     }
 
     /// How many lookups and getattrs one stat of `name` causes.
     fn stat(&self, name: &str) -> (usize, usize) {
-        let count = || (self.asked.lookups.load(SeqCst), self.asked.getattrs.load(SeqCst));
+        let count = || (self.counts.lookups.load(SeqCst), self.counts.getattrs.load(SeqCst));
         let before = count();
-        std::fs::metadata(self.folder.path().join(name)).unwrap();
+        std::fs::metadata(self.dir.path().join(name)).unwrap();
         let after = count();
         (after.0 - before.0, after.1 - before.1)
     }
 }
 
-impl Drop for Mounted {
+impl Drop for TestMount {
     fn drop(&mut self) {
-        *self.asked.gate.lock().unwrap() = true;
-        self.asked.changed.notify_all();
+        *self.counts.gate.lock().unwrap() = true;
+        self.counts.changed.notify_all();
         if let Some(session) = self.session.take() {
             session.umount_and_join().unwrap();
         }
@@ -120,7 +120,7 @@ fn now<T>(work: impl Future<Output = T>) -> T {
 
 #[test]
 fn notifications_make_the_kernel_ask_again() {
-    let mut mounted = Mounted::new();
+    let mut mounted = TestMount::new();
     let device = mounted.device.take().unwrap();
     mounted.stat("a");
     assert_eq!(mounted.stat("a"), (0, 0), "cached");
@@ -137,7 +137,7 @@ fn notifications_make_the_kernel_ask_again() {
     if device.epoch() == Epoch::Raised {
         // A path that is in use stays valid when its entry merely lapses.
         for (lapsed, name) in [(true, "a"), (false, "a (deleted)")] {
-            let path = mounted.folder.path().join("a");
+            let path = mounted.dir.path().join("a");
             let there = nix::fcntl::open(&path, OFlag::O_PATH, Mode::empty()).unwrap();
             now(device.entry(&StaleEntry { lapsed, ..stale("a") }));
             let link = format!("/proc/self/fd/{}", there.as_raw_fd());
@@ -157,13 +157,13 @@ fn notifications_make_the_kernel_ask_again() {
 /// name in it blocks. The batch must complete anyway, and no stale entry may be used.
 #[test]
 fn a_hanging_lookup_does_not_hold_up_a_batch() {
-    let mut mounted = Mounted::new();
+    let mut mounted = TestMount::new();
     let notifier = Notifier::new(Default::default());
     notifier.attach(Box::new(mounted.device.take().unwrap())).unwrap();
     mounted.stat("a");
     let (arrived, arrivals) = mpsc::channel();
-    *mounted.asked.arrived.lock().unwrap() = Some(arrived);
-    let slow = mounted.folder.path().join("slow");
+    *mounted.counts.arrived.lock().unwrap() = Some(arrived);
+    let slow = mounted.dir.path().join("slow");
     let hanging = std::thread::spawn(move || std::fs::metadata(slow).is_ok());
     arrivals.recv_timeout(DEADLINE).unwrap();
 
@@ -178,8 +178,8 @@ fn a_hanging_lookup_does_not_hold_up_a_batch() {
     told.recv_timeout(DEADLINE).unwrap();
     assert!(!hanging.is_finished(), "the lookup still hangs");
 
-    *mounted.asked.gate.lock().unwrap() = true;
-    mounted.asked.changed.notify_all();
+    *mounted.counts.gate.lock().unwrap() = true;
+    mounted.counts.changed.notify_all();
     assert!(hanging.join().unwrap());
     assert_eq!(mounted.stat("a").0, 1, "forgotten, by the epoch or by its own notification");
     notifier.close();

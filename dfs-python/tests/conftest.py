@@ -17,9 +17,9 @@ PROGRAMS = Path(os.environ["DFS_BIN_DIR"])
 def server():
     """Serve until all tests are over; its address is in DFS_SERVER, as for a user."""
     address, metrics = free_address(), free_address()
-    with tempfile.TemporaryDirectory() as folder:
-        os.environ.update(DFS_SERVER=address, DFS_CACHE=f"{folder}/cache", DFS_TEST_METRICS=metrics)
-        command = [PROGRAMS / "dfs-server", "--data", f"{folder}/data", "--listen", address]
+    with tempfile.TemporaryDirectory() as directory:
+        os.environ.update(DFS_SERVER=address, DFS_CACHE=f"{directory}/cache", DFS_TEST_METRICS=metrics)
+        command = [PROGRAMS / "dfs-server", "--data", f"{directory}/data", "--listen", address]
         command += ["--metrics-listen", metrics]
         process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         assert address in process.stdout.readline()

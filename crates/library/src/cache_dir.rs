@@ -12,22 +12,22 @@ const SESSIONS_MAX: usize = 1000;
 /// including any data that a killed program left there. `$DFS_CACHE` overrides the location.
 pub(crate) fn candidates(server: &str) -> impl Iterator<Item = PathBuf> {
     let caches = absolute_env("DFS_CACHE").unwrap_or_else(|| caches().join("library"));
-    let folder = caches.join(server.replace('/', "_"));
-    (0..SESSIONS_MAX).map(move |number| folder.join(number.to_string()))
+    let dir = caches.join(server.replace('/', "_"));
+    (0..SESSIONS_MAX).map(move |number| dir.join(number.to_string()))
 }
 
 /// A lock on a cache directory, held for the life of a session. The cache has its own lock, but
 /// waits 2 s for it, so a new session would wait that long for every running one.
-pub(crate) struct Claim {
+pub(crate) struct CacheDirLock {
     _lock: Option<File>,
 }
 
 /// Claims a directory, unless another session has it. Opening the cache reports other errors.
-pub(crate) fn claim(folder: &Path) -> Option<Claim> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    let lock = created.and_then(|()| File::open(folder)).ok();
+pub(crate) fn claim(dir: &Path) -> Option<CacheDirLock> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let lock = created.and_then(|()| File::open(dir)).ok();
     match lock.as_ref().map(File::try_lock) {
         Some(Err(TryLockError::WouldBlock)) => None,
-        _ => Some(Claim { _lock: lock }),
+        _ => Some(CacheDirLock { _lock: lock }),
     }
 }

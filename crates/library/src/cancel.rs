@@ -16,7 +16,7 @@ thread_local! {
 ///
 /// `is_cancelled` runs on the calling thread and may itself use this library.
 pub fn cancellable<T>(is_cancelled: fn() -> bool, work: impl FnOnce() -> T) -> T {
-    let _outer = Restore(CHECK.replace(Some(is_cancelled)));
+    let _outer = CheckGuard(CHECK.replace(Some(is_cancelled)));
     work()
 }
 
@@ -25,15 +25,15 @@ pub(crate) fn check() -> Option<impl Fn() -> bool> {
     let is_cancelled = CHECK.get()?;
     Some(move || {
         // Calls that the check makes are not part of the work.
-        let _outer = Restore(CHECK.take());
+        let _outer = CheckGuard(CHECK.take());
         is_cancelled()
     })
 }
 
 /// Reinstalls a check when dropped.
-struct Restore(Option<fn() -> bool>);
+struct CheckGuard(Option<fn() -> bool>);
 
-impl Drop for Restore {
+impl Drop for CheckGuard {
     fn drop(&mut self) {
         CHECK.set(self.0);
     }

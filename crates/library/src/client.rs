@@ -1,6 +1,6 @@
 //! The client state shared by a session's clones, open files and watches, and its life cycle.
 
-use crate::cache_dir::{self, Claim};
+use crate::cache_dir::{self, CacheDirLock};
 use crate::cancel::{self, CHECK_EVERY};
 use crate::create_locks::CreateLocks;
 use crate::memory::MemoryCache;
@@ -59,7 +59,7 @@ pub(crate) struct Client {
     is_ending: AtomicBool,
     /// Held while it ends, so that a second caller does not exit the process too early.
     ending: Mutex<()>,
-    _claim: Claim,
+    _claim: CacheDirLock,
     /// Dropping it stops the runtime.
     _running: oneshot::Sender<()>,
 }
@@ -161,7 +161,7 @@ impl Client {
 
     /// The attributes at a path, following a final symbolic link.
     pub fn stat(&self, path: &Path) -> Result<Attr> {
-        self.run(async { follow(self.vfs(), &self.credentials, path, true).await?.found(path) })
+        self.run(async { follow(self.vfs(), &self.credentials, path, true).await?.into_attr(path) })
     }
 }
 
@@ -182,10 +182,10 @@ async fn start(
     source: &Source,
     notifier: &Arc<ChangeNotifier>,
     runtime: &Handle,
-) -> Result<(Vfs, Claim)> {
-    for folder in cache_dir::candidates(&source.server) {
-        let Some(claim) = cache_dir::claim(&folder) else { continue };
-        let config = config(source, &folder);
+) -> Result<(Vfs, CacheDirLock)> {
+    for dir in cache_dir::candidates(&source.server) {
+        let Some(claim) = cache_dir::claim(&dir) else { continue };
+        let config = config(source, &dir);
         match Vfs::start(config, notifier.clone(), runtime.clone()).await {
             Err(error) if error.code == Code::Busy => {}
             started => return Ok((started?, claim)),

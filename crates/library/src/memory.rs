@@ -12,10 +12,10 @@ const CACHE_BYTES_MAX: usize = 64 << 20;
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Identifies the contents of a file, including changes that this client has not committed.
-pub(crate) type Stamp = (u64, u64, Timestamp);
+pub(crate) type ContentStamp = (u64, u64, Timestamp);
 
 /// The stamp of a file. Valid only while the client receives invalidations for `attr`.
-pub(crate) fn stamp(attr: &Attr) -> Stamp {
+pub(crate) fn stamp(attr: &Attr) -> ContentStamp {
     (attr.content_ver, attr.size, attr.mtime)
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn stamp(attr: &Attr) -> Stamp {
 pub(crate) struct MemoryCache(Mutex<Entries>);
 
 struct Entries {
-    files: LruCache<Ino, (Stamp, Arc<[u8]>)>,
+    files: LruCache<Ino, (ContentStamp, Arc<[u8]>)>,
     bytes: usize,
 }
 
@@ -39,14 +39,14 @@ impl MemoryCache {
     }
 
     /// The cached contents of a file, if the stamp matches.
-    pub fn get(&self, ino: Ino, stamp: Stamp) -> Option<Arc<[u8]>> {
+    pub fn get(&self, ino: Ino, stamp: ContentStamp) -> Option<Arc<[u8]>> {
         let mut kept = self.lock();
         let (known, bytes) = kept.files.get(&ino)?;
         (*known == stamp).then(|| bytes.clone())
     }
 
     /// Caches the contents of a file, replacing an older version and evicting others as needed.
-    pub fn put(&self, ino: Ino, stamp: Stamp, bytes: &[u8]) {
+    pub fn put(&self, ino: Ino, stamp: ContentStamp, bytes: &[u8]) {
         if bytes.len() > FILE_BYTES_MAX {
             return;
         }

@@ -49,7 +49,7 @@ impl Session {
 
     async fn read_dir(&self, path: &Path, want_attrs: bool) -> Result<(Ino, Vec<Listed>)> {
         let (vfs, who) = (self.0.vfs(), &self.0.credentials);
-        let dir = follow(vfs, who, path, true).await?.found(path)?;
+        let dir = follow(vfs, who, path, true).await?.into_attr(path)?;
         if dir.kind != Kind::Directory {
             return Err(not_directory(path));
         }
@@ -105,7 +105,7 @@ impl Session {
             require_name(path)?;
             let resolved = follow(vfs, who, path, false).await?;
             let (dir, name) = (resolved.dir, resolved.name.clone());
-            match resolved.found(path)?.kind {
+            match resolved.into_attr(path)?.kind {
                 Kind::Directory => vfs.rmdir(who, dir, &name).await,
                 _ => vfs.unlink(who, dir, &name).await,
             }
@@ -121,7 +121,7 @@ impl Session {
             let old = follow(vfs, who, from, false).await?;
             let new = follow(vfs, who, to, false).await?;
             let (dir, name) = (old.dir, old.name.clone());
-            if old.found(from)?.kind != Kind::Directory && has_trailing_slash(to) {
+            if old.into_attr(from)?.kind != Kind::Directory && has_trailing_slash(to) {
                 return Err(not_directory(to));
             }
             vfs.rename(who, dir, &name, new.dir, &new.name, RenameFlags::default()).await

@@ -114,7 +114,7 @@ impl Session {
         if flags.write {
             drop(self.0.run(self.0.create_locks.lock(&resolved.name))?);
         }
-        let attr = resolved.found(path)?;
+        let attr = resolved.into_attr(path)?;
         match attr.kind {
             Kind::Directory => Err(is_directory(path)),
             _ => self.open_inode(attr.ino, flags),

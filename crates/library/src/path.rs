@@ -25,7 +25,7 @@ pub(crate) struct ResolvedPath {
 
 impl ResolvedPath {
     /// The attributes. Errors: `NotFound`.
-    pub fn found(self, path: &Path) -> Result<Attr> {
+    pub fn into_attr(self, path: &Path) -> Result<Attr> {
         self.attr.ok_or_else(|| missing(path))
     }
 }

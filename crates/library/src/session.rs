@@ -141,7 +141,7 @@ impl Session {
     /// As [`stat`](Session::stat), but returns a symbolic link itself, with its `link_target`.
     pub fn lstat(&self, path: impl AsRef<Path>) -> Result<Attr> {
         let path = path.as_ref();
-        self.0.run(follow(self.0.vfs(), &self.0.credentials, path, false))?.found(path)
+        self.0.run(follow(self.0.vfs(), &self.0.credentials, path, false))?.into_attr(path)
     }
 
     /// Like [`stat`](Session::stat), but always queries the server. Fails if it is unreachable.
@@ -149,7 +149,7 @@ impl Session {
         let path = path.as_ref();
         self.0.run(async {
             let (vfs, who) = (self.0.vfs(), &self.0.credentials);
-            let ino = follow(vfs, who, path, true).await?.found(path)?.ino;
+            let ino = follow(vfs, who, path, true).await?.into_attr(path)?.ino;
             let request = GetAttrReq { ino: ino.0, ..Default::default() };
             dfs_proto::convert::need_attr(vfs.client().call(who, request).await?.attr)
         })

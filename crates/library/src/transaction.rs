@@ -51,7 +51,7 @@ impl Transaction {
             let bytes = self.session.read(path)?;
             let after = self.session.stat(path)?;
             if (before.ino, before.content_ver) == (after.ino, after.content_ver) {
-                let place = self.place(path, true)?;
+                let place = self.resolve(path, true)?;
                 self.all.demand(place, Expected::Version(after.content_ver));
                 return Ok(bytes);
             }
@@ -60,7 +60,7 @@ impl Transaction {
 
     /// Makes the commit fail unless the existence of `path` matches `exists`.
     pub fn require(&mut self, path: impl AsRef<Path>, exists: bool) -> Result<()> {
-        let place = self.place(path.as_ref(), false)?;
+        let place = self.resolve(path.as_ref(), false)?;
         self.all.demand(place, Expected::Exists(exists));
         Ok(())
     }
@@ -83,7 +83,7 @@ impl Transaction {
 
     fn store(&mut self, path: &Path, content: Content) -> Result<()> {
         let new = NewContent { mode: Some(FILE_MODE & !umask()), ..NewContent::default() };
-        let place = self.place(path, true)?;
+        let place = self.resolve(path, true)?;
         self.all.store(place, new, content);
         Ok(())
     }
@@ -105,7 +105,7 @@ impl Transaction {
         let (from, to) = (from.as_ref(), to.as_ref());
         require_name(from)?;
         require_name(to)?;
-        let to = self.place(to, false)?;
+        let to = self.resolve(to, false)?;
         self.change(from, What::Move(to))
     }
 
@@ -122,14 +122,14 @@ impl Transaction {
     }
 
     fn change(&mut self, path: &Path, what: What) -> Result<()> {
-        let place = self.place(path, false)?;
+        let place = self.resolve(path, false)?;
         self.all.change(place, what);
         Ok(())
     }
 
     /// Resolves a path for the server, which does not follow symbolic links. Components that do not
     /// exist yet are kept as written.
-    fn place(&self, path: &Path, last_link: bool) -> Result<Place> {
+    fn resolve(&self, path: &Path, last_link: bool) -> Result<Place> {
         let client = &self.session.0;
         let (mut known, mut missing) = (path.as_os_str().as_bytes(), Vec::new());
         let found = loop {

@@ -72,8 +72,8 @@ pub fn reopen() {
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     if std::fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() >= ROTATE_BYTES) {
         let mut aside = path.as_os_str().to_owned();
@@ -131,25 +131,25 @@ mod tests {
 
     #[test]
     fn log_file_is_created_and_rotated_when_large() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log/dfs.log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log/dfs.log");
         open(&path).unwrap().set_len(ROTATE_BYTES).unwrap();
         assert_eq!(open(&path).unwrap().metadata().unwrap().len(), 0);
-        let aside = folder.path().join("log/dfs.log.1");
+        let aside = dir.path().join("log/dfs.log.1");
         assert_eq!(std::fs::metadata(aside).unwrap().len(), ROTATE_BYTES);
     }
 
     #[test]
     fn moved_log_file_is_recreated_on_reopen() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
         start(crate::filter("info", &["dfs_logs"]).unwrap(), Some(&path)).unwrap();
         tracing::info!("one");
-        std::fs::rename(&path, folder.path().join("moved")).unwrap();
+        std::fs::rename(&path, dir.path().join("moved")).unwrap();
         tracing::info!("two");
         reopen();
         (0..3).for_each(|_| tracing::warn!("three"));
-        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
         assert!(read("moved").contains("one") && read("moved").contains("two"));
         assert!(!read("log").contains("two"));
         assert_eq!(read("log").matches("three").count(), 1);

@@ -77,8 +77,9 @@ impl Connector {
 
     /// Connects without a client certificate to the server whose CA an invitation pins.
     pub fn invited(pin: Pin) -> Result<Connector> {
-        let config =
-            builder()?.dangerous().with_custom_certificate_verifier(Arc::new(Pinned(Some(pin))));
+        let config = builder()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(PinVerifier(Some(pin))));
         Connector::new(config.with_no_client_auth(), SERVER_NAME)
     }
 
@@ -86,7 +87,7 @@ impl Connector {
     /// to the connection with [`binding`].
     pub fn unverified() -> Result<Connector> {
         let config =
-            builder()?.dangerous().with_custom_certificate_verifier(Arc::new(Pinned(None)));
+            builder()?.dangerous().with_custom_certificate_verifier(Arc::new(PinVerifier(None)));
         Connector::new(config.with_no_client_auth(), SERVER_NAME)
     }
 
@@ -157,9 +158,9 @@ pub fn binding<S>(stream: &Stream<S>) -> Result<[u8; 32]> {
 /// Trusts server certificates signed by the pinned CA. Without a pin, it trusts any server that
 /// holds the key of its certificate.
 #[derive(Debug)]
-struct Pinned(Option<Pin>);
+struct PinVerifier(Option<Pin>);
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

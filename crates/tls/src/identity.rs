@@ -119,8 +119,8 @@ impl Identities {
     /// root and `~/.config/dfs/identities` for other users, who fall back to root's if it is
     /// readable.
     pub fn of_caller() -> Identities {
-        if let Some(folder) = Identities::selected() {
-            return Identities::at(folder);
+        if let Some(dir) = Identities::selected() {
+            return Identities::at(dir);
         }
         if rustix::process::geteuid().is_root() {
             return Identities::at(SYSTEM_DIR.into());
@@ -137,8 +137,8 @@ impl Identities {
     }
 
     /// The identities in one directory.
-    pub fn at(folder: PathBuf) -> Identities {
-        Identities { user: Some(folder), system: None }
+    pub fn at(dir: PathBuf) -> Identities {
+        Identities { user: Some(dir), system: None }
     }
 
     /// The identity for a server, given as `HOST` or `HOST:PORT`. An unreadable identity is an
@@ -224,8 +224,8 @@ fn directory_for(dir: &Path, server: &str) -> Result<PathBuf> {
 }
 
 /// The addresses of the cluster that the identity in a directory is for.
-fn servers_in(folder: &Path) -> Vec<String> {
-    let text = fs::read_to_string(folder.join(SERVERS)).unwrap_or_default();
+fn servers_in(dir: &Path) -> Vec<String> {
+    let text = fs::read_to_string(dir.join(SERVERS)).unwrap_or_default();
     text.split_whitespace().map(str::to_owned).collect()
 }
 
@@ -250,8 +250,8 @@ pub struct IdentityDir(PathBuf, PathBuf);
 
 impl IdentityDir {
     /// An identity at an arbitrary path.
-    pub fn new(folder: PathBuf) -> IdentityDir {
-        IdentityDir(folder.clone(), folder)
+    pub fn new(dir: PathBuf) -> IdentityDir {
+        IdentityDir(dir.clone(), dir)
     }
 
     fn staging_dir(&self) -> PathBuf {
@@ -288,7 +288,7 @@ impl IdentityDir {
         // An address that one cluster has listed may belong to another one.
         let is_same_cluster = !identity.servers.is_empty()
             && fs::read(self.0.join(AUTHORITY)).is_ok_and(|known| known == *identity.authority);
-        let (folder, new) = (if is_same_cluster { &self.0 } else { &self.1 }, self.staging_dir());
+        let (dir, new) = (if is_same_cluster { &self.0 } else { &self.1 }, self.staging_dir());
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&new);
         made.map_err(|e| failed("create", &new, &e))?;
         write(&new.join(NAME), identity.name.as_bytes())?;
@@ -308,30 +308,30 @@ impl IdentityDir {
         if !identity.servers.is_empty() || new.join(SERVERS).exists() {
             write(&new.join(SERVERS), identity.servers.join("\n").as_bytes())?;
         }
-        let there = folder.exists();
+        let there = dir.exists();
         let flags = if there { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
-        let placed = renameat_with(CWD, &new, CWD, folder, flags);
-        placed.map_err(|e| failed("create", folder, &e.into()))?;
+        let placed = renameat_with(CWD, &new, CWD, dir, flags);
+        placed.map_err(|e| failed("create", dir, &e.into()))?;
         if there {
             fs::remove_dir_all(&new).map_err(|e| failed("remove", &new, &e))?;
         }
-        sync(folder.parent().unwrap_or(folder))
+        sync(dir.parent().unwrap_or(dir))
     }
 
     /// Stores a newer certificate for the same key.
     pub fn renew(&self, certificate: &CertificateDer<'_>) -> Result<()> {
-        let folder = &self.0;
-        let (path, new) = (folder.join(CERTIFICATE), folder.join(format!("{CERTIFICATE}{NEW}")));
+        let dir = &self.0;
+        let (path, new) = (dir.join(CERTIFICATE), dir.join(format!("{CERTIFICATE}{NEW}")));
         write(&new, certificate)?;
         fs::rename(&new, &path).map_err(|e| failed("write", &path, &e))?;
-        sync(folder)
+        sync(dir)
     }
 }
 
 /// Reads the identity in a directory.
-fn read(folder: &Path) -> Result<Option<Identity>> {
+fn read(dir: &Path) -> Result<Option<Identity>> {
     let file = |name: &str| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         fs::read(&path).map_err(|e| failed("read", &path, &e))
     };
     let certificate = match file(CERTIFICATE) {
@@ -342,12 +342,12 @@ fn read(folder: &Path) -> Result<Option<Identity>> {
     let name = String::from_utf8_lossy(&file(NAME)?).into_owned();
     let list = |name: &str| match file(name) {
         Err(error) if error.code == Code::NotFound => Ok(Vec::new()),
-        text => pem::decode(&text?).map_err(|error| pem::invalid(&folder.join(name), error)),
+        text => pem::decode(&text?).map_err(|error| pem::invalid(&dir.join(name), error)),
     };
     let (intermediates, other_authorities) = (list(INTERMEDIATES)?, list(OTHER_AUTHORITIES)?);
     let authority = file(AUTHORITY)?.into();
     let identity = Identity::new(&name, authority, certificate, key);
-    Ok(Some(Identity { intermediates, other_authorities, servers: servers_in(folder), ..identity }))
+    Ok(Some(Identity { intermediates, other_authorities, servers: servers_in(dir), ..identity }))
 }
 
 /// Writes and syncs a file with mode 0600.
@@ -361,9 +361,9 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     written.map_err(|e| failed("write", path, &e))
 }
 
-fn sync(folder: &Path) -> Result<()> {
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(|e| failed("write", folder, &e))
+fn sync(dir: &Path) -> Result<()> {
+    let synced = File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(|e| failed("write", dir, &e))
 }
 
 fn failed(what: &str, path: &Path, error: &io::Error) -> FsError {

@@ -49,7 +49,7 @@ pub async fn find(stream: &TcpStream) -> io::Result<Option<Identity>> {
         if is_trusted(uid, server.port()) {
             let (mut socket, mut announcement) = (socket.take(ANNOUNCEMENT_MAX), Vec::new());
             timeout(WAIT, socket.read_to_end(&mut announcement)).await??;
-            return Ok(announced(&announcement, uid));
+            return Ok(parse_announcement(&announcement, uid));
         }
     }
     Ok(None)
@@ -77,7 +77,7 @@ fn listeners(table: &str, port: u16) -> impl Iterator<Item = u32> {
     })
 }
 
-fn announced(announcement: &[u8], uid: u32) -> Option<Identity> {
+fn parse_announcement(announcement: &[u8], uid: u32) -> Option<Identity> {
     let mut paths = announcement.split(|byte| *byte == 0).map(OsStr::from_bytes).map(Path::new);
     let (identity, selected) = (paths.next()?, paths.next()?);
     // A caller that selects other identities than the server's environment is a separate client.

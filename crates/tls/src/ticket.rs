@@ -113,9 +113,9 @@ struct Helper {
 
 /// A socket pair for the helper's output. Unlike a pipe, it supports a read timeout.
 fn output() -> io::Result<(UnixStream, OwnedFd)> {
-    let (ours, its) = UnixStream::pair()?;
+    let (ours, theirs) = UnixStream::pair()?;
     ours.set_read_timeout(Some(TICKET_WAIT_MAX))?;
-    Ok((ours, its.into()))
+    Ok((ours, theirs.into()))
 }
 
 impl Helper {

@@ -51,7 +51,7 @@ impl<'a> Call<'a> {
 
     /// Marks a request that no thread waits for, so that no signal interrupts it. The thread that
     /// it names may have exited.
-    pub fn unattended(self) -> Self {
+    pub fn without_caller(self) -> Self {
         Call { tid: 0, ..self }
     }
 
@@ -106,7 +106,7 @@ impl<'a> Call<'a> {
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
-    ) -> Prepared<'a>
+    ) -> PreparedCall<'a>
     where
         R: Fail + Send + 'static,
         T: Send + 'static,
@@ -125,21 +125,21 @@ impl<'a> Call<'a> {
                 Err(error) => fail(op, ino, reply, &error),
             }
         };
-        let task = Box::pin(guarded(op, work, send_reply));
+        let task = Box::pin(catch_panics(op, work, send_reply));
         let waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);
-        Prepared { driver, task, waiting, turn }
+        PreparedCall { driver, task, waiting, turn }
     }
 }
 
 /// A request and the task that serves it.
-struct Prepared<'a> {
+struct PreparedCall<'a> {
     driver: &'a Driver,
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
     waiting: WaitingRequest,
     turn: RequestGuard<'a>,
 }
 
-impl Prepared<'_> {
+impl PreparedCall<'_> {
     /// Polls the task once on this thread, with sending allowed.
     fn begin(mut self) {
         let _runtime = self.driver.runtime.enter();
@@ -153,7 +153,7 @@ impl Prepared<'_> {
 
     /// Runs the task in the client's runtime and keeps it on the wait list meanwhile.
     fn run(self) {
-        let Prepared { driver, task, waiting, turn } = self;
+        let PreparedCall { driver, task, waiting, turn } = self;
         turn.leave();
         let place = driver.waits.add(waiting);
         driver.runtime.spawn(async move {
@@ -167,7 +167,7 @@ impl Prepared<'_> {
 /// with `then`, becomes EIO.
 ///
 /// Not an `async` block, which would store a captured and awaited future twice; some are 4 KiB.
-fn guarded<T>(
+fn catch_panics<T>(
     op: &'static str,
     mut work: Pin<Box<impl Future<Output = T>>>,
     then: impl FnOnce(T),

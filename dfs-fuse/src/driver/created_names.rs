@@ -40,7 +40,7 @@ struct State {
 }
 
 /// What the guard needs to know about the file system.
-pub(super) trait Names {
+pub(super) trait Namespace {
     /// The inode that has a name.
     async fn find(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<Option<Ino>>;
 
@@ -51,7 +51,7 @@ pub(super) trait Names {
     fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>));
 }
 
-impl Names for Vfs {
+impl Namespace for Vfs {
     async fn find(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<Option<Ino>> {
         Ok(match self.lookup(creds, dir, name).await? {
             Found::Entry(entry) => Some(entry.attr.ino),
@@ -74,7 +74,7 @@ pub(super) struct CreatedNames<N = Vfs> {
     state: Mutex<State>,
 }
 
-impl<N: Names> CreatedNames<N> {
+impl<N: Namespace> CreatedNames<N> {
     pub(super) fn new(vfs: Arc<N>) -> CreatedNames<N> {
         CreatedNames { vfs, state: Mutex::default() }
     }
@@ -144,12 +144,12 @@ impl<N: Names> CreatedNames<N> {
             }
             found => found,
         };
-        let (its_dir, its_name) = (lost.location.0, &lost.location.1[..]);
+        let (lost_dir, lost_name) = (lost.location.0, &lost.location.1[..]);
         // A creation that was refused for space succeeds later.
-        let Some(winner) = find(its_dir, its_name).await?.filter(|ino| *ino != lost.ino) else {
+        let Some(winner) = find(lost_dir, lost_name).await?.filter(|ino| *ino != lost.ino) else {
             return Ok(false);
         };
-        if (dir, name) == (its_dir, its_name) {
+        if (dir, name) == (lost_dir, lost_name) {
             return Ok(true);
         }
         // What the process has created there since is its own.
@@ -157,7 +157,7 @@ impl<N: Names> CreatedNames<N> {
         if self.lock().recent.iter().any(|it| (it.ino, it.process) == (target, lost.process)) {
             return Ok(false);
         }
-        while ![winner, its_dir, self.vfs.root()].contains(&dir) {
+        while ![winner, lost_dir, self.vfs.root()].contains(&dir) {
             let Some(parent) = find(dir, b"..").await?.filter(|it| *it != dir) else { break };
             dir = parent;
         }
@@ -192,7 +192,7 @@ mod tests {
         lost: Mutex<BTreeSet<Ino>>,
     }
 
-    impl Names for Directory {
+    impl Namespace for Directory {
         async fn find(&self, _: &Credentials, _: Ino, name: &[u8]) -> Result<Option<Ino>> {
             if name == b"lock" { self.lock.lock().clone() } else { Ok(None) }
         }

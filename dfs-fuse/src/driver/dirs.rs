@@ -63,7 +63,8 @@ pub fn fsyncdir(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
 pub fn readdirplus(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectoryPlus) {
     let (vfs, creds, dir, entry_builder) =
         (call.vfs(), call.creds(), call.ino, call.driver.entry_builder());
-    let work = async move { full_page(&vfs, &creds.anywhere().await?, dir, fh, after).await };
+    let work =
+        async move { full_page(&vfs, &creds.without_path_check().await?, dir, fh, after).await };
     call.serve(reply, work, move |mut reply, page: Vec<Listed>| {
         for item in &page {
             if push(&entry_builder, &mut reply, item) {

@@ -247,7 +247,7 @@ impl Filesystem for Driver {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        handles::release(self.call("release", req, ino).unattended(), fh.0, reply);
+        handles::release(self.call("release", req, ino).without_caller(), fh.0, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -288,7 +288,7 @@ impl Filesystem for Driver {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        dirs::releasedir(self.call("releasedir", req, ino).unattended(), fh.0, reply);
+        dirs::releasedir(self.call("releasedir", req, ino).without_caller(), fh.0, reply);
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {

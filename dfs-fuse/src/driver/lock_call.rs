@@ -110,12 +110,12 @@ mod tests {
         };
         let held = file.reopen().unwrap();
         lock(&held).unwrap();
-        let (other, (say, said)) = (file.reopen().unwrap(), mpsc::channel());
+        let (other, (sender, receiver)) = (file.reopen().unwrap(), mpsc::channel());
         let waiter = std::thread::spawn(move || {
-            say.send(nix::unistd::gettid().as_raw() as u32).unwrap();
+            sender.send(nix::unistd::gettid().as_raw() as u32).unwrap();
             lock(&other)
         });
-        let tid = said.recv().unwrap();
+        let tid = receiver.recv().unwrap();
         let limit = Instant::now() + Duration::from_secs(60);
         // The thread may still be in an earlier system call.
         while inspect(tid) != ThreadState::Kind(Kind::OpenFile) {

@@ -29,10 +29,10 @@ const REMEMBERED: usize = 1 << 16;
 
 /// The lock owners of each handle.
 #[derive(Debug, Default)]
-pub struct Owners(Mutex<Locking>);
+pub struct Owners(Mutex<OwnerTable>);
 
 #[derive(Debug, Default)]
-struct Locking {
+struct OwnerTable {
     /// Owners that locked an inode through a handle and have not closed it. An owner that remains
     /// at release is the open file itself, or a process that closed without FLUSH.
     through: BTreeMap<(Ino, u64), BTreeSet<u64>>,
@@ -157,7 +157,8 @@ pub fn set(
             Some(kind) => kind,
             None => lock_call::kind(tid).await,
         };
-        vfs.setlk(&creds.anywhere().await?, ino, &request.record(kind)?, unlock, wait).await
+        vfs.setlk(&creds.without_path_check().await?, ino, &request.record(kind)?, unlock, wait)
+            .await
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }

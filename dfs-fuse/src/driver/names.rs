@@ -26,7 +26,7 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
     let (vfs, creds, dir, entry_builder) =
         (call.vfs(), call.creds(), call.ino, call.driver.entry_builder());
     let send_reply = move |reply: ReplyEntry, found| match found {
-        Found::Entry(entry) => entered(&entry_builder, reply, &entry),
+        Found::Entry(entry) => reply_with_entry(&entry_builder, reply, &entry),
         Found::Absent { ttl } if ttl.is_zero() => reply.error(Errno::ENOENT),
         // Inode number 0 makes the kernel cache a negative entry.
         Found::Absent { ttl } => reply.entry(&ttl, &NO_ATTR, NO_REUSE),
@@ -38,7 +38,7 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let (name, times) = (name.as_bytes().to_vec(), call.driver.relative_times.clone());
     let work = async move {
-        let creds = creds.anywhere().await?;
+        let creds = creds.without_path_check().await?;
         let absolute = times.resolve(dir, &name, vfs.client().session.server_time());
         let found = vfs.lookup(&creds, dir, absolute.as_ref().unwrap_or(&name)).await;
         if absolute.is_some() {
@@ -55,7 +55,7 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
     let send_reply = reply_to_exclusive(&call, &name);
     let work = async move {
         let kind = attr::kind_of_mode(kind).ok_or(Code::Invalid)?;
-        vfs.mknod(&creds.using(&[dir]).await?, dir, &name, kind, mode, rdev).await
+        vfs.mknod(&creds.after_path_check(&[dir]).await?, dir, &name, kind, mode, rdev).await
     };
     call.serve_remote(reply, work, send_reply);
 }
@@ -63,7 +63,8 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
-    let work = async move { vfs.mkdir(&creds.using(&[dir]).await?, dir, &name, mode).await };
+    let work =
+        async move { vfs.mkdir(&creds.after_path_check(&[dir]).await?, dir, &name, mode).await };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
@@ -72,7 +73,9 @@ pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (send_reply, target) =
         (reply_to_exclusive(&call, &name), target.as_os_str().as_bytes().to_vec());
-    let work = async move { vfs.symlink(&creds.using(&[dir]).await?, dir, &name, &target).await };
+    let work = async move {
+        vfs.symlink(&creds.after_path_check(&[dir]).await?, dir, &name, &target).await
+    };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
@@ -80,7 +83,8 @@ pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
-    let work = async move { vfs.link(&creds.using(&[ino, dir]).await?, ino, dir, &name).await };
+    let work =
+        async move { vfs.link(&creds.after_path_check(&[ino, dir]).await?, ino, dir, &name).await };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
@@ -89,7 +93,7 @@ pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
-        let creds = creds.using(&[dir]).await?;
+        let creds = creds.after_path_check(&[dir]).await?;
         created.check(tid, &creds, dir, &name).await?;
         vfs.unlink(&creds, dir, &name).await
     };
@@ -101,7 +105,7 @@ pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
-        let creds = creds.using(&[dir]).await?;
+        let creds = creds.after_path_check(&[dir]).await?;
         created.check(tid, &creds, dir, &name).await?;
         vfs.rmdir(&creds, dir, &name).await
     };
@@ -120,7 +124,7 @@ pub fn rename(
     let to_name = to_name.as_bytes().to_vec();
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
-        let (creds, flags) = (creds.using(&[dir, to_dir]).await?, flags::rename(bits)?);
+        let (creds, flags) = (creds.after_path_check(&[dir, to_dir]).await?, flags::rename(bits)?);
         created.check(tid, &creds, dir, &name).await?;
         created.check(tid, &creds, to_dir, &to_name).await?;
         let moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
@@ -148,7 +152,7 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let (name, tid, retries) = (name.to_vec(), call.tid, call.driver.open_retries.clone());
     let work = async move {
-        let creds = creds.using(&[dir]).await?;
+        let creds = creds.after_path_check(&[dir]).await?;
         for _ in 0..CREATE_TRIES {
             match vfs.create(&creds, dir, &name, mode, flags).await {
                 Err(error) if error.code == Code::NoDevice => {}
@@ -169,8 +173,9 @@ pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, flags, send_reply) =
         (call.vfs(), call.ino, flags::open(bits), reply_to_create(&call));
     let creds = call.exact_creds(&[Privilege::SetId]);
-    let work =
-        async move { vfs.create_unnamed(&creds.using(&[dir]).await?, dir, mode, flags).await };
+    let work = async move {
+        vfs.create_unnamed(&creds.after_path_check(&[dir]).await?, dir, mode, flags).await
+    };
     call.serve_remote(reply, work, send_reply);
 }
 
@@ -184,7 +189,7 @@ fn reply_to_exclusive(call: &Call<'_>, name: &[u8]) -> impl FnOnce(ReplyEntry, E
     let (record, entry_builder) = (creation_recorder(call, name), call.driver.entry_builder());
     move |reply, entry| {
         record(&entry);
-        entered(&entry_builder, reply, &entry);
+        reply_with_entry(&entry_builder, reply, &entry);
     }
 }
 
@@ -193,38 +198,38 @@ fn reply_to_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened))
     let entry_builder = call.driver.entry_builder();
     move |reply, (entry, opened)| {
         let ino = entry.attr.ino;
-        let reply = Created { reply, ttl: entry.ttl, attr: entry_builder.attr(&entry) };
+        let reply = CreateReply { reply, ttl: entry.ttl, attr: entry_builder.attr(&entry) };
         passthrough::send_reply(&vfs, &backings, op, ino, reply, &opened);
     }
 }
 
 /// The reply to a create, with the entry that accompanies the handle.
-struct Created {
+struct CreateReply {
     reply: ReplyCreate,
     ttl: Duration,
     attr: FileAttr,
 }
 
-impl Fail for Created {
+impl Fail for CreateReply {
     fn fail(self, errno: Errno) {
         self.reply.fail(errno);
     }
 }
 
-impl OpenReply for Created {
+impl OpenReply for CreateReply {
     fn register(&self, file: &File) -> io::Result<BackingId> {
         self.reply.open_backing(file)
     }
 
-    fn plain(self, fh: FileHandle, flags: FopenFlags) {
+    fn reply_without_backing(self, fh: FileHandle, flags: FopenFlags) {
         self.reply.created(&self.ttl, &self.attr, NO_REUSE, fh, flags);
     }
 
-    fn backed(self, fh: FileHandle, flags: FopenFlags, id: &BackingId) {
+    fn reply_with_backing(self, fh: FileHandle, flags: FopenFlags, id: &BackingId) {
         self.reply.created_passthrough(&self.ttl, &self.attr, NO_REUSE, fh, flags, id);
     }
 }
 
-fn entered(entry_builder: &EntryBuilder, reply: ReplyEntry, entry: &Entry) {
+fn reply_with_entry(entry_builder: &EntryBuilder, reply: ReplyEntry, entry: &Entry) {
     reply.entry(&entry.ttl, &entry_builder.attr(entry), NO_REUSE);
 }

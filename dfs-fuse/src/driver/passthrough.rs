@@ -20,11 +20,11 @@ use std::sync::Arc;
 pub struct Backings {
     /// The cache directory; `None` if passthrough is turned off.
     cache: Option<PathBuf>,
-    open: Mutex<Open>,
+    open: Mutex<OpenFiles>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenFiles {
     inodes: HashMap<Ino, Backing>,
     /// The inode of each handle.
     handles: HashMap<u64, Ino>,
@@ -43,7 +43,7 @@ impl Backings {
     /// Uses the files in `cache`; `None` disables passthrough.
     pub fn of(cache: Option<&Path>) -> Backings {
         let without = cache.is_none().then(|| "switched off (passthrough=off)".to_owned());
-        let open = Mutex::new(Open { without, ..Open::default() });
+        let open = Mutex::new(OpenFiles { without, ..OpenFiles::default() });
         Backings { cache: cache.map(Path::to_owned), open }
     }
 
@@ -137,9 +137,9 @@ pub trait OpenReply: Fail + Sized {
     /// Registers a file with the kernel.
     fn register(&self, file: &File) -> io::Result<BackingId>;
     /// Answers with a handle that no file backs.
-    fn plain(self, fh: FileHandle, flags: FopenFlags);
+    fn reply_without_backing(self, fh: FileHandle, flags: FopenFlags);
     /// Answers with a handle that a registered file backs.
-    fn backed(self, fh: FileHandle, flags: FopenFlags, id: &BackingId);
+    fn reply_with_backing(self, fh: FileHandle, flags: FopenFlags, id: &BackingId);
 }
 
 /// How the kernel treats a handle.
@@ -162,15 +162,15 @@ pub fn send_reply<R: OpenReply>(
 ) {
     let (fh, flags) = (FileHandle(opened.fh), flags_of(opened));
     let Some(file) = &opened.backing else {
-        return reply.plain(fh, flags);
+        return reply.reply_without_backing(fh, flags);
     };
     if let Some(id) = backings.enter(ino, opened.fh, file, |file| reply.register(file)) {
-        return reply.backed(fh, flags, &id);
+        return reply.reply_with_backing(fh, flags, &id);
     }
     match vfs.open_without_passthrough(opened.fh) {
         Ok(plain) => {
             let plain = Opened { flush: opened.flush, ..plain };
-            reply.plain(fh, flags_of(&plain));
+            reply.reply_without_backing(fh, flags_of(&plain));
         }
         Err(error) => fail(op, ino, reply, &error),
     }

@@ -19,13 +19,13 @@ pub(super) struct RelativeTimes(Mutex<Table>);
 #[derive(Debug, Default)]
 struct Table {
     /// By `.snapshots` directory and name.
-    names: HashMap<(Ino, Vec<u8>), Pinned>,
+    names: HashMap<(Ino, Vec<u8>), PinnedTime>,
     /// The number of open files and directories in each view that has any.
     open: HashMap<u64, usize>,
 }
 
 #[derive(Debug)]
-struct Pinned {
+struct PinnedTime {
     time: Timestamp,
     /// The view that the lookup has found.
     view: Option<u64>,
@@ -41,10 +41,11 @@ impl RelativeTimes {
     pub(super) fn resolve(&self, dir: Ino, name: &[u8], now: Timestamp) -> Option<Vec<u8>> {
         let time = when::of_relative_name(name, now).filter(|_| is_snapshots_dir(dir))?;
         let Table { names, open } = &mut *self.0.lock();
-        let is_open = |own: &Pinned| own.view.is_some_and(|view| open.contains_key(&view));
+        let is_open = |own: &PinnedTime| own.view.is_some_and(|view| open.contains_key(&view));
         names.retain(|_, own| own.used.elapsed() < IDLE || is_open(own));
         let used = Instant::now();
-        let own = names.entry((dir, name.to_vec())).or_insert(Pinned { time, view: None, used });
+        let own =
+            names.entry((dir, name.to_vec())).or_insert(PinnedTime { time, view: None, used });
         own.used = used;
         Some(format!("@{}", own.time).into_bytes())
     }

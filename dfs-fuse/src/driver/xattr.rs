@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 
 pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let (vfs, ino, name) = (call.vfs(), call.ino, name.as_bytes().to_vec());
-    let send_reply = move |reply, value: Vec<u8>| sized(reply, size, &value);
+    let send_reply = move |reply, value: Vec<u8>| reply_within_size(reply, size, &value);
     let Some(reply) = call.serve_now(reply, || vfs.getxattr_now(ino, &name), send_reply) else {
         return;
     };
@@ -17,7 +17,7 @@ pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let reader = (call.is_multiuser() && name.starts_with(b"user.")).then(|| call.creds());
     let work = async move {
         if let Some(creds) = reader {
-            vfs.access(&creds.using(&[ino]).await?, ino, READ).await?;
+            vfs.access(&creds.after_path_check(&[ino]).await?, ino, READ).await?;
         }
         match ino == vfs.root() {
             true => vfs.getxattr_outside(&name).await,
@@ -43,7 +43,7 @@ pub fn list(call: Call<'_>, size: u32, reply: ReplyXattr) {
             list.extend_from_slice(name);
             list.push(0);
         }
-        sized(reply, size, &list);
+        reply_within_size(reply, size, &list);
     });
 }
 
@@ -54,19 +54,27 @@ pub fn set(call: Call<'_>, name: &OsStr, value: &[u8], bits: i32, reply: ReplyEm
     let creds = call.exact_creds(decisive);
     let value = value.to_vec();
     let work = async move {
-        vfs.setxattr(&creds.using(&[ino]).await?, ino, &name, &value, flags::setxattr(bits)?).await
+        vfs.setxattr(
+            &creds.after_path_check(&[ino]).await?,
+            ino,
+            &name,
+            &value,
+            flags::setxattr(bits)?,
+        )
+        .await
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn remove(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, ino, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let work = async move { vfs.removexattr(&creds.using(&[ino]).await?, ino, &name).await };
+    let work =
+        async move { vfs.removexattr(&creds.after_path_check(&[ino]).await?, ino, &name).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 /// Size 0 queries the length; a buffer that is too small gets ERANGE (getxattr(2)).
-fn sized(reply: ReplyXattr, size: u32, value: &[u8]) {
+fn reply_within_size(reply: ReplyXattr, size: u32, value: &[u8]) {
     match u32::try_from(value.len()) {
         Ok(len) if size == 0 => reply.size(len),
         Ok(len) if len <= size => reply.data(value),

@@ -219,13 +219,13 @@ impl Shared {
         let Some(sink) = self.sink.get() else { return };
         while let Some(next) = self.next_quick() {
             let (attrs, epoch) = match next {
-                Quick::Send(attrs, epoch) => (attrs, epoch),
-                Quick::Wait(Some(until)) => {
+                QuickAction::Send(attrs, epoch) => (attrs, epoch),
+                QuickAction::Wait(Some(until)) => {
                     // Check the queue again after a wake-up or a timeout.
                     let _ = timeout_at(until, self.quick.notified()).await;
                     continue;
                 }
-                Quick::Wait(None) => {
+                QuickAction::Wait(None) => {
                     self.quick.notified().await;
                     continue;
                 }
@@ -240,15 +240,15 @@ impl Shared {
     }
 
     /// The next action of `quick`; `None` after the unmount.
-    fn next_quick(&self) -> Option<Quick> {
+    fn next_quick(&self) -> Option<QuickAction> {
         let (mut queue, now) = (self.queue.lock(), Instant::now());
         if queue.closed {
             return None;
         }
         let (attrs, epoch) = (queue.take_attrs(), queue.take_epoch(now));
         match attrs.is_none() && !epoch && !queue.soft_due(now) {
-            true => Some(Quick::Wait(queue.next_deadline())),
-            false => Some(Quick::Send(attrs, epoch)),
+            true => Some(QuickAction::Wait(queue.next_deadline())),
+            false => Some(QuickAction::Send(attrs, epoch)),
         }
     }
 
@@ -290,7 +290,7 @@ impl Shared {
 }
 
 /// What the quick thread does next.
-enum Quick {
+enum QuickAction {
     /// Invalidate attributes, and raise the epoch if the flag is set.
     Send(Option<BTreeSet<Ino>>, bool),
     /// Wait for work, or until the deadline.

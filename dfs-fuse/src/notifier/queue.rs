@@ -142,8 +142,8 @@ impl Queue {
     /// Whether to raise the epoch now, because it was requested or a batch is late.
     pub fn take_epoch(&mut self, now: Instant) -> bool {
         self.epoch_covers = self.next_batch;
-        let late = self.batches.iter().any(|b| b.late(now));
-        self.epoch_busy = std::mem::take(&mut self.epoch_wanted) || late;
+        let is_overdue = self.batches.iter().any(|b| b.is_overdue(now));
+        self.epoch_busy = std::mem::take(&mut self.epoch_wanted) || is_overdue;
         self.epoch_busy
     }
 
@@ -164,7 +164,7 @@ impl Queue {
     pub fn epoch_unknown(&mut self, now: Instant, soft: Instant) -> Vec<Done> {
         (self.no_epoch, self.epoch_busy) = (true, false);
         self.busy.retain(|_, until| *until > now);
-        for batch in self.batches.iter_mut().filter(|b| b.late(now)) {
+        for batch in self.batches.iter_mut().filter(|b| b.is_overdue(now)) {
             if !batch.needs_epoch {
                 self.busy.extend(batch.dirs.iter().map(|dir| (*dir, now + BUSY)));
             }
@@ -252,7 +252,7 @@ impl Batch {
     }
 
     /// Whether the epoch must replace its remaining notifications.
-    fn late(&self, now: Instant) -> bool {
+    fn is_overdue(&self, now: Instant) -> bool {
         self.soft.is_none() && !self.sent() && (self.needs_epoch || self.deadline <= now)
     }
 

@@ -14,10 +14,10 @@ const SCHEDULING_DELAY: Duration = Duration::from_secs(1);
 
 /// The set of inodes that the kernel may be about to create.
 #[derive(Debug, Default)]
-pub struct RecentInodes(Mutex<Recent>);
+pub struct RecentInodes(Mutex<Generations>);
 
 #[derive(Debug, Default)]
-struct Recent {
+struct Generations {
     since: Option<Instant>,
     /// The inodes sent in the current and in the previous interval.
     sent: [HashSet<Ino>; 2],
@@ -40,7 +40,7 @@ impl RecentInodes {
     }
 }
 
-impl Recent {
+impl Generations {
     fn record_sent(&mut self, ino: Ino, now: Instant) {
         if self.since.is_none_or(|since| now.duration_since(since) >= SCHEDULING_DELAY) {
             self.since = Some(now);

@@ -9,7 +9,7 @@ use std::sync::{Condvar, mpsc};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Sent {
+enum Notification {
     Attr(u64),
     Epoch,
     Entry(u64, String, Option<u64>),
@@ -17,49 +17,50 @@ enum Sent {
 }
 
 /// Records all notifications. Entries, pages and the epoch block while `hangs` returns true.
-struct Fake {
-    sent: Mutex<Vec<Sent>>,
-    hangs: Mutex<fn(&Sent) -> bool>,
+struct FakeSink {
+    sent: Mutex<Vec<Notification>>,
+    hangs: Mutex<fn(&Notification) -> bool>,
     opened: Condvar,
     arrived: mpsc::Sender<()>,
     epoch: Epoch,
 }
 
-impl Fake {
-    fn start(epoch: Epoch) -> (Arc<Notifier>, Arc<Fake>, mpsc::Receiver<()>) {
+impl FakeSink {
+    fn start(epoch: Epoch) -> (Arc<Notifier>, Arc<FakeSink>, mpsc::Receiver<()>) {
         let (arrived, arrivals) = mpsc::channel();
-        let (sent, hangs) = (Mutex::default(), Mutex::new((|_| false) as fn(&Sent) -> bool));
-        let fake = Arc::new(Fake { sent, hangs, opened: Condvar::new(), arrived, epoch });
+        let (sent, hangs) =
+            (Mutex::default(), Mutex::new((|_| false) as fn(&Notification) -> bool));
+        let fake = Arc::new(FakeSink { sent, hangs, opened: Condvar::new(), arrived, epoch });
         let notifier = Notifier::new(Threads::Many);
         notifier.attach(Box::new(fake.clone())).unwrap();
         (notifier, fake, arrivals)
     }
 
     fn open(&self, open: bool) {
-        self.hang(if open { |_| false } else { |sent| *sent != Sent::Epoch });
+        self.hang(if open { |_| false } else { |sent| *sent != Notification::Epoch });
     }
 
-    fn hang(&self, hangs: fn(&Sent) -> bool) {
+    fn hang(&self, hangs: fn(&Notification) -> bool) {
         *self.hangs.lock().unwrap() = hangs;
         self.opened.notify_all();
     }
 
-    fn push(&self, sent: Sent) {
+    fn push(&self, sent: Notification) {
         self.sent.lock().unwrap().push(sent);
     }
 
-    fn pass(&self, sent: Sent) {
+    fn pass(&self, sent: Notification) {
         let _ = self.arrived.send(());
         self.hold(sent);
     }
 
-    fn hold(&self, sent: Sent) {
+    fn hold(&self, sent: Notification) {
         let hangs = self.hangs.lock().unwrap();
         drop(self.opened.wait_while(hangs, |hangs| hangs(&sent)).unwrap());
         self.push(sent);
     }
 
-    fn wait_for(&self, want: &Sent) {
+    fn wait_for(&self, want: &Notification) {
         let started = Instant::now();
         while !self.sent().contains(want) {
             assert!(started.elapsed() < DEADLINE, "{want:?} not among {:?}", self.sent());
@@ -68,21 +69,21 @@ impl Fake {
         }
     }
 
-    fn sent(&self) -> Vec<Sent> {
+    fn sent(&self) -> Vec<Notification> {
         self.sent.lock().unwrap().clone()
     }
 }
 
-impl Sink for Arc<Fake> {
+impl Sink for Arc<FakeSink> {
     /// An inode above 100 reaches the kernel only at its second notification.
     fn attr(&self, ino: Ino) -> bool {
-        let sent = Sent::Attr(ino.0);
+        let sent = Notification::Attr(ino.0);
         let known = ino.0 <= 100 || self.sent().contains(&sent);
         self.push(sent);
         known
     }
     fn epoch(&self) -> Epoch {
-        self.hold(Sent::Epoch);
+        self.hold(Notification::Epoch);
         self.epoch
     }
     fn moment(&self) -> BoxFuture<'_, ()> {
@@ -91,11 +92,11 @@ impl Sink for Arc<Fake> {
     fn entry<'a>(&'a self, entry: &'a StaleEntry) -> BoxFuture<'a, ()> {
         let deleted = entry.deleted.map(|ino| ino.0);
         Box::pin(async move {
-            self.pass(Sent::Entry(entry.dir.0, entry.name.to_string(), deleted));
+            self.pass(Notification::Entry(entry.dir.0, entry.name.to_string(), deleted));
         })
     }
     fn pages(&self, ino: Ino, range: Range) -> BoxFuture<'_, ()> {
-        Box::pin(async move { self.pass(Sent::Pages(ino.0, range.start)) })
+        Box::pin(async move { self.pass(Notification::Pages(ino.0, range.start)) })
     }
     fn give(&self, _: Ino, _: &[u8]) -> bool {
         true
@@ -125,30 +126,30 @@ fn forget(notifier: &Notifier, entries: Vec<StaleEntry>) -> mpsc::Receiver<Insta
 
 #[test]
 fn entries_are_sent_in_order_then_the_listings_then_done() {
-    let (notifier, fake, _arrivals) = Fake::start(Epoch::Raised);
+    let (notifier, fake, _arrivals) = FakeSink::start(Epoch::Raised);
     let mut gone = stale(2, "b");
     gone.deleted = Some(Ino(9));
     forget(&notifier, vec![stale(2, "a"), gone, stale(3, "c")]).recv_timeout(DEADLINE).unwrap();
     let mut sent = fake.sent();
     // On a loaded machine the 5 ms may pass; an epoch then replaces the rest.
-    if sent.contains(&Sent::Epoch) {
-        sent = sent.into_iter().take_while(|s| *s != Sent::Epoch).collect();
+    if sent.contains(&Notification::Epoch) {
+        sent = sent.into_iter().take_while(|s| *s != Notification::Epoch).collect();
     } else {
         assert_eq!(sent.len(), 5);
     }
     let want = [
-        Sent::Entry(2, "a".into(), None),
-        Sent::Entry(2, "b".into(), Some(9)),
-        Sent::Entry(3, "c".into(), None),
-        Sent::Pages(2, 0),
-        Sent::Pages(3, 0),
+        Notification::Entry(2, "a".into(), None),
+        Notification::Entry(2, "b".into(), Some(9)),
+        Notification::Entry(3, "c".into(), None),
+        Notification::Pages(2, 0),
+        Notification::Pages(3, 0),
     ];
     assert_eq!(sent, want[..sent.len()]);
 }
 
 #[test]
 fn blocked_entries_are_overtaken_by_the_epoch() {
-    let (notifier, fake, arrivals) = Fake::start(Epoch::Raised);
+    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Raised);
     // The epoch is held back until the first entry blocks, however late that is sent.
     fake.hang(|_| true);
     let started = Instant::now();
@@ -157,23 +158,23 @@ fn blocked_entries_are_overtaken_by_the_epoch() {
     fake.open(false);
     let done = first.recv_timeout(DEADLINE).unwrap();
     assert!(done.duration_since(started) >= BLOCKED);
-    assert_eq!(fake.sent(), [Sent::Epoch], "the entry still hangs");
+    assert_eq!(fake.sent(), [Notification::Epoch], "the entry still hangs");
     // Another batch behind it is covered as well.
     forget(&notifier, vec![stale(4, "x")]).recv_timeout(DEADLINE).unwrap();
     fake.open(true);
     // The slow notification finishes later; what the epoch covered is not sent again.
-    fake.wait_for(&Sent::Entry(2, "a".into(), None));
+    fake.wait_for(&Notification::Entry(2, "a".into(), None));
     forget(&notifier, vec![stale(5, "y")]).recv_timeout(DEADLINE).unwrap();
     let entries: Vec<_> =
-        fake.sent().into_iter().filter(|s| matches!(s, Sent::Entry(..))).collect();
-    assert_eq!(entries.first(), Some(&Sent::Entry(2, "a".into(), None)));
-    assert!(!entries.contains(&Sent::Entry(2, "b".into(), None)));
-    assert!(!entries.contains(&Sent::Entry(4, "x".into(), None)));
+        fake.sent().into_iter().filter(|s| matches!(s, Notification::Entry(..))).collect();
+    assert_eq!(entries.first(), Some(&Notification::Entry(2, "a".into(), None)));
+    assert!(!entries.contains(&Notification::Entry(2, "b".into(), None)));
+    assert!(!entries.contains(&Notification::Entry(4, "x".into(), None)));
 }
 
 #[test]
 fn without_epoch_blocked_entries_are_done_after_the_soft_delay() {
-    let (notifier, fake, _arrivals) = Fake::start(Epoch::Unknown);
+    let (notifier, fake, _arrivals) = FakeSink::start(Epoch::Unknown);
     fake.open(false);
     let started = Instant::now();
     let told = forget(&notifier, vec![stale(2, "a"), stale(2, "b")]);
@@ -181,13 +182,13 @@ fn without_epoch_blocked_entries_are_done_after_the_soft_delay() {
     assert!(done.duration_since(started) >= BLOCKED + SOFT_ACK_DELAY);
     fake.open(true);
     // No epoch covers them, so they are still sent.
-    fake.wait_for(&Sent::Entry(2, "b".into(), None));
-    fake.wait_for(&Sent::Pages(2, 0));
+    fake.wait_for(&Notification::Entry(2, "b".into(), None));
+    fake.wait_for(&Notification::Pages(2, 0));
 }
 
 #[test]
 fn attributes_never_wait_for_blocked_entries_and_come_before_done() {
-    let (notifier, fake, arrivals) = Fake::start(Epoch::Raised);
+    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Raised);
     fake.open(false);
     notifier.forget_pages(Ino(7), Range::new(4096, 8192), Box::new(|| {}));
     arrivals.recv_timeout(DEADLINE).unwrap();
@@ -198,7 +199,11 @@ fn attributes_never_wait_for_blocked_entries_and_come_before_done() {
     let mut attrs = fake.sent();
     attrs.sort_by_key(|sent| format!("{sent:?}"));
     attrs.dedup();
-    assert_eq!(attrs, [Sent::Attr(1), Sent::Attr(2), Sent::Attr(3)], "the pages still hang");
+    assert_eq!(
+        attrs,
+        [Notification::Attr(1), Notification::Attr(2), Notification::Attr(3)],
+        "the pages still hang"
+    );
     fake.open(true);
 }
 
@@ -206,50 +211,51 @@ fn attributes_never_wait_for_blocked_entries_and_come_before_done() {
 #[test]
 fn regression_pages_wait_for_neither_entries_nor_those_of_other_files() {
     // Disable epochs, which would replace an entry that a busy machine sends late.
-    let (notifier, fake, arrivals) = Fake::start(Epoch::Unknown);
-    fake.hang(|sent| matches!(sent, Sent::Entry(..) | Sent::Pages(7, _)));
+    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Unknown);
+    fake.hang(|sent| matches!(sent, Notification::Entry(..) | Notification::Pages(7, _)));
     let _entry = forget(&notifier, vec![stale(2, "a")]);
     notifier.forget_pages(Ino(7), Range::ALL, Box::new(|| {}));
     (0..2).for_each(|_| arrivals.recv_timeout(DEADLINE).unwrap());
     let (tell, told) = mpsc::channel();
     notifier.forget_pages(Ino(8), Range::ALL, Box::new(move || tell.send(()).unwrap()));
     told.recv_timeout(DEADLINE).unwrap();
-    assert!(fake.sent().contains(&Sent::Pages(8, 0)));
+    assert!(fake.sent().contains(&Notification::Pages(8, 0)));
     fake.open(true);
 }
 
 /// The first reply about a file may reach the kernel after the invalidation that makes it stale.
 #[test]
 fn regression_attributes_of_inodes_in_flight_are_invalidated() {
-    let (notifier, fake, _arrivals) = Fake::start(Epoch::Raised);
+    let (notifier, fake, _arrivals) = FakeSink::start(Epoch::Raised);
     notifier.forget_attr(Ino(101));
     forget(&notifier, Vec::new()).recv_timeout(DEADLINE).unwrap();
-    assert_eq!(fake.sent()[..2], [Sent::Attr(101), Sent::Attr(101)]);
+    assert_eq!(fake.sent()[..2], [Notification::Attr(101), Notification::Attr(101)]);
 }
 
 #[test]
 fn bump_epoch_is_sent_without_entries() {
-    let (notifier, fake, _arrivals) = Fake::start(Epoch::Raised);
+    let (notifier, fake, _arrivals) = FakeSink::start(Epoch::Raised);
     notifier.bump_epoch();
     forget(&notifier, Vec::new()).recv_timeout(DEADLINE).unwrap();
-    assert!(fake.sent().contains(&Sent::Epoch), "before done");
+    assert!(fake.sent().contains(&Notification::Epoch), "before done");
 }
 
 /// Dropping a directory's entry breaks the path of every process that works below it.
 #[test]
 fn regression_names_that_an_epoch_covers_are_not_thrown_away() {
     for (epoch, entries) in [(Epoch::Raised, 0), (Epoch::Unknown, 2)] {
-        let (notifier, fake, _arrivals) = Fake::start(epoch);
+        let (notifier, fake, _arrivals) = FakeSink::start(epoch);
         // The names come before the epoch is raised, however fast that goes.
-        fake.hang(|sent| *sent == Sent::Epoch);
+        fake.hang(|sent| *sent == Notification::Epoch);
         notifier.bump_epoch();
         let told = forget(&notifier, vec![stale(2, "a"), stale(2, "b")]);
         fake.open(true);
         told.recv_timeout(DEADLINE).unwrap();
         if epoch == Epoch::Unknown {
-            fake.wait_for(&Sent::Entry(2, "b".into(), None));
+            fake.wait_for(&Notification::Entry(2, "b".into(), None));
         }
-        let sent = fake.sent().iter().filter(|sent| matches!(sent, Sent::Entry(..))).count();
+        let sent =
+            fake.sent().iter().filter(|sent| matches!(sent, Notification::Entry(..))).count();
         assert_eq!(sent, entries);
     }
 }
@@ -257,7 +263,7 @@ fn regression_names_that_an_epoch_covers_are_not_thrown_away() {
 #[test]
 fn late_invalidation_without_epoch_marks_the_directory_busy() {
     for epoch in [Epoch::Raised, Epoch::Unknown] {
-        let (notifier, fake, _arrivals) = Fake::start(epoch);
+        let (notifier, fake, _arrivals) = FakeSink::start(epoch);
         fake.open(false);
         let told = forget(&notifier, vec![stale(2, "a")]);
         told.recv_timeout(DEADLINE).unwrap();
@@ -273,7 +279,7 @@ fn detached_and_closed_notifiers_are_done_at_once() {
     detached.forget_attr(Ino(1));
     assert!(forget(&detached, vec![stale(1, "a")]).try_recv().is_ok());
 
-    let (notifier, fake, arrivals) = Fake::start(Epoch::Unknown);
+    let (notifier, fake, arrivals) = FakeSink::start(Epoch::Unknown);
     fake.open(false);
     let hanging = forget(&notifier, vec![stale(1, "a")]);
     arrivals.recv_timeout(DEADLINE).unwrap();

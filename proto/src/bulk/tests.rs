@@ -45,14 +45,16 @@ fn bulk_reply_ends_with_its_status() {
 }
 
 /// A body that yields the given frames.
-struct Pieces(VecDeque<Frame<Bytes>>);
+struct FrameBody(VecDeque<Frame<Bytes>>);
 
-impl Pieces {
-    fn of(bytes: &[u8], len: usize) -> Pieces {
-        Pieces(bytes.chunks(len).map(|piece| Frame::data(Bytes::copy_from_slice(piece))).collect())
+impl FrameBody {
+    fn of(bytes: &[u8], len: usize) -> FrameBody {
+        FrameBody(
+            bytes.chunks(len).map(|piece| Frame::data(Bytes::copy_from_slice(piece))).collect(),
+        )
     }
 
-    fn ending(mut self, status: Status) -> Pieces {
+    fn ending(mut self, status: Status) -> FrameBody {
         let mut trailers = tonic::codegen::http::HeaderMap::new();
         status.add_header(&mut trailers).unwrap();
         self.0.push_back(Frame::trailers(trailers));
@@ -75,7 +77,7 @@ impl Pieces {
     }
 }
 
-impl http_body::Body for Pieces {
+impl http_body::Body for FrameBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -107,7 +109,7 @@ fn bulk_messages_decode_in_any_chunking_and_field_order() {
     let generated: Vec<u8> = messages.iter().flat_map(plain).collect();
     for bytes in [sent, generated] {
         for len in [1, 3, 4096, 40_000, bytes.len()] {
-            let body = Pieces::of(&bytes, len).ending(Status::new(tonic::Code::Ok, ""));
+            let body = FrameBody::of(&bytes, len).ending(Status::new(tonic::Code::Ok, ""));
             assert_eq!(body.received(), (messages.to_vec(), Ok(())), "in pieces of {len}");
         }
     }
@@ -117,7 +119,7 @@ fn bulk_messages_decode_in_any_chunking_and_field_order() {
 fn bulk_payload_in_one_piece_is_not_copied() {
     let data = Bytes::from(vec![1; 1000]);
     let (head, sent) = split(ReadObjectRep { data: data.clone(), ..Default::default() });
-    let body = Pieces([head, sent].map(Frame::data).into());
+    let body = FrameBody([head, sent].map(Frame::data).into());
     let (messages, _) = body.received::<ReadObjectRep>();
     assert_eq!(messages[0].data.as_ptr(), data.as_ptr());
 }
@@ -127,12 +129,12 @@ fn truncated_or_malformed_bulk_body_fails() {
     let message = ReadObjectRep { data: Bytes::from(vec![1; 100]), ..Default::default() };
     let whole = joined(message.clone());
     for len in 1..whole.len() {
-        let (messages, end) = Pieces::of(&whole[..len], 50).received::<ReadObjectRep>();
+        let (messages, end) = FrameBody::of(&whole[..len], 50).received::<ReadObjectRep>();
         assert_eq!((messages.len(), end), (0, Err(tonic::Code::Unavailable)), "after {len}");
     }
-    let refused = Pieces::of(&whole, 50).ending(Status::not_found("x"));
+    let refused = FrameBody::of(&whole, 50).ending(Status::not_found("x"));
     assert_eq!(refused.received(), (vec![message], Err(tonic::Code::NotFound)));
-    let end = |bytes: &[u8]| Pieces::of(bytes, 50).received::<ReadObjectRep>().1.unwrap_err();
+    let end = |bytes: &[u8]| FrameBody::of(bytes, 50).received::<ReadObjectRep>().1.unwrap_err();
     assert_eq!(end(&[1, 0, 0, 0, 0]), tonic::Code::Internal, "compressed");
     assert_eq!(end(&[0, 255, 0, 0, 0]), tonic::Code::OutOfRange);
     // Fields that claim more bytes than the message has, and an invalid wire type.

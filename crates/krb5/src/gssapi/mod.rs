@@ -43,7 +43,7 @@ impl Initiator {
         let failed = |error| failure(Side::Initiator, error);
         let reply = self.context.step(token, Some(self.binding.bytes())).map_err(|error| {
             let error = failed(error);
-            if error.refusal() == Refusal::UnknownService && self.is_elsewhere() {
+            if error.refusal() == Refusal::UnknownService && self.is_cross_realm() {
                 return Error::new(Refusal::WrongRealm, error.detail().to_owned());
             }
             error
@@ -61,11 +61,11 @@ impl Initiator {
 
     /// Whether the ticket's realm differs from the server's according to `krb5.conf`. A KDC returns
     /// the same error for an unknown service and for an unreachable realm.
-    fn is_elsewhere(&self) -> bool {
+    fn is_cross_realm(&self) -> bool {
         let realm = |name: Name| text(&name).ok()?.rsplit_once('@').map(|(_, r)| r.to_owned());
         let server = self.service.canonicalize(Some(GSS_MECH_KRB5)).ok().and_then(realm);
         let client = self.ticket.name().ok().and_then(realm);
-        matches!((client, server), (Some(ours), Some(its)) if !its.is_empty() && its != ours)
+        matches!((client, server), (Some(ours), Some(theirs)) if !theirs.is_empty() && theirs != ours)
     }
 }
 

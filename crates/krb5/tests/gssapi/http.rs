@@ -1,6 +1,6 @@
 //! HTTP clients with SPNEGO tokens.
 
-use crate::ends::{End, Said};
+use crate::peer_process::{PeerOutput, PeerProcess};
 use crate::{SERVER, realm, token};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -21,8 +21,8 @@ fn http_channel_binding_is_optional_but_must_match() {
         (["stranger", http, "B"], ["http", "-", "A"], "refused OtherChannel"),
         (["stranger", "dfs@files.one.test", "A"], ["http", "-", "A"], "refused OtherService"),
     ] {
-        let mut acceptor = End::new(&kdc, &server);
-        acceptor.hear(&token(&kdc, &client));
+        let mut acceptor = PeerProcess::new(&kdc, &server);
+        acceptor.send(&token(&kdc, &client));
         assert_eq!(acceptor.end(), end, "{client:?} to {server:?}");
     }
 }
@@ -60,10 +60,10 @@ fn http_acceptor_authenticates_curl() {
         lines.map(|line| line.expect("text")).take_while(|line| !line.is_empty()).collect();
     let sent = head.iter().find_map(|line| line.strip_prefix("Authorization: Negotiate "));
     let sent = BASE64_STANDARD.decode(sent.expect("curl has a ticket")).expect("it is base64");
-    let mut acceptor = End::new(&kdc, &["http", "-", "-"]);
+    let mut acceptor = PeerProcess::new(&kdc, &["http", "-", "-"]);
     let sent = hex::encode(&sent);
-    acceptor.hear(&sent);
-    let Said::Send(proof) = acceptor.says() else { panic!("not accepted") };
+    acceptor.send(&sent);
+    let PeerOutput::Send(proof) = acceptor.receive() else { panic!("not accepted") };
     let proof = hex::decode(proof.as_bytes()).expect("hexadecimal digits");
     let (proof, client) = (BASE64_STANDARD.encode(proof), acceptor.end());
     write!(
@@ -76,7 +76,7 @@ fn http_acceptor_authenticates_curl() {
     assert!(output.status.success(), "{:?}", output.status);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "done alice@ONE.TEST");
 
-    let mut again = End::new(&kdc, &["http", "-", "-"]);
-    again.hear(&sent);
+    let mut again = PeerProcess::new(&kdc, &["http", "-", "-"]);
+    again.send(&sent);
     assert_eq!(again.end(), "refused Other", "SPNEGO status codes do not identify a replay");
 }

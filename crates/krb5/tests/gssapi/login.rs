@@ -12,19 +12,19 @@ fn ticket_authenticates_its_user() {
         site.kdc.user(who);
         site.kdc.kinit(who, LONG, &site.kdc.path(who));
     }
-    let said = |output: &Output| {
+    let text_of = |output: &Output| {
         String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
     };
     let entered = site.dfs("daemon", "login --krb5");
-    assert!(said(&entered).contains("as daemon@ONE.TEST; try"), "{entered:?}");
+    assert!(text_of(&entered).contains("as daemon@ONE.TEST; try"), "{entered:?}");
     assert!(site.dfs("daemon", "ls").status.success());
     // The root directory is owned by root.
     let refused = site.dfs("daemon", "mkdir d");
-    assert!(said(&refused).contains("permission denied"), "{refused:?}");
+    assert!(text_of(&refused).contains("permission denied"), "{refused:?}");
     let refused = site.dfs("stranger", "login --krb5");
-    assert!(said(&refused).contains("no user 'stranger'"), "{refused:?}");
+    assert!(text_of(&refused).contains("no user 'stranger'"), "{refused:?}");
     let refused = site.dfs("nobody", "login --krb5");
-    assert!(said(&refused).contains("there is no Kerberos ticket: `kinit`"), "{refused:?}");
+    assert!(text_of(&refused).contains("there is no Kerberos ticket: `kinit`"), "{refused:?}");
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! Client and server, in separate processes, against a real KDC.
 #![cfg(feature = "gssapi")]
 
-mod ends;
 mod http;
 mod login;
 mod mounts;
+mod peer_process;
 mod site;
 
 use dfs_fixtures::kdc::Kdc;
-use ends::{End, Said, exchange};
+use peer_process::{PeerOutput, PeerProcess, exchange};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -59,7 +59,8 @@ fn exchange_authenticates_both_sides_or_reports_the_reason() {
         ),
     ];
     for (what, client, server, client_end, server_end) in table {
-        let (client, server) = exchange(End::new(&kdc, client), End::new(&kdc, server));
+        let (client, server) =
+            exchange(PeerProcess::new(&kdc, client), PeerProcess::new(&kdc, server));
         assert_eq!((client.as_str(), server.as_str()), (*client_end, *server_end), "{what}");
     }
 }
@@ -71,8 +72,8 @@ fn user_of_a_trusted_realm_keeps_its_realm() {
     kdc.user("alice@TWO.TEST");
     let ccache = kdc.path("two");
     kdc.kinit("alice@TWO.TEST", LONG, &ccache);
-    let client = End::new(&kdc, &["initiate", SERVER, &text(&ccache), "A"]);
-    let (_, server) = exchange(client, End::new(&kdc, &["accept", "-", "A"]));
+    let client = PeerProcess::new(&kdc, &["initiate", SERVER, &text(&ccache), "A"]);
+    let (_, server) = exchange(client, PeerProcess::new(&kdc, &["accept", "-", "A"]));
     assert_eq!(server, "done alice@TWO.TEST");
     let (own, told) = (["ONE.TEST"], Default::default());
     assert_eq!(dfs_krb5::local_user("alice@TWO.TEST", &own, &told), None);
@@ -81,10 +82,10 @@ fn user_of_a_trusted_realm_keeps_its_realm() {
 #[test]
 fn acceptor_reports_ticket_expiry() {
     let kdc = realm();
-    let mut server = End::new(&kdc, &["accept", "-", "A"]);
-    server.hear(&token(&kdc, &["initiate", SERVER, "-", "A"]));
-    assert!(matches!(server.says(), Said::Send(_)));
-    let Said::Done(_, Some(seconds)) = server.says() else { panic!("not accepted") };
+    let mut server = PeerProcess::new(&kdc, &["accept", "-", "A"]);
+    server.send(&token(&kdc, &["initiate", SERVER, "-", "A"]));
+    assert!(matches!(server.receive(), PeerOutput::Send(_)));
+    let PeerOutput::Done(_, Some(seconds)) = server.receive() else { panic!("not accepted") };
     // Five minutes of clock skew are added, and part of the hour has passed.
     assert!((LONG..=LONG + 300).contains(&seconds), "{seconds} s");
 }
@@ -92,7 +93,7 @@ fn acceptor_reports_ticket_expiry() {
 #[test]
 fn default_realm_is_that_of_the_configuration() {
     let kdc = realm();
-    assert_eq!(End::new(&kdc, &["realm"]).end(), "done ONE.TEST");
+    assert_eq!(PeerProcess::new(&kdc, &["realm"]).end(), "done ONE.TEST");
 }
 
 #[test]
@@ -101,8 +102,8 @@ fn replayed_token_is_refused() {
     let token = token(&kdc, &["initiate", SERVER, "-", "A"]);
     for expected in ["done alice@ONE.TEST", "refused Replayed"] {
         // Another process each time, as after a restart.
-        let mut server = End::new(&kdc, &["accept", "-", "A"]);
-        server.hear(&token);
+        let mut server = PeerProcess::new(&kdc, &["accept", "-", "A"]);
+        server.send(&token);
         assert_eq!(server.end(), expected);
     }
 }
@@ -113,20 +114,20 @@ fn ticket_for_an_old_key_is_refused() {
     let token = token(&kdc, &["initiate", SERVER, "-", "A"]);
     let renewed = kdc.path("renewed");
     kdc.renew_key("dfs/files.one.test", &renewed);
-    let mut server = End::new(&kdc, &["accept", &text(&renewed), "A"]);
-    server.hear(&token);
+    let mut server = PeerProcess::new(&kdc, &["accept", &text(&renewed), "A"]);
+    server.send(&token);
     assert_eq!(server.end(), "refused OtherKey");
 }
 
 #[test]
 fn relayed_server_proof_is_refused() {
     let kdc = realm();
-    let mut client = End::new(&kdc, &["initiate", SERVER, "-", "A"]);
-    assert!(matches!(client.says(), Said::Send(_)));
-    let mut server = End::new(&kdc, &["accept", "-", "A"]);
-    server.hear(&token(&kdc, &["initiate", SERVER, "-", "A"]));
-    let Said::Send(for_another) = server.says() else { panic!("not accepted") };
-    client.hear(&for_another);
+    let mut client = PeerProcess::new(&kdc, &["initiate", SERVER, "-", "A"]);
+    assert!(matches!(client.receive(), PeerOutput::Send(_)));
+    let mut server = PeerProcess::new(&kdc, &["accept", "-", "A"]);
+    server.send(&token(&kdc, &["initiate", SERVER, "-", "A"]));
+    let PeerOutput::Send(for_another) = server.receive() else { panic!("not accepted") };
+    client.send(&for_another);
     assert_eq!(client.end(), "refused ServerUnproven");
 }
 
@@ -148,11 +149,11 @@ fn expired_tickets_and_stale_tokens_are_refused() {
     // delay and the time since expiry must exceed a whole second.
     let strict = kdc.configuration("strict.conf", "clockskew = 1");
     std::thread::sleep(Duration::from_millis(2100));
-    let client = End::new(&kdc, &["initiate", SERVER, &text(&unused), "A"]);
+    let client = PeerProcess::new(&kdc, &["initiate", SERVER, &text(&unused), "A"]);
     assert_eq!(client.end(), "refused Expired");
     for (token, expected) in [(of_short, "refused Expired"), (of_long, "refused ClockSkewed")] {
-        let mut server = End::with(&kdc, &strict, &["accept", "-", "A"]);
-        server.hear(&token);
+        let mut server = PeerProcess::with(&kdc, &strict, &["accept", "-", "A"]);
+        server.send(&token);
         assert_eq!(server.end(), expected);
     }
 }
@@ -161,7 +162,7 @@ fn expired_tickets_and_stale_tokens_are_refused() {
 fn unreachable_kdc_is_reported() {
     let mut kdc = realm();
     kdc.stop();
-    let client = End::new(&kdc, &["initiate", SERVER, "-", "A"]);
+    let client = PeerProcess::new(&kdc, &["initiate", SERVER, "-", "A"]);
     assert_eq!(client.end(), "refused NoKdc");
 }
 
@@ -173,15 +174,17 @@ fn malformed_tokens_are_refused() {
     let cut = &token[..token.len() / 4 * 2];
     let table = [("", "Malformed"), ("00", "Malformed"), ("6061", "Malformed"), (cut, "Other")];
     for (bytes, why) in table {
-        let mut server = End::new(&kdc, &["accept", "-", "A"]);
-        server.hear(bytes);
+        let mut server = PeerProcess::new(&kdc, &["accept", "-", "A"]);
+        server.send(bytes);
         assert_eq!(server.end(), format!("refused {why}"), "{bytes}");
     }
 }
 
 /// Returns a client's first token and abandons the exchange.
 fn token(kdc: &Kdc, client: &[&str]) -> String {
-    let Said::Send(token) = End::new(kdc, client).says() else { panic!("{client:?}: no token") };
+    let PeerOutput::Send(token) = PeerProcess::new(kdc, client).receive() else {
+        panic!("{client:?}: no token")
+    };
     token
 }
 

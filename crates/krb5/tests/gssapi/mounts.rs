@@ -41,9 +41,9 @@ impl Site {
         let all = site.mount("all", &format!("invite={}", site.administer("invite all --root")));
         for who in ["daemon", "bin"] {
             site.kdc.user(who);
-            site.says("root", &format!("install -d -m 700 -o {who} -g {who} all/{who}"));
+            site.output_of("root", &format!("install -d -m 700 -o {who} -g {who} all/{who}"));
         }
-        site.says("root", "mkdir -m 1777 all/tmp");
+        site.output_of("root", "mkdir -m 1777 all/tmp");
         (site, all)
     }
 
@@ -86,7 +86,7 @@ impl Site {
         shell
     }
 
-    fn says(&self, who: &str, script: &str) -> String {
+    fn output_of(&self, who: &str, script: &str) -> String {
         let output = self.shell(who, script).output().unwrap();
         assert!(output.status.success(), "{who}: {script}: {output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -103,7 +103,7 @@ fn mount_acts_as_ticket_user_and_continues_after_renewal() {
     let (site, _all) = Site::with_homes();
     site.kdc.kinit("daemon", SHORT, &site.kdc.path("ccache"));
     let _own = site.mount("own", "sec=krb5");
-    assert_eq!(site.says("root", "touch own/daemon/f; stat -c %U all/daemon/f"), "daemon\n");
+    assert_eq!(site.output_of("root", "touch own/daemon/f; stat -c %U all/daemon/f"), "daemon\n");
     assert!(site.refuses("root", "ls own/bin"));
     until("the ticket has expired", || site.administer("clients").contains("ended"));
     // The server rechecks connections when the member list changes, and otherwise every minute.
@@ -120,7 +120,7 @@ fn multiuser_mount_uses_each_users_ticket_or_nobody() {
     let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     let make = "cd all/daemon; umask 77; head -c 5000000 /dev/urandom > large; setfattr -n user.a -v b large .";
-    site.says("daemon", make);
+    site.output_of("daemon", make);
     for script in [
         "ls lab/daemon",
         "cat lab/daemon/large",
@@ -132,7 +132,7 @@ fn multiuser_mount_uses_each_users_ticket_or_nobody() {
     site.kinit("daemon", LONG);
     let work = "cmp lab/daemon/large all/daemon/large; cd lab/daemon; getfattr --only-values -n user.a large .
         mkdir -m 777 open; echo own > open/f; cp -p large copy; flock copy mv copy moved; cmp large ../../all/daemon/moved";
-    assert_eq!(site.says("daemon", work), "bb");
+    assert_eq!(site.output_of("daemon", work), "bb");
     // The kernel would allow root all of this from its cache.
     for script in [
         "cat open/f",
@@ -144,12 +144,15 @@ fn multiuser_mount_uses_each_users_ticket_or_nobody() {
     ] {
         assert!(site.refuses("root", &format!("cd lab/daemon; {script}")), "root: {script}");
     }
-    site.says("bin", &format!("KRB5CCNAME={} mkdir lab/tmp/1", site.kdc.path("daemon").display()));
-    site.says("root", "touch lab/tmp/2");
+    site.output_of(
+        "bin",
+        &format!("KRB5CCNAME={} mkdir lab/tmp/1", site.kdc.path("daemon").display()),
+    );
+    site.output_of("root", "touch lab/tmp/2");
     site.kinit("bin", LONG);
-    site.says("bin", "touch lab/tmp/3 lab/bin/f");
-    site.says("daemon", "touch lab/tmp/4");
-    assert_eq!(site.says("root", "stat -c %U all/tmp/*"), "nobody\nnobody\nbin\ndaemon\n");
+    site.output_of("bin", "touch lab/tmp/3 lab/bin/f");
+    site.output_of("daemon", "touch lab/tmp/4");
+    assert_eq!(site.output_of("root", "stat -c %U all/tmp/*"), "nobody\nnobody\nbin\ndaemon\n");
     assert!(site.refuses("bin", "cat lab/daemon/open/f"));
 }
 
@@ -171,8 +174,8 @@ fn multiuser_access_survives_kills_but_not_revocation() {
     assert!(writer.wait().unwrap().success());
     drop(lab);
     let _lab = site.mount("lab", "multiuser");
-    site.says("daemon", "echo again >> lab/daemon/f");
-    assert_eq!(site.says("root", "cat all/daemon/f"), "before\nafter\nagain\n");
+    site.output_of("daemon", "echo again >> lab/daemon/f");
+    assert_eq!(site.output_of("root", "cat all/daemon/f"), "before\nafter\nagain\n");
     site.administer("revoke daemon@ONE.TEST");
     until("access is denied", || site.refuses("daemon", "mktemp -p lab/daemon"));
     // All users of a mount share one cache and lease, so read-only users cannot be enforced.
@@ -186,10 +189,10 @@ fn multiuser_user_is_nobody_after_ticket_expiry() {
     let (site, _all) = Site::with_homes();
     let _lab = site.shared();
     site.kinit("daemon", SHORT);
-    site.says("daemon", "echo cached > lab/daemon/f");
+    site.output_of("daemon", "echo cached > lab/daemon/f");
     until("access is denied", || site.refuses("daemon", "cat lab/daemon/f"));
     site.kinit("daemon", LONG);
-    assert_eq!(site.says("daemon", "cat lab/daemon/f"), "cached\n");
+    assert_eq!(site.output_of("daemon", "cat lab/daemon/f"), "cached\n");
 }
 
 #[test]
@@ -198,7 +201,7 @@ fn regression_revocation_works_while_another_member_is_corrupt() {
     let _lab = site.shared();
     site.kinit("daemon", LONG);
     let shown = Instant::now();
-    site.says("daemon", "touch lab/daemon/f");
+    site.output_of("daemon", "touch lab/daemon/f");
     fs::write(site.kdc.path("data/security/members/other"), "damaged").unwrap();
     site.administer("revoke daemon@ONE.TEST");
     until("access is denied", || site.refuses("daemon", "mktemp -p lab/daemon"));

@@ -22,9 +22,9 @@ impl Drop for Site {
     }
 }
 
-/// Installs a program in `folder`, where it finds its sibling programs.
-fn install(program: &Path, folder: &Path) {
-    let to = folder.join(program.file_name().expect("a program has a name"));
+/// Installs a program in `dir`, where it finds its sibling programs.
+fn install(program: &Path, dir: &Path) {
+    let to = dir.join(program.file_name().expect("a program has a name"));
     let linked = fs::hard_link(program, &to).or_else(|_| fs::copy(program, &to).map(drop));
     linked.unwrap_or_else(|e| panic!("{}: {e}: cargo build --workspace", program.display()));
 }

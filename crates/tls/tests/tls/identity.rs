@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 #[test]
 fn identity_is_found_by_every_spelling_of_its_server() {
-    let folder = tempfile::tempdir().unwrap();
-    let identities = Identities::at(folder.path().join("a/b"));
+    let dir = tempfile::tempdir().unwrap();
+    let identities = Identities::at(dir.path().join("a/b"));
     assert!(identities.find("nas").unwrap().is_none());
     let (authority, now) = (Authority::new(), SystemTime::now());
     for server in ["NAS", "nas:7440"] {
@@ -30,10 +30,10 @@ fn identity_is_found_by_every_spelling_of_its_server() {
     assert_eq!(identities.find("nas").unwrap().unwrap().certificate, other.certificate);
     assert!(identities.find("nas:7441").unwrap().is_none());
     assert!(identities.find("unix:/s").is_err());
-    let names = || fs::read_dir(folder.path().join("a/b")).unwrap().flatten();
+    let names = || fs::read_dir(dir.path().join("a/b")).unwrap().flatten();
     assert_eq!(names().count(), 2, "the lock and one server");
     let mode = |path: &str| {
-        let meta = fs::metadata(folder.path().join("a/b/nas:7440").join(path)).unwrap();
+        let meta = fs::metadata(dir.path().join("a/b/nas:7440").join(path)).unwrap();
         meta.permissions().mode() & 0o777
     };
     assert_eq!([mode(""), mode("client.key"), mode("client.crt")], [0o700, 0o600, 0o600]);
@@ -41,8 +41,8 @@ fn identity_is_found_by_every_spelling_of_its_server() {
 
 #[test]
 fn regression_login_at_a_listed_address_replaces_only_an_identity_of_the_same_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    let (identities, now) = (Identities::at(folder.path().into()), SystemTime::now());
+    let dir = tempfile::tempdir().unwrap();
+    let (identities, now) = (Identities::at(dir.path().into()), SystemTime::now());
     let log_in = |authority: &Authority, server: &str| {
         let changing = identities.change().unwrap();
         let place = changing.place(server).unwrap();
@@ -62,10 +62,10 @@ fn regression_login_at_a_listed_address_replaces_only_an_identity_of_the_same_cl
 
 #[test]
 fn unreadable_identity_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let server = folder.path().join("nas:7440");
+    let dir = tempfile::tempdir().unwrap();
+    let server = dir.path().join("nas:7440");
     fs::create_dir(&server).unwrap();
-    let find = || Identities::at(folder.path().into()).find("nas");
+    let find = || Identities::at(dir.path().into()).find("nas");
     assert!(find().unwrap().is_none());
     fs::write(server.join("client.crt"), "x").unwrap();
     assert!(find().is_err());
