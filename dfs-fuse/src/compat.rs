@@ -1,11 +1,11 @@
 //! Deprecated names and signatures of earlier releases.
 
 use crate::attr::IdMap;
-use crate::busy_poll::{BusyPoll, RequestGuard};
+use crate::cache::registry::CacheLock;
 use crate::driver::{Diagnostics, Driver, EntryBuilder};
+use crate::lifecycle::shutdown::Shutdown;
 use crate::notifier::{Device, Notifier, RecentInodes};
-use crate::registry::CacheLock;
-use crate::shutdown::Shutdown;
+use crate::requests::busy_poll::{BusyPoll, RequestGuard};
 use dfs_client::vfs::Vfs;
 use dfs_core::Ino;
 use std::os::fd::OwnedFd;
@@ -18,25 +18,27 @@ pub(crate) mod modules {
     #[doc(hidden)]
     #[deprecated(note = "use `control`")]
     pub mod asked {
-        pub use crate::control::{ControlServer as Asked, ListenerGuard as Listening, *};
+        pub use crate::lifecycle::control::{
+            ControlServer as Asked, ListenerGuard as Listening, *,
+        };
     }
 
     #[doc(hidden)]
     #[deprecated(note = "use `shutdown`")]
     pub mod ending {
-        pub use crate::shutdown::{Shutdown as Ending, *};
+        pub use crate::lifecycle::shutdown::{Shutdown as Ending, *};
     }
 
     #[doc(hidden)]
     #[deprecated(note = "use `utab`")]
     pub mod note {
-        pub use crate::utab::{add as leave, *};
+        pub use crate::mount::utab::{add as leave, *};
     }
 
     #[doc(hidden)]
     #[deprecated(note = "use `location`")]
     pub mod place {
-        pub use crate::location::{CacheLocation as Place, *};
+        pub use crate::cache::location::{CacheLocation as Place, *};
     }
 }
 

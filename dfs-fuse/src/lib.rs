@@ -12,38 +12,26 @@
 mod compat;
 
 pub mod attr;
-pub mod busy_poll;
-pub mod caches;
-pub mod callers;
-pub mod cli;
-pub mod control;
-pub mod daemon;
-pub mod daemonize;
+mod cache;
+mod command;
 pub mod driver;
 pub mod exit;
 pub mod fstab;
-pub mod help;
-pub mod helpers;
-pub mod holder;
-pub mod isolated;
-pub mod location;
+mod lifecycle;
 pub mod logs;
 mod metrics;
-pub mod mountinfo;
-pub mod mounting;
+mod mount;
 pub mod notifier;
 pub mod options;
-pub mod reach;
-pub mod registry;
-pub mod remount;
-pub mod shutdown;
-pub mod signals;
-pub mod source;
-pub mod task_status;
-pub mod unmount;
-pub mod utab;
-pub mod waitlist;
-pub mod watchdog;
+mod process;
+mod requests;
+
+pub use cache::{caches, holder, location, registry};
+pub use command::{cli, help, source};
+pub use lifecycle::{control, daemon, daemonize, reach, shutdown, signals, watchdog};
+pub use mount::{helpers, mounting, remount, unmount, utab};
+pub use process::{isolated, mountinfo, task_status};
+pub use requests::{busy_poll, callers, waitlist};
 
 #[doc(hidden)]
 pub use compat::modules::*;

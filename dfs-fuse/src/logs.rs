@@ -15,9 +15,17 @@ const MOVED: &[(&str, &str)] = &[
     ("dfs_client::content::read::advance", "dfs_client::content::read::revalidate"),
     ("dfs_client::content::write::early_upload", "dfs_client::content::commit::upload::early"),
     ("dfs_client::vfs::outside", "dfs_client::vfs::mount_point"),
-    ("dfs_fuse::asked", "dfs_fuse::control"),
-    ("dfs_fuse::ending", "dfs_fuse::shutdown"),
-    ("dfs_fuse::note", "dfs_fuse::utab"),
+    ("dfs_fuse::asked", "dfs_fuse::lifecycle::control"),
+    ("dfs_fuse::control", "dfs_fuse::lifecycle::control"),
+    ("dfs_fuse::daemon", "dfs_fuse::lifecycle::daemon"),
+    ("dfs_fuse::ending", "dfs_fuse::lifecycle::shutdown"),
+    ("dfs_fuse::mounting", "dfs_fuse::mount::mounting"),
+    ("dfs_fuse::note", "dfs_fuse::mount::utab"),
+    ("dfs_fuse::registry", "dfs_fuse::cache::registry"),
+    ("dfs_fuse::shutdown", "dfs_fuse::lifecycle::shutdown"),
+    ("dfs_fuse::signals", "dfs_fuse::lifecycle::signals"),
+    ("dfs_fuse::utab", "dfs_fuse::mount::utab"),
+    ("dfs_fuse::waitlist", "dfs_fuse::requests::waitlist"),
 ];
 
 /// Appends the log to a file, or writes it to stderr for `-f`.
@@ -52,7 +60,8 @@ fn current_log_filter(filter: &str) -> String {
 #[test]
 fn log_filters_of_earlier_releases_select_the_same_code() {
     let old = "warn, dfs_fuse::asked=debug,dfs_fuse::note,dfs_fuse::notifier=off";
-    let new = "warn, dfs_fuse::control=debug,dfs_fuse::utab,dfs_fuse::notifier=off";
+    let new = "warn, dfs_fuse::lifecycle::control=debug,dfs_fuse::mount::utab,\
+               dfs_fuse::notifier=off";
     assert_eq!(current_log_filter(old), new);
     assert_eq!(current_log_filter("info"), "info");
 }

@@ -3,8 +3,8 @@
 use super::Driver;
 use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
-use crate::busy_poll::RequestGuard;
-use crate::waitlist::WaitingRequest;
+use crate::requests::busy_poll::RequestGuard;
+use crate::requests::waitlist::WaitingRequest;
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::sending;
 use dfs_client::vfs::{CallStart, Vfs};

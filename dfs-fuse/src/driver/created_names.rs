@@ -3,7 +3,7 @@
 //! The creation has returned, so the process takes the name for its own. After the error of a later
 //! call, `gzip` removes that name, and `git` renames it. Those are new calls, which no fence cancels.
 
-use crate::task_status;
+use crate::process::task_status;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};

@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::flags;
-use crate::callers;
+use crate::requests::callers;
 use dfs_core::Code;
 use dfs_core::access::Privilege;
 use fuser::{OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};

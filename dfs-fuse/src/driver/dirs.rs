@@ -3,7 +3,7 @@
 use super::EntryBuilder;
 use super::call::Call;
 use crate::attr::{NO_REUSE, file_type};
-use crate::task_status;
+use crate::process::task_status;
 use dfs_client::vfs::{Entry, Found, Listed, Positions, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::dir_mode::DirOpen;

@@ -2,7 +2,8 @@
 //! where the user's Kerberos ticket may have to be presented first.
 
 use super::call::Call;
-use crate::{callers, task_status};
+use crate::process::task_status;
+use crate::requests::callers;
 use dfs_client::vfs::{Requester, Vfs};
 use dfs_core::access::{Credentials, Privilege};
 use dfs_core::{Ino, Result};

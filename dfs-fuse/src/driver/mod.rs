@@ -25,10 +25,10 @@ mod system_calls;
 mod xattr;
 
 use crate::attr::IdMap;
-use crate::busy_poll::BusyPoll;
-use crate::callers;
 use crate::notifier::RecentInodes;
-use crate::waitlist::{WaitList, WaitingRequest};
+use crate::requests::busy_poll::BusyPoll;
+use crate::requests::callers;
+use crate::requests::waitlist::{WaitList, WaitingRequest};
 use call::Call;
 use dfs_client::vfs::{Entry, Vfs};
 use dfs_core::Ino;

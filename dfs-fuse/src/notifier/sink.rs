@@ -2,7 +2,7 @@
 
 use super::RecentInodes;
 use crate::attr::IdMap;
-use crate::isolated;
+use crate::process::isolated;
 use dfs_client::client::BoxFuture;
 use dfs_client::kernel::StaleEntry;
 use dfs_core::Ino;

@@ -3,19 +3,22 @@
 //! Threads: the main thread runs fuser's loop (which has its own), one drives the client's runtime,
 //! two send notifications, one watches waiting requests, one waits for signals.
 
-use crate::cli::MountArgs;
-use crate::control::{ControlServer, ListenerGuard};
-use crate::daemonize::{self, Reporter, Side};
+use crate::cache::holder::Holder;
+use crate::cache::location;
+use crate::cache::location::CacheLocation;
+use crate::cache::registry::{CacheLock, TAKE_OVER};
+use crate::command::cli::MountArgs;
 use crate::driver::{Diagnostics, Driver};
 use crate::exit::{Failure, Result};
-use crate::holder::Holder;
-use crate::location::CacheLocation;
+use crate::lifecycle::control::{ControlServer, ListenerGuard};
+use crate::lifecycle::daemonize::{self, Reporter, Side};
+use crate::lifecycle::shutdown::Shutdown;
+use crate::lifecycle::{reach, signals};
+use crate::logs;
 use crate::metrics::Endpoint;
-use crate::mounting::OwnMount;
+use crate::mount::mounting::OwnMount;
+use crate::mount::{mounting, utab};
 use crate::notifier::{Device, Notifier};
-use crate::registry::{CacheLock, TAKE_OVER};
-use crate::shutdown::Shutdown;
-use crate::{location, logs, mounting, reach, signals, utab};
 use dfs_client::config::{Address, Config};
 use dfs_client::transport;
 use dfs_client::vfs::Vfs;
@@ -255,7 +258,7 @@ fn start_session(
         let (numbers, recent_inodes) = driver.entry_builder().parts();
         let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
-        if let Err(error) = crate::watchdog::start(mountpoint) {
+        if let Err(error) = crate::lifecycle::watchdog::start(mountpoint) {
             tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
         }
         shutdown.follow_cache();

@@ -1,7 +1,7 @@
 //! Signal handling: SIGTERM and SIGINT end the mount, and SIGHUP reopens the log.
 
 use crate::exit::{Failure, Result};
-use crate::mounting::{self, OwnMount};
+use crate::mount::mounting::{self, OwnMount};
 use nix::sys::signal::{SigSet, Signal};
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! as long as the mount does.
 
 use crate::driver::Diagnostics;
-use crate::mountinfo;
+use crate::process::mountinfo;
 use dfs_client::vfs::Vfs;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
@@ -172,7 +172,7 @@ impl ControlServer {
     }
 
     fn waiting(&self) -> WaitingRep {
-        let call = |waiting: crate::waitlist::WaitingRequest| WaitingCall {
+        let call = |waiting: crate::requests::waitlist::WaitingRequest| WaitingCall {
             tid: waiting.tid,
             op: waiting.op.to_owned(),
             ino: waiting.ino.0,

@@ -1,10 +1,10 @@
 //! Shuts a mount down: saves all data, and reports what remains unsaved to umount.
 
-use crate::holder::Holder;
-use crate::mounting::{self, OwnMount};
+use crate::cache::holder::Holder;
+use crate::cache::registry::CacheLock;
+use crate::mount::mounting::{self, OwnMount};
+use crate::mount::utab;
 use crate::notifier::Notifier;
-use crate::registry::CacheLock;
-use crate::utab;
 use dfs_client::vfs::Vfs;
 use parking_lot::Mutex;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! Local paths of a mount: its cache, and the record through which helpers find its daemon.
 
-use crate::cli::MountArgs;
+use crate::command::cli::MountArgs;
 use crate::exit::{Failure, Result};
 use crate::options::CACHE_MIN;
 use dfs_client::cache::home::{absolute_env, caches};
@@ -110,8 +110,8 @@ mod tests {
 
     fn args(options: &str) -> MountArgs {
         let line = ["dfs-fuse", "h:1", "/mnt", "-o", options].map(std::ffi::OsString::from);
-        match crate::cli::parse(line).unwrap() {
-            crate::cli::Invocation::Mount(args) => *args,
+        match crate::command::cli::parse(line).unwrap() {
+            crate::command::cli::Invocation::Mount(args) => *args,
             other => panic!("{other:?}"),
         }
     }
@@ -134,7 +134,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let at = |source: &str| {
             let line = ["dfs-fuse", source, "/mnt"].map(std::ffi::OsString::from);
-            let crate::cli::Invocation::Mount(args) = crate::cli::parse(line).unwrap() else {
+            let crate::command::cli::Invocation::Mount(args) =
+                crate::command::cli::parse(line).unwrap()
+            else {
                 panic!("{source}: no mount");
             };
             default_cache(dir.path(), &args, Path::new("/mnt"))

@@ -1,9 +1,9 @@
 //! Ensures one daemon per cache, and lets helpers find it. A locked file in the cache directory
 //! describes the daemon, and a record maps the mount point to that directory.
 
+use crate::cache::holder::Holder;
+use crate::cache::{holder, location};
 use crate::exit::{Failure, Result};
-use crate::holder::Holder;
-use crate::{holder, location};
 use dfs_core::holder::FILE;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Seek, SeekFrom, Write};

@@ -1,9 +1,9 @@
 //! Mount points, and the options the kernel gets.
 
-use crate::cli::MountArgs;
+use crate::command::cli::MountArgs;
+use crate::command::source::{self, Source};
 use crate::exit::{Failure, Result};
-use crate::mountinfo;
-use crate::source::{self, Source};
+use crate::process::mountinfo;
 use fuser::{Config, MountOption, SessionACL};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
@@ -201,8 +201,8 @@ mod tests {
 
     fn args(options: &str) -> MountArgs {
         let line = ["dfs-fuse", "h:1/d", "/mnt", "-o", options].map(std::ffi::OsString::from);
-        match crate::cli::parse(line).unwrap() {
-            crate::cli::Invocation::Mount(args) => *args,
+        match crate::command::cli::parse(line).unwrap() {
+            crate::command::cli::Invocation::Mount(args) => *args,
             other => panic!("{other:?}"),
         }
     }

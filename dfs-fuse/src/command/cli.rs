@@ -5,9 +5,9 @@
 //! * `mount.fuse.dfs SOURCE MOUNTPOINT [-sfnv] [-o OPTIONS]` by mount(8), where `-f` means "fake",
 //! * `umount.fuse.dfs MOUNTPOINT [-flnrv]` by umount(8), where `-f` means "force".
 
+use crate::command::source::{self, Source};
 use crate::exit::{Failure, Result};
 use crate::options::Options;
-use crate::source::{self, Source};
 use lexopt::Arg::{Long, Short, Value};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //! and libmount has no entry, umount(8) asks only the kernel, which reports the type "fuse".
 //! Entries are maintained by running mount(8) and umount(8) with `--fake`.
 
-use crate::mountinfo;
+use crate::process::mountinfo;
 use std::path::Path;
 use std::process::{Command, Stdio};
 

@@ -5,7 +5,7 @@
 //! pending signals of such callers once they have waited for [`CHECK_AFTER`], and raises the
 //! [`Interrupt`] if the signal ends that kind of request. The request then fails with EINTR.
 
-use crate::task_status::{self, Signals};
+use crate::process::task_status::{self, Signals};
 use dfs_client::interrupt::Interrupt;
 use dfs_core::Ino;
 use parking_lot::{Condvar, Mutex};

@@ -92,7 +92,7 @@ fn waitlist_leaves_callers_alone_that_ignore_the_signal() {
 /// An operation whose name differs from the driver's would not react to Ctrl-C.
 #[test]
 fn waitlist_names_operations_of_the_driver() {
-    let driver = include_str!("../driver/filesystem.rs");
+    let driver = include_str!("../../driver/filesystem.rs");
     for op in WAITING.iter().chain(&READ_ONLY) {
         assert!(driver.contains(&format!("call(\"{op}\",")), "{op}");
     }

@@ -4,10 +4,11 @@
 //! while a file is open for writing. Closing a file commits it, so nothing is unsaved then.
 //! Switching back works only if the daemon was started read-write.
 
-use crate::cli::MountArgs;
+use crate::cache::registry;
+use crate::command::cli::MountArgs;
 use crate::exit::{Failure, Result};
 use crate::options::{KernelFlags, Options};
-use crate::{mountinfo, registry};
+use crate::process::mountinfo;
 use dfs_proto::mount::{SOCKETS, from_bytes, listening, to_bytes};
 use dfs_proto::v1::mount_req::Ask;
 use dfs_proto::v1::{MountRep, MountReq, MountStatusReq};

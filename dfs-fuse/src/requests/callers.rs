@@ -8,7 +8,7 @@
 //! others use credentials that differ from their thread's. So for user 0, `/proc` is read only
 //! where the kernel leaves the decision to the daemon: see [`exactly`].
 
-use crate::task_status::{self, Identity};
+use crate::process::task_status::{self, Identity};
 use dfs_core::access::{Credentials, Privilege, Privileges, Realm};
 use nix::unistd::{Gid, Pid, getegid, geteuid};
 

@@ -1,10 +1,11 @@
 //! `umount.fuse.dfs`: unmounts, and waits until the daemon has saved everything and is gone. The
 //! kernel alone would let umount(8) return before that.
 
-use crate::cli::UnmountArgs;
+use crate::cache::registry::{self, End, Found};
+use crate::command::cli::UnmountArgs;
 use crate::exit::{Failure, Result};
-use crate::registry::{self, End, Found};
-use crate::{mountinfo, mounting, remount};
+use crate::mount::{mounting, remount};
+use crate::process::mountinfo;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, setns};
@@ -139,7 +140,7 @@ fn wait_for_exit(pid: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::CacheLock;
+    use crate::cache::registry::CacheLock;
 
     #[test]
     fn regression_umount_waits_for_a_daemon_that_has_released_its_cache_to_exit() {

@@ -5,7 +5,7 @@
 //! aborted. So a small process waits for the end of a pipe and then aborts the connection through
 //! the FUSE control file system.
 
-use crate::{isolated, mountinfo};
+use crate::process::{isolated, mountinfo};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;

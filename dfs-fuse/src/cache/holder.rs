@@ -3,7 +3,7 @@
 
 pub use dfs_core::holder::Holder;
 
-use crate::mountinfo;
+use crate::process::mountinfo;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 

@@ -5,7 +5,7 @@
 //! polls briefly before it sleeps, but only while a single program sends requests rapidly, and not
 //! after requests that leave work for the server.
 
-use crate::waitlist;
+use crate::requests::waitlist;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 use std::os::fd::{AsFd, OwnedFd};

@@ -32,7 +32,7 @@ fn line(cache: &Unused) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::CacheLock;
+    use crate::cache::registry::CacheLock;
     use std::time::Duration;
 
     #[test]

@@ -1,0 +1,7 @@
+//! Mounting, remounting and unmounting, and the integration with mount(8).
+
+pub mod helpers;
+pub mod mounting;
+pub mod remount;
+pub mod unmount;
+pub mod utab;
