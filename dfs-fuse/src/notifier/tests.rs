@@ -3,8 +3,9 @@
 use super::*;
 use dfs_client::client::BoxFuture;
 use dfs_core::name::Name;
+use parking_lot::Condvar;
 use std::path::Path;
-use std::sync::{Condvar, mpsc};
+use std::sync::mpsc;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -41,12 +42,12 @@ impl FakeSink {
     }
 
     fn hang(&self, hangs: fn(&Notification) -> bool) {
-        *self.hangs.lock().unwrap() = hangs;
+        *self.hangs.lock() = hangs;
         self.opened.notify_all();
     }
 
     fn push(&self, sent: Notification) {
-        self.sent.lock().unwrap().push(sent);
+        self.sent.lock().push(sent);
     }
 
     fn pass(&self, sent: Notification) {
@@ -55,8 +56,7 @@ impl FakeSink {
     }
 
     fn hold(&self, sent: Notification) {
-        let hangs = self.hangs.lock().unwrap();
-        drop(self.opened.wait_while(hangs, |hangs| hangs(&sent)).unwrap());
+        self.opened.wait_while(&mut self.hangs.lock(), |hangs| hangs(&sent));
         self.push(sent);
     }
 
@@ -70,7 +70,7 @@ impl FakeSink {
     }
 
     fn sent(&self) -> Vec<Notification> {
-        self.sent.lock().unwrap().clone()
+        self.sent.lock().clone()
     }
 }
 
