@@ -102,14 +102,6 @@ impl Acl {
         }
     }
 
-    /// The ACL that is equivalent to the permissions of `mode`.
-    pub fn of_mode(mode: u32) -> Acl {
-        let classes = [Tag::UserObj, Tag::GroupObj, Tag::Other];
-        let mut acl = Acl(classes.map(|tag| Entry { tag, perm: 0 }).to_vec());
-        acl.set_mode(mode);
-        acl
-    }
-
     /// Decodes the binary form. Fails with `Invalid`, `NotSupported` (unknown version) or
     /// `ArgumentsTooLong` (too many entries).
     pub fn decode(bytes: &[u8]) -> Result<Acl> {
