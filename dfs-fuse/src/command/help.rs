@@ -67,11 +67,16 @@ fn without_markup(word: &str) -> String {
     text.replace(['[', '`'], "") + after
 }
 
-#[test]
-fn help_is_wrapped_plain_text() {
-    let help = text();
-    assert!(help.lines().all(|line| line.len() <= WIDTH), "{help}");
-    assert!(!help.contains('`') && !help.contains(".md"), "{help}");
-    assert!(help.contains("\n  ro, rw                 Read-only or read-write. Default: rw\n"));
-    assert!(help.contains("(sequential consistency)."), "{help}");
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn help_is_wrapped_plain_text() {
+        let help = text();
+        assert!(help.lines().all(|line| line.len() <= WIDTH), "{help}");
+        assert!(!help.contains('`') && !help.contains(".md"), "{help}");
+        assert!(help.contains("\n  ro, rw                 Read-only or read-write. Default: rw\n"));
+        assert!(help.contains("(sequential consistency)."), "{help}");
+    }
 }

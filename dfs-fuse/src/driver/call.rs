@@ -29,7 +29,7 @@ pub struct Call<'a> {
     /// The inode or directory it is about.
     pub ino: Ino,
     /// Dropped when the request completes or is handed to the runtime.
-    pub turn: RequestGuard<'a>,
+    pub poll_guard: RequestGuard<'a>,
 }
 
 impl<'a> Call<'a> {
@@ -111,7 +111,7 @@ impl<'a> Call<'a> {
         R: Fail + Send + 'static,
         T: Send + 'static,
     {
-        let Call { driver, op, request, tid, start, ino, turn } = self;
+        let Call { driver, op, request, tid, start, ino, poll_guard } = self;
         let interrupt = Interrupt::default();
         let work = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
         let (vfs, system_calls) = (driver.vfs.clone(), driver.system_calls.clone());
@@ -127,7 +127,7 @@ impl<'a> Call<'a> {
         };
         let task = Box::pin(catch_panics(op, work, send_reply));
         let waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);
-        PreparedCall { driver, task, waiting, turn }
+        PreparedCall { driver, task, waiting, poll_guard }
     }
 }
 
@@ -136,7 +136,7 @@ struct PreparedCall<'a> {
     driver: &'a Driver,
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
     waiting: WaitingRequest,
-    turn: RequestGuard<'a>,
+    poll_guard: RequestGuard<'a>,
 }
 
 impl PreparedCall<'_> {
@@ -153,12 +153,12 @@ impl PreparedCall<'_> {
 
     /// Runs the task in the client's runtime and keeps it on the wait list meanwhile.
     fn run(self) {
-        let PreparedCall { driver, task, waiting, turn } = self;
-        turn.leave();
-        let place = driver.waits.add(waiting);
+        let PreparedCall { driver, task, waiting, poll_guard } = self;
+        poll_guard.leave();
+        let registration = driver.waits.add(waiting);
         driver.runtime.spawn(async move {
             task.await;
-            drop(place);
+            drop(registration);
         });
     }
 }

@@ -37,7 +37,7 @@ pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
     let now = || vfs.open_now(call.kernel_creds().now()?, ino, flags).map(Ok);
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let creds = call.exact_creds(&[Privilege::SetId]);
-    let work = async move { vfs.open(&creds.after_path_check(&[ino]).await?, ino, flags).await };
+    let work = async move { vfs.open(&creds.for_inodes(&[ino]).await?, ino, flags).await };
     call.serve(reply, work, send_reply);
 }
 

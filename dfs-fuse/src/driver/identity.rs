@@ -27,27 +27,27 @@ impl CallerIdentity {
     }
 
     /// The credentials, after checking that the caller may reach `inos`.
-    pub async fn after_path_check(self, inos: &[Ino]) -> Result<Credentials> {
+    pub async fn for_inodes(self, inos: &[Ino]) -> Result<Credentials> {
         match self {
             CallerIdentity::Known(creds) => Ok(creds),
             CallerIdentity::Unproven(vfs, requester) => Box::pin(vfs.user(requester, inos)).await,
         }
     }
 
-    /// Like `after_path_check`, for operations that programs also apply to a mount point without entering it.
+    /// Like `for_inodes`, for operations that programs also apply to a mount point without entering it.
     pub async fn for_mount_point(self, ino: Ino) -> Result<Credentials> {
         match self {
             CallerIdentity::Unproven(vfs, requester) if ino == vfs.root() => {
                 Box::pin(vfs.user_outside(requester)).await
             }
-            creds => creds.after_path_check(&[ino]).await,
+            creds => creds.for_inodes(&[ino]).await,
         }
     }
 
     /// The credentials without a path check: for open files, and for lookups, whose failure would
     /// invalidate the entry for all users.
     pub async fn without_path_check(self) -> Result<Credentials> {
-        self.after_path_check(&[]).await
+        self.for_inodes(&[]).await
     }
 }
 

@@ -54,7 +54,7 @@ pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAt
     };
     numbers.set_owner(&mut set);
     let work = async move {
-        let creds = creds.after_path_check(&[ino]).await?;
+        let creds = creds.for_inodes(&[ino]).await?;
         set.drop_suid = drops_suid(&set, creds.may(Privilege::SetId));
         vfs.setattr(&creds, ino, fh, set).await
     };
@@ -89,7 +89,7 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
             want |= bit;
         }
     }
-    let work = async move { vfs.access(&creds.after_path_check(&[ino]).await?, ino, want).await };
+    let work = async move { vfs.access(&creds.for_inodes(&[ino]).await?, ino, want).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

@@ -152,12 +152,12 @@ impl Driver {
 
     fn call<'a>(&'a self, op: &'static str, request: &'a Request, ino: INodeNo) -> Call<'a> {
         let ino = self.numbers.from_kernel(ino);
-        let turn = self.busy_poll.request_read(request.pid(), op);
+        let poll_guard = self.busy_poll.request_read(request.pid(), op);
         crate::metrics::count_request(op);
         self.relative_times.touch(ino);
         let tid = request.pid();
         let start =
             self.system_calls.continued_by(tid, op).unwrap_or_else(|| self.vfs.call_start());
-        Call { driver: self, op, request, tid, start, ino, turn }
+        Call { driver: self, op, request, tid, start, ino, poll_guard }
     }
 }

@@ -55,7 +55,7 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
     let send_reply = reply_to_exclusive(&call, &name);
     let work = async move {
         let kind = attr::kind_of_mode(kind).ok_or(Code::Invalid)?;
-        vfs.mknod(&creds.after_path_check(&[dir]).await?, dir, &name, kind, mode, rdev).await
+        vfs.mknod(&creds.for_inodes(&[dir]).await?, dir, &name, kind, mode, rdev).await
     };
     call.serve_remote(reply, work, send_reply);
 }
@@ -63,8 +63,7 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
-    let work =
-        async move { vfs.mkdir(&creds.after_path_check(&[dir]).await?, dir, &name, mode).await };
+    let work = async move { vfs.mkdir(&creds.for_inodes(&[dir]).await?, dir, &name, mode).await };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
@@ -73,9 +72,8 @@ pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (send_reply, target) =
         (reply_to_exclusive(&call, &name), target.as_os_str().as_bytes().to_vec());
-    let work = async move {
-        vfs.symlink(&creds.after_path_check(&[dir]).await?, dir, &name, &target).await
-    };
+    let work =
+        async move { vfs.symlink(&creds.for_inodes(&[dir]).await?, dir, &name, &target).await };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
@@ -84,7 +82,7 @@ pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
     let work =
-        async move { vfs.link(&creds.after_path_check(&[ino, dir]).await?, ino, dir, &name).await };
+        async move { vfs.link(&creds.for_inodes(&[ino, dir]).await?, ino, dir, &name).await };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
@@ -93,7 +91,7 @@ pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
-        let creds = creds.after_path_check(&[dir]).await?;
+        let creds = creds.for_inodes(&[dir]).await?;
         created.check(tid, &creds, dir, &name).await?;
         vfs.unlink(&creds, dir, &name).await
     };
@@ -105,7 +103,7 @@ pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
-        let creds = creds.after_path_check(&[dir]).await?;
+        let creds = creds.for_inodes(&[dir]).await?;
         created.check(tid, &creds, dir, &name).await?;
         vfs.rmdir(&creds, dir, &name).await
     };
@@ -124,7 +122,7 @@ pub fn rename(
     let to_name = to_name.as_bytes().to_vec();
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
-        let (creds, flags) = (creds.after_path_check(&[dir, to_dir]).await?, flags::rename(bits)?);
+        let (creds, flags) = (creds.for_inodes(&[dir, to_dir]).await?, flags::rename(bits)?);
         created.check(tid, &creds, dir, &name).await?;
         created.check(tid, &creds, to_dir, &to_name).await?;
         let moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
@@ -152,7 +150,7 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let (name, tid, retries) = (name.to_vec(), call.tid, call.driver.open_retries.clone());
     let work = async move {
-        let creds = creds.after_path_check(&[dir]).await?;
+        let creds = creds.for_inodes(&[dir]).await?;
         for _ in 0..CREATE_TRIES {
             match vfs.create(&creds, dir, &name, mode, flags).await {
                 Err(error) if error.code == Code::NoDevice => {}
@@ -173,9 +171,8 @@ pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, flags, send_reply) =
         (call.vfs(), call.ino, flags::open(bits), reply_to_create(&call));
     let creds = call.exact_creds(&[Privilege::SetId]);
-    let work = async move {
-        vfs.create_unnamed(&creds.after_path_check(&[dir]).await?, dir, mode, flags).await
-    };
+    let work =
+        async move { vfs.create_unnamed(&creds.for_inodes(&[dir]).await?, dir, mode, flags).await };
     call.serve_remote(reply, work, send_reply);
 }
 

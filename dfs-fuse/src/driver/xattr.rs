@@ -17,7 +17,7 @@ pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let reader = (call.is_multiuser() && name.starts_with(b"user.")).then(|| call.creds());
     let work = async move {
         if let Some(creds) = reader {
-            vfs.access(&creds.after_path_check(&[ino]).await?, ino, READ).await?;
+            vfs.access(&creds.for_inodes(&[ino]).await?, ino, READ).await?;
         }
         match ino == vfs.root() {
             true => vfs.getxattr_outside(&name).await,
@@ -54,22 +54,15 @@ pub fn set(call: Call<'_>, name: &OsStr, value: &[u8], bits: i32, reply: ReplyEm
     let creds = call.exact_creds(decisive);
     let value = value.to_vec();
     let work = async move {
-        vfs.setxattr(
-            &creds.after_path_check(&[ino]).await?,
-            ino,
-            &name,
-            &value,
-            flags::setxattr(bits)?,
-        )
-        .await
+        vfs.setxattr(&creds.for_inodes(&[ino]).await?, ino, &name, &value, flags::setxattr(bits)?)
+            .await
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 
 pub fn remove(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, ino, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let work =
-        async move { vfs.removexattr(&creds.after_path_check(&[ino]).await?, ino, &name).await };
+    let work = async move { vfs.removexattr(&creds.for_inodes(&[ino]).await?, ino, &name).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

@@ -4,8 +4,7 @@
 //! two send notifications, one watches waiting requests, one waits for signals.
 
 use crate::cache::holder::Holder;
-use crate::cache::location;
-use crate::cache::location::CacheLocation;
+use crate::cache::location::{self, CacheLocation};
 use crate::cache::registry::{CacheLock, TAKE_OVER};
 use crate::command::cli::MountArgs;
 use crate::driver::{Diagnostics, Driver};
@@ -13,11 +12,11 @@ use crate::exit::{Failure, Result};
 use crate::lifecycle::control::{ControlServer, ListenerGuard};
 use crate::lifecycle::daemonize::{self, Reporter, Side};
 use crate::lifecycle::shutdown::Shutdown;
-use crate::lifecycle::{reach, signals};
+use crate::lifecycle::{reach, signals, watchdog};
 use crate::logs;
 use crate::metrics::Endpoint;
-use crate::mount::mounting::OwnMount;
-use crate::mount::{mounting, utab};
+use crate::mount::mounting::{self, OwnMount};
+use crate::mount::utab;
 use crate::notifier::{Device, Notifier};
 use dfs_client::config::{Address, Config};
 use dfs_client::transport;
@@ -92,7 +91,7 @@ fn serve(
     // The client must be dropped inside its runtime.
     let _inside = runtime.enter();
     let notifier = Notifier::new(Threads::Many);
-    runtime.block_on(enter(args))?;
+    runtime.block_on(enroll(args))?;
     if options.multiuser {
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
@@ -197,14 +196,14 @@ fn start_runtime() -> std::io::Result<Handle> {
 
 /// Enrolls this machine if an option requests it: with a Kerberos ticket, or with an invitation
 /// unless it is already enrolled.
-async fn enter(args: &MountArgs) -> Result<()> {
+async fn enroll(args: &MountArgs) -> Result<()> {
     let Address::Tcp(server) = &args.source.server else { return Ok(()) };
-    let (option, entered) = match &args.options.invitation {
+    let (option, enrolled) = match &args.options.invitation {
         _ if args.options.ticket => ("sec", transport::ticket(server).await.map(Some)),
         Some(invitation) => ("invite", transport::join(server, invitation, true).await),
         None => return Ok(()),
     };
-    let name = entered.map_err(|e| Failure::mount(format!("option '{option}': {}", e.message)))?;
+    let name = enrolled.map_err(|e| Failure::mount(format!("option '{option}': {}", e.message)))?;
     if let Some(name) = name {
         tracing::info!(server, name, "the server has admitted this machine");
     }
@@ -258,7 +257,7 @@ fn start_session(
         let (numbers, recent_inodes) = driver.entry_builder().parts();
         let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
-        if let Err(error) = crate::lifecycle::watchdog::start(mountpoint) {
+        if let Err(error) = watchdog::start(mountpoint) {
             tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
         }
         shutdown.follow_cache();
