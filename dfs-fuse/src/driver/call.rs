@@ -75,42 +75,32 @@ impl<'a> Call<'a> {
     /// Runs `work` and passes its result to `send_reply`, which replies. Work that completes on the
     /// first poll, which may send a call, is answered on this thread. Other work continues in the
     /// client's runtime and is on the wait list meanwhile.
-    pub fn serve<R, T>(
+    pub fn serve<R: Fail, T: Send + 'static>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
-    ) where
-        R: Fail + Send + 'static,
-        T: Send + 'static,
-    {
+    ) {
         self.prepared(reply, work, send_reply).begin();
     }
 
     /// Like [`serve`](Call::serve), for work that always waits for the server. It is not polled on
     /// this thread, which would wake the runtime twice.
-    pub fn serve_remote<R, T>(
+    pub fn serve_remote<R: Fail, T: Send + 'static>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
-    ) where
-        R: Fail + Send + 'static,
-        T: Send + 'static,
-    {
+    ) {
         self.prepared(reply, work, send_reply).run();
     }
 
-    fn prepared<R, T>(
+    fn prepared<R: Fail, T: Send + 'static>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
-    ) -> PreparedCall<'a>
-    where
-        R: Fail + Send + 'static,
-        T: Send + 'static,
-    {
+    ) -> PreparedCall<'a> {
         let Call { driver, op, request, tid, start, ino, poll_guard } = self;
         let interrupt = Interrupt::default();
         let work = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
@@ -206,7 +196,7 @@ pub fn fail<R: Fail>(op: &'static str, ino: Ino, reply: R, error: &FsError) {
 }
 
 /// A reply that can be an errno.
-pub trait Fail {
+pub trait Fail: Send + 'static {
     /// Replies with it.
     fn fail(self, errno: Errno);
 }

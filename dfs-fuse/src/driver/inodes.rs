@@ -13,7 +13,7 @@ use std::time::Duration;
 const BLOCK: u64 = 4096;
 
 /// A reply that carries attributes.
-pub trait AttrReply: Fail + Send + 'static {
+pub trait AttrReply: Fail {
     fn send(self, ttl: Duration, attr: FileAttr);
 }
 
@@ -79,16 +79,12 @@ pub fn readlink(call: Call<'_>, reply: ReplyData) {
 /// Only called without `default_permissions`, which is always set.
 pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
     let (vfs, creds, ino) = (call.vfs(), call.creds(), call.ino);
-    let mut want = 0;
-    for (flag, bit) in [
+    let bits = [
         (AccessFlags::R_OK, access::READ),
         (AccessFlags::W_OK, access::WRITE),
         (AccessFlags::X_OK, access::EXEC),
-    ] {
-        if mask.contains(flag) {
-            want |= bit;
-        }
-    }
+    ];
+    let want = bits.iter().filter(|(flag, _)| mask.contains(*flag)).map(|(_, bit)| bit).sum();
     let work = async move { vfs.access(&creds.for_inodes(&[ino]).await?, ino, want).await };
     call.serve(reply, work, |reply, ()| reply.ok());
 }

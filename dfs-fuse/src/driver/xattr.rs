@@ -38,11 +38,7 @@ pub fn list(call: Call<'_>, size: u32, reply: ReplyXattr) {
         }
     };
     call.serve(reply, work, move |reply, names| {
-        let mut list = Vec::new();
-        for name in &names {
-            list.extend_from_slice(name);
-            list.push(0);
-        }
+        let list: Vec<u8> = names.iter().flat_map(|name| name.iter().copied().chain([0])).collect();
         reply_within_size(reply, size, &list);
     });
 }

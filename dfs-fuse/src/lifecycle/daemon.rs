@@ -23,6 +23,7 @@ use dfs_client::transport;
 use dfs_client::vfs::Vfs;
 use dfs_threads::Threads;
 use fuser::Session;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -68,9 +69,7 @@ fn serve(
     start_log(args, location)?;
     let endpoint = options.metrics_listen.as_deref().map(Endpoint::bind).transpose()?;
     signals::block()?;
-    one_name();
-    small_pages();
-    many_files();
+    configure_process();
     lock.announce(|holder| {
         *holder = Holder {
             pid: std::process::id(),
@@ -147,23 +146,16 @@ fn report_ready(reporter: &mut Reporter) {
     }
 }
 
-/// Sets one process name, because mount(8) starts this program under other names.
-fn one_name() {
+fn configure_process() {
+    // mount(8) starts this program under other names.
     if let Err(error) = nix::sys::prctl::set_name(c"dfs-fuse") {
         tracing::debug!(%error, "cannot set the process name");
     }
-}
-
-/// Disables huge pages: the first touch of one clears 2 MiB while a request waits.
-fn small_pages() {
+    // The first touch of a huge page clears 2 MiB while a request waits.
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
         tracing::debug!(%error, "cannot disable huge pages");
     }
-}
-
-/// Raises the descriptor limit to the hard limit, because each large file in use needs some.
-fn many_files() {
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    // Each large file in use needs some descriptors.
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {
