@@ -3,8 +3,8 @@
 use super::Driver;
 use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
-use crate::busy_poll::RequestGuard;
-use crate::waitlist::WaitingRequest;
+use crate::requests::busy_poll::RequestGuard;
+use crate::requests::waitlist::WaitingRequest;
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::sending;
 use dfs_client::vfs::{CallStart, Vfs};
@@ -29,7 +29,7 @@ pub struct Call<'a> {
     /// The inode or directory it is about.
     pub ino: Ino,
     /// Dropped when the request completes or is handed to the runtime.
-    pub turn: RequestGuard<'a>,
+    pub poll_guard: RequestGuard<'a>,
 }
 
 impl<'a> Call<'a> {
@@ -51,7 +51,7 @@ impl<'a> Call<'a> {
 
     /// Marks a request that no thread waits for, so that no signal interrupts it. The thread that
     /// it names may have exited.
-    pub fn unattended(self) -> Self {
+    pub fn without_caller(self) -> Self {
         Call { tid: 0, ..self }
     }
 
@@ -75,43 +75,33 @@ impl<'a> Call<'a> {
     /// Runs `work` and passes its result to `send_reply`, which replies. Work that completes on the
     /// first poll, which may send a call, is answered on this thread. Other work continues in the
     /// client's runtime and is on the wait list meanwhile.
-    pub fn serve<R, T>(
+    pub fn serve<R: Fail, T: Send + 'static>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
-    ) where
-        R: Fail + Send + 'static,
-        T: Send + 'static,
-    {
+    ) {
         self.prepared(reply, work, send_reply).begin();
     }
 
     /// Like [`serve`](Call::serve), for work that always waits for the server. It is not polled on
     /// this thread, which would wake the runtime twice.
-    pub fn serve_remote<R, T>(
+    pub fn serve_remote<R: Fail, T: Send + 'static>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
-    ) where
-        R: Fail + Send + 'static,
-        T: Send + 'static,
-    {
+    ) {
         self.prepared(reply, work, send_reply).run();
     }
 
-    fn prepared<R, T>(
+    fn prepared<R: Fail, T: Send + 'static>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
-    ) -> Prepared<'a>
-    where
-        R: Fail + Send + 'static,
-        T: Send + 'static,
-    {
-        let Call { driver, op, request, tid, start, ino, turn } = self;
+    ) -> PreparedCall<'a> {
+        let Call { driver, op, request, tid, start, ino, poll_guard } = self;
         let interrupt = Interrupt::default();
         let work = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
         let (vfs, system_calls) = (driver.vfs.clone(), driver.system_calls.clone());
@@ -125,21 +115,21 @@ impl<'a> Call<'a> {
                 Err(error) => fail(op, ino, reply, &error),
             }
         };
-        let task = Box::pin(guarded(op, work, send_reply));
+        let task = Box::pin(catch_panics(op, work, send_reply));
         let waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);
-        Prepared { driver, task, waiting, turn }
+        PreparedCall { driver, task, waiting, poll_guard }
     }
 }
 
 /// A request and the task that serves it.
-struct Prepared<'a> {
+struct PreparedCall<'a> {
     driver: &'a Driver,
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
     waiting: WaitingRequest,
-    turn: RequestGuard<'a>,
+    poll_guard: RequestGuard<'a>,
 }
 
-impl Prepared<'_> {
+impl PreparedCall<'_> {
     /// Polls the task once on this thread, with sending allowed.
     fn begin(mut self) {
         let _runtime = self.driver.runtime.enter();
@@ -153,12 +143,12 @@ impl Prepared<'_> {
 
     /// Runs the task in the client's runtime and keeps it on the wait list meanwhile.
     fn run(self) {
-        let Prepared { driver, task, waiting, turn } = self;
-        turn.leave();
-        let place = driver.waits.add(waiting);
+        let PreparedCall { driver, task, waiting, poll_guard } = self;
+        poll_guard.leave();
+        let registration = driver.waits.add(waiting);
         driver.runtime.spawn(async move {
             task.await;
-            drop(place);
+            drop(registration);
         });
     }
 }
@@ -167,7 +157,7 @@ impl Prepared<'_> {
 /// with `then`, becomes EIO.
 ///
 /// Not an `async` block, which would store a captured and awaited future twice; some are 4 KiB.
-fn guarded<T>(
+fn catch_panics<T>(
     op: &'static str,
     mut work: Pin<Box<impl Future<Output = T>>>,
     then: impl FnOnce(T),
@@ -206,7 +196,7 @@ pub fn fail<R: Fail>(op: &'static str, ino: Ino, reply: R, error: &FsError) {
 }
 
 /// A reply that can be an errno.
-pub trait Fail {
+pub trait Fail: Send + 'static {
     /// Replies with it.
     fn fail(self, errno: Errno);
 }

@@ -3,12 +3,13 @@
 //! The creation has returned, so the process takes the name for its own. After the error of a later
 //! call, `gzip` removes that name, and `git` renames it. Those are new calls, which no fence cancels.
 
-use crate::task_status;
+use crate::process::task_status;
 use dfs_client::vfs::{Found, Vfs};
 use dfs_core::access::Credentials;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The latest creations that are known. Far fewer can be unconfirmed.
@@ -39,7 +40,7 @@ struct State {
 }
 
 /// What the guard needs to know about the file system.
-pub(super) trait Names {
+pub(super) trait Namespace {
     /// The inode that has a name.
     async fn find(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<Option<Ino>>;
 
@@ -50,7 +51,7 @@ pub(super) trait Names {
     fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>));
 }
 
-impl Names for Vfs {
+impl Namespace for Vfs {
     async fn find(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Result<Option<Ino>> {
         Ok(match self.lookup(creds, dir, name).await? {
             Found::Entry(entry) => Some(entry.attr.ino),
@@ -73,7 +74,7 @@ pub(super) struct CreatedNames<N = Vfs> {
     state: Mutex<State>,
 }
 
-impl<N: Names> CreatedNames<N> {
+impl<N: Namespace> CreatedNames<N> {
     pub(super) fn new(vfs: Arc<N>) -> CreatedNames<N> {
         CreatedNames { vfs, state: Mutex::default() }
     }
@@ -102,12 +103,13 @@ impl<N: Names> CreatedNames<N> {
     /// creation that it has lost, or something inside that which it has not created.
     pub(super) async fn check(
         &self,
-        (tid, creds): (u32, &Credentials),
+        tid: u32,
+        creds: &Credentials,
         dir: Ino,
         name: &[u8],
     ) -> Result<()> {
         for lost in self.lost_by(tid) {
-            if Box::pin(self.concerns_winner(&lost, creds, (dir, name))).await? {
+            if Box::pin(self.concerns_winner(&lost, creds, dir, name)).await? {
                 for same in self.lock().lost.iter_mut().filter(|it| it.ino == lost.ino) {
                     same.first_refused.get_or_insert_with(Instant::now);
                 }
@@ -131,7 +133,8 @@ impl<N: Names> CreatedNames<N> {
         &self,
         lost: &Creation,
         creds: &Credentials,
-        (mut dir, name): (Ino, &[u8]),
+        mut dir: Ino,
+        name: &[u8],
     ) -> Result<bool> {
         // After an error it is unknown whose file this is, so the call must not proceed.
         let find = async |dir, name| match self.vfs.find(creds, dir, name).await {
@@ -141,12 +144,12 @@ impl<N: Names> CreatedNames<N> {
             }
             found => found,
         };
-        let (its_dir, its_name) = (lost.location.0, &lost.location.1[..]);
+        let (lost_dir, lost_name) = (lost.location.0, &lost.location.1[..]);
         // A creation that was refused for space succeeds later.
-        let Some(winner) = find(its_dir, its_name).await?.filter(|ino| *ino != lost.ino) else {
+        let Some(winner) = find(lost_dir, lost_name).await?.filter(|ino| *ino != lost.ino) else {
             return Ok(false);
         };
-        if (dir, name) == (its_dir, its_name) {
+        if (dir, name) == (lost_dir, lost_name) {
             return Ok(true);
         }
         // What the process has created there since is its own.
@@ -154,7 +157,7 @@ impl<N: Names> CreatedNames<N> {
         if self.lock().recent.iter().any(|it| (it.ino, it.process) == (target, lost.process)) {
             return Ok(false);
         }
-        while ![winner, its_dir, self.vfs.root()].contains(&dir) {
+        while ![winner, lost_dir, self.vfs.root()].contains(&dir) {
             let Some(parent) = find(dir, b"..").await?.filter(|it| *it != dir) else { break };
             dir = parent;
         }
@@ -163,7 +166,7 @@ impl<N: Names> CreatedNames<N> {
 
     /// The state, with `lost` up to date.
     fn lock(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let State { recent, lost, losses_seen, .. } = &mut *state;
         self.vfs.with_lost_inodes(|inodes| {
             if std::mem::replace(losses_seen, inodes.len()) != inodes.len() {
@@ -189,9 +192,9 @@ mod tests {
         lost: Mutex<BTreeSet<Ino>>,
     }
 
-    impl Names for Directory {
+    impl Namespace for Directory {
         async fn find(&self, _: &Credentials, _: Ino, name: &[u8]) -> Result<Option<Ino>> {
-            if name == b"lock" { self.lock.lock().unwrap().clone() } else { Ok(None) }
+            if name == b"lock" { self.lock.lock().clone() } else { Ok(None) }
         }
 
         fn root(&self) -> Ino {
@@ -199,7 +202,7 @@ mod tests {
         }
 
         fn with_lost_inodes(&self, read: impl FnOnce(&BTreeSet<Ino>)) {
-            read(&self.lost.lock().unwrap());
+            read(&self.lost.lock());
         }
     }
 
@@ -213,11 +216,11 @@ mod tests {
     }
 
     fn refuse(guard: &CreatedNames<Directory>) {
-        guard.vfs.lost.lock().unwrap().insert(MINE);
+        guard.vfs.lost.lock().insert(MINE);
     }
 
     async fn remove(guard: &CreatedNames<Directory>, process: u32) -> Option<Code> {
-        let checked = guard.check((process, &Credentials::root()), Ino::ROOT, b"lock").await;
+        let checked = guard.check(process, &Credentials::root(), Ino::ROOT, b"lock").await;
         checked.err().map(|error| error.code)
     }
 
@@ -226,9 +229,9 @@ mod tests {
         let (guard, own) = (guard(), std::process::id());
         create(&guard, own, MINE);
         refuse(&guard);
-        *guard.vfs.lock.lock().unwrap() = Err(FsError::new(Code::Unavailable, "timeout"));
+        *guard.vfs.lock.lock() = Err(FsError::new(Code::Unavailable, "timeout"));
         assert_eq!(remove(&guard, own).await, Some(Code::Unavailable));
-        *guard.vfs.lock.lock().unwrap() = Ok(None);
+        *guard.vfs.lock.lock() = Ok(None);
         assert_eq!(remove(&guard, own).await, None);
     }
 

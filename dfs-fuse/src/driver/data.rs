@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::flags;
-use crate::callers;
+use crate::requests::callers;
 use dfs_core::Code;
 use dfs_core::access::Privilege;
 use fuser::{OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
@@ -26,7 +26,8 @@ pub fn write(
     fh: u64,
     off: u64,
     data: &[u8],
-    (flags, file_flags): (WriteFlags, OpenFlags),
+    flags: WriteFlags,
+    file_flags: OpenFlags,
     reply: ReplyWrite,
 ) {
     let vfs = call.vfs();

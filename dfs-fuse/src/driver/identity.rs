@@ -2,7 +2,8 @@
 //! where the user's Kerberos ticket may have to be presented first.
 
 use super::call::Call;
-use crate::{callers, task_status};
+use crate::process::task_status;
+use crate::requests::callers;
 use dfs_client::vfs::{Requester, Vfs};
 use dfs_core::access::{Credentials, Privilege};
 use dfs_core::{Ino, Result};
@@ -26,27 +27,27 @@ impl CallerIdentity {
     }
 
     /// The credentials, after checking that the caller may reach `inos`.
-    pub async fn using(self, inos: &[Ino]) -> Result<Credentials> {
+    pub async fn for_inodes(self, inos: &[Ino]) -> Result<Credentials> {
         match self {
             CallerIdentity::Known(creds) => Ok(creds),
             CallerIdentity::Unproven(vfs, requester) => Box::pin(vfs.user(requester, inos)).await,
         }
     }
 
-    /// Like `using`, for operations that programs also apply to a mount point without entering it.
+    /// Like `for_inodes`, for operations that programs also apply to a mount point without entering it.
     pub async fn for_mount_point(self, ino: Ino) -> Result<Credentials> {
         match self {
             CallerIdentity::Unproven(vfs, requester) if ino == vfs.root() => {
                 Box::pin(vfs.user_outside(requester)).await
             }
-            creds => creds.using(&[ino]).await,
+            creds => creds.for_inodes(&[ino]).await,
         }
     }
 
     /// The credentials without a path check: for open files, and for lookups, whose failure would
     /// invalidate the entry for all users.
-    pub async fn anywhere(self) -> Result<Credentials> {
-        self.using(&[]).await
+    pub async fn without_path_check(self) -> Result<Credentials> {
+        self.for_inodes(&[]).await
     }
 }
 

@@ -8,22 +8,23 @@ use dfs_client::vfs::{Opened, Vfs};
 use dfs_core::Ino;
 use fuser::{BackingId, FileHandle, FopenFlags, InitFlags, KernelConfig};
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The backing files registered with the kernel.
 #[derive(Debug)]
 pub struct Backings {
     /// The cache directory; `None` if passthrough is turned off.
     cache: Option<PathBuf>,
-    open: Mutex<Open>,
+    open: Mutex<OpenFiles>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenFiles {
     inodes: HashMap<Ino, Backing>,
     /// The inode of each handle.
     handles: HashMap<u64, Ino>,
@@ -42,13 +43,13 @@ impl Backings {
     /// Uses the files in `cache`; `None` disables passthrough.
     pub fn of(cache: Option<&Path>) -> Backings {
         let without = cache.is_none().then(|| "switched off (passthrough=off)".to_owned());
-        let open = Mutex::new(Open { without, ..Open::default() });
+        let open = Mutex::new(OpenFiles { without, ..OpenFiles::default() });
         Backings { cache: cache.map(Path::to_owned), open }
     }
 
     /// The reason why passthrough is disabled, if it is.
     pub fn without(&self) -> Option<String> {
-        self.lock().without.clone()
+        self.open.lock().without.clone()
     }
 
     /// Negotiates passthrough with the kernel. Returns false if it is unavailable.
@@ -59,7 +60,7 @@ impl Backings {
             Err(why) => why,
         };
         tracing::info!("every read passes through the daemon: {without}");
-        self.lock().without = Some(without);
+        self.open.lock().without = Some(without);
         false
     }
 
@@ -72,7 +73,7 @@ impl Backings {
         file: &File,
         register: impl FnOnce(&File) -> io::Result<BackingId>,
     ) -> Option<Arc<BackingId>> {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         if !open.inodes.contains_key(&ino) {
             if open.without.is_some() {
                 return None;
@@ -98,7 +99,7 @@ impl Backings {
     /// Removes a handle, and the registration with the inode's last handle. The kernel has already
     /// dropped both.
     pub fn released(&self, fh: u64) {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         let Some(ino) = open.handles.remove(&fh) else { return };
         if let Some(backing) = open.inodes.get_mut(&ino) {
             backing.handles -= 1;
@@ -106,10 +107,6 @@ impl Backings {
                 open.inodes.remove(&ino);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -140,9 +137,9 @@ pub trait OpenReply: Fail + Sized {
     /// Registers a file with the kernel.
     fn register(&self, file: &File) -> io::Result<BackingId>;
     /// Answers with a handle that no file backs.
-    fn plain(self, fh: FileHandle, flags: FopenFlags);
+    fn reply_without_backing(self, fh: FileHandle, flags: FopenFlags);
     /// Answers with a handle that a registered file backs.
-    fn backed(self, fh: FileHandle, flags: FopenFlags, id: &BackingId);
+    fn reply_with_backing(self, fh: FileHandle, flags: FopenFlags, id: &BackingId);
 }
 
 /// How the kernel treats a handle.
@@ -165,15 +162,15 @@ pub fn send_reply<R: OpenReply>(
 ) {
     let (fh, flags) = (FileHandle(opened.fh), flags_of(opened));
     let Some(file) = &opened.backing else {
-        return reply.plain(fh, flags);
+        return reply.reply_without_backing(fh, flags);
     };
     if let Some(id) = backings.enter(ino, opened.fh, file, |file| reply.register(file)) {
-        return reply.backed(fh, flags, &id);
+        return reply.reply_with_backing(fh, flags, &id);
     }
     match vfs.open_without_passthrough(opened.fh) {
         Ok(plain) => {
             let plain = Opened { flush: opened.flush, ..plain };
-            reply.plain(fh, flags_of(&plain));
+            reply.reply_without_backing(fh, flags_of(&plain));
         }
         Err(error) => fail(op, ino, reply, &error),
     }

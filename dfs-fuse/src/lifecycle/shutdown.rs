@@ -1,14 +1,15 @@
 //! Shuts a mount down: saves all data, and reports what remains unsaved to umount.
 
-use crate::holder::Holder;
-use crate::mounting::{self, OwnMount};
+use crate::cache::holder::Holder;
+use crate::cache::registry::CacheLock;
+use crate::mount::mounting::{self, OwnMount};
+use crate::mount::utab;
 use crate::notifier::Notifier;
-use crate::registry::CacheLock;
-use crate::utab;
 use dfs_client::vfs::Vfs;
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
@@ -71,7 +72,7 @@ impl Shutdown {
 
     /// Updates the daemon's status in the lock file.
     pub fn announce(&self, change: impl FnOnce(&mut Holder)) {
-        if let Some(lock) = &mut *self.lock.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(lock) = &mut *self.lock.lock() {
             lock.announce(change);
         }
     }
@@ -82,7 +83,7 @@ impl Shutdown {
         self.vfs.on_cache_recreated(move || {
             dfs_logs::reopen();
             let Some(shutdown) = shutdown.upgrade() else { return };
-            if let Some(lock) = &mut *shutdown.lock.lock().unwrap_or_else(PoisonError::into_inner) {
+            if let Some(lock) = &mut *shutdown.lock.lock() {
                 lock.restore();
             }
         });
@@ -101,7 +102,7 @@ impl Shutdown {
                 let _ = sender.send(());
             });
             let saved = self.wait_for(&receiver);
-            match self.left(saved) {
+            match self.describe_unsaved(saved) {
                 None => {
                     self.announce(|holder| holder.left = None);
                     tracing::info!("unmounted");
@@ -112,7 +113,7 @@ impl Shutdown {
                 }
             }
             utab::remove(&self.mountpoint);
-            drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
+            drop(self.lock.lock().take());
         });
     }
 
@@ -133,14 +134,14 @@ impl Shutdown {
             }
             if silent_since.elapsed() >= REPORT_AFTER {
                 self.announce(|holder| {
-                    holder.left = holder.left.take().or_else(|| self.left(false))
+                    holder.left = holder.left.take().or_else(|| self.describe_unsaved(false))
                 });
             }
         }
     }
 
     /// Describes the unsaved data in one line. `ended`: the client has finished its shutdown.
-    fn left(&self, ended: bool) -> Option<String> {
+    fn describe_unsaved(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
         let why = if self.vfs.is_away() { "the server does not answer; " } else { "" };
         let pending = match unsaved.is_empty() {
@@ -150,18 +151,19 @@ impl Shutdown {
             }
             false => {
                 let fate = "it stays in the cache directory, and the next mount saves it";
-                Some(format!("{}: {why}{fate}", named(&unsaved)))
+                Some(format!("{}: {why}{fate}", list_first(&unsaved)))
             }
         };
         let recovered = self.vfs.recovered();
         let fate = "it is in the recovery area, see 'dfs recovered'";
-        let recovered = (!recovered.is_empty()).then(|| format!("{}: {fate}", named(&recovered)));
+        let recovered =
+            (!recovered.is_empty()).then(|| format!("{}: {fate}", list_first(&recovered)));
         pending.into_iter().chain(recovered).reduce(|one, other| format!("{one}; {other}"))
     }
 }
 
 /// The first few of `files`, in one line.
-fn named(files: &[String]) -> String {
+fn list_first(files: &[String]) -> String {
     let first = files[..files.len().min(NAMED)].join(", ").replace('\n', "\\n");
     match files.len().saturating_sub(NAMED) {
         0 => first,

@@ -3,24 +3,27 @@
 //! Threads: the main thread runs fuser's loop (which has its own), one drives the client's runtime,
 //! two send notifications, one watches waiting requests, one waits for signals.
 
-use crate::cli::MountArgs;
-use crate::control::{ControlServer, ListenerGuard};
-use crate::daemonize::{self, Reporter, Side};
+use crate::cache::holder::Holder;
+use crate::cache::location::{self, CacheLocation};
+use crate::cache::registry::{CacheLock, TAKE_OVER};
+use crate::command::cli::MountArgs;
 use crate::driver::{Diagnostics, Driver};
 use crate::exit::{Failure, Result};
-use crate::holder::Holder;
-use crate::location::CacheLocation;
+use crate::lifecycle::control::{ControlServer, ListenerGuard};
+use crate::lifecycle::daemonize::{self, Reporter, Side};
+use crate::lifecycle::shutdown::Shutdown;
+use crate::lifecycle::{reach, signals, watchdog};
+use crate::logs;
 use crate::metrics::Endpoint;
-use crate::mounting::OwnMount;
+use crate::mount::mounting::{self, OwnMount};
+use crate::mount::utab;
 use crate::notifier::{Device, Notifier};
-use crate::registry::{CacheLock, TAKE_OVER};
-use crate::shutdown::Shutdown;
-use crate::{location, logs, mounting, reach, signals, utab};
 use dfs_client::config::{Address, Config};
 use dfs_client::transport;
 use dfs_client::vfs::Vfs;
 use dfs_threads::Threads;
 use fuser::Session;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,9 +69,7 @@ fn serve(
     start_log(args, location)?;
     let endpoint = options.metrics_listen.as_deref().map(Endpoint::bind).transpose()?;
     signals::block()?;
-    one_name();
-    small_pages();
-    many_files();
+    configure_process();
     lock.announce(|holder| {
         *holder = Holder {
             pid: std::process::id(),
@@ -89,7 +90,7 @@ fn serve(
     // The client must be dropped inside its runtime.
     let _inside = runtime.enter();
     let notifier = Notifier::new(Threads::Many);
-    runtime.block_on(enter(args))?;
+    runtime.block_on(enroll(args))?;
     if options.multiuser {
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
@@ -145,23 +146,16 @@ fn report_ready(reporter: &mut Reporter) {
     }
 }
 
-/// Sets one process name, because mount(8) starts this program under other names.
-fn one_name() {
+fn configure_process() {
+    // mount(8) starts this program under other names.
     if let Err(error) = nix::sys::prctl::set_name(c"dfs-fuse") {
         tracing::debug!(%error, "cannot set the process name");
     }
-}
-
-/// Disables huge pages: the first touch of one clears 2 MiB while a request waits.
-fn small_pages() {
+    // The first touch of a huge page clears 2 MiB while a request waits.
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
         tracing::debug!(%error, "cannot disable huge pages");
     }
-}
-
-/// Raises the descriptor limit to the hard limit, because each large file in use needs some.
-fn many_files() {
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    // Each large file in use needs some descriptors.
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {
@@ -194,14 +188,14 @@ fn start_runtime() -> std::io::Result<Handle> {
 
 /// Enrolls this machine if an option requests it: with a Kerberos ticket, or with an invitation
 /// unless it is already enrolled.
-async fn enter(args: &MountArgs) -> Result<()> {
+async fn enroll(args: &MountArgs) -> Result<()> {
     let Address::Tcp(server) = &args.source.server else { return Ok(()) };
-    let (option, entered) = match &args.options.invitation {
+    let (option, enrolled) = match &args.options.invitation {
         _ if args.options.ticket => ("sec", transport::ticket(server).await.map(Some)),
         Some(invitation) => ("invite", transport::join(server, invitation, true).await),
         None => return Ok(()),
     };
-    let name = entered.map_err(|e| Failure::mount(format!("option '{option}': {}", e.message)))?;
+    let name = enrolled.map_err(|e| Failure::mount(format!("option '{option}': {}", e.message)))?;
     if let Some(name) = name {
         tracing::info!(server, name, "the server has admitted this machine");
     }
@@ -255,7 +249,7 @@ fn start_session(
         let (numbers, recent_inodes) = driver.entry_builder().parts();
         let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
-        if let Err(error) = crate::watchdog::start(mountpoint) {
+        if let Err(error) = watchdog::start(mountpoint) {
             tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
         }
         shutdown.follow_cache();

@@ -5,10 +5,11 @@
 //! polls briefly before it sleeps, but only while a single program sends requests rapidly, and not
 //! after requests that leave work for the server.
 
-use crate::waitlist;
+use crate::requests::waitlist;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::Mutex;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 deprecated_names!(busy_poll);
@@ -91,15 +92,15 @@ impl BusyPoll {
     /// Records that this thread has read operation `op` from thread `tid` (0: none).
     pub fn request_read(&self, tid: u32, op: &str) -> RequestGuard<'_> {
         let kind = Kind::of(op);
-        self.pace().request_read(self.since.elapsed(), tid, kind);
+        self.pace.lock().request_read(self.since.elapsed(), tid, kind);
         RequestGuard { busy_poll: self, kind, answers: true }
     }
 
     fn replied(&self, kind: Kind) {
-        let busy_wait = self.pace().replied(self.since.elapsed(), kind);
+        let busy_wait = self.pace.lock().replied(self.since.elapsed(), kind);
         if busy_wait {
             let seen = self.busy_wait();
-            self.pace().polled(seen);
+            self.pace.lock().polled(seen);
         }
     }
 
@@ -116,10 +117,6 @@ impl BusyPoll {
             (0..PAUSES).for_each(|_| std::hint::spin_loop());
         }
         false
-    }
-
-    fn pace(&self) -> MutexGuard<'_, RequestRate> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -190,20 +187,20 @@ mod tests {
     impl Workload {
         /// The state after thread 7 has sent just enough reads to trigger one poll, which
         /// succeeded.
-        fn quickly() -> Workload {
+        fn fast_caller() -> Workload {
             let mut workload =
                 Workload { pace: RequestRate::default(), now: Duration::from_secs(5) };
-            assert!(!workload.once(7, Kind::Reads), "first request");
+            assert!(!workload.serve_one(7, Kind::Reads), "first request");
             for nth in 1..QUICK_MIN {
-                assert!(!workload.once(7, Kind::Reads), "{nth}");
+                assert!(!workload.serve_one(7, Kind::Reads), "{nth}");
             }
-            assert!(workload.once(7, Kind::Reads));
+            assert!(workload.serve_one(7, Kind::Reads));
             workload.pace.polled(true);
             workload
         }
 
         /// Serves one request. Returns whether the replying thread should poll.
-        fn once(&mut self, caller: u32, kind: Kind) -> bool {
+        fn serve_one(&mut self, caller: u32, kind: Kind) -> bool {
             self.now += GAP;
             self.pace.request_read(self.now, caller, kind);
             self.pace.replied(self.now, kind)
@@ -212,50 +209,53 @@ mod tests {
 
     #[test]
     fn poll_follows_quick_requests_until_it_finds_nothing() {
-        let mut workload = Workload::quickly();
-        assert!(workload.once(0, Kind::Reads), "a release has no caller");
+        let mut workload = Workload::fast_caller();
+        assert!(workload.serve_one(0, Kind::Reads), "a release has no caller");
         workload.pace.polled(true);
-        assert!(workload.once(7, Kind::Reads));
+        assert!(workload.serve_one(7, Kind::Reads));
         workload.pace.polled(false);
-        assert!(!workload.once(7, Kind::Reads));
+        assert!(!workload.serve_one(7, Kind::Reads));
     }
 
     #[test]
     fn only_one_thread_polls_at_a_time() {
-        let mut workload = Workload::quickly();
-        assert!(workload.once(7, Kind::Reads));
-        assert!(!workload.once(7, Kind::Reads), "another thread is polling");
+        let mut workload = Workload::fast_caller();
+        assert!(workload.serve_one(7, Kind::Reads));
+        assert!(!workload.serve_one(7, Kind::Reads), "another thread is polling");
         workload.pace.polled(true);
-        assert!(workload.once(7, Kind::Reads));
+        assert!(workload.serve_one(7, Kind::Reads));
     }
 
     #[test]
     fn polling_stops_on_another_caller_a_change_or_a_pause() {
         let ends: [fn(&mut Workload) -> bool; 3] = [
-            |workload| workload.once(8, Kind::Reads),
-            |workload| workload.once(7, Kind::Changes),
+            |workload| workload.serve_one(8, Kind::Reads),
+            |workload| workload.serve_one(7, Kind::Changes),
             |workload| {
                 workload.now += SOON;
-                workload.once(7, Kind::Reads)
+                workload.serve_one(7, Kind::Reads)
             },
         ];
         for (nth, end) in ends.into_iter().enumerate() {
-            let mut workload = Workload::quickly();
+            let mut workload = Workload::fast_caller();
             assert!(!end(&mut workload), "{nth}");
-            assert!(!workload.once(workload.pace.caller, Kind::Reads), "{nth}: the count restarts");
+            assert!(
+                !workload.serve_one(workload.pace.caller, Kind::Reads),
+                "{nth}: the count restarts"
+            );
         }
     }
 
     #[test]
     fn metadata_query_neither_triggers_nor_resets_polling() {
-        let mut workload = Workload::quickly();
-        assert!(!workload.once(7, Kind::Asks));
-        assert!(workload.once(7, Kind::Reads));
+        let mut workload = Workload::fast_caller();
+        assert!(!workload.serve_one(7, Kind::Asks));
+        assert!(workload.serve_one(7, Kind::Reads));
         let mut workload = Workload { pace: RequestRate::default(), now: Duration::ZERO };
         for _ in 0..2 * QUICK_MIN {
-            assert!(!workload.once(7, Kind::Asks));
+            assert!(!workload.serve_one(7, Kind::Asks));
         }
-        assert!(!workload.once(7, Kind::Reads), "queries do not count");
+        assert!(!workload.serve_one(7, Kind::Reads), "queries do not count");
     }
 
     #[test]
@@ -282,9 +282,9 @@ mod tests {
     fn handed_off_request_records_no_reply() {
         let busy_poll = BusyPoll::new();
         busy_poll.request_read(7, "lookup").leave();
-        assert_eq!(busy_poll.pace().replied, Duration::ZERO);
+        assert_eq!(busy_poll.pace.lock().replied, Duration::ZERO);
         drop(busy_poll.request_read(7, "lookup"));
-        assert_ne!(busy_poll.pace().replied, Duration::ZERO);
+        assert_ne!(busy_poll.pace.lock().replied, Duration::ZERO);
     }
 
     #[test]
