@@ -33,7 +33,7 @@ pub use maintenance::Snapshot;
 pub use patch::DELTA_MIN;
 pub use piece::Piece;
 pub use raw::WatchUpdate;
-pub use retries::Retries;
+pub use retries::{Retries, with_grace_retries};
 pub use upload::Header;
 
 use crate::failure::{Failure, Result};
@@ -44,7 +44,7 @@ use dfs_client::config::{Address, Dialer};
 use dfs_client::rpc::transaction::Transaction;
 use dfs_client::transport::{self, reason};
 use dfs_core::attr::Attr;
-use dfs_core::limits::{GRACE, MESSAGE_MAX};
+use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::window::{COST_MAX, MEMORY_MAX};
 use dfs_core::{Code, FsError, Ino};
 use dfs_proto::call::Reply;
@@ -59,7 +59,7 @@ use direct::Direct;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
 /// Connection timeout, excluding name resolution.
@@ -73,12 +73,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow control windows in bytes: per file, and for the whole connection.
 const STREAM_WINDOW: u32 = COST_MAX as u32;
 const CONNECTION_WINDOW: u32 = MEMORY_MAX as u32;
-/// Longest time after a server start until it accepts changes.
-const GRACE_MAX: Duration = GRACE.saturating_add(Duration::from_secs(5));
 /// The hint for a missing parent directory.
 pub const MAKE_PARENTS: &str = "`dfs mkdir -p` creates missing parent directories";
-/// Shortest pause before a call is repeated.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// A connection to a server. Clones share it.
 #[derive(Clone)]
@@ -376,24 +372,6 @@ impl Client {
             async { reply.await.map_err(|s| status::to_error(&s))?.into_inner().into_result() }
         })
         .await
-    }
-}
-
-/// Runs `attempt`, retrying for up to `GRACE_MAX` while the server replies `Grace` or `Retry`.
-pub async fn with_grace_retries<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
-where
-    F: Future<Output = dfs_core::Result<R>>,
-{
-    let give_up = Instant::now() + GRACE_MAX;
-    loop {
-        // Boxed: the future takes kilobytes, which would inflate every caller's future.
-        let result = Box::pin(attempt()).await;
-        match result.as_ref().map_err(|error| error.code) {
-            Err(Code::Grace(pause) | Code::Retry(pause)) if Instant::now() < give_up => {
-                tokio::time::sleep(pause.max(PAUSE_MIN)).await;
-            }
-            _ => return result,
-        }
     }
 }
 

@@ -1,5 +1,7 @@
-//! Decides whether a transfer tries again after a lost connection.
+//! Retries of calls during the server's grace period, and of transfers after a lost connection.
 
+use dfs_client::rpc::Backoff;
+use dfs_core::limits::GRACE;
 use dfs_core::{Code, FsError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,7 +11,11 @@ use tokio::time::{Instant, sleep};
 const AFTER_PROGRESS: Duration = Duration::from_secs(10);
 /// The same before any progress. Another transfer may have hit the end of their connection.
 const AT_START: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_millis(250));
+/// The server requests these delays itself.
+const GRACE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), GRACE_MAX);
+/// Longest time after a server start until it accepts changes.
+const GRACE_MAX: Duration = GRACE.saturating_add(Duration::from_secs(5));
 
 /// A transfer continues for as long as its attempts make progress.
 #[derive(Default)]
@@ -45,13 +51,31 @@ impl Retries {
         });
         let is_worthwhile = error.code == Code::Unavailable && now < until;
         if is_worthwhile {
-            sleep(PAUSE).await;
+            sleep(BACKOFF.delay(0)).await;
         }
         is_worthwhile
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs `attempt`, retrying for up to `GRACE_MAX` while the server replies `Grace` or `Retry`.
+pub async fn with_grace_retries<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
+where
+    F: Future<Output = dfs_core::Result<R>>,
+{
+    let give_up = Instant::now() + GRACE_MAX;
+    loop {
+        // Boxed: the future takes kilobytes, which would inflate every caller's future.
+        let result = Box::pin(attempt()).await;
+        match result.as_ref().map_err(|error| error.code) {
+            Err(Code::Grace(pause) | Code::Retry(pause)) if Instant::now() < give_up => {
+                sleep(GRACE_BACKOFF.requested(pause)).await;
+            }
+            _ => return result,
+        }
     }
 }
 
@@ -71,6 +95,6 @@ mod tests {
         while retries.again(&lost).await {
             retries.reached(999);
         }
-        assert_eq!(began.elapsed(), AFTER_PROGRESS - PAUSE);
+        assert_eq!(began.elapsed(), AFTER_PROGRESS - BACKOFF.delay(0));
     }
 }

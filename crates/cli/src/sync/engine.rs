@@ -12,6 +12,7 @@ use super::watcher::{LocalWatcher, Scan};
 use crate::failure::{Failure, Result};
 use crate::path::split;
 use crate::transfer::joined;
+use dfs_client::rpc::Backoff;
 use dfs_core::BootTime;
 use dfs_core::sync::{Follow, Queue, below};
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -29,9 +30,12 @@ const DELETION_LOOKAHEAD: Duration = Duration::from_millis(250);
 const UNREACHABLE_DELAY: Duration = Duration::from_secs(1);
 /// Delay before the next attempt to remove a directory that still had entries.
 const RMDIR_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Maximum backoff for a path that keeps changing, and for one that is refused.
-const CHANGING_BACKOFF_MAX: Duration = Duration::from_secs(10);
-const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// The delays for a path that keeps changing, the same with `--once`, and for a refused path.
+const CHANGING: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(10));
+const CHANGING_ONCE: Backoff = Backoff::new(Duration::from_millis(20), RMDIR_RETRY_DELAY);
+const REFUSED: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+/// The delay of a path starts to grow after this many tries.
+const FAST_TRIES: u32 = 3;
 /// `--once` gives up a path after this many steps and this much time without success.
 const STEPS_MAX: u32 = 30;
 const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
@@ -309,8 +313,8 @@ impl Engine {
             if !was_refused {
                 self.sides.log.warn(&why.to_failure(&path));
             }
-            self.retries
-                .insert((now + backoff(attempts.tries, 5000, REFUSED_BACKOFF_MAX), path.clone()));
+            let delay = REFUSED.delay(attempts.tries.saturating_sub(FAST_TRIES));
+            self.retries.insert((now + delay, path.clone()));
             self.attempts.insert(path.clone(), Attempts { tries: attempts.tries + 1, ..attempts });
         }
         self.problems.insert(path, why);
@@ -320,11 +324,8 @@ impl Engine {
     /// Arranges the next step of a path. Returns whether the last one counts for the backoff.
     fn reschedule(&mut self, path: &[u8], outcome: Result<Outcome, StepError>, tries: u32) -> bool {
         let now = self.now();
-        let changing = backoff(
-            tries,
-            20,
-            if self.deletions.once { RMDIR_RETRY_DELAY } else { CHANGING_BACKOFF_MAX },
-        );
+        let backoff = if self.deletions.once { CHANGING_ONCE } else { CHANGING };
+        let changing = backoff.delay(tries.saturating_sub(FAST_TRIES));
         let (pause, last) = match outcome {
             Ok(Outcome::Remove { here, file }) => {
                 let confirmed =
@@ -454,9 +455,4 @@ fn releases_entries(outcome: &std::result::Result<Outcome, StepError>) -> bool {
         Ok(Outcome::Synchronized | Outcome::Again { .. } | Outcome::Copied(_))
             | Err(StepError::NotEmpty)
     )
-}
-
-/// The delay after `tries` attempts: `first_ms` for the first four, then doubling up to `max`.
-fn backoff(tries: u32, first_ms: u64, max: Duration) -> Duration {
-    Duration::from_millis(first_ms << tries.saturating_sub(3).min(16)).min(max)
 }

@@ -1,4 +1,4 @@
-//! Retry backoff.
+//! The delays between retries, and the attempts at one RPC.
 
 use super::Rpc;
 use crate::config::RetryPolicy;
@@ -9,16 +9,39 @@ use dfs_core::{Code, FsError, Result};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Minimum and maximum delay.
-const MIN: Duration = Duration::from_millis(10);
-const MAX: Duration = Duration::from_secs(2);
+const RPC_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
+
+/// The delays between attempts. The caller decides which errors it retries, and for how long.
+#[derive(Clone, Copy, Debug)]
+pub struct Backoff {
+    min: Duration,
+    max: Duration,
+}
+
+impl Backoff {
+    /// Delays that double from `min` to `max`, at most 16 times.
+    pub const fn new(min: Duration, max: Duration) -> Backoff {
+        Backoff { min, max }
+    }
+
+    /// The delay that follows `earlier` other delays.
+    pub fn delay(self, earlier: u32) -> Duration {
+        self.min.saturating_mul(1 << earlier.min(16)).min(self.max)
+    }
+
+    /// The delay if the server has requested one. The maximum does not apply to it.
+    pub fn requested(self, delay: Duration) -> Duration {
+        delay.max(self.min)
+    }
+}
 
 /// The attempts at one call: when to make the next one, and when to give up.
 pub(super) struct Attempts<'a> {
     rpc: &'a Rpc,
     /// The deadline of a soft mount.
     deadline: Option<Instant>,
-    pause: Duration,
+    /// The attempts that did not reach a leader.
+    unanswered: u32,
     count: u32,
 }
 
@@ -28,7 +51,7 @@ impl<'a> Attempts<'a> {
             RetryPolicy::Hard => None,
             RetryPolicy::Soft(d) => Some(Instant::now() + d),
         };
-        Attempts { rpc, deadline, pause: MIN, count: 0 }
+        Attempts { rpc, deadline, unanswered: 0, count: 0 }
     }
 
     /// Waits for a live session and returns its identity. Every attempt starts here.
@@ -49,15 +72,14 @@ impl<'a> Attempts<'a> {
                 self.rpc.session.expired(sid);
                 return Ok(());
             }
-            Code::Grace(after) | Code::Retry(after) => after.max(MIN),
+            Code::Grace(after) | Code::Retry(after) => RPC_BACKOFF.requested(after),
             Code::Unavailable | Code::StaleLeader => {
                 self.rpc.answers(error.code != Code::Unavailable);
                 if self.count == 3 {
                     tracing::warn!(%error, "the server does not answer, still trying");
                 }
-                let pause = self.pause;
-                self.pause = (pause * 2).min(MAX);
-                pause
+                self.unanswered += 1;
+                RPC_BACKOFF.delay(self.unanswered - 1)
             }
             _ => return Err(error),
         };

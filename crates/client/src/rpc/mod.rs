@@ -13,6 +13,7 @@ mod stores;
 pub mod transaction;
 mod users;
 
+pub use backoff::Backoff;
 pub use listing::Pages;
 pub use store_client::StoreClient;
 pub use users::Requester;
