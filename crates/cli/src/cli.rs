@@ -1,5 +1,6 @@
 //! The command line. Each command's arguments are defined next to its implementation.
 
+use crate::args::Table;
 use crate::backup::{Backup, Restore};
 use crate::command::cache::Cache;
 use crate::command::cat::Cat;
@@ -22,15 +23,12 @@ use crate::command::space::Du;
 use crate::command::stat::Stat;
 use crate::command::status::Status;
 use crate::command::stores::Stores;
+use crate::command::sync::Sync;
 use crate::command::top::Top;
+use crate::command::transfer::{Cp, Get, Put};
 use crate::command::watch::Watch;
 use crate::command::who_has::WhoHas;
 use crate::command::why::Why;
-use crate::output::Table;
-use crate::sync::Sync;
-use crate::transfer::cp::Cp;
-use crate::transfer::get::Get;
-use crate::transfer::put::Put;
 use crate::txn::{self, Txn};
 use clap::{Parser, Subcommand};
 

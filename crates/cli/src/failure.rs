@@ -7,6 +7,7 @@ use dfs_core::{Code, FsError, errno};
 use std::fmt;
 use std::io;
 use std::path::Path;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinError;
 
 /// Exit code: something failed.
@@ -207,6 +208,11 @@ fn explain(error: &FsError) -> String {
 /// Returns a task's result, or propagates its panic.
 pub fn joined<T>(ended: std::result::Result<T, JoinError>) -> T {
     ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+/// Starts to receive a signal.
+pub fn listen(kind: SignalKind) -> Result<Signal> {
+    signal(kind).map_err(|error| Failure::of_system("signals", &error))
 }
 
 /// Reports errors on individual items immediately, so that the command can continue.

@@ -7,6 +7,7 @@
 //! This library exists for the program and the simulator. It is not a stable interface.
 
 mod address;
+mod args;
 mod ask_mount;
 mod backup;
 mod cli;
@@ -29,9 +30,10 @@ mod transfer;
 mod txn;
 mod xattrs;
 
+use args::BandwidthArg;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
-use client::Client;
+use client::{Bandwidth, Client};
 use command::history::{self, snapshot, trash, versions};
 use command::{
     cache, cat, health, holders, login, ls, maintenance, manual, names, permissions, quota,
@@ -44,7 +46,7 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 pub use sync::{Daemon, Host, NextEvents};
-use transfer::{cp, get, put};
+use transfer::{cp, put};
 use txn::{Run, Txn};
 
 /// Time allowed for removing partial files after a command was interrupted.
@@ -140,7 +142,7 @@ async fn source(cli: &Cli) -> Result<(Source, Named)> {
             _,
         ) => source::choose(&hints)?.0,
         // A sync waits for the server that it has used.
-        (Command::Sync(args), None) if sync::is_known(&source::choose(&hints)?.0, args) => {
+        (Command::Sync(args), None) if sync::is_known(&source::choose(&hints)?.0, &args.dir) => {
             source::choose(&hints)?.0
         }
         (_, None) if hints.mounted.is_none() => {
@@ -156,15 +158,21 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result
     let Source { server, here } = source;
     let of = (named != Named::Nothing).then_some(server.as_str());
     let client = || Client::connect(server, name);
-    let limited = |limit| Client::connect_limited(server, name, limit);
+    let limited = |arg: BandwidthArg| Client::connect_limited(server, name, Bandwidth(arg.bwlimit));
     match &cli.command {
-        Command::Get(args) => get::run(&limited(args.bandwidth).await?, here, args).await,
-        Command::Put(args) => put::run(&limited(args.bandwidth).await?, here, args).await,
+        Command::Get(args) => {
+            command::transfer::get(&limited(args.bandwidth).await?, here, args).await
+        }
+        Command::Put(args) => {
+            put::run(&limited(args.bandwidth).await?, here, &args.local, &args.remote).await
+        }
         Command::Ls(args) => ls::ls(&client().await?, here, args).await,
-        Command::Sync(args) => Box::pin(sync::run(source, args, named)).await,
+        Command::Sync(args) => Box::pin(command::sync::run(source, args, named)).await,
         Command::Cat(args) => cat::run(&client().await?, here, args).await,
         Command::Stat(args) => stat::run(&client().await?, here, args).await,
-        Command::Cp(args) => cp::run(&client().await?, here, args).await,
+        Command::Cp(args) => {
+            cp::run(&client().await?, here, &args.from, &args.to, args.recursive).await
+        }
         Command::Mv(args) => names::mv(&client().await?, here, args).await,
         Command::Rm(args) => names::rm(&client().await?, here, args).await,
         Command::Mkdir(args) => names::mkdir(&client().await?, here, args).await,

@@ -2,18 +2,9 @@
 
 use crate::failure::Result;
 use crate::text;
-use clap::Args;
 use serde_json::Value;
 use std::borrow::Cow;
 use std::io::{BufWriter, IsTerminal, Stdout, Write};
-
-/// The output format of commands that print a table.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct Table {
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
-}
 
 /// Buffered standard output. Call [`Output::flush`]: only that reports a closed pipe.
 pub struct Output {

@@ -1,12 +1,9 @@
 //! `--bwlimit`: paces file data. All transfers of a process share the limit of each direction.
 
-use clap::Args;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The lowest limit in bytes per second. The server ends an upload that pauses for 30 s.
-const RATE_MIN: u64 = 10 << 10;
 /// Unused time that a transfer may make up for, which covers the delays of timers.
 const CREDIT: Duration = Duration::from_millis(50);
 /// The smallest flow control window of HTTP/2 that does not need to be negotiated first.
@@ -15,25 +12,14 @@ const WINDOW_MIN: u64 = 64 << 10;
 /// Transfers take turns of at most this many bytes, so that a large batch does not stop the others.
 const TURN: usize = 64 << 10;
 
-/// The bandwidth option of a command.
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub struct Bandwidth {
-    /// Limit file data to this many bytes per second in each direction, such as 500K or 2MB/s
-    #[arg(long, value_name = "RATE", value_parser = rate)]
-    bwlimit: Option<u64>,
-}
-
-fn rate(typed: &str) -> Result<u64, String> {
-    match crate::text::bytes(typed.strip_suffix("/s").unwrap_or(typed))? {
-        1..RATE_MIN => Err("the lowest limit is 10K; a number without a unit is in bytes".into()),
-        rate => Ok(rate),
-    }
-}
+/// A limit in bytes per second for each direction.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Bandwidth(pub Option<u64>);
 
 impl Bandwidth {
     /// Bytes per second; `None` without a limit, which 0 also selects.
     pub fn rate(self) -> Option<u64> {
-        self.bwlimit.filter(|rate| *rate > 0)
+        self.0.filter(|rate| *rate > 0)
     }
 
     /// The bytes that the server may send ahead on one stream. A large window would be a burst.
@@ -84,7 +70,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_transfers_share_the_limit_and_a_pause_is_not_saved_up() {
-        let pacers = Bandwidth { bwlimit: Some(100_000) }.pacers();
+        let pacers = Bandwidth(Some(100_000)).pacers();
         // The clock is simulated.
         tokio::time::sleep(Duration::from_secs(60)).await;
         let (began, up) = (Instant::now(), &pacers.up);
@@ -94,7 +80,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn small_transfer_waits_for_one_turn_of_a_large_one() {
-        let (pacers, began) = (Bandwidth { bwlimit: Some(TURN as u64) }.pacers(), Instant::now());
+        let (pacers, began) = (Bandwidth(Some(TURN as u64)).pacers(), Instant::now());
         let small = async {
             pacers.up.pace(TURN).await;
             began.elapsed()

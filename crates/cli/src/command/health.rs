@@ -1,11 +1,12 @@
 //! `dfs health`
 
+use crate::args::Table;
 use crate::ask_mount::ask_all;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::mounts::{self, Mount};
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::Args;
 use dfs_proto::health::{check, of_status};

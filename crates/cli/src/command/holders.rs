@@ -1,8 +1,9 @@
 //! `dfs leases` and `dfs locks`: list lease and lock holders by path.
 
+use crate::args::Table;
 use crate::client::Client;
 use crate::failure::Result;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::Args;
 use dfs_core::Ino;

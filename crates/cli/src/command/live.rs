@@ -1,17 +1,16 @@
 //! Support for commands that run until they are stopped.
 
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Result, listen};
 use std::future::pending;
 use std::os::fd::AsFd;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 /// Runs `work` until it ends, a signal arrives, or the reader of standard output exits.
 pub async fn until_ended(work: impl Future<Output = Result<()>>) -> Result<()> {
-    let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
-    let mut interrupt = ended(SignalKind::interrupt())?;
-    let mut terminate = ended(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     tokio::select! {
         result = work => result,
         _ = interrupt.recv() => Ok(()),

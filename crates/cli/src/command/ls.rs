@@ -1,10 +1,11 @@
 //! `dfs ls` and `dfs find`
 
+use crate::args::Table;
 use crate::client::{Client, Entry, Filter, Page};
 use crate::command::stat::{mode, to_json};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local::Names;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::path::{self, TreePath};
 use crate::{row, text};
 use clap::Args;

@@ -1,8 +1,9 @@
 //! `dfs fsck`, `dfs scrub` and `dfs gc`
 
+use crate::args::Table;
 use crate::client::Client;
 use crate::failure::{Failure, Result};
-use crate::output::{Output, Table};
+use crate::output::Output;
 use crate::progress::Progress;
 use crate::text;
 use clap::Args;

@@ -1,9 +1,10 @@
 //! `dfs quota`
 
+use crate::args::Table;
 use crate::client::{Client, history_failure};
 use crate::failure::Result;
 use crate::local::{self, Names};
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_core::quota::{Limits, Usage};

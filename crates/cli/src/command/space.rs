@@ -1,8 +1,9 @@
 //! `dfs du` and `dfs df`
 
+use crate::args::Table;
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::path::TreePath;
 use crate::{row, text};
 use clap::Args;

@@ -1,9 +1,10 @@
 //! `dfs stat`, and the attribute formatting that other commands share.
 
+use crate::args::Table;
 use crate::client::Client;
 use crate::failure::{ErrorReporter, Result};
 use crate::local::Names;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::path::TreePath;
 use crate::{row, text};
 use clap::Args;

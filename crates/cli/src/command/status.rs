@@ -2,10 +2,11 @@
 
 mod mount;
 
+use crate::args::Table;
 use crate::ask_mount::ask_all;
 use crate::client::Client;
 use crate::failure::Result;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{mounts, row, text};
 use clap::Args;
 use dfs_proto::json::{self, durability};

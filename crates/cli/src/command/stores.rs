@@ -1,8 +1,9 @@
 //! `dfs stores`: the file stores of a cluster.
 
+use crate::args::Table;
 use crate::client::Client;
 use crate::failure::Result;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_core::stores::MAINTENANCE_MAX;

@@ -1,9 +1,10 @@
 //! `dfs top`: the current activity of each client.
 
 use super::live::until_ended;
+use crate::args::Table;
 use crate::client::Client;
 use crate::failure::Result;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::Args;
 use dfs_proto::v1::{ClientTraffic, TrafficRep};

@@ -1,8 +1,9 @@
 //! `dfs who-has`
 
+use crate::args::Table;
 use crate::client::Client;
 use crate::failure::Result;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::row;
 use clap::Args;
 use dfs_proto::v1::Holder;

@@ -3,8 +3,8 @@
 use super::host::Host;
 use super::report::{Answer, Report};
 use super::state_dir::StateDir;
-use super::{Sync, run};
-use crate::source::Source;
+use super::{Options, run};
+use crate::address::Source;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,8 +20,9 @@ impl Daemon {
     /// Runs until an error occurs, and returns its message.
     pub async fn run(&self) -> String {
         let source = Source { server: String::new(), here: Vec::new() };
-        let args = Sync { keep_days: u32::MAX, keep_size: Some(u64::MAX), ..Sync::default() };
-        let result = Box::pin(run::synchronize(&self.0, &source, &args)).await;
+        let options =
+            Options { keep_days: u32::MAX, keep_size: Some(u64::MAX), ..Options::default() };
+        let result = Box::pin(run::synchronize(&self.0, &source, &options)).await;
         result.err().map(|failure| failure.text()).unwrap_or_default()
     }
 

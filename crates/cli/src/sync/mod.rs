@@ -45,114 +45,69 @@ mod submounts;
 mod watcher;
 mod workdir;
 
+use crate::address::Source;
 use crate::client::Bandwidth;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Result, listen};
 use crate::path::TreePath;
-use crate::source::{Named, Source};
-use clap::Args;
 pub use daemon::Daemon;
 use dfs_core::sync::Direction;
 pub use host::{Host, NextEvents};
 use journal::Journal;
 use report::Answer;
+pub use restore::{list_kept, restore};
 use start::Start;
 use state_dir::StateDir;
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
-/// `dfs sync`
-#[derive(Clone, Debug, Default, Args)]
-pub struct Sync {
-    /// Local directory to synchronize
-    pub dir: PathBuf,
-    /// Directory on the server [default: the one used last time, or the base of relative paths]
-    #[arg(long, value_name = "PATH")]
+/// The settings of a sync.
+#[derive(Debug, Default)]
+pub struct Options {
+    /// The directory on the server; by default that of the last run.
     pub remote: Option<OsString>,
-    /// both; upload: never change DIR; download: never change the server [default: as last time]
-    #[arg(long, value_name = "DIRECTION", value_parser = direction)]
+    /// Whether the user has specified the server.
+    pub is_server_named: bool,
+    /// The sides that may be changed; by default those of the last run.
     pub direction: Option<Direction>,
-    #[command(flatten)]
+    /// The limit for file data.
     pub bandwidth: Bandwidth,
-    /// Exit when both sides are synchronized
-    #[arg(long)]
+    /// Return when both sides are synchronized.
     pub once: bool,
-    /// Show the status of the `dfs sync` process for DIR
-    #[arg(long, conflicts_with_all = ["once", "confirm"])]
-    pub status: bool,
-    /// Allow the pending deletions, or accept a replaced directory or server
-    #[arg(long)]
+    /// Allow the pending deletions, or accept a replaced directory or server.
     pub confirm: bool,
-    /// Undo the pending deletions: copy those files back from the other side
-    #[arg(long, conflicts_with_all = ["status", "confirm", "dry_run", "kept", "restore"])]
+    /// Undo the pending deletions.
     pub reject: bool,
-    /// Print what would be done, and change nothing
-    #[arg(long, conflicts_with = "status")]
+    /// Print the steps instead of executing them.
     pub dry_run: bool,
-    /// List the deleted and replaced files that are kept
-    #[arg(long, conflicts_with_all = ["once", "status", "confirm", "dry_run"])]
-    pub kept: bool,
-    /// Print the --kept list as JSON
-    #[arg(long, requires = "kept")]
-    pub json: bool,
-    /// Copy a kept file back: a path in DIR, or an ID such as @12
-    #[arg(long, value_name = "PATH")]
-    #[arg(conflicts_with_all = ["once", "status", "confirm", "dry_run", "kept"])]
-    pub restore: Option<OsString>,
-    /// Days to keep deleted and replaced files
-    #[arg(long, value_name = "DAYS", default_value_t = 30)]
+    /// Days to keep deleted and replaced files.
     pub keep_days: u32,
-    /// Disk space limit for kept files, such as 5G [default: a tenth of the file system]
-    #[arg(long, value_name = "SIZE", value_parser = crate::text::bytes)]
+    /// The limit for kept files in bytes; by default a tenth of the file system.
     pub keep_size: Option<u64>,
 }
 
-fn direction(typed: &str) -> std::result::Result<Direction, &'static str> {
-    Direction::named(typed).ok_or("expected both, upload or download")
-}
-
-impl Sync {
-    fn answer(&self) -> Option<Answer> {
-        self.confirm.then_some(Answer::Confirm).or(self.reject.then_some(Answer::Reject))
-    }
-}
-
-/// Synchronizes a directory, or executes one of the other modes. A directory that is named together
-/// with the server takes the place of `--remote`.
-pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
-    let remote = args.remote.clone().or((named == Named::Directory).then(|| ".".into()));
-    let args = &Sync { remote, ..args.clone() };
-    if args.remote.as_ref().is_some_and(|remote| remote.is_empty()) {
-        return Err(Failure::usage("--remote is empty").hint("write / for the root directory"));
-    }
-    if args.kept {
-        return restore::list(&args.dir, args.json);
-    }
-    if let Some(wanted) = &args.restore {
-        return restore::restore(&args.dir, wanted);
-    }
-    let state_dir = StateDir::of(source, &args.dir)?;
-    if args.status {
-        return state_dir.status();
-    }
-    let is_daemon = !args.once && !args.dry_run;
-    if is_daemon && let Some((answer, daemon)) = args.answer().zip(state_dir.running()) {
-        check_same_remote(&state_dir, &daemon, source, args, named)?;
+/// Synchronizes `dir`, or passes a confirmation or rejection to the process that does.
+pub async fn run(source: &Source, dir: &Path, options: &Options) -> Result<()> {
+    let state_dir = StateDir::of(source, dir)?;
+    let answer =
+        options.confirm.then_some(Answer::Confirm).or(options.reject.then_some(Answer::Reject));
+    let is_daemon = !options.once && !options.dry_run;
+    if is_daemon && let Some((answer, daemon)) = answer.zip(state_dir.running()) {
+        check_same_remote(&state_dir, &daemon, source, options)?;
         return daemon.answer(answer);
     }
     if !Journal::exists(&state_dir.path) {
-        args.remote.as_deref().map_or(Ok(()), refuse_address)?;
+        options.remote.as_deref().map_or(Ok(()), refuse_address)?;
     }
-    let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
-    let mut interrupt = ended(SignalKind::interrupt())?;
-    let mut terminate = ended(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let interrupted = if is_daemon { Ok(()) } else { Err(Failure::Interrupted) };
     let work = async {
-        Box::pin(new_server::check(&state_dir, source, args, named)).await?;
-        match args.dry_run {
-            true => Box::pin(dry_run(&state_dir, source, args)).await,
-            false => Box::pin(run::synchronize(&state_dir, source, args)).await,
+        Box::pin(new_server::check(&state_dir, source, options)).await?;
+        match options.dry_run {
+            true => Box::pin(dry_run(&state_dir, source, options)).await,
+            false => Box::pin(run::synchronize(&state_dir, source, options)).await,
         }
     };
     tokio::select! {
@@ -162,9 +117,14 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
     }
 }
 
+/// Prints the status of the sync of `dir`. Fails if none runs, or if something cannot be synced.
+pub fn status(source: &Source, dir: &Path) -> Result<()> {
+    StateDir::of(source, dir)?.status()
+}
+
 /// Whether the directory has been synced with this server.
-pub fn is_known(source: &Source, args: &Sync) -> bool {
-    StateDir::of(source, &args.dir).is_ok_and(|state_dir| Journal::exists(&state_dir.path))
+pub fn is_known(source: &Source, dir: &Path) -> bool {
+    StateDir::of(source, dir).is_ok_and(|state_dir| Journal::exists(&state_dir.path))
 }
 
 /// Refuses a `--remote` that looks like `SERVER:/PATH`.
@@ -183,25 +143,24 @@ fn check_same_remote(
     state_dir: &StateDir,
     daemon: &StateDir,
     source: &Source,
-    args: &Sync,
-    named: Named,
+    options: &Options,
 ) -> Result<()> {
     let refuse = |what: String| {
         let text = format!("the running sync uses {what}; nothing was confirmed or rejected");
         Err(Failure::new(crate::text::shown(&state_dir.dir), text))
     };
     let other = state_dir.others().into_iter().find(|(other, _)| other.path == daemon.path);
-    if let Some((_, server)) = other.filter(|_| named != Named::Nothing) {
+    if let Some((_, server)) = other.filter(|_| options.is_server_named) {
         return refuse(format!("--server {server}"));
     }
     let root = local_fs::Root::open(&state_dir.dir).ok();
     let running = root.as_ref().and_then(|root| workdir::direction(root).ok());
-    if let Some(running) = running.filter(|its| args.direction.is_some_and(|new| new != *its)) {
+    if let Some(running) = running.filter(|its| options.direction.is_some_and(|new| new != *its)) {
         return refuse(format!("--direction {}", running.name()));
     }
     let recorded = root.and_then(|root| workdir::remote(&root));
     let wanted =
-        args.remote.as_ref().map(|path| TreePath::new(&source.here, path.as_encoded_bytes()));
+        options.remote.as_ref().map(|path| TreePath::new(&source.here, path.as_encoded_bytes()));
     match recorded.zip(wanted) {
         Some((recorded, wanted)) if recorded.absolute() != wanted.absolute() => {
             refuse(format!("--remote {recorded}"))
@@ -211,10 +170,10 @@ fn check_same_remote(
 }
 
 /// Works on a temporary copy of the journal, so it needs no lock.
-async fn dry_run(state_dir: &StateDir, source: &Source, args: &Sync) -> Result<()> {
+async fn dry_run(state_dir: &StateDir, source: &Source, options: &Options) -> Result<()> {
     let copy = tempfile::tempdir();
     let copy = copy.map_err(|error| Failure::of_local(&std::env::temp_dir(), &error))?;
     Journal::copy(&state_dir.path, copy.path())?;
-    let sides = Start::new(state_dir, copy.path(), source, args)?.sides(args.confirm).await?;
-    preview::run(&Arc::new(sides), args.confirm).await
+    let sides = Start::new(state_dir, copy.path(), source, options)?.sides(options.confirm).await?;
+    preview::run(&Arc::new(sides), options.confirm).await
 }

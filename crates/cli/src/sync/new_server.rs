@@ -1,13 +1,13 @@
 //! Checks a server with which a directory has not been synced, if it has been with another one.
 //! This comes before anything is written, so a start with the wrong server changes nothing.
 
-use super::Sync;
+use super::Options;
 use super::journal::Journal;
 use super::reconcile::SERVER;
 use super::server_state::ServerState;
 use super::state_dir::StateDir;
+use crate::address::Source;
 use crate::failure::{Failure, Result};
-use crate::source::{Named, Source};
 use dfs_core::identity::FileSystemId;
 use std::path::Path;
 use std::time::Duration;
@@ -16,22 +16,22 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Fails unless the server has the same file system as before, or the user confirms another one.
-pub async fn check(state_dir: &StateDir, source: &Source, args: &Sync, named: Named) -> Result<()> {
+pub async fn check(state_dir: &StateDir, source: &Source, options: &Options) -> Result<()> {
     let Some((earlier, server)) = state_dir.earlier() else { return Ok(()) };
     let text = format!("was synced with the server {server}, not with {}", source.server);
     let failure = || Failure::new(crate::text::shown(&state_dir.dir), &text);
     let use_earlier = || failure().hint(format!("add --server {server}"));
-    if args.reject || args.confirm && named == Named::Nothing {
+    if options.reject || options.confirm && !options.is_server_named {
         return Err(use_earlier());
     }
     let mut has_warned = false;
     let id = loop {
-        match Box::pin(observe(state_dir, source, args)).await {
+        match Box::pin(observe(state_dir, source, options)).await {
             Ok(id) => break id,
-            Err(_) if args.confirm => return Err(use_earlier()),
+            Err(_) if options.confirm => return Err(use_earlier()),
             Err(cause) if !std::mem::replace(&mut has_warned, true) => {
                 state_dir.host.print(&use_earlier().text(), true);
-                if args.once || args.dry_run {
+                if options.once || options.dry_run {
                     return Err(cause);
                 }
             }
@@ -39,7 +39,7 @@ pub async fn check(state_dir: &StateDir, source: &Source, args: &Sync, named: Na
         }
     };
     let is_foreign = recorded(&earlier.path)?.zip(id).is_some_and(|(old, new)| old != new);
-    match (is_foreign, args.confirm) {
+    match (is_foreign, options.confirm) {
         (true, false) => Err(failure().hint(format!(
             "that is another file system: add --server {server}, or --confirm for a first run"
         ))),
@@ -56,9 +56,9 @@ pub async fn check(state_dir: &StateDir, source: &Source, args: &Sync, named: Na
 async fn observe(
     state_dir: &StateDir,
     source: &Source,
-    args: &Sync,
+    options: &Options,
 ) -> Result<Option<FileSystemId>> {
-    let client = state_dir.host.connect(&source.server, args.bandwidth).await?;
+    let client = state_dir.host.connect(&source.server, options.bandwidth).await?;
     let observed = ServerState::default().observe(&client, false).await;
     Ok(observed.map_err(|error| Failure::of_server(&source.server, &error))?.0.id)
 }

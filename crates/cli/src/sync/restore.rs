@@ -33,7 +33,7 @@ fn open(dir: &Path) -> Result<(Arc<Root>, Retention)> {
 }
 
 /// Prints the kept files, oldest first.
-pub fn list(dir: &Path, json: bool) -> Result<()> {
+pub fn list_kept(dir: &Path, json: bool) -> Result<()> {
     let (area, mut output) = (open(dir)?.1, Output::new());
     let time = |file: &KeptFile| Timestamp { seconds: file.seconds, nanos: 0 };
     if json {

@@ -12,10 +12,10 @@ use super::start::Start;
 use super::state_dir::StateDir;
 use super::watcher::{LocalEvent, LocalWatcher};
 use super::workdir;
+use crate::address::Source;
 use crate::client::WatchUpdate;
 use crate::failure::{ErrorReporter, Failure, Result};
-use crate::source::Source;
-use crate::sync::Sync;
+use crate::sync::Options;
 use crate::transfer::joined;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,12 +42,12 @@ const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 type Events = mpsc::Receiver<Vec<LocalEvent>>;
 
 /// Synchronizes until an error occurs or, with `--once`, until nothing is left to do.
-pub async fn synchronize(state_dir: &StateDir, source: &Source, args: &Sync) -> Result<()> {
-    let mut start = Start::new(state_dir, &state_dir.path, source, args)?;
+pub async fn synchronize(state_dir: &StateDir, source: &Source, options: &Options) -> Result<()> {
+    let mut start = Start::new(state_dir, &state_dir.path, source, options)?;
     let described = state_dir.describe(&source.server);
     described.map_err(|error| Failure::of_local(&state_dir.path, &error))?;
-    let result = Box::pin(repeat_runs(&mut start, state_dir, args)).await;
-    if let (Err(failure), false) = (&result, args.once) {
+    let result = Box::pin(repeat_runs(&mut start, state_dir, options)).await;
+    if let (Err(failure), false) = (&result, options.once) {
         // `--status` shows why the daemon has exited. The first error decides the result.
         let stopped = Some(failure.brief().to_owned());
         let _ = Report { stopped, ..Report::default() }.write(&state_dir.path);
@@ -55,11 +55,11 @@ pub async fn synchronize(state_dir: &StateDir, source: &Source, args: &Sync) -> 
     result
 }
 
-async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, args: &Sync) -> Result<()> {
+async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, options: &Options) -> Result<()> {
     let (watcher, mut seen) = LocalWatcher::open(state_dir.host.clone())?;
-    for number in 0..if args.once { RUNS_MAX } else { usize::MAX } {
+    for number in 0..if options.once { RUNS_MAX } else { usize::MAX } {
         let had_work_directory = start.has_work_directory();
-        let sides = match Box::pin(start.sides(args.confirm && number == 0)).await {
+        let sides = match Box::pin(start.sides(options.confirm && number == 0)).await {
             Ok(sides) => Arc::new(sides),
             // It was removed during the preparation. The next one creates it again.
             Err(_) if had_work_directory && !start.has_work_directory() => {
@@ -69,12 +69,12 @@ async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, args: &Sync) -
             Err(failure) => return Err(failure),
         };
         let updates = remote_watch::listen(sides.client.clone(), sides.remote.clone());
-        let mut deletions = DeletionGuard::new(state_dir.path.clone(), args.once);
-        deletions.rejects = args.reject && (args.once || number == 0);
-        let confirmed = args.confirm && (args.once || number == 0);
+        let mut deletions = DeletionGuard::new(state_dir.path.clone(), options.once);
+        deletions.rejects = options.reject && (options.once || number == 0);
+        let confirmed = options.confirm && (options.once || number == 0);
         let mut run = Run {
             state_dir,
-            limits: Limits { days: args.keep_days, bytes: args.keep_size },
+            limits: Limits { days: options.keep_days, bytes: options.keep_size },
             engine: Engine::new(sides, watcher.clone(), deletions, confirmed),
             updates,
             checkpoint: JoinSet::new(),
@@ -90,7 +90,7 @@ async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, args: &Sync) -
             Err(error) => {
                 run.report(true)?;
                 // The fatal error decides the result.
-                let _ = args.once.then(|| run.end());
+                let _ = options.once.then(|| run.end());
                 return Err(error.into_failure(&run.engine.sides.remote));
             }
         }

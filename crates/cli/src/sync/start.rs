@@ -17,11 +17,11 @@ use super::state_dir::{LOCK, StateDir};
 use super::step::OWNER_ACCESS;
 use super::submounts::Submounts;
 use super::workdir::{self, DIRECTION, GENERATION, MARK};
+use crate::address::Source;
 use crate::client::{Client, Entry, Piece};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
-use crate::source::Source;
-use crate::sync::Sync;
+use crate::sync::Options;
 use crate::text;
 use dfs_core::sync::Direction;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
@@ -40,7 +40,7 @@ const LOCK_WAIT: Duration = Duration::from_millis(500);
 /// An open directory that no other process syncs, unless this is a dry run.
 pub struct Start<'a> {
     source: &'a Source,
-    args: &'a Sync,
+    options: &'a Options,
     remote: TreePath,
     direction: Direction,
     state_dir: PathBuf,
@@ -57,12 +57,12 @@ impl<'a> Start<'a> {
         state_dir: &StateDir,
         folder: &Path,
         source: &'a Source,
-        args: &'a Sync,
+        options: &'a Options,
     ) -> Result<Start<'a>> {
         let mut root = Root::open(&state_dir.dir)
             .map_err(|error| Failure::of_local(&state_dir.dir, &error))?;
         let outside = state_dir.path.join(WORK_DIR);
-        let only_uploads = args.direction.map_or(outside.is_dir(), |it| it == Direction::Upload);
+        let only_uploads = options.direction.map_or(outside.is_dir(), |it| it == Direction::Upload);
         root.outside_work_dir = (only_uploads && !root.is_writable()).then_some(outside);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         let lock = created.and_then(|()| open_lock(folder)).map_err(|error| {
@@ -76,14 +76,14 @@ impl<'a> Start<'a> {
         let _ = Report { waiting: 1, ..Report::default() }.write(folder);
         acquire(&root, || lock.try_lock())?;
         let locks = [Some(lock), None];
-        let written = args.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
+        let written = options.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
         let remote = TreePath::new(&source.here, written);
         let (host, log) = (state_dir.host.clone(), Log::new(folder, state_dir.host.clone()));
         Ok(Start {
             remote,
             direction: Direction::Both,
             source,
-            args,
+            options,
             state_dir: folder.to_owned(),
             root: Arc::new(root),
             host,
@@ -100,24 +100,25 @@ impl<'a> Start<'a> {
         let (root, log) = (self.root.clone(), self.log.clone());
         root.check_is_present()?;
         let mut journal = Journal::open(&self.state_dir)?;
-        if self.args.remote.is_none()
+        if self.options.remote.is_none()
             && let Some(recorded) = recorded_remote(&journal)?.or_else(|| workdir::remote(&root))
         {
             self.remote = recorded;
         }
         Box::pin(overlap::refuse(&root.path, &self.source.server, &self.remote)).await?;
         let recorded = journal.value(DIRECTION)?.unwrap_or_default();
-        let known = self.args.direction.or(Direction::named(&String::from_utf8_lossy(&recorded)));
+        let known =
+            self.options.direction.or(Direction::named(&String::from_utf8_lossy(&recorded)));
         self.direction = known.map_or_else(|| workdir::direction(&root), Ok)?;
         let mounts = Submounts::read(&root.path);
         let mounts = mounts.map_err(|error| Failure::of_system("the mount table", &error))?;
         let mut reconciler =
             Reconciler { root: &root, journal: &mut journal, log: &log, confirmed };
-        if !self.args.dry_run && root.work_path("").is_dir() {
+        if !self.options.dry_run && root.work_path("").is_dir() {
             self.lock_work_directory()?;
         }
         reconciler.local(&mounts)?;
-        let generation = if self.args.dry_run { 0 } else { self.claim(reconciler.journal)? };
+        let generation = if self.options.dry_run { 0 } else { self.claim(reconciler.journal)? };
         let mut local_rules = None;
         let (remote, ignore, server) = loop {
             // A rule also counts if it is added and lifted while the server is unreachable.
@@ -147,7 +148,7 @@ impl<'a> Start<'a> {
             self.host.clone(),
             log,
         );
-        if !self.args.dry_run {
+        if !self.options.dry_run {
             let recorded = workdir::write_remote(&self.root, &self.remote);
             recorded.map_err(|error| workdir::failure(&self.root, &error))?;
             sides.clean().map_err(|trouble| trouble.into_failure(WORK_DIR))?;
@@ -169,7 +170,7 @@ impl<'a> Start<'a> {
     }
 
     fn is_daemon(&self) -> bool {
-        !self.args.once && !self.args.dry_run
+        !self.options.once && !self.options.dry_run
     }
 
     /// Excludes a process that syncs the same directory with another journal.
@@ -223,7 +224,7 @@ impl<'a> Start<'a> {
         &self,
         reconciler: &mut Reconciler<'_>,
     ) -> Result<(Remote, Ignore, ServerState), StepError> {
-        let client = match self.host.connect(&self.source.server, self.args.bandwidth).await {
+        let client = match self.host.connect(&self.source.server, self.options.bandwidth).await {
             Err(_) if self.is_daemon() => return Err(StepError::Unreachable),
             client => client?,
         };
@@ -233,7 +234,7 @@ impl<'a> Start<'a> {
         if found.is_none() && self.direction == Direction::Download {
             return Err(Failure::new(&path, "no such directory on the server").into());
         }
-        if found.is_none() && !self.args.dry_run {
+        if found.is_none() && !self.options.dry_run {
             found = Some(self.create_remote(&client).await?);
         }
         let mut ignore = Ignore::read(&self.root);

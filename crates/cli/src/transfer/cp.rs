@@ -7,33 +7,25 @@ use super::{CopyPool, destination_kind, directory_mode, is_directory, same_file}
 use crate::client::{Client, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
-use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 
-/// `dfs cp`
-#[derive(Debug, Args)]
-pub struct Cp {
-    /// Copy directories recursively
-    #[arg(short)]
-    pub recursive: bool,
-    /// Files and directories on the server
-    #[arg(required = true)]
-    pub from: Vec<OsString>,
-    /// Destination directory or new name; an existing file is replaced
-    pub to: OsString,
-}
-
 /// Copies files and trees. Each file is copied atomically.
-pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
-    let to = client.resolve(here, &args.to).await?;
+pub async fn run(
+    client: &Client,
+    here: &[u8],
+    sources: &[OsString],
+    to: &OsStr,
+    recursive: bool,
+) -> Result<()> {
+    let to = client.resolve(here, to).await?;
     let there = client.find(&to).await?;
     let (pool, targets) = (CopyPool::new(ErrorReporter::new()), Targets::default());
-    let mut copying = Copier { client, pool, targets, exposure: Exposure::default() };
-    for written in &args.from {
+    let mut copying = Copier { client, recursive, pool, targets, exposure: Exposure::default() };
+    for written in sources {
         copying.exposure = Exposure::default();
-        let copied = copying.add((here, written), (&to, there.as_ref()), args).await;
+        let copied = copying.add(here, written, &to, there.as_ref(), sources.len()).await;
         copying.pool.errors.take(copied)?;
     }
     copying.pool.end().await?.end()
@@ -41,6 +33,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Cp) -> Result<()> {
 
 struct Copier<'c> {
     client: &'c Client,
+    recursive: bool,
     pool: CopyPool,
     targets: Targets,
     exposure: Exposure,
@@ -50,18 +43,19 @@ impl Copier<'_> {
     /// Copies one argument: a file or a directory tree.
     async fn add(
         &mut self,
-        (here, written): (&[u8], &OsStr),
-        (to, there): (&TreePath, Option<&Entry>),
-        args: &Cp,
+        here: &[u8],
+        written: &OsStr,
+        to: &TreePath,
+        there: Option<&Entry>,
+        sources: usize,
     ) -> Result<()> {
         let from = &self.client.resolve(here, written).await?;
         let source = self.client.stat(from).await?;
         let is_dir = source.attr.kind == Kind::Directory;
-        if is_dir && !args.recursive {
+        if is_dir && !self.recursive {
             let hint = "`dfs cp -r` copies a directory and its contents";
             return Err(Failure::new(from, "is a directory").hint(hint));
         }
-        let sources = args.from.len();
         let landing = destination_kind(sources, is_dir, to, there)?;
         let name = path::name_inside(&to.written, &from.written, is_dir && sources == 1);
         let name = name.filter(|_| landing == DestinationKind::Inside);

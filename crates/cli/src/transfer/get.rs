@@ -7,13 +7,12 @@ use super::partial::{Abandoned, set_mtime};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, mtime, reading, unfinished};
-use crate::client::{Bandwidth, Client, DELTA_MIN, Entry, Filter};
+use crate::client::{Client, DELTA_MIN, Entry, Filter};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local;
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::Progress;
 use crate::{copy_access, text};
-use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::ffi::OsStr;
 use std::ffi::OsString;
@@ -22,25 +21,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use tokio::signal::unix::{SignalKind, signal};
-
-/// `dfs get`
-#[derive(Debug, Args)]
-pub struct Get {
-    #[command(flatten)]
-    pub bandwidth: Bandwidth,
-    /// Has no effect: directories are always copied with their contents
-    #[arg(short = 'r', short_alias = 'R', long)]
-    pub recursive: bool,
-    /// Use the state at this time: '10m ago', '2026-01-31 10:00'
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    pub at: Option<String>,
-    /// Files and directories on the server
-    #[arg(required = true)]
-    pub remote: Vec<OsString>,
-    /// Local destination directory, or a name for the copy
-    pub local: PathBuf,
-}
 
 /// The pending copies. Their directories already exist.
 #[derive(Default)]
@@ -68,27 +48,23 @@ struct Original {
     withheld: u32,
 }
 
-/// Copies files and trees. On a signal, removes the partial files.
-pub async fn run(client: &Client, here: &[u8], args: &Get) -> Result<()> {
-    let ended = |kind| signal(kind).map_err(|error| Failure::of_system("signals", &error));
-    let mut interrupt = ended(SignalKind::interrupt())?;
-    let mut terminate = ended(SignalKind::terminate())?;
-    let mut hang_up = ended(SignalKind::hangup())?;
-    tokio::select! {
-        result = Box::pin(copy(client, here, args)) => result,
-        _ = interrupt.recv() => Err(Failure::Interrupted),
-        _ = terminate.recv() => Err(Failure::Interrupted),
-        _ = hang_up.recv() => Err(Failure::Interrupted),
-    }
-}
-
-async fn copy(client: &Client, here: &[u8], args: &Get) -> Result<()> {
+/// Copies files and trees, in their state at the time `at` if there is one. Dropping the future
+/// removes the partial files.
+pub async fn run(
+    client: &Client,
+    here: &[u8],
+    sources: &[OsString],
+    to: &Path,
+    at: Option<&str>,
+) -> Result<()> {
     let mut plan = Plan::default();
-    let root = client.root_at(args.at.as_deref()).await?;
-    for written in &args.remote {
+    let root = client.root_at(at).await?;
+    for written in sources {
         plan.exposure = Exposure::default();
-        let planned =
-            async { plan.add(client, client.resolve_in(&root, here, written).await?, args).await };
+        let planned = async {
+            let from = client.resolve_in(&root, here, written).await?;
+            plan.add(client, from, to, sources.len()).await
+        };
         let planned = Box::pin(planned).await;
         plan.errors.take(planned)?;
     }
@@ -129,17 +105,21 @@ impl Plan {
     }
 
     /// Adds one argument: a file or a directory tree.
-    async fn add(&mut self, client: &Client, from: TreePath, args: &Get) -> Result<()> {
+    async fn add(
+        &mut self,
+        client: &Client,
+        from: TreePath,
+        target: &Path,
+        sources: usize,
+    ) -> Result<()> {
         let entry = client.stat(&from).await?;
         let is_dir = entry.attr.kind == Kind::Directory;
-        let to = args.local.as_os_str().as_bytes();
-        let landing = path::destination_kind(args.remote.len(), is_dir, to, args.local.is_dir());
+        let to = target.as_os_str().as_bytes();
+        let landing = path::destination_kind(sources, is_dir, to, target.is_dir());
         let landing = landing.ok_or_else(|| {
-            Failure::new(text::shown(&args.local), "no such directory")
-                .fatal()
-                .hint("create it first")
+            Failure::new(text::shown(target), "no such directory").fatal().hint("create it first")
         })?;
-        let name = path::name_inside(to, &from.written, is_dir && args.remote.len() == 1);
+        let name = path::name_inside(to, &from.written, is_dir && sources == 1);
         let name = name.filter(|_| landing == DestinationKind::Inside);
         let file = (!is_dir).then_some((0, entry.attr.ino.0));
         match self.targets.check(&from, name, file)? {
@@ -147,7 +127,7 @@ impl Plan {
             Overlap::Merges => self.execute(client).await?,
             Overlap::None => {}
         }
-        let to = name.map_or(args.local.clone(), |name| args.local.join(OsStr::from_bytes(name)));
+        let to = name.map_or(target.to_owned(), |name| target.join(OsStr::from_bytes(name)));
         if is_dir {
             // A link to a directory that the user names is followed, those within are not.
             if name.is_some() || !to.is_dir() || unfinished::is_marked(&to) {

@@ -8,17 +8,14 @@ use super::reading::Version;
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, PIECES_AHEAD, destination_kind, directory_mode, joined, mtime, reading};
-use crate::client::{
-    Bandwidth, Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries,
-};
+use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::{Attempt, Progress};
 use crate::{mounts, text};
-use clap::Args;
 use dfs_core::attr::{Attr, Kind};
 use std::collections::HashMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -26,21 +23,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::mpsc;
-
-/// `dfs put`
-#[derive(Debug, Args)]
-pub struct Put {
-    #[command(flatten)]
-    pub bandwidth: Bandwidth,
-    /// Has no effect: directories are always copied with their contents
-    #[arg(short = 'r', short_alias = 'R', long)]
-    pub recursive: bool,
-    /// Local files and directories
-    #[arg(required = true)]
-    pub local: Vec<PathBuf>,
-    /// Destination directory on the server, or a name for the copy
-    pub remote: OsString,
-}
 
 /// Attempts to read a file that is being changed.
 const READ_ATTEMPTS: usize = 3;
@@ -87,15 +69,15 @@ struct PendingUpload {
 }
 
 /// Copies files and trees. An interrupted upload leaves the destination unchanged.
-pub async fn run(client: &Client, here: &[u8], args: &Put) -> Result<()> {
-    let to = client.resolve(here, &args.remote).await?;
+pub async fn run(client: &Client, here: &[u8], sources: &[PathBuf], to: &OsStr) -> Result<()> {
+    let to = client.resolve(here, to).await?;
     let there = client.find(&to).await?;
     let (errors, targets) = (ErrorReporter::new(), Targets::default());
     let exposure = Exposure::default();
     let mut plan = Plan { client, files: vec![], bytes: 0, errors, targets, exposure };
-    for from in &args.local {
+    for from in sources {
         plan.exposure = Exposure::default();
-        let planned = Box::pin(plan.add(from, &to, there.as_ref(), args.local.len())).await;
+        let planned = Box::pin(plan.add(from, &to, there.as_ref(), sources.len())).await;
         plan.errors.take(planned)?;
     }
     plan.execute().await?;

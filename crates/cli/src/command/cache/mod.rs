@@ -3,10 +3,11 @@
 mod selection;
 mod unused;
 
+use crate::args::Table;
 use crate::ask_mount::ask;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mounts::{self, Mount};
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_proto::v1::{

@@ -1,7 +1,8 @@
 //! `dfs cache unused`
 
+use crate::args::Table;
 use crate::failure::{Failure, Result};
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::Args;
 use dfs_client::cache::home;

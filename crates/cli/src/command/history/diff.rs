@@ -1,8 +1,9 @@
 //! `dfs snapshot diff`
 
+use crate::args::Table;
 use crate::client::{Client, Filter, Piece};
 use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::{Output, Table};
+use crate::output::Output;
 use crate::path::TreePath;
 use crate::xattrs::Xattrs;
 use dfs_core::Code;

@@ -5,10 +5,11 @@ pub mod snapshot;
 pub mod trash;
 pub mod versions;
 
+use crate::args::Table;
 use crate::client::{Client, history_failure};
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::local::Names;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::path::TreePath;
 use crate::{row, text};
 use clap::{Args, Subcommand};

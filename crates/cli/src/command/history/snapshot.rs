@@ -1,10 +1,11 @@
 //! `dfs snapshot`
 
 use super::{Destination, absolute, diff, path_json, restore, time_of};
+use crate::args::Table;
 use crate::client::{Client, history_failure};
 use crate::failure::Result;
 use crate::local::Names;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_proto::v1::restore_req::Source;

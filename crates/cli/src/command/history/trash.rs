@@ -1,10 +1,11 @@
 //! `dfs trash`
 
 use super::{Destination, absolute, path_json, restore, time_of};
+use crate::args::Table;
 use crate::client::{Client, history_failure};
 use crate::failure::{Failure, Result};
 use crate::local::Names;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::path::TreePath;
 use crate::{row, text};
 use clap::{Args, Subcommand};

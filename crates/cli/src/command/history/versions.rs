@@ -1,9 +1,10 @@
 //! `dfs versions`
 
 use super::{Destination, restore};
+use crate::args::Table;
 use crate::client::{Client, history_failure};
 use crate::failure::Result;
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use clap::Args;
 use dfs_proto::convert;

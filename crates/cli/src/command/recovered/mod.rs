@@ -5,8 +5,9 @@ mod areas;
 mod assemble;
 mod compare;
 
+use crate::args::Table;
 use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::{Align, Output, Table};
+use crate::output::{Align, Output};
 use crate::{row, text};
 use areas::RecoveredFile;
 use clap::{Args, Subcommand};

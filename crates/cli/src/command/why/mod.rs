@@ -3,11 +3,12 @@
 mod cause;
 mod process;
 
+use crate::args::Table;
 use crate::ask_mount::ask_all;
 use crate::client::Client;
 use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mounts::{self, Mount};
-use crate::output::{Output, Table};
+use crate::output::Output;
 use crate::text;
 use cause::{Cause, ServerState};
 use clap::Args;
