@@ -22,7 +22,7 @@ pub struct BandwidthArg {
 }
 
 fn rate(typed: &str) -> Result<u64, String> {
-    match crate::text::bytes(typed.strip_suffix("/s").unwrap_or(typed))? {
+    match dfs_paths::text::bytes(typed.strip_suffix("/s").unwrap_or(typed))? {
         1..RATE_MIN => Err("the lowest limit is 10K; a number without a unit is in bytes".into()),
         rate => Ok(rate),
     }

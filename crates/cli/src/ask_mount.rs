@@ -1,9 +1,9 @@
 //! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`DaemonRequest::within`].
 
-use crate::failure::{Failure, Result};
-use crate::mounts::Mount;
-use crate::text;
 use dfs_core::{Code, FsError, errno};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts::Mount;
+use dfs_paths::text;
 use dfs_proto::call::Reply;
 use dfs_proto::mount::{REPLY_MAX, SOCKETS, Socket, from_bytes, listening, to_bytes};
 use dfs_proto::v1::mount_rep::Answer;
@@ -79,7 +79,7 @@ pub async fn ask_all<Q: DaemonRequest>(
         .collect();
     let mut answers = Vec::new();
     for answer in asked {
-        answers.push(crate::failure::joined(answer.await));
+        answers.push(dfs_paths::failure::joined(answer.await));
     }
     answers
 }

@@ -1,52 +1,42 @@
 //! The `dfs` command: file operations and administration without a mount.
 //!
 //! [`main`] parses the arguments (`cli`), selects the server (`source`) and runs one subcommand on
-//! a single-threaded runtime. Subcommands reach the server through `client`, and local mounts
-//! through the daemons' sockets (`mounts`). Every error is a `Failure`, which sets the exit code.
+//! a single-threaded runtime. Subcommands reach the server through `dfs_paths`, and local mounts
+//! through the daemons' sockets. Every error is a `Failure`, which sets the exit code.
 //!
-//! This library exists for the program and the simulator. It is not a stable interface.
+//! This library exists for the program. It is not a stable interface.
 
-mod address;
 mod args;
 mod ask_mount;
 mod backup;
 mod cli;
-mod client;
 mod command;
-mod copy_access;
-mod failure;
 mod help;
-mod local;
 mod mount;
-mod mounts;
-mod output;
-mod path;
-mod progress;
 mod same_tree;
 mod source;
-mod sync;
-mod text;
-mod transfer;
 mod txn;
-mod xattrs;
 
 use args::BandwidthArg;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
-use client::{Bandwidth, Client};
 use command::history::{self, snapshot, trash, versions};
 use command::{
     cache, cat, health, holders, login, ls, maintenance, manual, names, permissions, quota,
-    recovered, space, stat, status, stores, top, watch, who_has, why,
+    recovered, space, stat, status, stores, sync, top, transfer, watch, who_has, why,
 };
-use failure::{Failure, Result};
-use source::{Hints, Named, Source};
+use dfs_paths::address::Source;
+use dfs_paths::client::{Bandwidth, Client};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts;
+pub use dfs_paths::row;
+use dfs_paths::transfer::{cp, put};
+pub use dfs_sync::{Daemon, Host, NextEvents};
+use source::{Hints, Named};
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
-pub use sync::{Daemon, Host, NextEvents};
-use transfer::{cp, put};
 use txn::{Run, Txn};
 
 /// Time allowed for removing partial files after a command was interrupted.
@@ -142,7 +132,9 @@ async fn source(cli: &Cli) -> Result<(Source, Named)> {
             _,
         ) => source::choose(&hints)?.0,
         // A sync waits for the server that it has used.
-        (Command::Sync(args), None) if sync::is_known(&source::choose(&hints)?.0, &args.dir) => {
+        (Command::Sync(args), None)
+            if dfs_sync::is_known(&source::choose(&hints)?.0, &args.dir) =>
+        {
             source::choose(&hints)?.0
         }
         (_, None) if hints.mounted.is_none() => {
@@ -160,14 +152,12 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result
     let client = || Client::connect(server, name);
     let limited = |arg: BandwidthArg| Client::connect_limited(server, name, Bandwidth(arg.bwlimit));
     match &cli.command {
-        Command::Get(args) => {
-            command::transfer::get(&limited(args.bandwidth).await?, here, args).await
-        }
+        Command::Get(args) => transfer::get(&limited(args.bandwidth).await?, here, args).await,
         Command::Put(args) => {
             put::run(&limited(args.bandwidth).await?, here, &args.local, &args.remote).await
         }
         Command::Ls(args) => ls::ls(&client().await?, here, args).await,
-        Command::Sync(args) => Box::pin(command::sync::run(source, args, named)).await,
+        Command::Sync(args) => Box::pin(sync::run(source, args, named)).await,
         Command::Cat(args) => cat::run(&client().await?, here, args).await,
         Command::Stat(args) => stat::run(&client().await?, here, args).await,
         Command::Cp(args) => {

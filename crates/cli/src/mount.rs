@@ -1,7 +1,7 @@
 //! Runs the other dfs programs. This includes `dfs SOURCE DIR -o OPTIONS`, which mount.fuse(8)
 //! calls for the file system type `fuse.dfs`.
 
-use crate::failure::{Failure, Result};
+use dfs_paths::failure::{Failure, Result};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;

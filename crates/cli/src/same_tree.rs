@@ -1,9 +1,10 @@
 //! Finds out whether the named server is the one that the current directory is mounted from.
 
-use crate::client::Client;
-use crate::failure::Result;
-use crate::path::TreePath;
-use crate::source::{Hints, Source, choose};
+use crate::source::{Hints, choose};
+use dfs_paths::address::Source;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::path::TreePath;
 use std::time::Duration;
 use tokio::time::timeout;
 

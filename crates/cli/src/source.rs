@@ -1,8 +1,7 @@
 //! Selects the server, and the directory on it that relative paths start from.
 
-pub use crate::address::{Source, parse};
-
-use crate::failure::{Failure, Result};
+use dfs_paths::address::{Source, parse};
+use dfs_paths::failure::{Failure, Result};
 
 /// The default server.
 const THIS_MACHINE: &str = "127.0.0.1:7440";
@@ -67,7 +66,7 @@ pub fn choose(hints: &Hints<'_>) -> Result<(Source, Option<String>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mounts;
+    use dfs_paths::mounts;
     use std::path::Path;
 
     const MOUNTS: &[u8] = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\

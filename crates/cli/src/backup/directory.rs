@@ -4,10 +4,10 @@
 //! directory also marks a backup: a server that uses the backup as its data directory removes it,
 //! because from then on the directory may hold the only copy of some files.
 
-use crate::failure::{Failure, Result};
-use crate::text;
 use dfs_core::data_dir::{BACKUP, LOCK, LOST_FOUND};
 use dfs_core::extent::ObjectName;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::text;
 use dfs_proto::backup::{
     FORMAT, MANIFEST, METADATA, OBJECTS, SECURED_MARKER, SECURITY, object_at, object_path,
 };

@@ -5,11 +5,11 @@
 
 use super::directory::{self, Directory, GENERATIONS, failed, names_in, sync};
 use super::retention::{Keep, Rule, Time};
-use crate::failure::{Failure, Result};
-use crate::output::{Align, Output};
-use crate::text;
 use dfs_core::data_dir::BACKUP;
 use dfs_core::extent::ObjectName;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::text;
 use dfs_proto::backup::{self as layout, FORMAT, METADATA, object_path};
 use serde_json::json;
 use std::collections::BTreeSet;

@@ -4,8 +4,8 @@
 //! backups of earlier releases.
 
 use super::directory::{Directory, failed};
-use crate::failure::{Failure, Result};
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
+use dfs_paths::failure::{Failure, Result};
 use dfs_proto::backup::delta::immutable_uri;
 use dfs_proto::backup::{self as layout, Manifest};
 use rusqlite::{Connection, OpenFlags};

@@ -6,13 +6,12 @@ mod history;
 mod retention;
 mod update;
 
-use crate::client::Client;
-use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mount;
-use crate::output::Output;
-use crate::text;
-use crate::transfer::joined;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
+use dfs_paths::output::Output;
+use dfs_paths::text;
 use retention::Keep;
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -5,16 +5,15 @@
 //! not refer to, delete expired generations. The directory is a complete backup after every step.
 //! An update that may lose something keeps the previous backup for good.
 
-use super::Backup as Options;
 use super::directory::{Directory, Staged, failed};
 use super::retention::{Rule, Time};
-use super::{generations, history};
-use crate::client::{Client, Snapshot};
-use crate::failure::{Failure, Result};
-use crate::progress::Progress;
-use crate::text;
+use super::{Backup as Options, generations, history};
 use dfs_core::data_dir::{BACKUP, LOCK};
 use dfs_core::extent::ObjectName;
+use dfs_paths::client::{Client, Snapshot};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::progress::Progress;
+use dfs_paths::text;
 use dfs_proto::backup::delta::Database;
 use dfs_proto::backup::{self as layout, Manifest, object_at, object_path};
 use dfs_proto::object_file;

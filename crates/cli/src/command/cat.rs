@@ -1,11 +1,11 @@
 //! `dfs cat`
 
-use crate::client::{Client, Piece};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::path::TreePath;
-use crate::progress::Progress;
-use crate::transfer::{PIECES_AHEAD, joined, receive};
 use clap::Args;
+use dfs_paths::client::{Client, Piece};
+use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
+use dfs_paths::path::TreePath;
+use dfs_paths::progress::Progress;
+use dfs_paths::transfer::{PIECES_AHEAD, receive};
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use tokio::sync::mpsc;

@@ -2,13 +2,12 @@
 
 use crate::args::Table;
 use crate::ask_mount::ask_all;
-use crate::client::Client;
-use crate::failure::{Failure, Result};
-use crate::local;
-use crate::mounts::{self, Mount};
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts::{self, Mount};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{local, row, text};
 use dfs_proto::health::{check, of_status};
 use dfs_proto::json;
 use dfs_proto::v1::{
@@ -258,7 +257,7 @@ mod tests {
 
     #[test]
     fn mount_fails_on_old_unsaved_data_recovered_files_or_no_reply() {
-        use crate::source::Source;
+        use dfs_paths::address::Source;
         use dfs_proto::v1::UnsavedFile;
         let source = Source { server: "h:7440".into(), here: vec![] };
         let (at, root, device) = ("/mnt".into(), "/".into(), "0:40".into());

@@ -1,14 +1,14 @@
 //! `dfs leases` and `dfs locks`: list lease and lock holders by path.
 
 use crate::args::Table;
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::Args;
 use dfs_core::Ino;
 use dfs_core::attr::Kind;
 use dfs_core::sync::is_below;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::json::{self, access};
 use dfs_proto::v1::{GrantInfo, LockInfo};
 use std::collections::{BTreeSet, HashMap};

@@ -1,6 +1,6 @@
 //! Support for commands that run until they are stopped.
 
-use crate::failure::{Failure, Result, listen};
+use dfs_paths::failure::{Failure, Result, listen};
 use std::future::pending;
 use std::os::fd::AsFd;
 use tokio::io::Interest;

@@ -1,10 +1,10 @@
 //! `dfs locks`, and the descriptions of persistent locks that other commands print.
 
 use super::holders::{self, ListArgs, Paths, owner};
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::Output;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::Output;
 use dfs_proto::json::access;
 use dfs_proto::v1::{HealthCheck, LockHolder};
 use serde_json::{Value, json};

@@ -1,14 +1,14 @@
 //! `dfs login`
 
-use crate::client::Client;
-use crate::failure::{Failure, Result};
-use crate::local;
-use crate::output::Output;
-use crate::path::TreePath;
-use crate::source::Source;
 use clap::Args;
 use dfs_client::transport;
 use dfs_core::{Code, FsError, source};
+use dfs_paths::address::Source;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::local;
+use dfs_paths::output::Output;
+use dfs_paths::path::TreePath;
 use dfs_tls::{Files, Identities, Invitation};
 use std::io::Write;
 use std::path::PathBuf;

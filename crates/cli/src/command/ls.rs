@@ -1,16 +1,16 @@
 //! `dfs ls` and `dfs find`
 
+use super::stat::{mode, to_json};
 use crate::args::Table;
-use crate::client::{Client, Entry, Filter, Page};
-use crate::command::stat::{mode, to_json};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::local::Names;
-use crate::output::{Align, Output};
-use crate::path::{self, TreePath};
-use crate::{row, text};
 use clap::Args;
 use dfs_core::Code;
 use dfs_core::attr::Kind;
+use dfs_paths::client::{Client, Entry, Filter, Page};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::local::Names;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::{self, TreePath};
+use dfs_paths::{row, text};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;

@@ -1,12 +1,12 @@
 //! `dfs fsck`, `dfs scrub` and `dfs gc`
 
 use crate::args::Table;
-use crate::client::Client;
-use crate::failure::{Failure, Result};
-use crate::output::Output;
-use crate::progress::Progress;
-use crate::text;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::output::Output;
+use dfs_paths::progress::Progress;
+use dfs_paths::text;
 use dfs_proto::v1::{CheckReq, CleanRep, CleanReq, Finding};
 use serde_json::json;
 

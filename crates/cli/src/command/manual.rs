@@ -1,10 +1,10 @@
 //! Generates manual pages and shell completions from the programs' help.
 
-use crate::failure::{Failure, Result};
 use clap::{Args, Command};
 use clap_complete::{Shell, generate};
 use clap_mangen::Man;
 use clap_mangen::roff::{Inline, Roff, bold, roman};
+use dfs_paths::failure::{Failure, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 

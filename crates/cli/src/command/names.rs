@@ -1,12 +1,12 @@
 //! `dfs mv`, `dfs rm` and `dfs mkdir`
 
-use crate::client::{Client, Entry};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::path::{self, DestinationKind, TreePath};
-use crate::transfer::targets::Targets;
-use crate::{local, transfer};
 use clap::Args;
 use dfs_core::attr::Kind;
+use dfs_paths::client::{Client, Entry};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::path::{self, DestinationKind, TreePath};
+use dfs_paths::transfer::targets::Targets;
+use dfs_paths::{local, transfer};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 

@@ -1,11 +1,11 @@
 //! `dfs chown` and `dfs chmod`
 
-use crate::client::{Client, Filter};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::local;
 use clap::Args;
 use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr};
+use dfs_paths::client::{Client, Filter};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::local;
 use std::ffi::OsString;
 
 /// The files that a command changes.

@@ -1,13 +1,13 @@
 //! `dfs quota`
 
 use crate::args::Table;
-use crate::client::{Client, history_failure};
-use crate::failure::Result;
-use crate::local::{self, Names};
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_core::quota::{Limits, Usage};
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::Result;
+use dfs_paths::local::{self, Names};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::v1::{QuotaInfo, QuotasReq, SetQuotaReq, quota_info, set_quota_req};
 use serde_json::{Value, json};
 use std::ffi::OsString;

@@ -1,15 +1,15 @@
 //! `dfs du` and `dfs df`
 
 use crate::args::Table;
-use crate::client::{Client, Entry, Filter};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::{Align, Output};
-use crate::path::TreePath;
-use crate::{row, text};
 use clap::Args;
 use dfs_core::attr::Kind;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, Ino};
+use dfs_paths::client::{Client, Entry, Filter};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::TreePath;
+use dfs_paths::{row, text};
 use dfs_proto::v1::{HistoryStatusReq, UsageReq};
 use serde_json::json;
 use std::collections::{BTreeMap, HashSet};

@@ -1,15 +1,15 @@
 //! `dfs stat`, and the attribute formatting that other commands share.
 
 use crate::args::Table;
-use crate::client::Client;
-use crate::failure::{ErrorReporter, Result};
-use crate::local::Names;
-use crate::output::{Align, Output};
-use crate::path::TreePath;
-use crate::{row, text};
 use clap::Args;
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, S_ISVTX};
 use dfs_core::hex;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{ErrorReporter, Result};
+use dfs_paths::local::Names;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::TreePath;
+use dfs_paths::{row, text};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 

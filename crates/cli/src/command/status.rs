@@ -4,11 +4,11 @@ mod mount;
 
 use crate::args::Table;
 use crate::ask_mount::ask_all;
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output};
-use crate::{mounts, row, text};
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{mounts, row, text};
 use dfs_proto::json::{self, durability};
 use dfs_proto::v1::{MountStatusReq, StatusRep};
 use std::path::PathBuf;

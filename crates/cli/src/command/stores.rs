@@ -1,13 +1,13 @@
 //! `dfs stores`: the file stores of a cluster.
 
 use crate::args::Table;
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_core::stores::MAINTENANCE_MAX;
 use dfs_core::time::Timestamp;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::json;
 use dfs_proto::v1::{RebalanceProgress, StoresRep};
 use std::time::Duration;

@@ -1,13 +1,14 @@
 //! `dfs sync`: selects the mode of the sync engine.
 
 use crate::args::BandwidthArg;
-use crate::client::Bandwidth;
-use crate::failure::{Failure, Result};
-use crate::source::{Named, Source};
-use crate::sync::Options;
-use crate::text;
+use crate::source::Named;
 use clap::Args;
 use dfs_core::sync::Direction;
+use dfs_paths::address::Source;
+use dfs_paths::client::Bandwidth;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::text;
+use dfs_sync::Options;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -69,13 +70,13 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
         return Err(Failure::usage("--remote is empty").hint("write / for the root directory"));
     }
     if args.kept {
-        return crate::sync::list_kept(&args.dir, args.json);
+        return dfs_sync::list_kept(&args.dir, args.json);
     }
     if let Some(wanted) = &args.restore {
-        return crate::sync::restore(&args.dir, wanted);
+        return dfs_sync::restore(&args.dir, wanted);
     }
     if args.status {
-        return crate::sync::status(source, &args.dir);
+        return dfs_sync::status(source, &args.dir);
     }
     let options = Options {
         remote,
@@ -89,5 +90,5 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
         keep_days: args.keep_days,
         keep_size: args.keep_size,
     };
-    crate::sync::run(source, &args.dir, &options).await
+    dfs_sync::run(source, &args.dir, &options).await
 }

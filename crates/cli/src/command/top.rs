@@ -2,11 +2,11 @@
 
 use super::live::until_ended;
 use crate::args::Table;
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::v1::{ClientTraffic, TrafficRep};
 use serde_json::json;
 use std::collections::HashMap;

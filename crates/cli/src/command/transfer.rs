@@ -1,10 +1,10 @@
 //! `dfs get`, `put` and `cp`.
 
 use crate::args::BandwidthArg;
-use crate::client::Client;
-use crate::failure::{Failure, Result, listen};
-use crate::transfer::get;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result, listen};
+use dfs_paths::transfer::get;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use tokio::signal::unix::SignalKind;

@@ -1,11 +1,11 @@
 //! `dfs who-has`
 
 use crate::args::Table;
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output};
-use crate::row;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::row;
 use dfs_proto::v1::Holder;
 use serde_json::json;
 use std::ffi::OsString;

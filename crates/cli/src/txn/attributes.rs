@@ -1,11 +1,11 @@
 //! The attributes that a commit takes from the upper layer.
 
 use super::upper::{self, of_local};
-use crate::failure::Result;
-use crate::local;
-use crate::transfer::mtime;
-use crate::xattrs::{self, Xattrs};
 use dfs_core::attr::{MODE_MASK, SetAttr, SetTime};
+use dfs_paths::failure::Result;
+use dfs_paths::local;
+use dfs_paths::transfer::mtime;
+use dfs_paths::xattrs::{self, Xattrs};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

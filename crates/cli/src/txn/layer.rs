@@ -4,19 +4,20 @@
 //! client has touched the same name or inode since the command started. Conditions are checked
 //! before the first change and use old paths; changes use new paths.
 
-use super::attributes::{ACCESS_ACL, DEFAULT_ACL, OWNER_ALL, OWNER_WRITE};
-use super::attributes::{committed_xattrs, xattr};
-use super::attributes::{different, is_read_only, unprotected_mode, with_mtime};
+use super::attributes::{
+    ACCESS_ACL, DEFAULT_ACL, OWNER_ALL, OWNER_WRITE, committed_xattrs, different, is_read_only,
+    unprotected_mode, with_mtime, xattr,
+};
 use super::plan::Plan;
 use super::upper::{self, names, of_local};
-use crate::failure::{Failure, Result};
-use crate::path::TreePath;
-use crate::text;
-use crate::transfer::replace::temporary_name;
-use crate::xattrs::Xattrs;
 use dfs_client::rpc::transaction::Content;
 use dfs_core::attr::{MODE_MASK, S_ISGID, SetAttr};
 use dfs_core::time::Timestamp;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::path::TreePath;
+use dfs_paths::text;
+use dfs_paths::transfer::replace::temporary_name;
+use dfs_paths::xattrs::Xattrs;
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;

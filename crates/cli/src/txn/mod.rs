@@ -12,14 +12,14 @@ mod private;
 mod script;
 mod upper;
 
-use crate::client::Client;
-use crate::failure::{Failure, Result};
-use crate::path::TreePath;
-use crate::{local, mounts, text};
 use clap::{Args, Subcommand};
 use dfs_client::rpc::transaction::Transaction;
 use dfs_core::Code;
 use dfs_core::time::Timestamp;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::path::TreePath;
+use dfs_paths::{local, mounts, text};
 use dfs_proto::call::Reply;
 use layer::{Baseline, Layer};
 use overlay::Server;
@@ -177,5 +177,5 @@ async fn wait_for(view: private::View, server: Option<&Server>) -> Result<ExitSt
 /// The exit code by shell convention.
 fn code_of(ended: ExitStatus) -> u8 {
     let code = ended.code().or(ended.signal().map(|signal| 128 + signal));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(crate::failure::FAILED)
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(dfs_paths::failure::FAILED)
 }

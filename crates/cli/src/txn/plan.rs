@@ -1,9 +1,9 @@
 //! A transaction whose parts have labels, so that an error can name the part that failed.
 
-use crate::client::Client;
-use crate::failure::{Failure, Result};
 use dfs_client::rpc::transaction::{Content, Transaction};
 use dfs_core::{Code, FsError};
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::condition::Expected;
@@ -84,7 +84,7 @@ impl From<Refusal> for Failure {
             (_, Some(label)) => Failure::of_server(format!("nothing is changed: {label}"), &error),
             // The message names the path.
             (code, None) if !error.message.is_empty() => {
-                let message = crate::text::safe(error.message.as_bytes());
+                let message = dfs_paths::text::safe(error.message.as_bytes());
                 Failure::of_server(format!("nothing is changed: {message}"), &code.into())
             }
             (_, None) => Failure::of_server("nothing is changed", &error),

@@ -6,9 +6,9 @@
 
 use super::attributes::DEFAULT_ACL;
 use super::overlay::{self, Server};
-use crate::failure::{Failure, Result};
-use crate::{local, mounts, text};
 use clap::Args;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::{local, mounts, text};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl::set_pdeathsig;

@@ -1,14 +1,14 @@
 //! Parses a transaction file, whose format is described in `LINES`.
 
 use super::plan::Plan;
-use crate::client::Client;
-use crate::failure::{Failure, Result};
-use crate::path::{self, TreePath};
-use crate::transfer::mtime;
-use crate::{local, text};
 use dfs_client::rpc::transaction::Content;
 use dfs_core::attr::{Kind, MODE_MASK, SetAttr, SetTime};
 use dfs_core::name::Name;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::path::{self, TreePath};
+use dfs_paths::transfer::mtime;
+use dfs_paths::{local, text};
 use dfs_proto::convert::set_attr_to;
 use dfs_proto::v1::NewContent;
 use dfs_proto::v1::change::What;

@@ -1,8 +1,8 @@
 //! The format of an overlay's upper layer, as `overlayfs.rst` of the kernel documentation describes
 //! it.
 
-use crate::failure::{Failure, Result};
-use crate::local;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::local;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,8 +1,8 @@
 //! The machine as the sync daemon sees it: its watcher, its network and its terminal.
 
 use crate::machine;
-use dfs_cli::{Host, NextEvents};
 use dfs_client::config::Dialer;
+use dfs_sync::{Host, NextEvents};
 use dfs_threads::Threads;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::inotify::{AddWatchFlags, Inotify, InotifyEvent};

@@ -5,11 +5,11 @@ mod unused;
 
 use crate::args::Table;
 use crate::ask_mount::ask;
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::mounts::{self, Mount};
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::{Args, Subcommand};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::mounts::{self, Mount};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::v1::{
     CacheCheckReq, CacheDropReq, CacheFetchReq, CacheListReq, CachePinReq, CachedFile, PinnedFile,
 };
@@ -113,7 +113,8 @@ async fn warm(selection: Selection) -> Result<()> {
 
 /// Downloads files into the cache, chunk by chunk.
 async fn fetch(selection: &Selection, files: &[CachedFile]) -> Result<()> {
-    let progress = crate::progress::Progress::with_total(files.iter().map(|file| file.size).sum());
+    let progress =
+        dfs_paths::progress::Progress::with_total(files.iter().map(|file| file.size).sum());
     for file in files {
         let (ino, mut from) = (file.ino, 0);
         while let Some(next) = ask(&selection.mount, CacheFetchReq { ino, from }).await?.next {

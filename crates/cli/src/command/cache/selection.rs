@@ -3,12 +3,12 @@
 
 use super::failure;
 use crate::ask_mount::ask;
-use crate::client::{Client, Entry, Filter};
-use crate::failure::{Failure, Result};
-use crate::mounts::{self, Mount};
-use crate::path::{self, TreePath};
 use dfs_core::Ino;
 use dfs_core::attr::Kind;
+use dfs_paths::client::{Client, Entry, Filter};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts::{self, Mount};
+use dfs_paths::path::{self, TreePath};
 use dfs_proto::v1::{CacheListReq, CachedFile};
 use std::collections::HashMap;
 use std::fmt::Display;

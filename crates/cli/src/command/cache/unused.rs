@@ -1,11 +1,11 @@
 //! `dfs cache unused`
 
 use crate::args::Table;
-use crate::failure::{Failure, Result};
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::Args;
 use dfs_client::cache::home;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use serde_json::json;
 use std::os::unix::ffi::OsStrExt;
 

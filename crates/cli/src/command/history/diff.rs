@@ -1,13 +1,13 @@
 //! `dfs snapshot diff`
 
 use crate::args::Table;
-use crate::client::{Client, Filter, Piece};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::Output;
-use crate::path::TreePath;
-use crate::xattrs::Xattrs;
 use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind};
+use dfs_paths::client::{Client, Filter, Piece};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::output::Output;
+use dfs_paths::path::TreePath;
+use dfs_paths::xattrs::Xattrs;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};

@@ -6,14 +6,14 @@ pub mod trash;
 pub mod versions;
 
 use crate::args::Table;
-use crate::client::{Client, history_failure};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::local::Names;
-use crate::output::{Align, Output};
-use crate::path::TreePath;
-use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_core::time::Timestamp;
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::local::Names;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::TreePath;
+use dfs_paths::{row, text};
 use dfs_proto::convert;
 use dfs_proto::v1::{
     self, ConfigureHistoryReq, HistoryStatusRep, HistoryStatusReq, RestoreReq, restore_req,

@@ -2,12 +2,12 @@
 
 use super::{Destination, absolute, diff, path_json, restore, time_of};
 use crate::args::Table;
-use crate::client::{Client, history_failure};
-use crate::failure::Result;
-use crate::local::Names;
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::{Args, Subcommand};
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::Result;
+use dfs_paths::local::Names;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::v1::restore_req::Source;
 use dfs_proto::v1::{ScheduleInfo, ScheduleReq, SnapshotInfo, SnapshotReq, SnapshotsRep};
 use serde_json::{Value, json};

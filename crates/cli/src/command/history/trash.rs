@@ -2,14 +2,14 @@
 
 use super::{Destination, absolute, path_json, restore, time_of};
 use crate::args::Table;
-use crate::client::{Client, history_failure};
-use crate::failure::{Failure, Result};
-use crate::local::Names;
-use crate::output::{Align, Output};
-use crate::path::TreePath;
-use crate::{row, text};
 use clap::{Args, Subcommand};
 use dfs_core::attr::Kind;
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::local::Names;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::TreePath;
+use dfs_paths::{row, text};
 use dfs_proto::convert;
 use dfs_proto::v1::restore_req::Source;
 use dfs_proto::v1::{PurgeReq, TrashRep, TrashReq};

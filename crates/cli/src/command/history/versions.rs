@@ -2,11 +2,11 @@
 
 use super::{Destination, restore};
 use crate::args::Table;
-use crate::client::{Client, history_failure};
-use crate::failure::Result;
-use crate::output::{Align, Output};
-use crate::{row, text};
 use clap::Args;
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::convert;
 use dfs_proto::v1::VersionsReq;
 use dfs_proto::v1::restore_req::Source;

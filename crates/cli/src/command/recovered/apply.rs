@@ -2,11 +2,11 @@
 
 use super::areas::RecoveredFile;
 use super::{Apply, assemble, failure};
-use crate::client::{Entry, Header, Retries};
-use crate::failure::{Failure, Result};
-use crate::path::TreePath;
-use crate::transfer::PIECES_AHEAD;
 use dfs_core::Code;
+use dfs_paths::client::{Entry, Header, Retries};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::path::TreePath;
+use dfs_paths::transfer::PIECES_AHEAD;
 use tokio::sync::mpsc;
 
 /// Permissions of a file that has to be recreated.
@@ -97,7 +97,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     let uid = found.entry.meta.uid;
     if there.is_none() && stored.attr.uid == 0 && uid != 0 {
         // Any group but root's was inherited from the directory.
-        let own_group = crate::local::primary_group(uid).filter(|_| stored.attr.gid == 0);
+        let own_group = dfs_paths::local::primary_group(uid).filter(|_| stored.attr.gid == 0);
         let gid = own_group.unwrap_or(stored.attr.gid);
         let changed = client.change_owner(&stored.attr, (uid, gid)).await;
         changed.map_err(|error| Failure::of_server(&target, &error))?;
@@ -117,7 +117,7 @@ fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Fail
             .hint("use --to NEW to choose another name, or --force to overwrite that file"),
         Conflict::Partial => {
             let bytes = found.missing().iter().map(|range| range.len()).sum();
-            let bytes = crate::text::size(bytes);
+            let bytes = dfs_paths::text::size(bytes);
             failure(found, format!("{bytes} were not in the cache, and the file has changed since"))
                 .hint("--force takes them from the current file, or writes zeros if it was deleted")
         }

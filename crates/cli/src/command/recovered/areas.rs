@@ -1,16 +1,15 @@
 //! The recovery areas of this machine, whether or not their caches are mounted.
 
 use crate::ask_mount::ask_all;
-use crate::client::Client;
-use crate::failure::{Failure, Result};
-use crate::mounts;
-use crate::path::{TreePath, join};
-use crate::source::{self, Source};
-use crate::text;
 use dfs_client::cache::home;
 use dfs_client::recovered::{Entry, RecoveryArea};
 use dfs_core::Ino;
 use dfs_core::range::Range;
+use dfs_paths::address::Source;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::path::{TreePath, join};
+use dfs_paths::{mounts, text};
 use dfs_proto::v1::MountStatusReq;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -71,9 +70,9 @@ impl RecoveredFile {
     pub async fn current(
         &self,
         client: &Client,
-    ) -> Result<Option<(TreePath, crate::client::Entry)>> {
+    ) -> Result<Option<(TreePath, dfs_paths::client::Entry)>> {
         let path = TreePath::new(b"", &self.path());
-        let is_it = |entry: &crate::client::Entry| entry.attr.ino == self.entry.ino;
+        let is_it = |entry: &dfs_paths::client::Entry| entry.attr.ino == self.entry.ino;
         if let Some(entry) = client.find(&path).await?.filter(is_it) {
             return Ok(Some((path, entry)));
         }
@@ -116,7 +115,8 @@ async fn caches() -> BTreeSet<PathBuf> {
 fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<RecoveredFile>> {
     let area = RecoveryArea::of(&cache.join("recovered"));
     let entries = area.list().map_err(|error| Failure::of_server(text::shown(cache), &error))?;
-    let source = home::holder(cache).and_then(|holder| source::parse(&holder.source).ok());
+    let source =
+        home::holder(cache).and_then(|holder| dfs_paths::address::parse(&holder.source).ok());
     let source = match (source, named) {
         (source, None) => source,
         (None, Some(server)) => Some(Source { server: server.to_owned(), here: Vec::new() }),

@@ -2,13 +2,12 @@
 
 use super::areas::RecoveredFile;
 use super::failure;
-use crate::client::{Content, Piece};
 use crate::command::cat;
-use crate::failure::{Failure, Result};
-use crate::local;
-use crate::text;
-use crate::transfer::{PIECES_AHEAD, joined};
 use dfs_core::range::Range;
+use dfs_paths::client::{Content, Piece};
+use dfs_paths::failure::{Failure, Result, joined};
+use dfs_paths::transfer::PIECES_AHEAD;
+use dfs_paths::{local, text};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;

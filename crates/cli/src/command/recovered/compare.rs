@@ -2,13 +2,13 @@
 
 use super::areas::RecoveredFile;
 use super::{assemble, failure};
-use crate::client::{Content, Piece};
-use crate::failure::{Failure, Result};
-use crate::progress::Progress;
-use crate::text;
-use crate::transfer::attributes::Attributes;
-use crate::transfer::{PIECES_AHEAD, joined, partial, receive};
 use dfs_core::sync::SyncedAttrs;
+use dfs_paths::client::{Content, Piece};
+use dfs_paths::failure::{Failure, Result, joined};
+use dfs_paths::progress::Progress;
+use dfs_paths::text;
+use dfs_paths::transfer::attributes::Attributes;
+use dfs_paths::transfer::{PIECES_AHEAD, partial, receive};
 use std::future::Future;
 use std::path::Path;
 use std::process::Command;

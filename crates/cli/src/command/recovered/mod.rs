@@ -6,11 +6,11 @@ mod assemble;
 mod compare;
 
 use crate::args::Table;
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::{Align, Output};
-use crate::{row, text};
 use areas::RecoveredFile;
 use clap::{Args, Subcommand};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use serde_json::json;
 use std::ffi::OsString;
 use std::path::PathBuf;

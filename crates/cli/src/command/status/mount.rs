@@ -1,9 +1,9 @@
 //! Formats the status of a mount for `dfs status`.
 
-use crate::failure::{Failure, Result};
-use crate::mounts::Mount;
-use crate::output::Output;
-use crate::{row, text};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts::Mount;
+use dfs_paths::output::Output;
+use dfs_paths::{row, text};
 use dfs_proto::v1::{MountStatusRep, UnsavedFile};
 use serde_json::{Value, json};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -138,7 +138,7 @@ fn without_subject(mount: &Mount, failure: &Failure) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::Source;
+    use dfs_paths::address::Source;
 
     fn mount() -> Mount {
         let source = Source { server: "h:7440".into(), here: Vec::new() };

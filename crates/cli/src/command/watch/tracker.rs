@@ -1,9 +1,9 @@
 //! Derives change events from the server's watch stream.
 
-use crate::client::{Entry, WatchUpdate};
 use dfs_core::Ino;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::time::Timestamp;
+use dfs_paths::client::{Entry, WatchUpdate};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The kind of a change.

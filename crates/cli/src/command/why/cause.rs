@@ -1,6 +1,6 @@
 //! Determines what a blocked call is waiting for, from the state of its mount and the server.
 
-use crate::text;
+use dfs_paths::text;
 use dfs_proto::v1::{GrantInfo, LockInfo, SessionInfo, WaitingCall};
 use std::fmt;
 

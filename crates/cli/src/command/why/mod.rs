@@ -5,13 +5,13 @@ mod process;
 
 use crate::args::Table;
 use crate::ask_mount::ask_all;
-use crate::client::Client;
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::mounts::{self, Mount};
-use crate::output::Output;
-use crate::text;
 use cause::{Cause, ServerState};
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::mounts::{self, Mount};
+use dfs_paths::output::Output;
+use dfs_paths::text;
 use dfs_proto::v1::{LockHolder, WaitingCall, WaitingRep, WaitingReq};
 use process::Process;
 use serde_json::{Value, json};
@@ -55,7 +55,7 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
         None => Subject::Everything,
         Some(text) => match text.to_str().and_then(|text| text.parse().ok()) {
             Some(pid) => Subject::Process(pid),
-            None => Subject::Path(crate::path::lexical(&mounts::current_dir(), text), text),
+            None => Subject::Path(dfs_paths::path::lexical(&mounts::current_dir(), text), text),
         },
     };
     let mounts = match &about {

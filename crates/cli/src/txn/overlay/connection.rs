@@ -1,7 +1,7 @@
 //! Mounts the overlay in the command's process, and passes the connection to the server. The kernel
 //! requires `/dev/fuse` to be opened in the user namespace of the mount.
 
-use crate::{local, mounts};
+use dfs_paths::{local, mounts};
 use nix::mount::{MsFlags, mount};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,

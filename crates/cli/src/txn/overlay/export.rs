@@ -1,11 +1,11 @@
 //! Moves the staged inodes into the upper layer, in the format of overlayfs.
 
 use super::inodes::{Entry, Inode, Overlay, TOP, copy_times};
-use crate::failure::{Failure, Result};
-use crate::text;
-use crate::transfer::replace::temporary_name;
 use crate::txn::layer::{LinkedFiles, conflict};
 use crate::txn::upper::{self, of_local};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::text;
+use dfs_paths::transfer::replace::temporary_name;
 use rustix::fs::Mode;
 use std::collections::HashMap;
 use std::ffi::OsString;

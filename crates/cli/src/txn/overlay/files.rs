@@ -5,8 +5,8 @@
 
 use super::inodes::{Overlay, open_lower, set_times};
 use crate::txn::upper;
-use crate::{local, xattrs};
 use dfs_core::attr::MODE_MASK;
+use dfs_paths::{local, xattrs};
 use rustix::fs::{Access, FallocateFlags, Mode, Timespec, UTIME_OMIT, XattrFlags};
 use rustix::io::Errno;
 use std::ffi::OsStr;

@@ -3,8 +3,8 @@
 //! An inode of the lower layer keeps its inode number, so all names of a file share one [`Inode`].
 //! Its first change copies it to the staging directory, where the number is its name.
 
-use crate::{local, xattrs};
 use dfs_core::attr::MODE_MASK;
+use dfs_paths::{local, xattrs};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap};

@@ -18,9 +18,9 @@ mod names;
 
 use super::layer::LinkedFiles;
 use super::upper;
-use crate::failure::{Failure, Result};
-use crate::mounts;
 use dfs_core::mountinfo;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts;
 use fuse::Shared;
 use inodes::Overlay;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};

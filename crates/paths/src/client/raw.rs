@@ -1,0 +1,273 @@
+//! Calls that return the server's error code, for callers that handle specific errors.
+
+use super::{Client, Entry, entry_of, path_of};
+use crate::copy_access::acl_with_mode;
+use crate::path::TreePath;
+use crate::xattrs::Xattrs;
+use dfs_client::rpc::transaction::Transaction;
+use dfs_core::access::{ACL_ACCESS, Acl};
+use dfs_core::attr::{Attr, SetAttr, SetTime};
+use dfs_core::history::view::{Numbered, numbered};
+use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::call::Reply;
+use dfs_proto::v1::change::What;
+use dfs_proto::v1::{
+    ChangeReq, DeleteReq, MakeDirReq, MakeLinkReq, MoveReq, Place, TableRep, UserXattrsReq,
+    WatchTableReq, Xattr, place,
+};
+use dfs_proto::{convert, status};
+use tonic::Streaming;
+
+impl Client {
+    /// Returns the entry at `path`, or `None` if it does not exist. As in a listing, an unlisted
+    /// `.snapshots` does not count.
+    pub async fn lookup(&self, path: &TreePath) -> Result<Option<Entry>> {
+        match self.node(path.place()).await {
+            Ok(entry) if matches!(numbered(entry.attr.ino), Numbered::Snapshots(_)) => Ok(None),
+            Ok(entry) => Ok(Some(entry)),
+            Err(error) if matches!(error.code, Code::NotFound | Code::NotDirectory) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a directory whose parent exists.
+    pub async fn make_single_dir(&self, path: &TreePath, mode: u32) -> Result<Entry> {
+        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        let request = MakeDirReq { user, place, mode: Some(mode), parents: false };
+        let reply = self.call(|mut paths| {
+            let request = request.clone();
+            async move { paths.make_dir(request).await }
+        });
+        entry_of(reply.await?.node)
+    }
+
+    /// Renames `from` to `to`, which must not exist.
+    pub async fn rename_no_replace(&self, from: &TreePath, to: &TreePath) -> Result<()> {
+        let request = MoveReq {
+            user: Some(self.user.clone()),
+            from: Some(from.place()),
+            to: Some(to.place()),
+            noreplace: true,
+        };
+        let reply = self.call(|mut paths| {
+            let request = request.clone();
+            async move { paths.r#move(request).await }
+        });
+        reply.await.map(drop)
+    }
+
+    /// Removes a file, symlink or empty directory. Fails with `StaleVersion` if it differs from
+    /// `seen`.
+    pub async fn remove(&self, path: &TreePath, seen: &RemoteState) -> Result<()> {
+        let is_file = matches!(seen.state.thing, EntryContent::File { .. });
+        let request = DeleteReq {
+            user: Some(self.user.clone()),
+            place: Some(path.place()),
+            recursive: false,
+            if_version: is_file.then_some(seen.version),
+            if_file_id: Some(seen.ino),
+        };
+        let reply = self.call(|mut paths| {
+            let request = request.clone();
+            async move { paths.delete(request).await }
+        });
+        reply.await.map(drop)
+    }
+
+    /// Creates a symbolic link.
+    pub async fn make_link(&self, path: &TreePath, target: &[u8]) -> Result<Entry> {
+        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        let request = MakeLinkReq { user, place, target: target.to_vec().into() };
+        let reply = self.call(|mut paths| {
+            let request = request.clone();
+            async move { paths.make_link(request).await }
+        });
+        entry_of(reply.await?.node)
+    }
+
+    /// Returns a file's user extended attributes, after replacing them if `replace` is given.
+    pub async fn user_xattrs(
+        &self,
+        path: &TreePath,
+        replace: Option<&[(Vec<u8>, Vec<u8>)]>,
+    ) -> Result<Xattrs> {
+        self.xattrs_at(path.place(), replace).await
+    }
+
+    /// Returns the user extended attributes of an inode, even if it has been renamed.
+    pub async fn xattrs_of(&self, attr: &Attr) -> Result<Xattrs> {
+        match attr.has_xattrs {
+            true => self.xattrs_at(place_of(attr), None).await,
+            false => Ok(Xattrs::new()),
+        }
+    }
+
+    /// Like [`xattrs_of`](Client::xattrs_of), and the ACLs. An earlier release leaves those out.
+    pub async fn xattrs_and_acls_of(&self, attr: &Attr) -> Result<Xattrs> {
+        match attr.has_xattrs {
+            true => self.xattrs_and_acls_at(place_of(attr)).await,
+            false => Ok(Xattrs::new()),
+        }
+    }
+
+    /// Adds extended attributes, overwriting those with the same names.
+    pub async fn add_xattrs(&self, attr: &Attr, more: &Xattrs) -> Result<()> {
+        let mut all = self.xattrs_of(attr).await?;
+        if more.iter().all(|xattr| all.contains(xattr)) {
+            return Ok(());
+        }
+        all.retain(|(name, _)| !more.iter().any(|(new, _)| new == name));
+        all.extend_from_slice(more);
+        let mode = |mode| SetAttr { mode: Some(mode), ..SetAttr::default() };
+        // The owner may have removed their own write permission.
+        let writable = attr.mode | 0o200;
+        if writable != attr.mode {
+            self.set_at(place_of(attr), mode(writable)).await?;
+        }
+        let added = self.xattrs_at(place_of(attr), Some(&all)).await;
+        if writable != attr.mode {
+            self.set_at(place_of(attr), mode(attr.mode)).await?;
+        }
+        added.map(drop)
+    }
+
+    /// Changes the permissions.
+    pub async fn set_mode(&self, path: &TreePath, mode: u32) -> Result<()> {
+        self.set_at(path.place(), SetAttr { mode: Some(mode), ..SetAttr::default() }).await
+    }
+
+    /// Gives a copy the mode of its source; see [`Acl::with_copied_mode`].
+    pub async fn set_copied_mode(&self, path: &TreePath, mode: u32) -> Result<()> {
+        let all = self.xattrs_and_acls(path).await?;
+        let Some((_, acl)) = all.iter().find(|(name, _)| name == ACL_ACCESS) else {
+            return self.set_mode(path, mode).await;
+        };
+        let value = acl_with_mode(&Acl::decode(acl)?, mode, path).into();
+        let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+        let mut changes = Transaction::default();
+        changes.change(path.place(), What::SetXattr(Xattr { name: ACL_ACCESS.into(), value }));
+        changes.change(path.place(), What::Set(convert::set_attr_to(&set)));
+        self.transact(changes).await?.into_result().map(drop)
+    }
+
+    /// Changes attributes of an inode, even if it has been renamed.
+    pub async fn set_attrs(&self, attr: &Attr, set: SetAttr) -> Result<()> {
+        self.set_at(place_of(attr), set).await
+    }
+
+    /// Changes the owner and group.
+    pub async fn change_owner(&self, attr: &Attr, (uid, gid): (u32, u32)) -> Result<()> {
+        let set = SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
+        self.set_at(place_of(attr), set).await
+    }
+
+    async fn xattrs_at(
+        &self,
+        place: Place,
+        replace: Option<&[(Vec<u8>, Vec<u8>)]>,
+    ) -> Result<Xattrs> {
+        let xattr = |(name, value): &(Vec<u8>, Vec<u8>)| Xattr {
+            name: name.clone().into(),
+            value: value.clone().into(),
+        };
+        let request = UserXattrsReq {
+            user: Some(self.user.clone()),
+            place: Some(place),
+            replace: replace.is_some(),
+            xattrs: replace.unwrap_or_default().iter().map(xattr).collect(),
+            with_acls: false,
+        };
+        self.ask_xattrs(request).await
+    }
+
+    /// Returns the user extended attributes and the ACLs of a file, by name. An earlier release
+    /// leaves out the ACLs.
+    pub async fn xattrs_and_acls(&self, path: &TreePath) -> Result<Xattrs> {
+        self.xattrs_and_acls_at(path.place()).await
+    }
+
+    async fn xattrs_and_acls_at(&self, place: Place) -> Result<Xattrs> {
+        let (user, place) = (Some(self.user.clone()), Some(place));
+        self.ask_xattrs(UserXattrsReq { user, place, with_acls: true, ..Default::default() }).await
+    }
+
+    async fn ask_xattrs(&self, request: UserXattrsReq) -> Result<Xattrs> {
+        let reply = self.call(|mut paths| {
+            let request = request.clone();
+            async move { paths.user_xattrs(request).await }
+        });
+        let all = reply.await?.xattrs.into_iter();
+        Ok(all.map(|xattr| (xattr.name.into(), xattr.value.into())).collect())
+    }
+
+    /// Sets the mode and modification time, where `to` differs from `from`.
+    pub async fn change(&self, path: &TreePath, from: SyncedAttrs, to: SyncedAttrs) -> Result<()> {
+        let widens_group = to.mode & !from.mode & 0o070 != 0;
+        if widens_group {
+            Box::pin(self.set_copied_mode(path, to.mode)).await?;
+        }
+        let set = SetAttr {
+            mode: (from.mode != to.mode && !widens_group).then_some(to.mode),
+            mtime: (from.mtime != to.mtime).then_some(SetTime::To(to.mtime)),
+            ..SetAttr::default()
+        };
+        if set == SetAttr::default() {
+            return Ok(());
+        }
+        self.set_at(path.place(), set).await
+    }
+
+    async fn set_at(&self, place: Place, set: SetAttr) -> Result<()> {
+        let (user, place) = (Some(self.user.clone()), Some(place));
+        let request = ChangeReq { user, place, set: Some(convert::set_attr_to(&set)) };
+        let reply = self.call(|mut paths| {
+            let request = request.clone();
+            async move { paths.change(request).await }
+        });
+        reply.await.map(drop)
+    }
+
+    /// Starts watching a directory tree or, if `flat`, only the directory's own entries.
+    pub async fn watch(&self, dir: &TreePath, flat: bool) -> Result<Watch> {
+        let (user, place) = (Some(self.user.clone()), Some(dir.place()));
+        let request = WatchTableReq { user, place, flat };
+        let reply = self.paths.clone().watch_table(request).await;
+        Ok(Watch { stream: reply.map_err(|s| status::to_error(&s))?.into_inner() })
+    }
+}
+
+fn place_of(attr: &Attr) -> Place {
+    Place { at: Some(place::At::FileId(attr.ino.0)) }
+}
+
+/// A stream of a directory's entries, followed by its changes.
+pub struct Watch {
+    stream: Streaming<TableRep>,
+}
+
+/// One message of a [`Watch`].
+#[derive(Debug, Default)]
+pub struct WatchUpdate {
+    /// A full listing starts here; discard all earlier state.
+    pub starts_listing: bool,
+    /// Entries that exist, with their current attributes.
+    pub found: Vec<Entry>,
+    /// Paths that were removed, including everything below them.
+    pub removed: Vec<Vec<u8>>,
+    /// The full listing is complete; later messages are changes.
+    pub complete: bool,
+}
+
+impl Watch {
+    /// Receives the next message.
+    pub async fn next(&mut self) -> Result<WatchUpdate> {
+        let message = self.stream.message().await.map_err(|s| status::to_error(&s))?;
+        let cut = || FsError::new(Code::Unavailable, "the server closed the watch stream");
+        let TableRep { begins: starts_listing, nodes, gone: removed, complete, .. } =
+            message.ok_or_else(cut)?.into_result()?;
+        let found = nodes.into_iter().map(|node| entry_of(Some(node))).collect::<Result<_>>()?;
+        let removed = removed.into_iter().map(path_of).collect::<Result<_>>()?;
+        Ok(WatchUpdate { starts_listing, found, removed, complete })
+    }
+}

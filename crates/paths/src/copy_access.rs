@@ -1,0 +1,113 @@
+//! The mode, group and ACL of a local copy.
+//!
+//! A copy is written under a temporary name, perhaps in another directory. It must admit the same
+//! users as a file that was written in place.
+
+use crate::{local, text};
+use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
+use dfs_core::attr::S_ISGID;
+use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+use rustix::io::Errno;
+use std::fmt::Display;
+use std::fs::{Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::Path;
+
+/// The longest ACL that the kernel passes on, in bytes.
+const ACL_MAX: usize = 65_536;
+
+/// The ACL of a copy that gets the mode of its source; see [`Acl::with_copied_mode`]. Warns if an
+/// entry loses a permission.
+pub(crate) fn acl_with_mode(acl: &Acl, mode: u32, copy: impl Display) -> Vec<u8> {
+    let (copied, mut plain) = (acl.with_copied_mode(mode), acl.clone());
+    plain.set_mode(mode);
+    if copied != plain {
+        eprintln!("dfs: {copy}: removed the permissions from its ACL that the mask had disabled");
+    }
+    copied.encode()
+}
+
+/// Gives an existing copy the mode of its source. Follows links.
+pub fn set_copied_mode(copy: &Path, mode: u32) -> io::Result<()> {
+    if let Some(acl) = read_acl(copy, ACL_ACCESS)? {
+        write_acl(copy, &acl_with_mode(&acl, mode, shown(copy)))?;
+    }
+    std::fs::set_permissions(copy, Permissions::from_mode(mode))
+}
+
+/// Gives a new copy the mode of its source, and the ACL of the regular file `target` that it is
+/// about to replace. Without such a file, it gets the default ACL of the directory of `target`.
+pub(crate) fn set_first_mode(copy: &Path, mode: u32, target: &Path) -> io::Result<()> {
+    let acl = match regular_file(target) {
+        Some(_) => read_acl(target, ACL_ACCESS)?.map(|it| acl_with_mode(&it, mode, shown(target))),
+        None => read_acl(&target.with_file_name("."), ACL_DEFAULT)?
+            .map(|default| default.with_copied_mode(mode).encode()),
+    };
+    match acl {
+        Some(acl) => write_acl(copy, &acl)?,
+        None if read_acl(copy, ACL_ACCESS)?.is_some() => removexattr(copy, ACL_ACCESS)?,
+        None => {}
+    }
+    std::fs::set_permissions(copy, Permissions::from_mode(mode))
+}
+
+/// Gives a new copy the group of the regular file `target`, or of a new file at that path, if this
+/// user may set it.
+pub(crate) fn set_first_group(copy: &Path, target: &Path) -> io::Result<()> {
+    let inherited = |file: &Path| {
+        let directory = file.with_file_name(".").metadata()?;
+        io::Result::Ok((directory.mode() & S_ISGID != 0).then_some(directory.gid()))
+    };
+    let group = match regular_file(target) {
+        Some(old) => old.gid(),
+        None if copy.parent() == target.parent() => return Ok(()),
+        None => match (inherited(target)?, inherited(copy)?) {
+            (None, None) => return Ok(()),
+            (group, _) => group.unwrap_or_else(local::group),
+        },
+    };
+    if copy.metadata()?.gid() == group {
+        return Ok(());
+    }
+    match chown(copy, None, Some(group)) {
+        // The user is not a member, or the group has no ID in this user namespace.
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::PERM | Errno::INVAL)) => {
+            // The mode must not apply to a group that only the temporary directory has given.
+            let own = inherited(target)?.unwrap_or_else(local::group);
+            // A file system without owners refuses both.
+            let _ = [own, local::group()].iter().any(|it| chown(copy, None, Some(*it)).is_ok());
+            Ok(())
+        }
+        changed => changed,
+    }
+}
+
+/// Both of the above, for a regular file that already has its mode.
+pub fn prepare_for(copy: &Path, target: &Path) -> io::Result<()> {
+    let Some(file) = regular_file(copy) else { return Ok(()) };
+    set_first_group(copy, target)?;
+    set_first_mode(copy, file.mode() & 0o7777, target)
+}
+
+fn regular_file(path: &Path) -> Option<Metadata> {
+    path.symlink_metadata().ok().filter(Metadata::is_file)
+}
+
+/// The path for messages, without `/proc/self/fd`.
+fn shown(path: &Path) -> String {
+    text::shown(&path.canonicalize().unwrap_or_else(|_| path.into())).to_string()
+}
+
+/// `None` if the file has no such ACL. Follows links.
+fn read_acl(file: &Path, name: &[u8]) -> io::Result<Option<Acl>> {
+    let mut value = vec![0; ACL_MAX];
+    match getxattr(file, name, &mut value[..]) {
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        len => Acl::decode(&value[..len?]).map(Some).map_err(io::Error::other),
+    }
+}
+
+fn write_acl(file: &Path, acl: &[u8]) -> io::Result<()> {
+    Ok(setxattr(file, ACL_ACCESS, acl, XattrFlags::empty())?)
+}

@@ -1,0 +1,283 @@
+//! Copies an entry from one side to the other: downloads and uploads.
+
+use super::{OWNER_ACCESS, Outcome};
+use crate::error::StepError;
+use crate::local::fs::{Location, Stamp};
+use crate::sides::{Local, Sides, content, stored};
+use crate::state::journal::Record;
+use dfs_core::Code;
+use dfs_core::limits::INLINE_MAX;
+use dfs_core::planted::{Fault, planted};
+use dfs_core::sync::{EntryContent, RemoteState, State, Step, SyncedAttrs};
+use dfs_core::time::Timestamp;
+use dfs_paths::client::{Entry, Header, Retries};
+use dfs_paths::transfer::PIECES_AHEAD;
+use dfs_paths::xattrs;
+use dfs_proto::window::Slot;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc};
+
+/// A larger file needs room in the window, or one of [`Sides::large_transfers`].
+const LARGE: u64 = 1 << 20;
+
+/// What a step holds while it copies a file.
+pub type CopyPermit<'a> = (Option<Slot>, Option<SemaphorePermit<'a>>);
+
+impl Sides {
+    /// The permit for a step. Fails if it copies a large file and must wait.
+    pub fn slot_for(
+        &self,
+        step: Step,
+        here: Option<&Local>,
+        there: Option<&RemoteState>,
+    ) -> Result<CopyPermit<'_>, TryAcquireError> {
+        let source = match step {
+            Step::Store => here.map(|here| &here.state.thing),
+            Step::Fetch => there.map(|there| &there.state.thing),
+            _ => None,
+        };
+        let Some(&EntryContent::File { size, .. }) = source else { return Ok((None, None)) };
+        // A smaller file would measure only the round trip.
+        let slot = (size > INLINE_MAX).then(|| self.window.try_slot(size)).flatten();
+        let needs_permit = size > LARGE && (slot.is_none() || !self.is_link_fast());
+        Ok((slot, needs_permit.then(|| self.large_transfers.try_acquire()).transpose()?))
+    }
+
+    /// Whether the window may add copies. On a slow link, each one delays the small changes.
+    pub fn is_link_fast(&self) -> bool {
+        self.window.delivers(LARGE, Duration::from_secs(1))
+    }
+
+    /// Downloads the server's entry, replacing the local entry `here`.
+    pub async fn fetch(
+        &self,
+        path: &[u8],
+        here: Option<Local>,
+        there: RemoteState,
+        known: Option<&Record>,
+    ) -> Result<Outcome, StepError> {
+        let expected = here.map(|here| (here.stamp, here.state.kept));
+        let Some(location) = self.root.locate(path)? else {
+            self.create_local_ancestors(path).await?;
+            return Err(StepError::Changed);
+        };
+        location.check_writable()?;
+        let mut partial = self.temp_file_for(path, &there);
+        let stamp = expected.as_ref().map(|(stamp, _)| stamp);
+        let (RemoteState { state, version, ino }, has_xattrs) = match there.state.thing {
+            EntryContent::Directory => {
+                self.create_local_dir(path, &location, &there)?;
+                return Ok(Outcome::Again { last: true });
+            }
+            EntryContent::Link(target) => {
+                std::os::unix::fs::symlink(OsStr::from_bytes(&target), &partial.path)?;
+                let state =
+                    State { thing: EntryContent::Link(target), kept: SyncedAttrs::default() };
+                (RemoteState { state, version: 0, ino: there.ino }, false)
+            }
+            EntryContent::File { .. } => {
+                let (before, here) = (known.map(|known| known.stored.state.kept), &expected);
+                let kept = |there| match here {
+                    Some((_, here)) => SyncedAttrs::merged(before, *here, there).mode,
+                    None => there.mode,
+                };
+                Box::pin(self.receive(path, &mut partial, kept)).await?
+            }
+        };
+        // The directory may have been moved out of the tree during the download.
+        let location = self.root.locate(path)?.ok_or(StepError::Changed)?;
+        self.guard_local()?;
+        let is_file = matches!(state.thing, EntryContent::File { .. });
+        // Keep the local extended attributes until both sides have been compared.
+        let xattrs = match expected {
+            Some(_) if is_file => xattrs::read(&location.at())?,
+            _ => Vec::new(),
+        };
+        if !xattrs.is_empty() {
+            xattrs::write(&partial.path, &xattrs)?;
+        }
+        let new = partial.path.symlink_metadata()?;
+        let (new, new_mode) = (Stamp::of(&new), new.mode() & 0o777);
+        self.install_file(&partial.path, &location, path, stamp)?;
+        // The rename changed the ctime. If anything else changed too, the file is read again.
+        let placed = location.meta()?.map(|meta| Stamp::of(&meta));
+        let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
+        self.flush_name(location).await?;
+        let before = known.map(|known| known.stored.state.kept);
+        let mode = before.map_or(state.kept.mode, |before| before.mode);
+        // A new local file has no extended attributes yet.
+        let agreed = before.filter(|_| expected.is_some()).map_or(0, |before| before.xattrs);
+        let has_xattrs = has_xattrs || agreed != 0 || !xattrs.is_empty();
+        if has_xattrs {
+            stamp.ctime = Timestamp::default();
+        }
+        let again = is_file && (mode != state.kept.mode || new_mode != mode || has_xattrs);
+        let state = State { kept: SyncedAttrs { mode, xattrs: agreed, ..state.kept }, ..state };
+        let record = Record { stored: RemoteState { state, version, ino }, stamp };
+        self.journal().set(path, Some(record))?;
+        Ok(if again { Outcome::Again { last: false } } else { Outcome::Synchronized })
+    }
+
+    /// Makes a new name durable. If the journal recorded it first, a power loss would look like a
+    /// deletion or an edit by the user.
+    async fn flush_name(&self, location: Location) -> std::io::Result<()> {
+        if planted(Fault::SyncDownloadUnflushed) {
+            return Ok(());
+        }
+        self.host.blocking(async move { location.sync() }).await
+    }
+
+    /// Adds the server's version of a file to the kept files.
+    async fn keep_remote_version(&self, path: &[u8]) -> Result<(), StepError> {
+        let mut partial = self.temp_file();
+        Box::pin(self.receive(path, &mut partial, |kept| kept.mode)).await?;
+        let stamp = Stamp::of(&partial.path.symlink_metadata()?);
+        let id = self.retention().add(&partial.path, path, "overwritten", stamp)?;
+        self.log
+            .event(path, &format!("the server's version is newer than the upload; kept as @{id}"));
+        Ok(())
+    }
+
+    /// Uploads the local entry, replacing the server's entry `there`.
+    pub async fn store(
+        &self,
+        path: &[u8],
+        here: Local,
+        there: Option<RemoteState>,
+        known: Option<&Record>,
+    ) -> Result<Outcome, StepError> {
+        let place = self.remote_path(path);
+        let made = match &here.state.thing {
+            // An unreadable subdirectory is reported under its own name.
+            EntryContent::Directory if self.has_only_ignored(path).unwrap_or(false) => {
+                return Ok(Outcome::Synchronized);
+            }
+            EntryContent::Directory => {
+                here.location.sync()?;
+                // It gets its own mode after its entries.
+                self.client.make_single_dir(&place, here.state.kept.mode | OWNER_ACCESS).await
+            }
+            EntryContent::Link(target) => {
+                here.location.sync()?;
+                if let Some(there) = there {
+                    self.client.remove(&place, &there).await?;
+                }
+                self.client.make_link(&place, target).await
+            }
+            EntryContent::File { .. } => return self.store_file(path, here, there, known).await,
+        };
+        match made {
+            Ok(made) => {
+                let made = stored(&made)?;
+                self.record_synchronized(path, &here, &made, made.state.kept)?;
+                let is_done = made.state.kept == here.state.kept;
+                Ok(if is_done { Outcome::Synchronized } else { Outcome::Again { last: true } })
+            }
+            Err(error) => self.create_failed(path, error).await,
+        }
+    }
+
+    async fn store_file(
+        &self,
+        path: &[u8],
+        here: Local,
+        there: Option<RemoteState>,
+        known: Option<&Record>,
+    ) -> Result<Outcome, StepError> {
+        let (kept, size) = (here.state.kept, here.stamp.size);
+        // An older time suggests a file from a backup, and the server may have the only newer copy.
+        if there.as_ref().is_some_and(|there| kept.mtime < there.state.kept.mtime) {
+            self.keep_remote_version(path).await?;
+        }
+        let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
+        let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
+        let if_version = Some(version).filter(|_| !planted(Fault::SyncUploadUnconditional));
+        let header = Header { size, mode: kept.mode, mtime: kept.mtime, if_version, empty };
+        let (mut here, checksum, sent) = Box::pin(self.send(path, here, header)).await?;
+        let entry = match sent {
+            Ok(entry) => entry,
+            Err(error) => return self.create_failed(path, error).await,
+        };
+        if !self.has_name(path, &entry).await? {
+            return Err(StepError::Changed);
+        }
+        let made = stored(&entry)?;
+        here.state.thing = EntryContent::File { size, checksum: Some(checksum) };
+        // An existing file keeps its mode and extended attributes, which are then compared with the
+        // last synchronized state. A new file has no extended attributes.
+        let before = known.map(|known| known.stored.state.kept);
+        let mode = before.map_or(made.state.kept.mode, |before| before.mode);
+        let xattrs = before.filter(|_| !is_new).map_or(0, |before| before.xattrs);
+        let has_xattrs = xattrs != 0 || kept.xattrs != 0 || entry.attr.has_xattrs;
+        self.record_synchronized(
+            path,
+            &here,
+            &made,
+            SyncedAttrs { mode, xattrs, ..made.state.kept },
+        )?;
+        match mode == kept.mode && made.state.kept == kept && !has_xattrs {
+            true => Ok(Outcome::Synchronized),
+            false => Ok(Outcome::Again { last: false }),
+        }
+    }
+
+    /// Uploads a file, and resumes for as long as that makes progress. Returns the file, its
+    /// checksum and the server's reply.
+    async fn send(
+        &self,
+        path: &[u8],
+        mut here: Local,
+        header: Header,
+    ) -> Result<(Local, u128, dfs_core::Result<Entry>), StepError> {
+        let retries = Retries::default();
+        loop {
+            let (pieces, read) = mpsc::channel(PIECES_AHEAD);
+            let reading = self.host.blocking(async move {
+                (content::read(&here.location, here.expected(), Some(pieces)).await, here)
+            });
+            let sent = self.client.store(&self.remote_path(path), header, read, &retries).await;
+            let sum;
+            (sum, here) = reading.await;
+            // Report a local error first: it is the cause of an incomplete upload.
+            let checksum = sum?;
+            match sent {
+                // A restored server may have reused the version that the upload is to replace.
+                Err(error) if retries.has_begun() && retries.again(&error).await => {
+                    self.guard_server().await?;
+                }
+                sent => return Ok((here, checksum, sent)),
+            }
+        }
+    }
+
+    /// Whether the uploaded file is still linked at `path`. If another client removed or replaced
+    /// it during the upload, the data is gone with it.
+    async fn has_name(&self, path: &[u8], stored: &Entry) -> Result<bool, StepError> {
+        let found = self.client.lookup(&self.remote_path(path)).await?;
+        let same = |found: Entry| {
+            let (found, stored) = (&found.attr, &stored.attr);
+            // It may already have a newer version.
+            found.ino == stored.ino && found.content_ver >= stored.content_ver
+        };
+        Ok(found.is_some_and(same))
+    }
+
+    /// Handles a failure to create an entry on the server, such as a missing parent directory.
+    async fn create_failed(
+        &self,
+        path: &[u8],
+        error: dfs_core::FsError,
+    ) -> Result<Outcome, StepError> {
+        match error.code {
+            Code::NotFound => {
+                self.create_remote_ancestors(path).await?;
+                Ok(Outcome::Again { last: false })
+            }
+            Code::NotDirectory => Err(StepError::Blocked),
+            _ => Err(error.into()),
+        }
+    }
+}

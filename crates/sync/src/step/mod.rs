@@ -1,0 +1,478 @@
+//! Synchronizes one path: examines both sides, decides on a step, and executes it.
+
+mod batch;
+mod copy;
+mod examine;
+
+use crate::error::{Refusal, StepError};
+use crate::local::fs::{Location, Stamp, is_absent};
+use crate::sides::{Local, Sides};
+use crate::state::journal::Record;
+use dfs_core::attr::Kind;
+use dfs_core::sync::{
+    Direction, EntryContent, Follow, OneWay, RemoteState, State, Step, SyncedAttrs, above,
+};
+use dfs_core::time::Timestamp;
+use dfs_paths::path::{TreePath, split};
+use dfs_paths::xattrs::{self, Xattrs};
+use examine::Examination;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The permissions that the owner needs to add and remove directory entries.
+pub const OWNER_ACCESS: u32 = 0o700;
+
+/// The outcome of a step.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Both sides agree.
+    Synchronized,
+    /// A step was executed, and the path must be examined again.
+    Again {
+        /// Examine it only after its descendants.
+        last: bool,
+    },
+    /// The path is to be deleted on one side, which needs approval.
+    Remove {
+        /// Whether to delete locally or on the server.
+        here: bool,
+        /// Whether it counts toward the mass deletion limit; directories do not.
+        file: bool,
+    },
+    /// One side deleted the path and the other changed it, so it is to be restored. Rename
+    /// detection runs first.
+    Restore,
+    /// An entry became a conflict copy at this path, which must be examined too.
+    Copied(Vec<u8>),
+    /// The entry was renamed from this path, and the other side must follow.
+    Renamed(Vec<u8>, Follow),
+    /// The file is large, and must wait until fewer such files are in transit.
+    Deferred,
+}
+
+/// The context in which a step runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StepContext {
+    /// All descendants are done.
+    pub last: bool,
+    /// The path may be deleted or restored.
+    pub remove: bool,
+    /// The time since the first step that did not synchronize the path.
+    pub unsettled: Duration,
+}
+
+/// Executes the next step for a path.
+pub async fn sync_path(
+    sides: &Arc<Sides>,
+    path: &[u8],
+    turn: StepContext,
+) -> Result<Outcome, StepError> {
+    sides.with_access(&[path], || advance(sides, path, turn)).await
+}
+
+/// Runs the checks that a decision needs before it is executed.
+async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<(), StepError> {
+    let OneWay::Step(step) = found.action else { return sides.guard_local() };
+    if step != Step::Nothing {
+        sides.guard_local()?;
+    }
+    let follows_server = match step {
+        Step::DeleteHere => turn.remove,
+        Step::Fetch | Step::Keep(_) => found.record.is_some(),
+        _ => false,
+    };
+    if follows_server {
+        sides.guard_server().await?;
+    }
+    if follows_server && step == Step::DeleteHere {
+        sides.guard_remote_rules().await?;
+    }
+    Ok(())
+}
+
+async fn advance(sides: &Arc<Sides>, path: &[u8], turn: StepContext) -> Result<Outcome, StepError> {
+    let found = Box::pin(sides.examine(path, turn.unsettled)).await?;
+    guard(sides, &found, turn).await?;
+    match (&found.origin, found.action) {
+        (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
+        (None, OneWay::Step(step)) => execute(sides, path, (step, found), turn).await,
+        (None, OneWay::Diverged) => Err(StepError::Refused(diverged(sides.direction))),
+        (None, OneWay::Forget) if found.record.is_none() => Ok(Outcome::Synchronized),
+        (None, OneWay::Forget) => {
+            sides.journal().set(path, None)?;
+            Ok(Outcome::Again { last: false })
+        }
+    }
+}
+
+/// The report about a file that the destination of a one-way sync has changed.
+pub fn diverged(direction: Direction) -> Refusal {
+    Refusal::Rule(match direction {
+        Direction::Upload => "was changed on the server; remove it there to upload it again",
+        _ => "was changed locally and is not uploaded; remove it to download it again",
+    })
+}
+
+async fn execute(
+    sides: &Arc<Sides>,
+    path: &[u8],
+    (step, found): (Step, Examination),
+    turn: StepContext,
+) -> Result<Outcome, StepError> {
+    let Examination { local, remote, record, was_compared, .. } = found;
+    if let (true, Step::DeleteThere, Some(record), Some(remote)) =
+        (was_compared, step, &record, &remote)
+    {
+        // Only the time has changed. Record it, so that the deletion finds the expected state.
+        sides.journal().set(path, Some(Record { stored: remote.clone(), stamp: record.stamp }))?;
+        return Ok(Outcome::Again { last: false });
+    }
+    let is_dir = local.as_ref().is_some_and(|local| local.state.thing == EntryContent::Directory);
+    // The mode of a directory is only reliable while no step below it is in flight.
+    let changes_mode = matches!(step, Step::Keep(_)) || (step == Step::Agree && record.is_some());
+    if is_dir && changes_mode && !turn.last {
+        return Ok(Outcome::Again { last: true });
+    }
+    if is_dir && matches!(step, Step::Nothing | Step::Agree) {
+        sides.check_listable(path).await?;
+    }
+    let is_gone = local.is_none() || remote.is_none();
+    if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
+        return Ok(Outcome::Restore);
+    }
+    let Ok((slot, _permit)) = sides.slot_for(step, local.as_ref(), remote.as_ref()) else {
+        return Ok(Outcome::Deferred);
+    };
+    let outcome = Box::pin(act(sides, path, step, (local, remote, record), turn)).await;
+    if let (Some(slot), Ok(Outcome::Synchronized)) = (slot, &outcome) {
+        slot.complete();
+    }
+    outcome
+}
+
+async fn act(
+    sides: &Arc<Sides>,
+    path: &[u8],
+    step: Step,
+    (local, remote, record): (Option<Local>, Option<RemoteState>, Option<Record>),
+    turn: StepContext,
+) -> Result<Outcome, StepError> {
+    match (step, local, remote) {
+        (Step::Nothing, Some(local), _) => {
+            if let Some(record) = record.filter(|record| record.stamp != local.stamp) {
+                sides.journal().set(path, Some(Record { stamp: local.stamp, ..record }))?;
+            }
+            Ok(Outcome::Synchronized)
+        }
+        (Step::Nothing, None, _) => Ok(Outcome::Synchronized),
+        (Step::Agree, Some(local), Some(remote)) => {
+            sides.record_synchronized(path, &local, &remote, remote.state.kept)?;
+            Ok(Outcome::Synchronized)
+        }
+        (Step::Agree, ..) => Ok(sides.journal().set(path, None).map(|()| Outcome::Synchronized)?),
+        (Step::Keep(kept), Some(local), Some(remote)) => {
+            sides.sync_attrs(path, local, remote, record.as_ref(), kept).await
+        }
+        (Step::Fetch, local, Some(remote)) => {
+            sides.fetch(path, local, remote, record.as_ref()).await
+        }
+        // Other machines would stop at the invalid line, too.
+        (Step::Store, ..) if sides.ignore.is_invalid_locally => Ok(Outcome::Synchronized),
+        (Step::Store, Some(local), remote) => {
+            sides.store(path, local, remote, record.as_ref()).await
+        }
+        (Step::DeleteHere, Some(local), remote) if turn.remove => {
+            sides.delete_local(path, local, remote.is_some()).await
+        }
+        (Step::DeleteThere, local, Some(remote)) if turn.remove => {
+            sides.delete_remote(path, local, remote).await
+        }
+        (Step::DeleteHere | Step::DeleteThere, ..) => {
+            Ok(Outcome::Remove { here: step == Step::DeleteHere, file: was_file(record) })
+        }
+        (Step::Conflict, Some(local), _) => sides.conflict(path, &local).await,
+        _ => Err(StepError::Changed),
+    }
+}
+
+fn was_file(record: Option<Record>) -> bool {
+    record.is_some_and(|record| record.stored.state.thing != EntryContent::Directory)
+}
+
+impl Sides {
+    /// Records the local entry as the synchronized state.
+    pub fn record_synchronized(
+        &self,
+        path: &[u8],
+        here: &Local,
+        there: &RemoteState,
+        kept: SyncedAttrs,
+    ) -> Result<(), StepError> {
+        let state = State { thing: here.state.thing.clone(), kept };
+        let stored = RemoteState { state, ..*there };
+        // Only the ctime reveals a change of extended attributes. Clear it to force a comparison.
+        let same = here.state.kept.xattrs == kept.xattrs;
+        let ctime = if same { here.stamp.ctime } else { Timestamp::default() };
+        let record = Record { stored, stamp: Stamp { ctime, ..here.stamp } };
+        Ok(self.journal().set(path, Some(record))?)
+    }
+
+    /// The server omits the entries of a directory that this user cannot list.
+    async fn check_listable(&self, path: &[u8]) -> Result<(), StepError> {
+        let has_records = self.journal().below(path).next().is_some();
+        match has_records || self.client.can_list(&self.remote_path(path)).await? {
+            true => Ok(()),
+            false => {
+                Err(StepError::Refused(Refusal::Rule("no permission to list it on the server")))
+            }
+        }
+    }
+
+    /// Gives both sides the same attributes. Their data is already equal.
+    async fn sync_attrs(
+        &self,
+        path: &[u8],
+        here: Local,
+        there: RemoteState,
+        known: Option<&Record>,
+        kept: SyncedAttrs,
+    ) -> Result<Outcome, StepError> {
+        // Record the state first, so that an interrupted step leads to the same decision again.
+        let before = known.map_or(here.state.kept, |known| known.stored.state.kept);
+        self.record_synchronized(path, &here, &there, before)?;
+        let place = self.remote_path(path);
+        let xattrs = self.xattrs_to_copy(&place, &here, &there, kept).await?;
+        let mut has = there.state.kept;
+        if has.xattrs != kept.xattrs {
+            // The owner may have removed their own write permission.
+            let writable = SyncedAttrs { mode: has.mode | 0o200, ..has };
+            self.client.change(&place, has, writable).await?;
+            self.client.user_xattrs(&place, xattrs.as_deref()).await?;
+            has = writable;
+        }
+        self.client.change(&place, has, kept).await?;
+        let mut stamp = here.stamp;
+        if here.state.kept != kept {
+            let xattrs = xattrs.filter(|_| here.state.kept.xattrs != kept.xattrs);
+            if !here.location.set_attrs(kept, xattrs.as_ref(), &here.stamp)? {
+                return Err(StepError::Changed);
+            }
+            // The new mtime would hide a concurrent write. Clear the ctime so that the file is read
+            // again.
+            let ctime = Timestamp::default();
+            stamp = Stamp { ctime, mtime: kept.mtime, ..here.stamp };
+        }
+        self.record_synchronized(path, &Local { stamp, ..here }, &there, kept)?;
+        Ok(Outcome::Again { last: true })
+    }
+
+    /// The extended attributes to copy to the other side. Fails with `Changed` if they changed.
+    async fn xattrs_to_copy(
+        &self,
+        place: &TreePath,
+        here: &Local,
+        there: &RemoteState,
+        kept: SyncedAttrs,
+    ) -> Result<Option<Xattrs>, StepError> {
+        let found =
+            match (here.state.kept.xattrs == kept.xattrs, there.state.kept.xattrs == kept.xattrs) {
+                (true, true) => return Ok(None),
+                (true, false) => xattrs::read(&here.location.at())?,
+                _ => self.client.user_xattrs(place, None).await?,
+            };
+        if xattrs::checksum(&found) == kept.xattrs {
+            Ok(Some(found))
+        } else {
+            Err(StepError::Changed)
+        }
+    }
+
+    /// Deletes the local entry. `other`: the server has a different entry with that name.
+    async fn delete_local(
+        &self,
+        path: &[u8],
+        here: Local,
+        other: bool,
+    ) -> Result<Outcome, StepError> {
+        // If the whole remote directory is missing, its files were not deleted by a user.
+        self.guard_remote_directory().await?;
+        if here.state.thing != EntryContent::Directory {
+            self.remove_file(&here.location, path, &here.stamp)?;
+        } else if let Err(error) = std::fs::remove_dir(here.location.at()) {
+            let is_full = error.kind() == std::io::ErrorKind::DirectoryNotEmpty;
+            return match is_full {
+                true if other => self.conflict(path, &here).await,
+                true if self.has_only_ignored(path)? || self.has_only_foreign(path) => {
+                    self.journal().set(path, None)?;
+                    Ok(Outcome::Synchronized)
+                }
+                true if self.is_blocked_remotely(path).await? => Err(StepError::Blocked),
+                true => Err(StepError::NotEmpty),
+                false => Err(error.into()),
+            };
+        } else {
+            self.log.event(path, "directory deleted locally");
+        }
+        here.location.sync()?;
+        self.journal().set(path, None)?;
+        Ok(Outcome::Again { last: false })
+    }
+
+    /// Deletes the server's entry.
+    async fn delete_remote(
+        &self,
+        path: &[u8],
+        here: Option<Local>,
+        there: RemoteState,
+    ) -> Result<Outcome, StepError> {
+        if !self.root.is_present() {
+            return Err(StepError::Changed);
+        }
+        self.guard_deletion(path)?;
+        if there.state.thing == EntryContent::Directory {
+            let place = self.remote_path(path);
+            let entry = self.client.lookup(&place).await?.ok_or(StepError::Changed)?;
+            if entry.attr.size > 0 {
+                return self.handle_nonempty_remote(path, here).await;
+            }
+        }
+        self.client.remove(&self.remote_path(path), &there).await?;
+        self.log.event(path, "deleted on the server");
+        self.journal().set(path, None)?;
+        Ok(Outcome::Again { last: false })
+    }
+
+    /// Handles a non-empty server directory that is to be deleted. Synced entries are handled
+    /// first, or stay if `here` is in their way. Ignored entries bring the directory back locally.
+    async fn handle_nonempty_remote(
+        &self,
+        path: &[u8],
+        here: Option<Local>,
+    ) -> Result<Outcome, StepError> {
+        let filter = dfs_paths::client::Filter::default();
+        let mut pages = self.client.pages(&self.remote_path(path), filter);
+        while let Some(page) = pages.next().await.map_err(|_| StepError::NotEmpty)? {
+            let is_synced = |entry: &dfs_paths::client::Entry| {
+                let path = dfs_paths::path::join(path, &entry.path);
+                !self.ignore.has(&path, entry.attr.kind == Kind::Directory)
+            };
+            if page.entries.iter().any(is_synced) {
+                return match here {
+                    Some(here) => self.conflict(path, &here).await,
+                    None if self.has_only_foreign(path) => break,
+                    None if self.is_blocked_locally(path)? => Err(StepError::Blocked),
+                    None => Err(StepError::NotEmpty),
+                };
+            }
+        }
+        self.journal().set(path, None)?;
+        Ok(Outcome::Again { last: false })
+    }
+
+    /// Whether a local ancestor of the path is not a directory.
+    fn is_blocked_locally(&self, path: &[u8]) -> Result<bool, StepError> {
+        for above in above(path) {
+            let meta = self.root.meta(above)?;
+            if !meta.as_ref().is_some_and(std::fs::Metadata::is_dir) {
+                return Ok(meta.is_some());
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether an ancestor of the path on the server is not a directory.
+    pub async fn is_blocked_remotely(&self, path: &[u8]) -> Result<bool, StepError> {
+        for above in above(path) {
+            let found = self.client.lookup(&self.remote_path(above)).await?;
+            if found.as_ref().is_none_or(|found| found.attr.kind != Kind::Directory) {
+                return Ok(found.is_some());
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a one-way sync leaves all entries of a directory, because it has not put them there.
+    fn has_only_foreign(&self, path: &[u8]) -> bool {
+        self.direction != Direction::Both && self.journal().below(path).next().is_none()
+    }
+
+    /// Whether a local directory has entries, and each is ignored, special, or such a directory.
+    pub fn has_only_ignored(&self, path: &[u8]) -> Result<bool, StepError> {
+        use std::os::unix::ffi::OsStrExt;
+        let mut left = vec![path.to_vec()];
+        while let Some(path) = left.pop() {
+            let (dir, mut is_empty) = (self.root.dir(&path)?, true);
+            for entry in crate::local::fs::proc_path(&dir, ".".as_ref()).read_dir()? {
+                let entry = entry?;
+                is_empty = false;
+                let path = dfs_paths::path::join(&path, entry.file_name().as_bytes());
+                match entry.file_type()? {
+                    kind if self.ignore.has(&path, kind.is_dir()) => {}
+                    kind if kind.is_dir() => left.push(path),
+                    kind if kind.is_file() || kind.is_symlink() => return Ok(false),
+                    _ => {}
+                }
+            }
+            if is_empty {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Creates the missing local ancestors of a path, with the server's attributes.
+    pub async fn create_local_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
+        for above in above(path) {
+            let Some(location) = self.root.locate(above)? else { return Err(StepError::Changed) };
+            match location.meta()? {
+                Some(meta) if meta.is_dir() => continue,
+                Some(_) => return Err(StepError::Blocked),
+                None => {}
+            }
+            let there = self.read_remote(above).await?.ok_or(StepError::Changed)?;
+            self.create_local_dir(above, &location, &there)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a local directory that its owner can fill, and records it immediately, because a
+    /// user may rename it at any time. It gets the server's mode once it is filled.
+    pub fn create_local_dir(
+        &self,
+        path: &[u8],
+        location: &Location,
+        there: &RemoteState,
+    ) -> Result<(), StepError> {
+        std::fs::create_dir(location.at())?;
+        let kept =
+            SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
+        let state = State { thing: EntryContent::Directory, kept };
+        let stored = RemoteState { state, ..*there };
+        dfs_paths::copy_access::set_copied_mode(&location.at(), kept.mode)?;
+        location.open()?.sync_all()?;
+        location.sync()?;
+        Ok(self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?)
+    }
+
+    /// Creates the missing ancestors of a path on the server. Fails with `Changed` if none is
+    /// missing.
+    pub async fn create_remote_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
+        self.guard_remote_directory().await?;
+        let parent = split(path).0;
+        if parent.is_empty() || self.client.lookup(&self.remote_path(parent)).await?.is_some() {
+            return Err(StepError::Changed);
+        }
+        for above in above(path) {
+            let here = self.root.locate(above)?.map(|location| location.meta()).transpose();
+            let here =
+                here.or_else(|error| if is_absent(&error) { Ok(None) } else { Err(error) })?;
+            let mode = here.flatten().ok_or(StepError::Changed)?.permissions().mode() & 0o777;
+            match self.client.make_single_dir(&self.remote_path(above), mode | OWNER_ACCESS).await {
+                Err(error) if error.code != dfs_core::Code::Exists => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
