@@ -71,9 +71,9 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
     let existing = directory.objects()?;
     let intact = intact_objects(&directory, &existing, old.as_ref().filter(|_| !options.repair));
     // A backup that required authentication never stops requiring it.
-    let secured =
-        runtime.block_on(client.status())?.secured || directory.at(layout::SECURED_MARKER).exists();
-    let mut snapshot = runtime.block_on(client.snapshot())?;
+    let secured = runtime.block_on(client.admin().status())?.secured
+        || directory.at(layout::SECURED_MARKER).exists();
+    let mut snapshot = runtime.block_on(client.maintenance().snapshot())?;
     let files = std::mem::take(&mut snapshot.files);
     if let Some(file) = files.iter().find(|file| !is_inside(&file.path)) {
         return Err(Failure::new(&file.path, "the server sent an invalid path"));

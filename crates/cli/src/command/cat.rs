@@ -34,7 +34,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
 }
 
 async fn print(client: &Client, path: &TreePath) -> Result<()> {
-    let mut content = client.fetch(path).await?;
+    let mut content = client.transfers().fetch(path).await?;
     let (pieces, mut received) = mpsc::channel(PIECES_AHEAD);
     // Write on another thread, so that a slow reader cannot stall the connection's keep-alives.
     let writing = tokio::task::spawn_blocking(move || write(|| received.blocking_recv()));

@@ -99,10 +99,10 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
 async fn query(server: &str) -> Result<Replies> {
     let client = Client::connect(server, "health").await?;
     let asked = Instant::now();
-    let status = client.status().await?;
+    let status = client.admin().status().await?;
     let latency = asked.elapsed();
-    let reported = client.health().await?;
-    let Some(sessions) = client.sessions_if_permitted().await? else {
+    let reported = client.admin().health().await?;
+    let Some(sessions) = client.admin().sessions_if_permitted().await? else {
         return Ok(Replies { latency, status, reported, ..Replies::default() });
     };
     Ok(Replies {
@@ -111,10 +111,10 @@ async fn query(server: &str) -> Result<Replies> {
         reported,
         operator: true,
         sessions,
-        grants: client.grants().await?,
-        locks: client.locks().await?,
+        grants: client.admin().grants().await?,
+        locks: client.admin().locks().await?,
         persistent: Box::pin(super::locks::health_check(&client)).await,
-        stores: client.stores().await.unwrap_or_default(),
+        stores: client.admin().stores().await.unwrap_or_default(),
     })
 }
 

@@ -28,8 +28,8 @@ pub struct ListArgs {
 
 /// Lists leases.
 pub async fn leases(client: &Client, here: &[u8], args: &ListArgs) -> Result<()> {
-    let (table, mut grants) = (args.table, client.grants().await?);
-    let sessions = client.sessions().await?;
+    let (table, mut grants) = (args.table, client.admin().grants().await?);
+    let sessions = client.admin().sessions().await?;
     let holder = |sid| match sessions.iter().find(|session| session.sid == sid) {
         Some(session) => session.description.clone(),
         None => format!("session {sid}"),
@@ -72,7 +72,7 @@ pub async fn leases(client: &Client, here: &[u8], args: &ListArgs) -> Result<()>
 pub async fn locks(client: &Client, here: &[u8], args: &ListArgs, leases: bool) -> Result<()> {
     let wanted = PathFilter::of(client, here, args).await?;
     let file = if let PathFilter::File(ino) = wanted { Some(ino.0) } else { None };
-    let (table, mut locks) = (args.table, client.all_locks(file, leases).await?);
+    let (table, mut locks) = (args.table, client.admin().all_locks(file, leases).await?);
     let paths = Paths::of(client, locks.iter().map(|lock| lock.ino)).await;
     locks.retain(|lock| wanted.matches(lock.ino, &paths));
     let mut out = Output::new();

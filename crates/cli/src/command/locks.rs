@@ -32,7 +32,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Locks) -> Result<()> {
         return holders::locks(client, here, &args.held, args.all).await;
     };
     let path = client.resolve(here, path).await?;
-    let broken = client.break_locks(&path).await?;
+    let broken = client.admin().break_locks(&path).await?;
     let (path, mut out) = (path.absolute(), Output::new());
     if args.held.table.json {
         let entry = |holder| {
@@ -64,7 +64,7 @@ pub fn to_json(holder: &LockHolder) -> Value {
 /// The health check that names persistent locks, if there are any. They are not a failure.
 pub async fn health_check(client: &Client) -> Option<HealthCheck> {
     let mut check = HealthCheck { name: "persistent".into(), ok: true, ..HealthCheck::default() };
-    let (locks, has_more) = match client.first_persistent_locks().await {
+    let (locks, has_more) = match client.admin().first_persistent_locks().await {
         Ok((locks, _)) if locks.is_empty() => return None,
         Ok(found) => found,
         Err(failure) => {

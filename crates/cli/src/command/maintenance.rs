@@ -77,7 +77,7 @@ pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
         repair: args.repair,
         bytes_per_second: args.pace.rate,
     };
-    let mut check = client.check(request).await?;
+    let mut check = client.maintenance().check(request).await?;
     let (mut out, mut found) = (Output::new(), Vec::new());
     let (mut progress, mut done) = (Progress::none(), 0);
     let inodes = loop {
@@ -151,7 +151,7 @@ fn to_json(finding: &Finding) -> serde_json::Value {
 pub async fn gc(client: &Client, args: &Gc) -> Result<()> {
     let Gc { dry_run, purge_quarantine, accept_history, .. } = *args;
     let request = CleanReq { user: None, dry_run, purge_quarantine, accept_history };
-    let reply = client.collect_garbage(request).await?;
+    let reply = client.maintenance().collect_garbage(request).await?;
     if (purge_quarantine || accept_history) && !reply.has_quarantine {
         return Err(Failure::line("this server has no quarantine").hint("upgrade dfs-server"));
     }

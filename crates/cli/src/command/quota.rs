@@ -82,7 +82,7 @@ fn count_limit(typed: &str) -> Result<u64, String> {
 pub async fn run(client: &Client, here: &[u8], args: &Quota) -> Result<()> {
     let (account, bytes, inodes) = match &args.action {
         Action::List(table) => {
-            let listed = client.list_quotas(QuotasReq::default()).await;
+            let listed = client.history().list_quotas(QuotasReq::default()).await;
             return list(&listed.map_err(|error| history_failure(&error))?.quotas, *table);
         }
         Action::Set { account, limits } => (account, limits.size, limits.inodes),
@@ -97,7 +97,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Quota) -> Result<()> {
             .map(set_quota_req::Account::Uid)
             .or(account.group.map(set_quota_req::Account::Gid)),
     };
-    let set = client.set_quota(SetQuotaReq { user: None, account, bytes, inodes }).await;
+    let set = client.history().set_quota(SetQuotaReq { user: None, account, bytes, inodes }).await;
     match &set.map_err(|error| history_failure(&error))?.quotas[..] {
         [] => Ok(()),
         quota => list(quota, Table { json: false }),

@@ -74,7 +74,7 @@ impl Usage {
     ) -> Result<bool> {
         let mut request = UsageReq { user: None, place: Some(dir.place()), cookie: 0 };
         loop {
-            let page = match client.usage(request.clone()).await {
+            let page = match client.history().usage(request.clone()).await {
                 Ok(page) => page,
                 // A walk also reports what it can of a directory that may not be searched.
                 Err(error)
@@ -165,10 +165,10 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
 
 /// Shows the server's used and free space.
 pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
-    let status = client.status().await?;
+    let status = client.admin().status().await?;
     // An earlier release has no history.
     let history =
-        client.history_status(HistoryStatusReq::default()).await.ok().filter(|its| its.enabled);
+        client.history().status(HistoryStatusReq::default()).await.ok().filter(|its| its.enabled);
     let (total, free) = (status.total_bytes, status.available_bytes);
     let mut out = Output::new();
     if table.json {

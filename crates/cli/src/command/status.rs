@@ -62,8 +62,8 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
 /// Fetches the server's status and, for operators, the number of clients.
 async fn query(server: &str) -> Result<(StatusRep, Option<usize>)> {
     let client = Client::connect(server, "status").await?;
-    let clients = client.sessions_if_permitted().await?.map(|sessions| sessions.len());
-    Ok((client.status().await?, clients))
+    let clients = client.admin().sessions_if_permitted().await?.map(|sessions| sessions.len());
+    Ok((client.admin().status().await?, clients))
 }
 
 fn rows(server: &str, status: &StatusRep, clients: Option<usize>) -> Vec<Vec<Vec<u8>>> {
@@ -87,7 +87,7 @@ fn rows(server: &str, status: &StatusRep, clients: Option<usize>) -> Vec<Vec<Vec
 
 /// Lists the clients.
 pub async fn clients(client: &Client, table: Table) -> Result<()> {
-    let sessions = client.sessions().await?;
+    let sessions = client.admin().sessions().await?;
     let mut out = Output::new();
     if table.json {
         out.json(&sessions.iter().map(json::session).collect())?;

@@ -56,15 +56,15 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
         return drain(client, store, *undo).await;
     }
     if let Some(Action::Maintenance { store, time, undo }) = &args.action {
-        client.set_maintenance(store, (!undo).then_some(*time)).await?;
-        if !undo && client.stores().await.is_ok_and(|stores| stores.replicas == 1) {
+        client.admin().set_maintenance(store, (!undo).then_some(*time)).await?;
+        if !undo && client.admin().stores().await.is_ok_and(|stores| stores.replicas == 1) {
             eprintln!(
                 "dfs: warning: with one replica, the data of a store is unavailable while it is down"
             );
         }
         return Ok(());
     }
-    let stores = client.stores().await?;
+    let stores = client.admin().stores().await?;
     let mut out = Output::new();
     if args.table.json {
         out.json(&json::stores(&stores))?;
@@ -111,8 +111,8 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
 }
 
 async fn drain(client: &Client, store: &str, undo: bool) -> Result<()> {
-    client.drain(store, undo).await?;
-    let warnings = match client.stores().await {
+    client.admin().drain(store, undo).await?;
+    let warnings = match client.admin().stores().await {
         Ok(stores) if undo => [None, shortage(&stores)],
         Ok(stores) => [given_up(&stores, store), shortage(&stores)],
         // The drain has taken effect, so the command must not fail.

@@ -44,10 +44,10 @@ pub async fn run(client: &Client, server: &str, args: Top) -> Result<()> {
     let once = args.once || args.table.json;
     let work = async {
         let mut out = Output::new();
-        let mut before = client.traffic().await?;
+        let mut before = client.admin().traffic().await?;
         loop {
             tokio::time::sleep(SPAN).await;
-            let now = client.traffic().await?;
+            let now = client.admin().traffic().await?;
             let rates = rates(&before, &now);
             before = now;
             let is_live = out.is_terminal() && !once;

@@ -22,7 +22,7 @@ pub struct WhoHas {
 
 /// Lists the clients that cache a file.
 pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
-    let found = client.who_has(&client.resolve(here, &args.path).await?).await?;
+    let found = client.admin().who_has(&client.resolve(here, &args.path).await?).await?;
     let state = |holder: &Holder| match holder {
         Holder { writes: true, .. } => "writes",
         Holder { ver, .. } if *ver == found.ver => "current",

@@ -23,11 +23,11 @@ impl Bandwidth {
     }
 
     /// The bytes that the server may send ahead on one stream. A large window would be a burst.
-    pub(super) fn window(self, usual: u32) -> u32 {
+    pub(crate) fn window(self, usual: u32) -> u32 {
         self.rate().map_or(usual, |rate| (rate / 8).clamp(WINDOW_MIN, usual.into()) as u32)
     }
 
-    pub(super) fn pacers(self) -> Pacers {
+    pub(crate) fn pacers(self) -> Pacers {
         let pacer = || Pacer(self.rate().map(|rate| (rate, Mutex::new(Instant::now()))));
         Pacers { up: pacer(), down: pacer() }
     }

@@ -1,19 +1,20 @@
 //! Maintenance calls: consistency checks, garbage collection and backup snapshots.
 
-use super::{Client, with_grace_retries};
+use super::connection::{Connection, decode};
+use super::with_grace_retries;
 use crate::failure::{Failure, Result};
 use bytes::Bytes;
+use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::{Code, FsError};
 use dfs_proto::call::Reply;
 use dfs_proto::status;
-use dfs_proto::v1::{
-    BackupFile, BackupRep, BackupReq, CheckRep, CheckReq, CleanRep, CleanReq, HealthCheck,
-    HealthReq,
-};
+use dfs_proto::v1::care_client::CareClient;
+use dfs_proto::v1::{BackupFile, BackupRep, BackupReq, CheckRep, CheckReq, CleanRep, CleanReq};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+use tonic::transport::Channel;
 
 /// Maximum number of files requested in one message.
 const FILES_PER_REQUEST: usize = 1000;
@@ -56,11 +57,20 @@ impl Check {
     }
 }
 
-impl Client {
+/// The maintenance calls of a client.
+pub struct Maintenance<'a> {
+    pub(super) connection: &'a Connection,
+}
+
+impl Maintenance<'_> {
+    fn service(&self) -> CareClient<Channel> {
+        CareClient::new(self.connection.channel.clone()).max_decoding_message_size(MESSAGE_MAX)
+    }
+
     /// Starts a consistency check on the server. Fills in the caller's credentials.
     pub async fn check(&self, request: CheckReq) -> Result<Check> {
-        let request = CheckReq { user: Some(self.user.clone()), ..request };
-        let reply = self.maintenance.clone().check(request).await;
+        let request = CheckReq { user: self.connection.user(), ..request };
+        let reply = self.service().check(request).await;
         let reply = reply.map_err(|s| Failure::of_server("check", &status::to_error(&s)))?;
         Ok(Check(reply.into_inner()))
     }
@@ -68,34 +78,22 @@ impl Client {
     /// Removes unreferenced objects or, in a dry run, only reports them.
     pub async fn collect_garbage(&self, request: CleanReq) -> Result<CleanRep> {
         let reply = with_grace_retries(|| async {
-            let request = CleanReq { user: Some(self.user.clone()), ..request.clone() };
-            let reply = self.maintenance.clone().clean(request).await;
-            reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
+            let request = CleanReq { user: self.connection.user(), ..request.clone() };
+            let reply = self.service().clean(request).await;
+            decode(reply)
         });
         reply.await.map_err(|error| Failure::of_server("objects", &error))
-    }
-
-    /// The server's own health checks; `None` from an earlier release, which has none.
-    pub async fn health(&self) -> Result<Option<Vec<HealthCheck>>> {
-        let reply = self.admin.clone().health(HealthReq { user: Some(self.user.clone()) }).await;
-        let reply = reply.map_err(|s| status::to_error(&s));
-        match reply.and_then(|reply| reply.into_inner().into_result()) {
-            Ok(reply) => Ok(Some(reply.checks)),
-            // Such a server refuses an unknown `Admin` call to clients that are not operators.
-            Err(error) if matches!(error.code, Code::TooOld | Code::NotPermitted) => Ok(None),
-            Err(error) => Err(Failure::of_server("health", &error)),
-        }
     }
 
     /// Takes a snapshot, retrying until the server's grace period has ended.
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let begun = with_grace_retries(|| async {
             let (requests, asked) = mpsc::channel(1);
-            let user = Some(self.user.clone());
+            let user = self.connection.user();
             let first = BackupReq { user, keeps_damaged: true, ..BackupReq::default() };
             // The channel is new and holds one message.
             let _ = requests.try_send(first);
-            let replies = self.maintenance.clone().backup(ReceiverStream::new(asked)).await;
+            let replies = self.service().backup(ReceiverStream::new(asked)).await;
             let replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
             let mut snapshot = Snapshot {
                 requests,

@@ -1,62 +1,41 @@
-//! The connection to a server and its unary calls. Submodules have the streaming calls.
+//! The client of a server: its calls for metadata, and components for the other services.
 //!
 //! This client has no session and no cache. It addresses files by path, retries calls during the
 //! server's grace period, and validates every path that the server returns.
 
+mod admin;
 mod bandwidth;
-mod batch;
-mod content;
-mod direct;
+mod connection;
+mod data;
 mod history;
-mod listings;
-mod local_file;
-mod locks;
 mod maintenance;
-mod parts;
-mod patch;
-mod piece;
 mod raw;
 mod resolve;
 mod retries;
-mod stream;
 mod sync;
-mod task;
-mod upload;
-mod upload_call;
 
+pub use admin::Admin;
 pub use bandwidth::Bandwidth;
-pub use batch::NewFile;
-pub use content::Content;
-pub use history::failure as history_failure;
-pub use local_file::{Pieces, local_digests};
-pub use maintenance::Snapshot;
-pub use patch::DELTA_MIN;
-pub use piece::Piece;
+pub use data::{Content, DELTA_MIN, Header, NewFile, Piece, Pieces, Transfers, local_digests};
+pub use history::{History, failure as history_failure};
+pub use maintenance::{Maintenance, Snapshot};
 pub use raw::WatchUpdate;
 pub use retries::{Retries, with_grace_retries};
-pub use upload::Header;
 
 use crate::failure::{Failure, Result};
 use crate::local;
 use crate::path::TreePath;
 use bandwidth::Pacers;
+use connection::Connection;
+use data::Direct;
 use dfs_client::config::{Address, Dialer};
 use dfs_client::rpc::transaction::Transaction;
 use dfs_client::transport::{self, reason};
 use dfs_core::attr::Attr;
-use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::window::{COST_MAX, MEMORY_MAX};
 use dfs_core::{Code, FsError, Ino};
-use dfs_proto::call::Reply;
-use dfs_proto::v1::admin_client::AdminClient;
-use dfs_proto::v1::care_client::CareClient;
-use dfs_proto::v1::locks_client::LocksClient;
-use dfs_proto::v1::name_server_client::NameServerClient;
-use dfs_proto::v1::paths_client::PathsClient;
+use dfs_proto::convert;
 use dfs_proto::v1::*;
-use dfs_proto::{convert, status};
-use direct::Direct;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -79,16 +58,8 @@ pub const MAKE_PARENTS: &str = "`dfs mkdir -p` creates missing parent directorie
 /// A connection to a server. Clones share it.
 #[derive(Clone)]
 pub struct Client {
-    server: Channel,
-    paths: PathsClient<Channel>,
-    admin: AdminClient<Channel>,
-    names: Box<NameServerClient<Channel>>,
-    // Boxed, because every transfer in flight holds a clone of this struct.
-    maintenance: Box<CareClient<Channel>>,
-    /// The file stores; `None` with a dialer or a bandwidth limit.
-    direct: Option<Arc<Direct>>,
-    pacers: Arc<Pacers>,
-    user: User,
+    connection: Arc<Connection>,
+    transfers: Transfers,
 }
 
 /// A path and its attributes.
@@ -111,7 +82,7 @@ pub struct Filter<'a> {
 
 /// The pages of a listing.
 pub struct Pages {
-    client: Client,
+    connection: Arc<Connection>,
     dir: TreePath,
     /// The request for the next page; `None` after the last.
     request: Option<ListReq>,
@@ -173,27 +144,48 @@ impl Client {
             let server = Address::Tcp(server.to_owned());
             tokio::spawn(async move { transport::keep(&server).await });
         }
-        Ok(Client { direct, pacers, ..Client::new(channel, local::caller(command)) })
+        Ok(Client::new(channel, local::caller(command), direct, pacers))
     }
 
     /// Connects as root through a dialer. `name` describes this client.
     pub async fn connect_with(dialer: Dialer, name: &str) -> Result<Client> {
         let channel = open_channel(Address::Through(dialer), Bandwidth::default()).await;
         let channel = channel.map_err(|why| unreachable("of the dialer", &why))?;
-        Ok(Client::new(channel, User { client: name.to_owned(), ..User::default() }))
+        let user = User { client: name.to_owned(), ..User::default() };
+        Ok(Client::new(channel, user, None, Arc::default()))
     }
 
-    fn new(channel: Channel, user: User) -> Client {
+    fn new(
+        channel: Channel,
+        user: User,
+        direct: Option<Arc<Direct>>,
+        pacers: Arc<Pacers>,
+    ) -> Client {
+        let connection = Arc::new(Connection { channel, user });
         Client {
-            server: channel.clone(),
-            paths: PathsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
-            admin: AdminClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
-            names: NameServerClient::new(channel.clone()).into(),
-            maintenance: CareClient::new(channel).max_decoding_message_size(MESSAGE_MAX).into(),
-            direct: None,
-            pacers: Arc::default(),
-            user,
+            transfers: Transfers { connection: connection.clone(), direct, pacers },
+            connection,
         }
+    }
+
+    /// The uploads and downloads of file data.
+    pub fn transfers(&self) -> &Transfers {
+        &self.transfers
+    }
+
+    /// The status of the server, its clients and its file stores.
+    pub fn admin(&self) -> Admin<'_> {
+        Admin { connection: &self.connection }
+    }
+
+    /// Consistency checks, garbage collection and backups.
+    pub fn maintenance(&self) -> Maintenance<'_> {
+        Maintenance { connection: &self.connection }
+    }
+
+    /// Snapshots, versions, the trash and quotas.
+    pub fn history(&self) -> History<'_> {
+        History { connection: &self.connection }
     }
 
     /// Returns the entry at `path`, or fails if it does not exist.
@@ -213,34 +205,30 @@ impl Client {
     /// Returns the paths of inodes that are visible to this user. A file may have several.
     pub async fn names(&self, inos: Vec<Ino>) -> dfs_core::Result<Vec<Entry>> {
         let file_ids = inos.into_iter().map(|ino| ino.0).collect();
-        let request = NamesReq { user: Some(self.user.clone()), file_ids };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.names(request).await }
-        });
+        let request = NamesReq { user: self.connection.user(), file_ids };
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.names(it).await });
         reply.await?.nodes.into_iter().map(|node| entry_of(Some(node))).collect()
     }
 
     async fn node(&self, place: Place) -> dfs_core::Result<Entry> {
-        let request = StatReq { user: Some(self.user.clone()), place: Some(place) };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.stat(request).await }
-        });
+        let request = StatReq { user: self.connection.user(), place: Some(place) };
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.stat(it).await });
         entry_of(reply.await?.node)
     }
 
     /// Lists a directory page by page.
     pub fn pages(&self, dir: &TreePath, filter: Filter<'_>) -> Pages {
         let request = ListReq {
-            user: Some(self.user.clone()),
+            user: self.connection.user(),
             place: Some(dir.place()),
             recursive: filter.recursive,
             glob: filter.glob.to_owned(),
             limit: 0,
             after: Vec::new(),
         };
-        Pages { client: self.clone(), dir: dir.clone(), request: Some(request) }
+        Pages { connection: self.connection.clone(), dir: dir.clone(), request: Some(request) }
     }
 
     /// Creates a directory. With `parents`, behaves like `mkdir -p`.
@@ -250,12 +238,10 @@ impl Client {
         mode: Option<u32>,
         parents: bool,
     ) -> Result<Entry> {
-        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeDirReq { user, place, mode, parents };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.make_dir(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.make_dir(it).await });
         let made = reply.await.and_then(|reply| entry_of(reply.node));
         made.map_err(|error| match error.code {
             Code::NotFound => Failure::of_server(path, &error).hint(MAKE_PARENTS),
@@ -268,12 +254,10 @@ impl Client {
         if path.name().is_empty() {
             return Err(Failure::new(path, "the root directory cannot be removed"));
         }
-        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        let (user, place) = (self.connection.user(), Some(path.place()));
         let request = DeleteReq { user, place, recursive, ..DeleteReq::default() };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.delete(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.delete(it).await });
         reply.await.map(drop).map_err(|error| match error.code {
             Code::IsDirectory | Code::NotEmpty if !recursive => Failure::of_server(path, &error)
                 .hint("`dfs rm -r` removes a directory and its contents"),
@@ -284,15 +268,13 @@ impl Client {
     /// Renames `from` to `to`, replacing an existing `to`.
     pub async fn rename(&self, from: &TreePath, to: &TreePath) -> Result<()> {
         let request = MoveReq {
-            user: Some(self.user.clone()),
+            user: self.connection.user(),
             from: Some(from.place()),
             to: Some(to.place()),
             noreplace: false,
         };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.r#move(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.r#move(it).await });
         let subject = || format!("{from} to {to}");
         reply.await.map(drop).map_err(|error| Failure::of_server(subject(), &error))
     }
@@ -300,15 +282,13 @@ impl Client {
     /// Copies a file or symbolic link to `to`, replacing an existing file.
     pub async fn copy(&self, from: &TreePath, to: &TreePath) -> Result<Entry> {
         let request = CopyReq {
-            user: Some(self.user.clone()),
+            user: self.connection.user(),
             from: Some(from.place()),
             to: Some(to.place()),
             noreplace: false,
         };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.copy(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.copy(it).await });
         let subject = || format!("{from} to {to}");
         let copied = reply.await.and_then(|reply| entry_of(reply.node));
         copied.map_err(|error| Failure::of_server(subject(), &error))
@@ -316,62 +296,8 @@ impl Client {
 
     /// Executes all changes atomically: see [`Transaction::submit`].
     pub async fn transact(&self, all: Transaction) -> dfs_core::Result<TransactRep> {
-        Box::pin(all.submit(self.server.clone(), self.user.clone())).await
-    }
-
-    /// Returns the server's status.
-    pub async fn status(&self) -> Result<StatusRep> {
-        let reply = self.admin.clone().status(StatusReq {}).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map_err(|error| Failure::of_server("status", &error))
-    }
-
-    /// Lists the path API clients that hold a lock on an inode. Returns none if the call fails.
-    pub async fn lockers(&self, file_id: u64) -> Vec<String> {
-        let request = HoldersReq { user: Some(self.user.clone()), file_id };
-        let reply = LocksClient::new(self.server.clone()).holders(request).await;
-        let holders = reply.map(|reply| reply.into_inner().holders).unwrap_or_default();
-        holders.into_iter().map(|holder| holder.client).collect()
-    }
-
-    /// Lists the server's file stores.
-    pub async fn stores(&self) -> Result<StoresRep> {
-        let reply = self.names.clone().stores(StoresReq {}).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map_err(|error| Failure::of_server("stores", &error))
-    }
-
-    /// Starts draining a store or, with `undo`, lets it accept new objects again.
-    pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
-        let request = DrainReq { store: store.into(), undo };
-        let reply = self.names.clone().drain(request).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
-    }
-
-    /// Puts a store into maintenance for a time or, with `None`, ends its maintenance.
-    pub async fn set_maintenance(&self, store: &str, time: Option<Duration>) -> Result<()> {
-        let duration_ms = time.unwrap_or_default().as_millis() as u64;
-        let request = SetMaintenanceReq { store: store.into(), duration_ms, undo: time.is_none() };
-        let reply = self.names.clone().set_maintenance(request).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
-    }
-
-    /// Returns the cumulative traffic counters of each client.
-    pub async fn traffic(&self) -> Result<TrafficRep> {
-        let reply = self.admin.clone().traffic(TrafficReq {}).await.map_err(admin_failure)?;
-        Ok(reply.into_inner())
-    }
-
-    async fn call<R: Reply, F>(
-        &self,
-        call: impl Fn(PathsClient<Channel>) -> F,
-    ) -> dfs_core::Result<R>
-    where
-        F: Future<Output = Result<tonic::Response<R>, tonic::Status>>,
-    {
-        with_grace_retries(|| {
-            let reply = call(self.paths.clone());
-            async { reply.await.map_err(|s| status::to_error(&s))?.into_inner().into_result() }
-        })
-        .await
+        let Connection { channel, user } = &*self.connection;
+        Box::pin(all.submit(channel.clone(), user.clone())).await
     }
 }
 
@@ -379,10 +305,8 @@ impl Pages {
     /// Returns the next page, or `None` after the last.
     pub async fn next(&mut self) -> Result<Option<Page>> {
         let Some(request) = self.request.take() else { return Ok(None) };
-        let reply = self.client.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.list(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.list(it).await });
         let page = async {
             let reply: ListRep = reply.await?;
             let (shown, hidden): (Vec<_>, Vec<_>) =
@@ -434,19 +358,6 @@ fn path_of(node: Node) -> dfs_core::Result<Vec<u8>> {
         return Err(FsError::new(Code::Invalid, "the server sent an invalid path"));
     }
     Ok(path)
-}
-
-fn store_failure(store: &str, error: &FsError) -> Failure {
-    match error.code {
-        Code::NotFound => Failure::new(store, "no file store has this address")
-            .hint("`dfs stores` lists the addresses"),
-        Code::Busy => Failure::new(store, &error.message).hint("`dfs stores` shows the progress"),
-        _ => Failure::of_server(store, error),
-    }
-}
-
-fn admin_failure(status: tonic::Status) -> Failure {
-    Failure::of_server("server", &status::to_error(&status))
 }
 
 #[cfg(test)]

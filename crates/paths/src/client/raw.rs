@@ -33,27 +33,23 @@ impl Client {
 
     /// Creates a directory whose parent exists.
     pub async fn make_single_dir(&self, path: &TreePath, mode: u32) -> Result<Entry> {
-        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeDirReq { user, place, mode: Some(mode), parents: false };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.make_dir(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.make_dir(it).await });
         entry_of(reply.await?.node)
     }
 
     /// Renames `from` to `to`, which must not exist.
     pub async fn rename_no_replace(&self, from: &TreePath, to: &TreePath) -> Result<()> {
         let request = MoveReq {
-            user: Some(self.user.clone()),
+            user: self.connection.user(),
             from: Some(from.place()),
             to: Some(to.place()),
             noreplace: true,
         };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.r#move(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.r#move(it).await });
         reply.await.map(drop)
     }
 
@@ -62,27 +58,24 @@ impl Client {
     pub async fn remove(&self, path: &TreePath, seen: &RemoteState) -> Result<()> {
         let is_file = matches!(seen.state.thing, EntryContent::File { .. });
         let request = DeleteReq {
-            user: Some(self.user.clone()),
+            user: self.connection.user(),
             place: Some(path.place()),
             recursive: false,
             if_version: is_file.then_some(seen.version),
             if_file_id: Some(seen.ino),
         };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.delete(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.delete(it).await });
         reply.await.map(drop)
     }
 
     /// Creates a symbolic link.
     pub async fn make_link(&self, path: &TreePath, target: &[u8]) -> Result<Entry> {
-        let (user, place) = (Some(self.user.clone()), Some(path.place()));
+        let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeLinkReq { user, place, target: target.to_vec().into() };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.make_link(request).await }
-        });
+        let reply = self
+            .connection
+            .call(&request, |mut paths, it| async move { paths.make_link(it).await });
         entry_of(reply.await?.node)
     }
 
@@ -157,7 +150,7 @@ impl Client {
     }
 
     /// Changes the owner and group.
-    pub async fn change_owner(&self, attr: &Attr, (uid, gid): (u32, u32)) -> Result<()> {
+    pub async fn change_owner(&self, attr: &Attr, uid: u32, gid: u32) -> Result<()> {
         let set = SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
         self.set_at(place_of(attr), set).await
     }
@@ -172,7 +165,7 @@ impl Client {
             value: value.clone().into(),
         };
         let request = UserXattrsReq {
-            user: Some(self.user.clone()),
+            user: self.connection.user(),
             place: Some(place),
             replace: replace.is_some(),
             xattrs: replace.unwrap_or_default().iter().map(xattr).collect(),
@@ -188,15 +181,14 @@ impl Client {
     }
 
     async fn xattrs_and_acls_at(&self, place: Place) -> Result<Xattrs> {
-        let (user, place) = (Some(self.user.clone()), Some(place));
+        let (user, place) = (self.connection.user(), Some(place));
         self.ask_xattrs(UserXattrsReq { user, place, with_acls: true, ..Default::default() }).await
     }
 
     async fn ask_xattrs(&self, request: UserXattrsReq) -> Result<Xattrs> {
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.user_xattrs(request).await }
-        });
+        let reply = self
+            .connection
+            .call(&request, |mut paths, it| async move { paths.user_xattrs(it).await });
         let all = reply.await?.xattrs.into_iter();
         Ok(all.map(|xattr| (xattr.name.into(), xattr.value.into())).collect())
     }
@@ -219,20 +211,18 @@ impl Client {
     }
 
     async fn set_at(&self, place: Place, set: SetAttr) -> Result<()> {
-        let (user, place) = (Some(self.user.clone()), Some(place));
+        let (user, place) = (self.connection.user(), Some(place));
         let request = ChangeReq { user, place, set: Some(convert::set_attr_to(&set)) };
-        let reply = self.call(|mut paths| {
-            let request = request.clone();
-            async move { paths.change(request).await }
-        });
+        let reply =
+            self.connection.call(&request, |mut paths, it| async move { paths.change(it).await });
         reply.await.map(drop)
     }
 
     /// Starts watching a directory tree or, if `flat`, only the directory's own entries.
     pub async fn watch(&self, dir: &TreePath, flat: bool) -> Result<Watch> {
-        let (user, place) = (Some(self.user.clone()), Some(dir.place()));
+        let (user, place) = (self.connection.user(), Some(dir.place()));
         let request = WatchTableReq { user, place, flat };
-        let reply = self.paths.clone().watch_table(request).await;
+        let reply = self.connection.paths().watch_table(request).await;
         Ok(Watch { stream: reply.map_err(|s| status::to_error(&s))?.into_inner() })
     }
 }

@@ -1,10 +1,15 @@
-//! Path arguments, checked as the kernel would check them.
+//! Resolves path arguments as the kernel would, and times to the trees in `.snapshots`.
 
-use super::Client;
+use super::{Client, history_failure};
 use crate::failure::{Failure, Result};
 use crate::path::{self, TreePath};
+use crate::{local, text};
 use dfs_core::Code;
 use dfs_core::attr::Kind;
+use dfs_core::history::{SNAPSHOTS_DIR, view, when};
+use dfs_core::time::Timestamp;
+use dfs_proto::convert;
+use dfs_proto::v1::HistoryStatusReq;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -41,5 +46,84 @@ impl Client {
             }
         }
         Box::pin(self.with_fixed_time(path)).await
+    }
+
+    /// The name in `.snapshots` of a time that a user has typed. Relative times refer to the
+    /// server's clock, and dates without a zone to the local zone.
+    pub async fn time_name(&self, typed: &str) -> Result<String> {
+        let status = self
+            .history()
+            .status(HistoryStatusReq::default())
+            .await
+            .map_err(|e| history_failure(&e))?;
+        let time_of = |time| convert::time_from(time).unwrap_or_default();
+        let shown = text::safe(typed.as_bytes());
+        let time = when::parse(typed, time_of(status.now), local::from_local_time)
+            .ok_or_else(|| Failure::usage(format!("'{shown}' is not a time {}", when::FORMS)))?;
+        if !status.automatic {
+            return Err(
+                Failure::line("automatic history is off").hint("`dfs history enable` turns it on")
+            );
+        }
+        if time > time_of(status.now) {
+            return Err(Failure::line(format!("'{shown}' is in the future")));
+        }
+        if time < time_of(status.oldest) {
+            let oldest = text::second(time_of(status.oldest));
+            return Err(Failure::line(format!(
+                "history does not reach back to '{shown}': it begins at {oldest}"
+            )));
+        }
+        Ok(format!("@{time}"))
+    }
+
+    /// Replaces a relative time in a path, which would lead each request to a later tree.
+    async fn with_fixed_time(&self, path: TreePath) -> Result<TreePath> {
+        let full = path.absolute();
+        let Some((dir, name, rest)) = when::split_relative(&full, Timestamp::default()) else {
+            return Ok(path);
+        };
+        let dir = TreePath::new(b"", &dir);
+        if !self.find(&dir).await?.is_some_and(|dir| view::is_snapshots_dir(dir.attr.ino)) {
+            return Ok(path);
+        }
+        let status = self.history().status(HistoryStatusReq::default()).await;
+        let now =
+            convert::time_from(status.map_err(|e| history_failure(&e))?.now).unwrap_or_default();
+        let Some(time) = when::of_relative_name(name, now) else { return Ok(path) };
+        let mut fixed = dir.below(format!("@{time}").as_bytes()).below(&rest);
+        fixed.written = path.written;
+        Ok(fixed)
+    }
+
+    /// Checks that `dir` has an entry `name` in its `.snapshots`, and returns the path of that.
+    pub async fn old_tree(&self, dir: &TreePath, name: &str) -> Result<TreePath> {
+        let snapshots = dir.below(SNAPSHOTS_DIR.as_bytes());
+        if !view::is_snapshots_dir(self.stat(&snapshots).await.map_err(|failure| {
+            failure.hint("only existing directories have it, if `dfs history` shows that browsing is on")
+        })?.attr.ino) {
+            return Err(Failure::new(snapshots, "an entry of this name hides the history"));
+        }
+        let tree = snapshots.below(name.as_bytes());
+        match self.find(&tree).await? {
+            Some(_) if !name.is_empty() && !name.contains('/') => Ok(tree),
+            _ if name.starts_with('@') => Err(Failure::new(dir, "it did not exist at that time")),
+            _ => Err(Failure::new(
+                dir,
+                format!("no snapshot '{}' has it", text::safe(name.as_bytes())),
+            )
+            .hint("`dfs snapshot list` shows the snapshots")),
+        }
+    }
+
+    /// The root of the tree at a time, if one is given.
+    pub async fn root_at(&self, time: Option<&str>) -> Result<TreePath> {
+        let root = TreePath::new(b"", b"/");
+        match time {
+            Some(time) => {
+                Box::pin(async { self.old_tree(&root, &self.time_name(time).await?).await }).await
+            }
+            None => Ok(root),
+        }
     }
 }

@@ -132,7 +132,7 @@ impl Attributes {
             false => Box::pin(client.add_xattrs(there, &self.xattrs)).await,
         };
         let owned = match self.owner.filter(|owner| *owner != (there.uid, there.gid)) {
-            Some(other) => Box::pin(client.change_owner(there, other)).await,
+            Some((uid, gid)) => Box::pin(client.change_owner(there, uid, gid)).await,
             None => Ok(()),
         };
         added.map_err(|error| refused(path, XATTRS, &error))?;

@@ -50,7 +50,7 @@ async fn attempt(
     bases: Vec<File>,
     progress: &Progress,
 ) -> dfs_core::Result<Result<()>> {
-    let mut content = Box::pin(client.content_like(from, bases)).await?;
+    let mut content = Box::pin(client.transfers().content_like(from, bases)).await?;
     let kept = attrs_to_copy(&content.entry.attr);
     let (others, read) = Attributes::read_remote(client, from, &content.entry.attr).await;
     let others = others.withholding(withheld);
@@ -71,7 +71,7 @@ async fn attempt(
 
 /// Writes into a device, a pipe or a file descriptor.
 pub async fn stream(client: Client, from: TreePath, to: PathBuf, progress: Progress) -> Result<()> {
-    let mut content = Box::pin(client.fetch(&from)).await?;
+    let mut content = Box::pin(client.transfers().fetch(&from)).await?;
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.clone();
     let write = move || partial::write_stream(&target, || arrived.blocking_recv());

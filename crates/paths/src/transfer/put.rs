@@ -360,7 +360,7 @@ async fn upload(
         });
         (sent, progress)
     });
-    let stored = client.store(to, header, read, retries).await;
+    let stored = client.transfers().store(to, header, read, retries).await;
     let (sent, progress) = joined(reading.await);
     progress.end(stored.is_ok());
     // Report a local error first: it is the cause of an incomplete upload.

@@ -71,7 +71,7 @@ impl Replacement {
             self.path = self.to.sibling(&temporary_name());
             let attrs = SyncedAttrs { mode: mode | OWNER_ACCESS, ..SyncedAttrs::default() };
             let empty = NewFile { path: self.path.clone(), attrs, data: Bytes::new() };
-            let created = Box::pin(client.store_files(vec![empty])).await;
+            let created = Box::pin(client.transfers().store_files(vec![empty])).await;
             let created =
                 created.and_then(|results| results.into_iter().try_for_each(|it| it.map(drop)));
             created.map_err(|error| Failure::of_server(&self.to, &error))?;

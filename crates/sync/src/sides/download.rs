@@ -69,7 +69,8 @@ impl Sides {
         bases.extend(self.base(path));
         let received = loop {
             let had_bases = !bases.is_empty();
-            let content = self.client.content_like(&place, std::mem::take(&mut bases)).await;
+            let content =
+                self.client.transfers().content_like(&place, std::mem::take(&mut bases)).await;
             let received = match content {
                 Ok(content) => Box::pin(self.write_out(content, &to.path, &mode)).await,
                 Err(error) => Ok(Err(error)),

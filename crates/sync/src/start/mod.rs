@@ -264,7 +264,7 @@ async fn read_remote_rules(
         return Ok(());
     }
     let read = async {
-        let (mut content, mut bytes) = (client.content(&file).await?, Vec::new());
+        let (mut content, mut bytes) = (client.transfers().content(&file).await?, Vec::new());
         if content.entry.attr.size > ignore::BYTES_MAX {
             return Ok(Err(Failure::new(ignore::REMOTE_FILE, "is larger than 1 MiB")));
         }

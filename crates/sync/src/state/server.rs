@@ -45,7 +45,7 @@ impl ServerState {
         client: &Client,
         checkpoint: bool,
     ) -> dfs_core::Result<(ServerState, Relation)> {
-        let (new, last) = match client.history(self.position.start, checkpoint).await? {
+        let (new, last) = match client.identity(self.position.start, checkpoint).await? {
             Some((Identity { id, position }, last)) => {
                 (ServerState { id: Some(id), position, ..ServerState::default() }, last)
             }
@@ -56,7 +56,7 @@ impl ServerState {
 
     async fn without_history(client: &Client) -> dfs_core::Result<ServerState> {
         let now_ms = || (now().as_nanos() / 1_000_000) as u64;
-        let (before, status, after) = (now_ms(), client.raw_status().await?, now_ms());
+        let (before, status, after) = (now_ms(), client.admin().raw_status().await?, now_ms());
         let slack = SLACK_MS + status.up_ms / DRIFT_DIVISOR;
         let earliest = before.saturating_sub(status.up_ms + slack);
         let latest = (after + slack).saturating_sub(status.up_ms);

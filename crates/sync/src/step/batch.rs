@@ -41,7 +41,8 @@ impl Sides {
         done: &mut HashSet<Path>,
     ) -> Result<(), StepError> {
         let places: Vec<_> = paths.iter().map(|path| self.remote_path(path)).collect();
-        let (found, mut plan) = (self.client.fetch_files(&places, false).await?, Plan::default());
+        let (found, mut plan) =
+            (self.client.transfers().fetch_files(&places, false).await?, Plan::default());
         for (path, found) in paths.iter().zip(found) {
             let there = match found {
                 Ok((attr, _)) => Some(Entry { path: path.clone(), attr }),
@@ -119,7 +120,8 @@ impl Sides {
         });
         let (read, files) = reading.await?;
         self.guard_local()?;
-        let (results, mut records) = (self.client.store_files(files).await?, Vec::new());
+        let (results, mut records) =
+            (self.client.transfers().store_files(files).await?, Vec::new());
         for ((path, stamp, attrs, checksum), result) in read.into_iter().zip(results) {
             let Ok((attr, _)) = result else { continue };
             let entry = Entry { path, attr };
@@ -146,7 +148,8 @@ impl Sides {
         done: &mut HashSet<Path>,
     ) -> Result<(), StepError> {
         let places: Vec<_> = entries.iter().map(|entry| self.remote_path(&entry.path)).collect();
-        let (results, sides) = (self.client.fetch_files(&places, true).await?, self.clone());
+        let (results, sides) =
+            (self.client.transfers().fetch_files(&places, true).await?, self.clone());
         let writing = self.host.blocking(async move {
             let write = |(seen, result): (Entry, dfs_core::Result<(Attr, Bytes)>)| {
                 let (attr, data) = result.ok()?;

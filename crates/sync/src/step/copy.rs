@@ -238,7 +238,11 @@ impl Sides {
             let reading = self.host.blocking(async move {
                 (content::read(&here.location, here.expected(), Some(pieces)).await, here)
             });
-            let sent = self.client.store(&self.remote_path(path), header, read, &retries).await;
+            let sent = self
+                .client
+                .transfers()
+                .store(&self.remote_path(path), header, read, &retries)
+                .await;
             let sum;
             (sum, here) = reading.await;
             // Report a local error first: it is the cause of an incomplete upload.

@@ -75,7 +75,7 @@ impl Sides {
         let place = self.remote_path(path);
         if let Some(here) = here
             && let EntryContent::File { checksum: Some(local), .. } = here.state.thing
-            && let Some(blocks) = self.client.blocks(&place).await?
+            && let Some(blocks) = self.client.transfers().blocks(&place).await?
         {
             let location = self.root.locate(path)?.ok_or(StepError::Changed)?;
             let (expected, block, size) = (here.expected(), blocks.block, blocks.entry.attr.size);
@@ -90,7 +90,8 @@ impl Sides {
                 return Ok(there);
             }
         }
-        let mut content = self.client.content_like(&place, Vec::from_iter(self.base(path))).await?;
+        let mut content =
+            self.client.transfers().content_like(&place, Vec::from_iter(self.base(path))).await?;
         let mut there = stored(&content.entry)?;
         let mut sum = Sum::default();
         loop {

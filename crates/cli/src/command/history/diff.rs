@@ -17,7 +17,7 @@ const COMPARED_MODE: u32 = 0o1777;
 
 /// A hash of the data and the holes of a file.
 async fn digest(client: &Client, file: &TreePath) -> Result<u64> {
-    let (mut content, mut hasher) = (client.fetch(file).await?, DefaultHasher::new());
+    let (mut content, mut hasher) = (client.transfers().fetch(file).await?, DefaultHasher::new());
     loop {
         match content.next().await? {
             Piece::Data(data) => hasher.write(&data),

@@ -107,8 +107,8 @@ pub async fn run(client: &Client, args: &History) -> Result<()> {
     };
     let wants_limit = request.as_ref().and_then(|request| request.limit_snapshots) == Some(true);
     let status = match request {
-        Some(request) => client.configure_history(request).await,
-        None => client.history_status(HistoryStatusReq { user: None, by_user: true }).await,
+        Some(request) => client.history().configure(request).await,
+        None => client.history().status(HistoryStatusReq { user: None, by_user: true }).await,
     };
     if wants_limit && status.as_ref().is_ok_and(|status| !status.limit_snapshots) {
         return Err(Failure::line("the server is too old to limit snapshots").hint("upgrade it"));
@@ -186,7 +186,7 @@ async fn restore(
     };
     let (place, source) = (Some(path.place()), Some(source));
     let request = RestoreReq { user: None, place, to: to.as_ref().map(TreePath::place), source };
-    let done = client.restore_path(request).await.map_err(|error| history_failure(&error))?;
+    let done = client.history().restore(request).await.map_err(|error| history_failure(&error))?;
     let (mut out, mut errors) = (Output::new(), ErrorReporter::new());
     let removed =
         if done.removed > 0 { format!(", {} removed", done.removed) } else { String::new() };

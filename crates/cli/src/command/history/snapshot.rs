@@ -99,13 +99,13 @@ pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
     };
     let reply = match &args.action {
         Action::Create(Named { path, name }) => {
-            client.create_snapshot(request(path, name).await?).await
+            client.history().create_snapshot(request(path, name).await?).await
         }
         Action::Delete(Named { path, name }) => {
-            client.delete_snapshot(request(path, name).await?).await
+            client.history().delete_snapshot(request(path, name).await?).await
         }
         Action::List { path, table } => {
-            let listed = client.list_snapshots(request(path, "").await?).await;
+            let listed = client.history().list_snapshots(request(path, "").await?).await;
             let listed = listed.map_err(|error| history_failure(&error))?;
             if listed.snapshots.is_empty() {
                 client.stat(&client.resolve(here, path).await?).await?;
@@ -132,6 +132,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
             let schedule =
                 Some(ScheduleInfo { hourly, daily, weekly, monthly, ..ScheduleInfo::default() });
             client
+                .history()
                 .schedule(ScheduleReq {
                     user: None,
                     place: request(path, "").await?.place,

@@ -63,7 +63,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
     match &args.action {
         Action::List { recursive, table, .. } => {
             let request = TrashReq { user: None, place: Some(path.place()), recursive: *recursive };
-            let listed = client.list_trash(request).await;
+            let listed = client.history().list_trash(request).await;
             let listed = listed.map_err(|error| history_failure(&error))?;
             if listed.entries.is_empty() {
                 client.stat(&path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
@@ -111,7 +111,7 @@ fn list(listed: &TrashRep, table: Table) -> Result<()> {
 
 async fn purge(client: &Client, path: &TreePath, everywhere: bool) -> Result<()> {
     let request = PurgeReq { user: None, place: Some(path.place()), everywhere };
-    let done = client.purge(request).await.map_err(|error| history_failure(&error))?;
+    let done = client.history().purge(request).await.map_err(|error| history_failure(&error))?;
     if done.purged == 0 && done.still_linked == 0 && !path.name().is_empty() {
         client.stat(path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
     }

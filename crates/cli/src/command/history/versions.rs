@@ -35,7 +35,8 @@ pub async fn run(client: &Client, here: &[u8], args: &Versions) -> Result<()> {
         return restore((client, here), &path, Source::Version(id.clone()), &args.destination)
             .await;
     }
-    let listed = client.versions(VersionsReq { user: None, place: Some(path.place()) }).await;
+    let listed =
+        client.history().versions(VersionsReq { user: None, place: Some(path.place()) }).await;
     let (mut out, mut documents) = (Output::new(), Vec::new());
     let mut rows = vec![row!["VERSION", "MODIFIED", "SIZE", "SOURCE"]];
     for version in listed.map_err(|error| history_failure(&error))?.versions {

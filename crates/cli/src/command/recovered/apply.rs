@@ -70,7 +70,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         return Err(explain(conflict, found, &target));
     }
     let theirs = match &current {
-        Some((path, _)) if !state.is_complete => Some(client.fetch(path).await?),
+        Some((path, _)) if !state.is_complete => Some(client.transfers().fetch(path).await?),
         _ => None,
     };
     let header = Header {
@@ -83,7 +83,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
     };
     let (pieces, read) = mpsc::channel(PIECES_AHEAD);
     let retries = Retries::default();
-    let storing = client.store(&target, header, read, &retries);
+    let storing = client.transfers().store(&target, header, read, &retries);
     let (sent, stored) = tokio::join!(assemble::send(found, theirs, pieces), storing);
     sent?;
     let stored = stored.map_err(|error| match error.code {
@@ -99,7 +99,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         // Any group but root's was inherited from the directory.
         let own_group = dfs_paths::local::primary_group(uid).filter(|_| stored.attr.gid == 0);
         let gid = own_group.unwrap_or(stored.attr.gid);
-        let changed = client.change_owner(&stored.attr, (uid, gid)).await;
+        let changed = client.change_owner(&stored.attr, uid, gid).await;
         changed.map_err(|error| Failure::of_server(&target, &error))?;
     }
     let name = &found.entry.name;

@@ -34,7 +34,7 @@ async fn base(found: &RecoveredFile) -> Result<Content> {
     let gone = || failure(found, "was only partly cached, and the rest has changed since");
     let client = found.connect().await.map_err(|failure| failure.hint(&hint))?;
     let Some((path, _)) = found.current(&client).await? else { return Err(gone().hint(hint)) };
-    let content = client.fetch(&path).await?;
+    let content = client.transfers().fetch(&path).await?;
     match content.entry.attr.content_ver == found.entry.base_ver {
         true => Ok(content),
         false => Err(gone().hint(hint)),

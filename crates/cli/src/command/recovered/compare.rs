@@ -23,11 +23,11 @@ pub async fn run(found: &RecoveredFile) -> Result<()> {
     };
     let folder = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
     let (current, recovered) = (folder.path().join("today"), folder.path().join("recovered"));
-    let content = client.fetch(&path).await?;
+    let content = client.transfers().fetch(&path).await?;
     write(&current, |to| forward(content, to)).await?;
     let theirs = match found.missing().is_empty() {
         true => None,
-        false => Some(client.fetch(&path).await?),
+        false => Some(client.transfers().fetch(&path).await?),
     };
     write(&recovered, |to| assemble::send(found, theirs, to)).await?;
     let versions = (entry.attr.content_ver, found.entry.base_ver);

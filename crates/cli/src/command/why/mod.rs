@@ -139,15 +139,17 @@ async fn query_server(
         let (mut standing, mut locks) = (Vec::new(), Vec::new());
         for ino in inos {
             // An earlier server lists the record locks of all files, and no persistent locks.
-            let blockers = client.all_locks(Some(ino), false).await?;
+            let blockers = client.admin().all_locks(Some(ino), false).await?;
             locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
-            standing.extend(client.lockers(ino).await.into_iter().map(|program| (ino, program)));
+            standing.extend(
+                client.admin().lockers(ino).await.into_iter().map(|program| (ino, program)),
+            );
         }
         Ok::<_, Failure>(ServerState::Available {
             session,
-            recovering: client.status().await?.recovering,
-            sessions: client.sessions().await?,
-            grants: client.grants().await?,
+            recovering: client.admin().status().await?.recovering,
+            sessions: client.admin().sessions().await?,
+            grants: client.admin().grants().await?,
             locks,
             standing,
         })

@@ -2,12 +2,11 @@
 //! flight, which does not fill a long link.
 
 use super::upload_call::{Call, Part};
+use crate::client::connection::decode;
 use crate::failure::joined;
 use bytes::Bytes;
 use dfs_core::limits::CHUNK;
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::call::Reply;
-use dfs_proto::status;
 use dfs_proto::v1::transfers_client::TransfersClient;
 use dfs_proto::v1::{SendPartReq, UploadRep, UploadReq};
 use dfs_proto::window::Transfer;
@@ -27,8 +26,7 @@ pub struct Parts {
 
 impl Parts {
     /// For the upload whose first reply has named it.
-    pub fn new(server: Channel, upload: Bytes, transfer: Transfer) -> Parts {
-        let server = TransfersClient::new(server);
+    pub fn new(server: TransfersClient<Channel>, upload: Bytes, transfer: Transfer) -> Parts {
         Parts { server, upload, transfer, buffer: Vec::new(), sent: 0, running: JoinSet::new() }
     }
 
@@ -61,8 +59,8 @@ impl Parts {
         let request = SendPartReq { upload, number: self.sent, data, crc };
         let mut server = self.server.clone();
         self.running.spawn(async move {
-            let reply = server.send_part(request).await.map_err(|it| status::to_error(&it));
-            slot.end(reply.and_then(|reply| reply.into_inner().into_result())).map(drop)
+            let reply = server.send_part(request).await;
+            slot.end(decode(reply)).map(drop)
         });
         call.send(UploadReq { part: self.sent, ..UploadReq::default() }).await
     }

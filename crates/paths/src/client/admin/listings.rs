@@ -1,23 +1,23 @@
 //! The lists of the `Admin` service, assembled from their pages.
 
-use super::{Client, admin_failure, with_grace_retries};
+use super::{Admin, admin_failure};
+use crate::client::connection::decode;
+use crate::client::with_grace_retries;
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
-use dfs_proto::call::Reply;
-use dfs_proto::status;
 use dfs_proto::v1::{
     Cursor, GrantInfo, GrantsReq, LockInfo, LocksReq, SessionInfo, SessionsReq, WhoHasRep,
     WhoHasReq,
 };
 use tonic::Status;
 
-impl Client {
+impl Admin<'_> {
     /// The sessions of all clients.
     pub async fn sessions(&self) -> Result<Vec<SessionInfo>> {
         self.all_sessions().await.map_err(admin_failure)
     }
 
-    /// Like [`Client::sessions`], but returns `None` if this user is not an operator.
+    /// Like [`Admin::sessions`], but returns `None` if this user is not an operator.
     pub async fn sessions_if_permitted(&self) -> Result<Option<Vec<SessionInfo>>> {
         match self.all_sessions().await {
             Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(None),
@@ -27,7 +27,7 @@ impl Client {
 
     async fn all_sessions(&self) -> std::result::Result<Vec<SessionInfo>, Status> {
         all_pages(|page| async move {
-            let reply = self.admin.clone().sessions(SessionsReq { page }).await?.into_inner();
+            let reply = self.service().sessions(SessionsReq { page }).await?.into_inner();
             Ok((reply.sessions, reply.next))
         })
         .await
@@ -36,7 +36,7 @@ impl Client {
     /// All leases.
     pub async fn grants(&self) -> Result<Vec<GrantInfo>> {
         let grants = all_pages(|page| async move {
-            let reply = self.admin.clone().grants(GrantsReq { page }).await?.into_inner();
+            let reply = self.service().grants(GrantsReq { page }).await?.into_inner();
             Ok((reply.grants, reply.next))
         });
         grants.await.map_err(admin_failure)
@@ -45,12 +45,8 @@ impl Client {
     /// The record locks that are held, then the requests that wait.
     pub async fn locks(&self) -> Result<Vec<LockInfo>> {
         let locks = all_pages(|page| async move {
-            let reply = self
-                .admin
-                .clone()
-                .locks(LocksReq { page, ..LocksReq::default() })
-                .await?
-                .into_inner();
+            let reply =
+                self.service().locks(LocksReq { page, ..LocksReq::default() }).await?.into_inner();
             Ok((reply.locks, reply.next))
         });
         let mut locks = locks.await.map_err(admin_failure)?;
@@ -61,9 +57,9 @@ impl Client {
     /// The clients that have a file and are notified of its changes.
     pub async fn who_has(&self, path: &TreePath) -> Result<WhoHasRep> {
         let request = |page| async move {
-            let (user, place) = (Some(self.user.clone()), Some(path.place()));
-            let reply = self.admin.clone().who_has(WhoHasReq { user, place, page }).await;
-            reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
+            let (user, place) = (self.connection.user(), Some(path.place()));
+            let reply = self.service().who_has(WhoHasReq { user, place, page }).await;
+            decode(reply)
         };
         let pages = all_pages(|page| async move {
             let reply = with_grace_retries(|| request(page)).await?;

@@ -1,7 +1,7 @@
 //! Replaces the blocks of an upload that the server already has with references to them.
 
 use crate::client::Piece;
-use crate::client::upload_call::Part;
+use crate::client::data::upload_call::Part;
 use bytes::Bytes;
 use dfs_proto::blocks::{self, Digest, Hasher};
 

@@ -3,18 +3,19 @@
 
 mod delta;
 
+use super::Transfers;
 use super::direct::Upload;
 use super::parts::Parts;
 use super::upload_call::{Call, Part};
-use super::{Client, DELTA_MIN, Entry, Piece, Retries, entry_of};
+use crate::client::connection::decode;
+use crate::client::{DELTA_MIN, Entry, Piece, Retries, entry_of};
 use crate::path::TreePath;
 use delta::Delta;
 use dfs_core::limits::INLINE_MAX;
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::call::Reply;
+use dfs_proto::convert;
 use dfs_proto::v1::{Node, Place, StoreHeader, StoreReq, UploadRep, UploadReq, place};
-use dfs_proto::{convert, status};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
@@ -38,7 +39,7 @@ pub struct Header {
     pub empty: Option<u64>,
 }
 
-impl Client {
+impl Transfers {
     /// Replaces a file's data with `pieces`, atomically when [`Piece::End`] arrives. If the channel
     /// closes before that, the file is unchanged. `retries` learns how far the attempts have come.
     pub async fn store(
@@ -55,7 +56,7 @@ impl Client {
         }
         let size = if size < DELTA_MIN { 0 } else { size };
         let first = UploadReq { header: Some(header.clone()), size, ..UploadReq::default() };
-        let started = match Box::pin(Call::start(self.paths.clone(), first)).await {
+        let started = match Box::pin(Call::start(self.connection.paths(), first)).await {
             Err(error) if error.code == Code::TooOld => None,
             started => Some(started?),
         };
@@ -65,13 +66,14 @@ impl Client {
         let is_worthwhile = size >= PARTS_MIN && !retries.has_begun();
         let secret = started.as_ref().map(|(_, accepted)| accepted.upload.clone());
         let secret = secret.filter(|secret| is_worthwhile && !secret.is_empty());
-        let parts = self.direct.as_ref().zip(secret).map(|(direct, secret)| {
-            Parts::new(self.server.clone(), secret, direct.window.transfer())
-        });
+        let parts =
+            self.direct.as_ref().zip(secret).map(|(direct, secret)| {
+                Parts::new(self.service(), secret, direct.window.transfer())
+            });
         let upload = direct.filter(|_| has_stores).map(Upload::new);
         entry_of(match started.filter(|(_, accepted)| has_stores || accepted.block_bytes > 0) {
-            Some(started) => {
-                Box::pin(self.upload(started, (upload, parts), pieces, retries)).await?
+            Some((call, accepted)) => {
+                Box::pin(self.upload(call, accepted, upload, parts, pieces, retries)).await?
             }
             None => Box::pin(self.store_whole(header, pieces)).await?,
         })
@@ -79,7 +81,7 @@ impl Client {
 
     fn store_header(&self, path: &TreePath, header: Header) -> StoreHeader {
         StoreHeader {
-            user: Some(self.user.clone()),
+            user: self.connection.user(),
             place: Some(match header.empty {
                 Some(ino) => Place { at: Some(place::At::FileId(ino)) },
                 None => path.place(),
@@ -105,14 +107,16 @@ impl Client {
             }
         });
         let header = StoreReq { header: Some(header), ..StoreReq::default() };
-        let reply = self.paths.clone().store(tokio_stream::once(header).chain(pieces)).await;
-        Ok(reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()?.node)
+        let reply = self.connection.paths().store(tokio_stream::once(header).chain(pieces)).await;
+        Ok(decode(reply)?.node)
     }
 
     async fn upload(
         &self,
-        (mut call, accepted): (Call, UploadRep),
-        (mut direct, mut parts): (Option<Upload>, Option<Parts>),
+        mut call: Call,
+        accepted: UploadRep,
+        mut direct: Option<Upload>,
+        mut parts: Option<Parts>,
         mut pieces: mpsc::Receiver<Piece>,
         retries: &Retries,
     ) -> Result<Option<Node>> {
@@ -163,7 +167,7 @@ fn to_wire(piece: Piece) -> StoreReq {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::piece::check;
+    use crate::client::data::piece::check;
 
     #[test]
     fn corrupt_piece_is_rejected() {

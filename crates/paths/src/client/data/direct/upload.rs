@@ -3,8 +3,8 @@
 //! The bytes of an object stay in memory until the name server has found it in its stores.
 
 use super::{Direct, Share};
-use crate::client::task::Task;
-use crate::client::upload_call::{Call, Part, with_data};
+use crate::client::data::task::Task;
+use crate::client::data::upload_call::{Call, Part, with_data};
 use bytes::Bytes;
 use dfs_core::Result;
 use dfs_core::extent::{Segment, Segmenter};

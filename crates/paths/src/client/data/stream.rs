@@ -1,8 +1,10 @@
 //! Streams file data from the server, and continues after a lost connection.
 
+use super::Transfers;
 use super::direct::Download;
 use super::piece::{Piece, check, reply};
-use super::{Client, Entry, Retries, entry_of, with_grace_retries};
+use crate::client::connection::Connection;
+use crate::client::{Entry, Retries, entry_of, with_grace_retries};
 use crate::path::TreePath;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -12,7 +14,7 @@ use tonic::Streaming;
 
 /// A range of a file on its way from the server.
 pub(super) struct Stream {
-    client: Client,
+    transfers: Transfers,
     place: Place,
     /// The bytes that are still to come.
     rest: Range,
@@ -36,60 +38,58 @@ struct Fetch {
     ended: bool,
 }
 
-impl Client {
-    async fn start_download(&self, place: Place) -> Result<(Option<Node>, Call)> {
-        let (user, place) = (Some(self.user.clone()), Some(place));
-        let mut direct = self.direct.as_ref().filter(|direct| !direct.is_suspended());
+impl Call {
+    async fn start(transfers: &Transfers, place: Place) -> Result<(Option<Node>, Call)> {
+        let (user, place) = (transfers.connection.user(), Some(place));
+        let mut direct = transfers.direct.as_ref().filter(|direct| !direct.is_suspended());
         loop {
             let (user, place, prefers_download) = (user.clone(), place.clone(), direct.is_some());
             let request = FetchReq { user, place, prefers_download, ..FetchReq::default() };
-            let (first, fetch) = self.start_fetch(request.clone()).await?;
+            let (first, fetch) = Fetch::start(&transfers.connection, request.clone()).await?;
             let Some(direct) = direct.take().filter(|_| first.use_download) else {
                 return Ok((first.node, Call::Relayed(fetch)));
             };
             if direct.is_usable().await {
-                let file = (request.user, request.place);
-                let (node, download) =
-                    Download::start(direct, self.paths.clone(), file, Range::ALL).await?;
+                let (node, download) = Download::start(
+                    direct,
+                    transfers.connection.paths(),
+                    request.user,
+                    request.place,
+                    Range::ALL,
+                )
+                .await?;
                 return Ok((node, Call::Direct(Box::new(download))));
             }
         }
-    }
-
-    async fn start_fetch(&self, request: FetchReq) -> Result<(FetchRep, Fetch)> {
-        let stream = self.paths.clone().fetch(request).await;
-        let mut stream = Box::new(stream.map_err(|s| status::to_error(&s))?.into_inner());
-        let first = reply(&mut stream).await?;
-        Ok((first.clone(), Fetch { stream, first: Some(first.into()), ended: false }))
     }
 }
 
 impl Stream {
     /// Starts a stream of the current version, and returns its attributes.
-    pub(super) async fn whole(client: &Client, path: &TreePath) -> Result<(Entry, Stream)> {
-        let (node, call) = with_grace_retries(|| client.start_download(path.place())).await?;
+    pub(super) async fn whole(transfers: &Transfers, path: &TreePath) -> Result<(Entry, Stream)> {
+        let (node, call) = with_grace_retries(|| Call::start(transfers, path.place())).await?;
         let entry = entry_of(node)?;
-        let stream = Stream::new(client, path.place(), Range::new(0, entry.attr.size));
+        let stream = Stream::new(transfers, path.place(), Range::new(0, entry.attr.size));
         Ok((entry.clone(), Stream { version: Some(entry), call: Some(call), ..stream }))
     }
 
     /// Starts a stream of a range, whose data the caller must verify.
-    pub(super) async fn part(client: &Client, place: Place, range: Range) -> Stream {
-        let mut stream = Stream::new(client, place.clone(), range);
-        if let Some(direct) = &client.direct
+    pub(super) async fn part(transfers: &Transfers, place: Place, range: Range) -> Stream {
+        let mut stream = Stream::new(transfers, place.clone(), range);
+        if let Some(direct) = &transfers.direct
             && direct.is_usable().await
         {
-            let file = (Some(client.user.clone()), Some(place));
-            let started = Download::start(direct, client.paths.clone(), file, range).await;
+            let (paths, user) = (transfers.connection.paths(), transfers.connection.user());
+            let started = Download::start(direct, paths, user, Some(place), range).await;
             // The relay reports lasting errors.
             stream.call = started.ok().map(|(_, download)| Call::Direct(download.into()));
         }
         stream
     }
 
-    fn new(client: &Client, place: Place, rest: Range) -> Stream {
-        let (client, retries) = (client.clone(), Retries::default());
-        Stream { client, place, rest, version: None, call: None, retries }
+    fn new(transfers: &Transfers, place: Place, rest: Range) -> Stream {
+        let (transfers, retries) = (transfers.clone(), Retries::default());
+        Stream { transfers, place, rest, version: None, call: None, retries }
     }
 
     /// The next piece. Fails with `StaleVersion` if the file has changed while the connection was
@@ -112,7 +112,7 @@ impl Stream {
                 Ok(piece) => {
                     self.rest.start = self.rest.start.saturating_add(piece.length());
                     if let Piece::Data(data) = &piece {
-                        self.client.pacers.down.pace(data.len()).await;
+                        self.transfers.pacers.down.pace(data.len()).await;
                     }
                     return Ok(piece);
                 }
@@ -124,12 +124,12 @@ impl Stream {
     }
 
     fn open(&self) -> impl Future<Output = Result<Fetch>> + use<> {
-        let (client, version) = (self.client.clone(), self.version.clone());
-        let (user, place) = (Some(client.user.clone()), Some(self.place.clone()));
+        let (connection, version) = (self.transfers.connection.clone(), self.version.clone());
+        let (user, place) = (connection.user(), Some(self.place.clone()));
         let range = Some(convert::range_to(self.rest));
         async move {
             let request = FetchReq { user, place, range, ..FetchReq::default() };
-            let (first, fetch) = client.start_fetch(request).await?;
+            let (first, fetch) = Fetch::start(&connection, request).await?;
             let identity = |Entry { attr, .. }| (attr.ino, attr.content_ver, attr.size, attr.mtime);
             let found = identity(entry_of(first.node)?);
             match version.is_none_or(|version| identity(version) == found) {
@@ -146,6 +146,13 @@ pub(super) fn changed() -> FsError {
 }
 
 impl Fetch {
+    async fn start(connection: &Connection, request: FetchReq) -> Result<(FetchRep, Fetch)> {
+        let stream = connection.paths().fetch(request).await;
+        let mut stream = Box::new(stream.map_err(|s| status::to_error(&s))?.into_inner());
+        let first = reply(&mut stream).await?;
+        Ok((first.clone(), Fetch { stream, first: Some(first.into()), ended: false }))
+    }
+
     async fn piece(&mut self) -> Result<Piece> {
         while !self.ended {
             let reply = match self.first.take() {

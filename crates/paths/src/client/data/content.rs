@@ -1,8 +1,9 @@
 //! Downloads one version of a file, whole or as the blocks that local files lack.
 
+use super::Transfers;
 use super::patch::Patch;
 use super::stream::Stream;
-use super::{Client, Entry, Piece};
+use crate::client::{Entry, Piece};
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use dfs_core::FsError;
@@ -21,19 +22,19 @@ enum Source {
     Patched(Box<Patch>),
 }
 
-impl Client {
+impl Transfers {
     /// Starts downloading a file.
     pub async fn fetch(&self, path: &TreePath) -> Result<Content> {
         self.content(path).await.map_err(|error| Failure::of_server(path, &error))
     }
 
-    /// Like [`Client::fetch`], but returns the server's error.
+    /// Like [`Transfers::fetch`], but returns the server's error.
     pub async fn content(&self, path: &TreePath) -> dfs_core::Result<Content> {
         let (entry, stream) = Stream::whole(self, path).await?;
         Ok(Content { entry, source: Source::Whole(stream.into()), path: path.clone() })
     }
 
-    /// Like [`Client::content`], but takes the blocks that one of the local files `bases` has from
+    /// Like [`Transfers::content`], but takes the blocks that one of the local files `bases` has from
     /// there. A piece fails with `StaleVersion` if the server's file no longer has its data.
     pub async fn content_like(
         &self,

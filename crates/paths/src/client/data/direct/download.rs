@@ -2,8 +2,8 @@
 //! bytes in order.
 
 use super::{Direct, Share};
-use crate::client::piece::{Piece, check, reply};
-use crate::client::task::Task;
+use crate::client::data::piece::{Piece, check, reply};
+use crate::client::data::task::Task;
 use bytes::Bytes;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
@@ -45,7 +45,8 @@ impl Download {
     pub async fn start(
         direct: &Arc<Direct>,
         mut paths: PathsClient<Channel>,
-        (user, place): (Option<User>, Option<Place>),
+        user: Option<User>,
+        place: Option<Place>,
         range: Range,
     ) -> Result<(Option<Node>, Download)> {
         let (share, (requests, stream)) = (Share::new(direct), mpsc::channel(1));

@@ -1,15 +1,16 @@
 //! Lists locks of all types and breaks persistent locks.
 
 use super::listings::all_pages;
-use super::{Client, admin_failure, with_grace_retries};
+use super::{Admin, admin_failure};
+use crate::client::connection::decode;
+use crate::client::with_grace_retries;
 use crate::failure::{Failure, Result};
 use crate::path::TreePath;
 use dfs_core::Code;
 use dfs_proto::call::Reply;
-use dfs_proto::status;
 use dfs_proto::v1::{BreakLocksReq, Cursor, LockHolder, LockInfo, LocksRep, LocksReq};
 
-impl Client {
+impl Admin<'_> {
     /// The record locks and persistent locks, and optionally the leases, followed by the waiting
     /// requests. `ino` selects one file. An earlier server lists the record locks of all files.
     pub async fn all_locks(&self, ino: Option<u64>, leases: bool) -> Result<Vec<LockInfo>> {
@@ -38,17 +39,16 @@ impl Client {
     }
 
     async fn lock_page(&self, request: LocksReq) -> Result<LocksRep> {
-        let reply = self.admin.clone().locks(request).await.map_err(admin_failure)?;
+        let reply = self.service().locks(request).await.map_err(admin_failure)?;
         reply.into_inner().into_result().map_err(|error| Failure::of_server("locks", &error))
     }
 
     /// Removes all persistent locks of a file and returns them.
     pub async fn break_locks(&self, path: &TreePath) -> Result<Vec<LockHolder>> {
         let reply = with_grace_retries(|| async {
-            let request =
-                BreakLocksReq { user: Some(self.user.clone()), place: Some(path.place()) };
-            let reply = self.admin.clone().break_locks(request).await;
-            reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
+            let request = BreakLocksReq { user: self.connection.user(), place: Some(path.place()) };
+            let reply = self.service().break_locks(request).await;
+            decode(reply)
         });
         reply.await.map(|reply| reply.broken).map_err(|error| match error.code {
             Code::TooOld => Failure::new(path, "the server is too old to break persistent locks")

@@ -3,18 +3,18 @@
 //! Every block is checked against the server's digest, wherever it came from. So the result is the
 //! version whose digests were sent, even if either side changes meanwhile.
 
+use super::Transfers;
 use super::local_file::local_digests;
 use super::piece::reply;
 use super::stream::{Stream, changed};
 use super::task::Task;
-use super::{Client, Entry, Piece, entry_of, with_grace_retries};
+use crate::client::{Entry, Piece, entry_of, with_grace_retries};
 use crate::failure::joined;
 use crate::path::TreePath;
 use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 use dfs_proto::blocks::{self, Digest, Hasher};
 use dfs_proto::status;
-use dfs_proto::v1::transfers_client::TransfersClient;
 use dfs_proto::v1::{DigestsRep, DigestsReq, Place};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -39,12 +39,12 @@ pub struct Blocks {
     pub digests: Vec<Digest>,
 }
 
-impl Client {
+impl Transfers {
     /// The block digests of a file; `None` if the server does not compute them.
     pub async fn blocks(&self, path: &TreePath) -> Result<Option<Blocks>> {
-        let request = DigestsReq { user: Some(self.user.clone()), place: Some(path.place()) };
+        let request = DigestsReq { user: self.connection.user(), place: Some(path.place()) };
         let blocks = with_grace_retries(|| async {
-            let replies = TransfersClient::new(self.server.clone()).digests(request.clone()).await;
+            let replies = self.service().digests(request.clone()).await;
             let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
             let DigestsRep { node, block_bytes: block, .. } = reply(&mut replies).await?;
             let (entry, mut digests) = (entry_of(node)?, Vec::new());
@@ -72,7 +72,7 @@ enum Origin {
 
 /// What the runs of a download share.
 struct Sources {
-    client: Client,
+    transfers: Transfers,
     place: Place,
     blocks: Blocks,
     bases: Vec<File>,
@@ -92,7 +92,7 @@ pub struct Patch {
 impl Patch {
     /// Compares the server's file with `bases`. `None` if that saves nothing.
     pub async fn plan(
-        client: &Client,
+        transfers: &Transfers,
         path: &TreePath,
         mut bases: Vec<File>,
     ) -> Result<Option<(Entry, Patch)>> {
@@ -100,9 +100,9 @@ impl Patch {
         if bases.is_empty() {
             return Ok(None);
         }
-        let Some(blocks) = client.blocks(path).await? else { return Ok(None) };
+        let Some(blocks) = transfers.blocks(path).await? else { return Ok(None) };
         let sources =
-            Arc::new(Sources { client: client.clone(), place: path.place(), blocks, bases });
+            Arc::new(Sources { transfers: transfers.clone(), place: path.place(), blocks, bases });
         let compared = sources.clone();
         let runs = joined(spawn_blocking(move || compared.runs()).await);
         let saves = runs.iter().any(|(origin, _)| matches!(origin, Origin::Base(_)));
@@ -173,7 +173,7 @@ impl Sources {
             Origin::Server => {}
         }
         let (mut stream, mut pieces) =
-            (Box::pin(Stream::part(&self.client, self.place.clone(), range)).await, vec![]);
+            (Box::pin(Stream::part(&self.transfers, self.place.clone(), range)).await, vec![]);
         loop {
             match Box::pin(stream.piece()).await? {
                 Piece::End => return self.verified(range, pieces).ok_or_else(changed),

@@ -1,16 +1,17 @@
 //! Calls that handle many small files in one round trip. An old server fails them with `TooOld`.
 
+use super::Transfers;
 use super::piece::check;
-use super::{Client, with_grace_retries};
+use crate::client::connection::decode;
+use crate::client::with_grace_retries;
 use crate::path::TreePath;
 use bytes::Bytes;
 use dfs_core::attr::Attr;
 use dfs_core::sync::SyncedAttrs;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
-use dfs_proto::v1::transfers_client::TransfersClient;
+use dfs_proto::convert;
 use dfs_proto::v1::{FetchFilesReq, FileResult, FilesRep, SmallFile, StoreFilesReq};
-use dfs_proto::{convert, status};
 
 /// A small file to create on the server.
 pub struct NewFile {
@@ -25,15 +26,14 @@ pub struct NewFile {
 /// For each file of a batch, its attributes and any data.
 type Results = Vec<Result<(Attr, Bytes)>>;
 
-impl Client {
+impl Transfers {
     /// Looks up paths and, `with_data`, downloads them.
     pub async fn fetch_files(&self, paths: &[TreePath], with_data: bool) -> Result<Results> {
         let places = paths.iter().map(TreePath::place).collect();
-        let request = FetchFilesReq { user: Some(self.user.clone()), places, with_data };
+        let request = FetchFilesReq { user: self.connection.user(), places, with_data };
         let files = with_grace_retries(|| async {
-            let reply =
-                TransfersClient::new(self.server.clone()).fetch_files(request.clone()).await;
-            results(reply, paths.len())
+            let reply = self.service().fetch_files(request.clone()).await;
+            results(decode(reply)?, paths.len())
         });
         let files = files.await?;
         self.pacers.down.pace(files.iter().flatten().map(|(_, data)| data.len()).sum()).await;
@@ -51,16 +51,13 @@ impl Client {
             crc: crc32c::crc32c(&data),
             data,
         });
-        let request = StoreFilesReq { user: Some(self.user.clone()), files: files.collect() };
-        results(TransfersClient::new(self.server.clone()).store_files(request).await, count)
+        let request = StoreFilesReq { user: self.connection.user(), files: files.collect() };
+        let reply = self.service().store_files(request).await;
+        results(decode(reply)?, count)
     }
 }
 
-fn results(
-    reply: Result<tonic::Response<FilesRep>, tonic::Status>,
-    count: usize,
-) -> Result<Results> {
-    let files = reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()?.files;
+fn results(FilesRep { files, .. }: FilesRep, count: usize) -> Result<Results> {
     if files.len() != count {
         return Err(FsError::new(Code::Invalid, "the server sent a wrong number of results"));
     }

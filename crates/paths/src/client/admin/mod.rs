@@ -1,0 +1,107 @@
+//! The calls for operators: the status of the server, its clients and its file stores.
+
+mod listings;
+mod locks;
+
+use super::connection::{Connection, decode};
+use super::retries::with_grace_retries;
+use crate::failure::{Failure, Result};
+use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::{Code, FsError};
+use dfs_proto::call::Reply;
+use dfs_proto::status;
+use dfs_proto::v1::admin_client::AdminClient;
+use dfs_proto::v1::locks_client::LocksClient;
+use dfs_proto::v1::name_server_client::NameServerClient;
+use dfs_proto::v1::*;
+use std::time::Duration;
+use tonic::transport::Channel;
+
+/// The administrative calls of a client.
+pub struct Admin<'a> {
+    pub(super) connection: &'a Connection,
+}
+
+impl Admin<'_> {
+    fn service(&self) -> AdminClient<Channel> {
+        AdminClient::new(self.connection.channel.clone()).max_decoding_message_size(MESSAGE_MAX)
+    }
+
+    fn name_server(&self) -> NameServerClient<Channel> {
+        NameServerClient::new(self.connection.channel.clone())
+    }
+
+    /// Returns the server's status.
+    pub async fn status(&self) -> Result<StatusRep> {
+        let reply = self.service().status(StatusReq {}).await.map_err(admin_failure)?;
+        reply.into_inner().into_result().map_err(|error| Failure::of_server("status", &error))
+    }
+
+    /// Lists the path API clients that hold a lock on an inode. Returns none if the call fails.
+    pub async fn lockers(&self, file_id: u64) -> Vec<String> {
+        let request = HoldersReq { user: self.connection.user(), file_id };
+        let reply = LocksClient::new(self.connection.channel.clone()).holders(request).await;
+        let holders = reply.map(|reply| reply.into_inner().holders).unwrap_or_default();
+        holders.into_iter().map(|holder| holder.client).collect()
+    }
+
+    /// Lists the server's file stores.
+    pub async fn stores(&self) -> Result<StoresRep> {
+        let reply = self.name_server().stores(StoresReq {}).await.map_err(admin_failure)?;
+        reply.into_inner().into_result().map_err(|error| Failure::of_server("stores", &error))
+    }
+
+    /// Starts draining a store or, with `undo`, lets it accept new objects again.
+    pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
+        let request = DrainReq { store: store.into(), undo };
+        let reply = self.name_server().drain(request).await.map_err(admin_failure)?;
+        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
+    }
+
+    /// Puts a store into maintenance for a time or, with `None`, ends its maintenance.
+    pub async fn set_maintenance(&self, store: &str, time: Option<Duration>) -> Result<()> {
+        let duration_ms = time.unwrap_or_default().as_millis() as u64;
+        let request = SetMaintenanceReq { store: store.into(), duration_ms, undo: time.is_none() };
+        let reply = self.name_server().set_maintenance(request).await.map_err(admin_failure)?;
+        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
+    }
+
+    /// Returns the cumulative traffic counters of each client.
+    pub async fn traffic(&self) -> Result<TrafficRep> {
+        let reply = self.service().traffic(TrafficReq {}).await.map_err(admin_failure)?;
+        Ok(reply.into_inner())
+    }
+
+    /// As [`Admin::status`], with the server's error.
+    pub async fn raw_status(&self) -> dfs_core::Result<StatusRep> {
+        with_grace_retries(|| async {
+            let reply = self.service().status(StatusReq {}).await;
+            decode(reply)
+        })
+        .await
+    }
+
+    /// The server's own health checks; `None` from an earlier release, which has none.
+    pub async fn health(&self) -> Result<Option<Vec<HealthCheck>>> {
+        let reply = self.service().health(HealthReq { user: self.connection.user() }).await;
+        match decode(reply) {
+            Ok(reply) => Ok(Some(reply.checks)),
+            // Such a server refuses an unknown `Admin` call to clients that are not operators.
+            Err(error) if matches!(error.code, Code::TooOld | Code::NotPermitted) => Ok(None),
+            Err(error) => Err(Failure::of_server("health", &error)),
+        }
+    }
+}
+
+fn store_failure(store: &str, error: &FsError) -> Failure {
+    match error.code {
+        Code::NotFound => Failure::new(store, "no file store has this address")
+            .hint("`dfs stores` lists the addresses"),
+        Code::Busy => Failure::new(store, &error.message).hint("`dfs stores` shows the progress"),
+        _ => Failure::of_server(store, error),
+    }
+}
+
+fn admin_failure(status: tonic::Status) -> Failure {
+    Failure::of_server("server", &status::to_error(&status))
+}

@@ -1,0 +1,45 @@
+//! The channel to a server, and the credentials that its requests carry.
+
+use super::retries::with_grace_retries;
+use dfs_core::Result;
+use dfs_core::limits::MESSAGE_MAX;
+use dfs_proto::call::Reply;
+use dfs_proto::status;
+use dfs_proto::v1::User;
+use dfs_proto::v1::paths_client::PathsClient;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+/// What all parts of a client share.
+pub struct Connection {
+    pub channel: Channel,
+    pub user: User,
+}
+
+impl Connection {
+    pub fn user(&self) -> Option<User> {
+        Some(self.user.clone())
+    }
+
+    pub fn paths(&self) -> PathsClient<Channel> {
+        PathsClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_MAX)
+    }
+
+    /// Makes a unary call of the service `Paths`, and repeats it during the grace period.
+    pub async fn call<Q: Clone, R: Reply, F: Future<Output = Result<Response<R>, Status>>>(
+        &self,
+        request: &Q,
+        send: impl Fn(PathsClient<Channel>, Q) -> F,
+    ) -> Result<R> {
+        with_grace_retries(|| {
+            let reply = send(self.paths(), request.clone());
+            async { decode(reply.await) }
+        })
+        .await
+    }
+}
+
+/// The reply of a unary call, or the error of the transport or the server.
+pub fn decode<R: Reply>(reply: Result<Response<R>, Status>) -> Result<R> {
+    reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
+}
