@@ -50,14 +50,14 @@ pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
         if let Some(action) = action(plan, sides.direction) {
             output.line(&format!("{}: would be {action}", text::safe(path)))?;
         }
-        let journal = sides.journal();
+        let journal = sides.journal.lock();
         let is_file =
             journal.get(path).is_some_and(|r| r.stored.state.thing != EntryContent::Directory);
         if let Plan::Step(step @ (Step::DeleteHere | Step::DeleteThere)) = plan {
             deleted[usize::from(*step == Step::DeleteHere)] += usize::from(is_file);
         }
     }
-    let files = sides.journal().files();
+    let files = sides.journal.lock().files();
     let stops = |more: usize| {
         more > 0
             && (more == files
@@ -90,11 +90,11 @@ async fn plans(sides: &Arc<Sides>, errors: &mut ErrorReporter) -> Result<Vec<(Ve
 
 /// The paths of both sides that are not ignored.
 async fn paths(sides: &Sides, errors: &mut ErrorReporter) -> Result<BTreeSet<Vec<u8>>> {
-    let there = match sides.remote_ino {
+    let there = match sides.remote.ino {
         0 => Ok(RemoteTree::new()),
-        _ => remote_tree(&sides.client, &sides.remote).await,
+        _ => remote_tree(&sides.remote.client, &sides.remote.path).await,
     };
-    let there = there.map_err(|error| Failure::of_server(&sides.remote, &error))?.into_iter();
+    let there = there.map_err(|error| Failure::of_server(&sides.remote.path, &error))?.into_iter();
     let there = there
         .filter(|(path, one)| !sides.ignore.has(path, one.state.thing == EntryContent::Directory));
     let here = watcher::scan(&sides.root, b"", &sides.ignore, None);
@@ -116,7 +116,7 @@ async fn plan(sides: &Arc<Sides>, path: &[u8]) -> Result<Plan, StepError> {
                 (None, OneWay::Forget) if found.record.is_none() => {
                     return Ok(Plan::Step(Step::Nothing));
                 }
-                (None, OneWay::Forget) => sides.journal().set(path, None)?,
+                (None, OneWay::Forget) => sides.journal.lock().set(path, None)?,
             },
             Err(StepError::Wait(pause)) => tokio::time::sleep(pause).await,
             Err(StepError::Changed) => {}

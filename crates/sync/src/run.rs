@@ -66,7 +66,7 @@ async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, options: &Opti
             }
             Err(failure) => return Err(failure),
         };
-        let updates = remote_watch::listen(sides.client.clone(), sides.remote.clone());
+        let updates = remote_watch::listen(sides.remote.client.clone(), sides.remote.path.clone());
         let mut deletions = DeletionGuard::new(state_dir.path.clone(), options.once);
         deletions.rejects = options.reject && (options.once || number == 0);
         let confirmed = options.confirm && (options.once || number == 0);
@@ -89,7 +89,7 @@ async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, options: &Opti
                 run.report(true)?;
                 // The fatal error decides the result.
                 let _ = options.once.then(|| run.end());
-                return Err(error.into_failure(&run.engine.sides.remote));
+                return Err(error.into_failure(&run.engine.sides.remote.path));
             }
         }
     }
@@ -120,7 +120,7 @@ impl Run<'_> {
             if once && self.engine.is_done() && self.checkpoint.is_empty() {
                 self.engine.rescue_all_late_writes();
                 if self.engine.is_done() {
-                    sides.guard_remote_rules().await?;
+                    sides.guard.check_remote_rules().await?;
                     workdir::remove_resumable(&sides.root);
                     return maintain(&sides, self.limits).await;
                 }
@@ -136,9 +136,9 @@ impl Run<'_> {
                 self.scanned = Instant::now();
                 self.engine.handle_local_event(LocalEvent::Overflow)?;
                 // Kept files also expire while nothing changes.
-                sides.journal().needs_checkpoint = true;
+                sides.journal.lock().needs_checkpoint = true;
             }
-            let is_soon = once || self.is_report_due || sides.journal().needs_checkpoint;
+            let is_soon = once || self.is_report_due || sides.journal.lock().needs_checkpoint;
             let tick = if is_soon { REPORT_INTERVAL } else { RESCAN_INTERVAL_UNWATCHED };
             tokio::select! {
                 done = self.engine.next() => done?,
@@ -151,7 +151,7 @@ impl Run<'_> {
                     // The next change or reconnection causes another attempt.
                     _ => self.is_report_due = true,
                 },
-                () = tokio::time::sleep(tick) => sides.guard_local()?,
+                () = tokio::time::sleep(tick) => sides.guard.check_local()?,
             }
         }
     }
@@ -160,7 +160,7 @@ impl Run<'_> {
         let (sides, limits) = (self.engine.sides.clone(), self.limits);
         let interval = if self.engine.is_done() { REPORT_INTERVAL } else { CHECKPOINT_INTERVAL };
         let is_due = self.checkpoint.is_empty() && self.checkpointed.elapsed() >= interval;
-        if is_due && std::mem::take(&mut sides.journal().needs_checkpoint) {
+        if is_due && std::mem::take(&mut sides.journal.lock().needs_checkpoint) {
             self.checkpointed = Instant::now();
             if self.engine.is_done() {
                 workdir::remove_resumable(&sides.root);
@@ -194,7 +194,7 @@ impl Run<'_> {
         let mut report = self.engine.report();
         // "In step" includes that a rollback of either side would be detected.
         let is_pending =
-            self.engine.sides.journal().needs_checkpoint || !self.checkpoint.is_empty();
+            self.engine.sides.journal.lock().needs_checkpoint || !self.checkpoint.is_empty();
         if is_pending && !self.engine.deletions.once {
             report.waiting = report.waiting.max(1);
         }
@@ -225,11 +225,11 @@ impl Run<'_> {
 
 /// The work that follows changes of the journal.
 async fn maintain(sides: &Sides, limits: Limits) -> Result<(), StepError> {
-    sides.expire(limits);
-    sides.checkpoint().await?;
+    sides.replacer.expire(limits);
+    sides.guard.checkpoint().await?;
     // Modes that could not be restored because the server was unreachable.
-    match sides.mode_changes.try_lock() {
-        Ok(_exclusive) => sides.restore_modes().await,
+    match sides.access.mode_changes.try_lock() {
+        Ok(_exclusive) => sides.access.restore_modes().await,
         Err(_) => Ok(()),
     }
 }

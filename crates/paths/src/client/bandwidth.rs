@@ -1,6 +1,6 @@
 //! `--bwlimit`: paces file data. All transfers of a process share the limit of each direction.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -50,7 +50,7 @@ impl Pacer {
         let Some((rate, used_until)) = &self.0 else { return };
         for turn in (0..bytes).step_by(TURN).map(|done| TURN.min(bytes - done)) {
             let due = {
-                let mut used_until = used_until.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut used_until = used_until.lock();
                 let idle_since = Instant::now().checked_sub(CREDIT).unwrap_or(*used_until);
                 let time = Duration::from_secs_f64(turn as f64 / *rate as f64);
                 *used_until = idle_since.max(*used_until) + time;

@@ -3,7 +3,7 @@
 use dfs_client::rpc::Backoff;
 use dfs_core::limits::GRACE;
 use dfs_core::{Code, FsError};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -31,19 +31,19 @@ struct State {
 impl Retries {
     /// Records the position that the transfer has reached.
     pub fn reached(&self, position: u64) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.has_advanced |= state.position.replace(position) != Some(position);
     }
 
     /// Whether the transfer has reached any position.
     pub fn has_begun(&self) -> bool {
-        self.state().position.is_some()
+        self.0.lock().position.is_some()
     }
 
     /// Whether to try again after this error. If so, it returns after a pause.
     pub async fn again(&self, error: &FsError) -> bool {
         let (now, until) = (Instant::now(), {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             if std::mem::take(&mut state.has_advanced) {
                 state.until = Some(Instant::now() + AFTER_PROGRESS);
             }
@@ -54,10 +54,6 @@ impl Retries {
             sleep(BACKOFF.delay(0)).await;
         }
         is_worthwhile
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

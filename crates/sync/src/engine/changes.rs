@@ -32,14 +32,14 @@ impl Engine {
 
     /// Turns the kept files that programs have written to into conflict copies.
     pub fn rescue_all_late_writes(&mut self) {
-        let all: Vec<u64> = self.sides.retention().files.keys().copied().collect();
+        let all: Vec<u64> = self.sides.replacer.retention.lock().files.keys().copied().collect();
         all.into_iter().for_each(|id| self.rescue_late_write(id));
     }
 
     fn rescue_late_write(&mut self, id: u64) {
         let path = format!("{WORK_DIR}/{KEPT}/{id}").into_bytes();
         self.problems.remove(&path);
-        match self.sides.rescue_late_write(id) {
+        match self.sides.replacer.rescue_late_write(id) {
             Ok(copy) => copy.into_iter().for_each(|copy| self.enqueue(&copy, self.now())),
             Err(_) => {
                 let why =
@@ -68,7 +68,7 @@ impl Engine {
         let now = self.now();
         let mut changed: Vec<Vec<u8>> = Vec::new();
         {
-            let journal = self.sides.journal();
+            let journal = self.sides.journal.lock();
             let found: HashSet<&[u8]> = below.found.iter().map(|(path, _)| &path[..]).collect();
             let is_closed = |path: &[u8]| {
                 below.unreadable.iter().any(|(dir, _)| dir.is_empty() || is_below(path, dir))
@@ -105,7 +105,7 @@ impl Engine {
     pub fn handle_local_event(&mut self, seen: LocalEvent) -> Result<(), StepError> {
         let (path, is_tree) = match seen {
             LocalEvent::Overflow => {
-                self.sides.guard_local()?;
+                self.sides.guard.check_local()?;
                 if self.follows_changes() && !planted(Fault::SyncOverflowIgnored) {
                     self.rescan();
                 }
@@ -118,7 +118,7 @@ impl Engine {
             let id = String::from_utf8_lossy(name).parse();
             id.into_iter().for_each(|id| self.rescue_late_write(id));
         } else if path == WORK_DIR.as_bytes() || path.starts_with(FILE.as_bytes()) {
-            self.sides.guard_local()?;
+            self.sides.guard.check_local()?;
         }
         if !self.follows_changes() || self.sides.ignore.has_any_kind(&path) {
             return Ok(());
@@ -135,7 +135,8 @@ impl Engine {
         }
         let meta = self.sides.root.meta(&path).ok().flatten();
         let is_ignored = |meta: &Metadata| {
-            self.sides.ignore.has(&path, meta.is_dir()) && self.sides.journal().get(&path).is_none()
+            self.sides.ignore.has(&path, meta.is_dir())
+                && self.sides.journal.lock().get(&path).is_none()
         };
         // Most events come from our own changes.
         if meta
@@ -149,7 +150,7 @@ impl Engine {
         // The kernel reports only the name by which a file was written.
         if let Some(meta) = meta.filter(|meta| meta.nlink() > 1 && meta.is_file()) {
             let names =
-                self.sides.journal().paths_of(Inodes { here: Some(meta.ino()), there: None });
+                self.sides.journal.lock().paths_of(Inodes { here: Some(meta.ino()), there: None });
             names?.iter().for_each(|path| self.enqueue(path, due));
         }
         Ok(())
@@ -167,7 +168,7 @@ impl Engine {
             Err(error) => {
                 self.is_watching = false;
                 self.unreachable_since.get_or_insert_with(Instant::now);
-                let failure = Failure::of_server(&self.sides.remote, &error);
+                let failure = Failure::of_server(&self.sides.remote.path, &error);
                 let is_away =
                     matches!(StepError::from(error), StepError::Unreachable | StepError::Wait(_));
                 return if is_away { Ok(()) } else { Err(failure.into()) };
@@ -180,11 +181,11 @@ impl Engine {
             self.paused_until = now;
             self.is_watching = true;
             // The checkpoint notices a restart of the server.
-            self.sides.journal().needs_checkpoint = true;
+            self.sides.journal.lock().needs_checkpoint = true;
         }
         let rules = update.found.iter().rfind(|entry| entry.path == FILE.as_bytes());
         if rules.is_some() || update.removed.iter().any(|path| path == FILE.as_bytes()) {
-            self.sides.guard_rule_file(rules)?;
+            self.sides.guard.check_rule_file(rules)?;
         }
         if self.complete && !self.follows_changes() {
             return Ok(());
@@ -195,7 +196,7 @@ impl Engine {
         }
         for entry in update.found {
             let is_ignored = self.sides.ignore.has(&entry.path, entry.attr.kind == Kind::Directory)
-                && self.sides.journal().get(&entry.path).is_none();
+                && self.sides.journal.lock().get(&entry.path).is_none();
             if !is_ignored && !self.sides.is_unchanged_remotely(&entry) {
                 self.enqueue(&entry.path, now);
             }
@@ -206,10 +207,10 @@ impl Engine {
         if update.complete {
             let update = std::mem::take(&mut self.listed);
             if !update.contains(FILE.as_bytes()) {
-                self.sides.guard_rule_file(None)?;
+                self.sides.guard.check_rule_file(None)?;
             }
             let gone: Vec<Vec<u8>> = {
-                let journal = self.sides.journal();
+                let journal = self.sides.journal.lock();
                 let all = journal.below(b"").map(|(path, _)| path);
                 all.filter(|path| !update.contains(&path[..])).cloned().collect()
             };

@@ -140,7 +140,7 @@ impl DeletionGuard {
         let was_asked = self.stopped.is_some() || self.requested_at != [0; 2];
         let answer = report::take_answer(&self.state_dir).filter(|_| was_asked);
         let answer = answer.or(self.rejects.then_some(Answer::Reject));
-        let files = sides.journal().files();
+        let files = sides.journal.lock().files();
         self.stopped = None;
         let is_free = |pending: &PendingDeletion| pending.is_local.is_none() || pending.confirmed;
         let free = self.pending.iter().filter(|(_, pending)| is_free(pending));
@@ -158,7 +158,7 @@ impl DeletionGuard {
             if is_rejected {
                 // Without its record, a file that only one side has is copied to the other.
                 let paths: Vec<_> = all.clone().map(|(path, _)| path.clone()).collect();
-                sides.journal().forget_paths(&paths)?;
+                sides.journal.lock().forget_paths(&paths)?;
             }
             if answer.is_some() || (!emptied && bulk.allows(now, more, left)) {
                 free.extend(all.map(|(path, pending)| (path.clone(), !pending.file)));

@@ -17,13 +17,14 @@ const BATCH_MAX: usize = dfs_core::limits::BATCH_FILES;
 impl Engine {
     /// How many more steps may start. For each copy in the window, one step examines the next file.
     pub(super) fn free_steps(&self) -> usize {
-        let copies = if self.sides.is_link_fast() { self.sides.window.requests() } else { 0 };
+        let copies =
+            if self.sides.limits.is_link_fast() { self.sides.limits.window.requests() } else { 0 };
         (STEPS_BESIDE + 2 * copies).saturating_sub(self.tasks.len())
     }
 
     /// Fills the free slots.
     pub(super) fn dispatch(&mut self, now: BootTime) {
-        for _ in 0..self.free_steps().min(self.sides.large_transfers.available_permits()) {
+        for _ in 0..self.free_steps().min(self.sides.limits.large_transfers.available_permits()) {
             let Some(path) = self.deferred.pop_front() else { break };
             self.start_step(path, false, now);
         }
@@ -60,7 +61,7 @@ impl Engine {
     fn start_batch(&mut self, paths: Vec<Vec<u8>>) {
         let sides = self.sides.clone();
         self.tasks.spawn(async move {
-            let (_permit, mut done) = (sides.batches.acquire().await, HashSet::new());
+            let (_permit, mut done) = (sides.limits.batches.acquire().await, HashSet::new());
             let mut error = Box::pin(sides.sync_batch(&paths, &mut done)).await.err();
             let is_unreachable = matches!(error, Some(StepError::Unreachable));
             let mut end =

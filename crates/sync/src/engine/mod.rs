@@ -107,7 +107,7 @@ impl Engine {
         deletions: DeletionGuard,
         confirmed: bool,
     ) -> Engine {
-        let copies = sides.journal().copies().clone();
+        let copies = sides.journal.lock().copies().clone();
         let mut engine = Engine {
             sides,
             copies,
@@ -192,7 +192,7 @@ impl Engine {
         let waiting =
             self.queue.len() + self.deletions.len() + self.scans.len() + self.blocked.len();
         let line = |failure: Failure| failure.brief().to_owned();
-        let journal = self.sides.journal();
+        let journal = self.sides.journal.lock();
         let copies =
             journal.copies().iter().map(|copy| dfs_paths::text::safe(copy).into()).collect();
         Report {
@@ -370,7 +370,7 @@ impl Engine {
 
     /// Reports a new conflict copy, whichever machine created it.
     fn report_conflict_copy(&mut self, path: &[u8]) {
-        let is_copy = self.sides.journal().copies().contains(path);
+        let is_copy = self.sides.journal.lock().copies().contains(path);
         if is_copy && self.copies.insert(path.to_vec()) && !self.deletions.once {
             let text = "a conflict copy: compare it with the file, and remove or rename it";
             self.sides.log.warn(&Failure::new(dfs_paths::text::safe(path), text));
@@ -412,7 +412,7 @@ impl Engine {
         let sides = self.sides.clone();
         self.tasks.spawn(async move {
             let renamed =
-                sides.with_access(&[&from, &path], || sides.rename(&from, &path, follow)).await;
+                sides.access.run(&[&from, &path], || sides.rename(&from, &path, follow)).await;
             vec![(path, renamed.map(|()| Outcome::Again { last: false }))]
         });
     }
@@ -435,7 +435,7 @@ impl Engine {
     /// entries were downloaded into the old one and have just moved away with it.
     fn queue_former_paths(&mut self, from: &[u8], to: &[u8]) {
         let former = |(path, _): (&Vec<u8>, _)| [from, &path[to.len()..]].concat();
-        let below: Vec<Vec<u8>> = self.sides.journal().below(to).map(former).collect();
+        let below: Vec<Vec<u8>> = self.sides.journal.lock().below(to).map(former).collect();
         let now = self.now();
         self.enqueue(from, now);
         below.iter().for_each(|path| self.enqueue(path, now));
@@ -444,7 +444,7 @@ impl Engine {
     fn queue_records(&mut self, above: &[u8]) {
         let now = self.now();
         let below: Vec<Vec<u8>> =
-            self.sides.journal().below(above).map(|(path, _)| path.clone()).collect();
+            self.sides.journal.lock().below(above).map(|(path, _)| path.clone()).collect();
         below.iter().for_each(|path| self.enqueue(path, now));
     }
 }

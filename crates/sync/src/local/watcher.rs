@@ -7,12 +7,13 @@ use dfs_core::sync::is_below;
 use dfs_paths::failure::{Failure, Result};
 use dfs_paths::path::join;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
 /// Capacity of the event channel. When it is full, the kernel's queue fills and reports overflow.
@@ -83,7 +84,7 @@ impl LocalWatcher {
         if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
             return Some(LocalEvent::Overflow);
         }
-        let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dirs = self.dirs.lock();
         if event.mask.contains(AddWatchFlags::IN_IGNORED) {
             dirs.remove(&event.wd);
             return None;
@@ -120,7 +121,7 @@ impl LocalWatcher {
             | AddWatchFlags::IN_MOVE_SELF
             | AddWatchFlags::IN_ONLYDIR;
         // Held over both calls, so that an immediate event or rename finds the path.
-        let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dirs = self.dirs.lock();
         let dir = root.dir(path)?;
         match self.inotify.add_watch(&proc_path(&dir, ".".as_ref()), mask).map_err(io::Error::from)
         {

@@ -3,7 +3,7 @@
 //! Its `mark` identifies the synced directory. Its `generation` rises whenever the journal has
 //! changed, so a directory that was restored from a backup has a lower one than the journal.
 
-use super::fs::{Root, exchange, set_mtime};
+use super::fs::{Root, exchange, now, set_mtime};
 use dfs_core::sync::Direction;
 use dfs_core::time::Timestamp;
 use dfs_paths::failure::{Failure, Result};
@@ -11,6 +11,7 @@ use dfs_paths::path::TreePath;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The file that identifies the directory, and its key in the journal.
 pub const MARK: &str = "mark";
@@ -28,6 +29,20 @@ pub const KEPT: &str = "kept";
 pub const TEMPORARY: &str = "part-";
 /// The coarsest timestamps that reveal every write after the quiet period.
 const GRANULARITY_MAX_NS: i64 = 100_000_000;
+
+/// The numbers in the names of temporary files.
+pub struct UniqueNumbers(AtomicU64);
+
+impl UniqueNumbers {
+    /// Starts from the clock, so that leftovers of an earlier run have lower numbers.
+    pub fn new() -> UniqueNumbers {
+        UniqueNumbers(AtomicU64::new(now().as_nanos() as u64))
+    }
+
+    pub fn next(&self) -> u64 {
+        self.0.fetch_add(1, Ordering::Relaxed)
+    }
+}
 
 /// Creates the parts that are missing.
 pub fn create(root: &Root) -> io::Result<()> {

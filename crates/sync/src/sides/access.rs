@@ -3,13 +3,17 @@
 //! After a denied step, the owner's write permission is added, the step is repeated, and the mode
 //! is restored. The journal records each such change first, so that it is undone after a crash.
 
-use super::Sides;
+use super::remote::Remote;
 use crate::error::{Refusal, StepError};
-use crate::state::journal::ModeChange;
+use crate::local::fs::Root;
+use crate::state::journal::{Journal, ModeChange};
 use dfs_core::Code;
+use dfs_core::sync::Direction;
 use dfs_core::sync::{SyncedAttrs, above};
+use parking_lot::Mutex;
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::sync::Arc;
 
 /// The owner's write permission.
 pub const OWNER_WRITE: u32 = 0o200;
@@ -17,13 +21,19 @@ pub const OWNER_WRITE: u32 = 0o200;
 /// The inode number, the mode with its special bits, and whether the entry is a directory.
 type Inode = (u64, u32, bool);
 
-impl Sides {
+/// Adds write permissions temporarily.
+pub struct WriteAccess {
+    pub(super) root: Arc<Root>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) journal: Arc<Mutex<Journal>>,
+    pub(super) direction: Direction,
+    /// Held while modes are temporarily changed.
+    pub mode_changes: tokio::sync::Mutex<()>,
+}
+
+impl WriteAccess {
     /// Runs a step on one path, or on the two paths of a rename, with the write access it needs.
-    pub async fn with_access<T, F>(
-        &self,
-        paths: &[&[u8]],
-        step: impl Fn() -> F,
-    ) -> Result<T, StepError>
+    pub async fn run<T, F>(&self, paths: &[&[u8]], step: impl Fn() -> F) -> Result<T, StepError>
     where
         F: Future<Output = Result<T, StepError>>,
     {
@@ -78,7 +88,7 @@ impl Sides {
             return Ok(false);
         }
         for path in paths {
-            self.journal().add_mode_change(&ModeChange {
+            self.journal.lock().add_mode_change(&ModeChange {
                 path: path.to_vec(),
                 is_local,
                 ino,
@@ -91,7 +101,7 @@ impl Sides {
 
     /// Undoes the recorded mode changes. The caller excludes concurrent changes.
     pub async fn restore_modes(&self) -> Result<(), StepError> {
-        let changes = self.journal().mode_changes()?;
+        let changes = self.journal.lock().mode_changes()?;
         for change in changes {
             let ModeChange { ref path, is_local, ino, mode } = change;
             let restore = async {
@@ -106,7 +116,7 @@ impl Sides {
                 Ok(()) | Err(StepError::Changed | StepError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
-            self.journal().remove_mode_change(&change)?;
+            self.journal.lock().remove_mode_change(&change)?;
         }
         Ok(())
     }
@@ -116,7 +126,7 @@ impl Sides {
             let meta = self.root.meta(path)?;
             return Ok(meta.map(|meta| (meta.ino(), meta.mode() & 0o7777, meta.is_dir())));
         }
-        let attr = self.client.lookup(&self.remote_path(path)).await?.map(|entry| entry.attr);
+        let attr = self.remote.lookup(path).await?.map(|entry| entry.attr);
         Ok(attr.map(|attr| (attr.ino.0, attr.mode, attr.kind == dfs_core::attr::Kind::Directory)))
     }
 
@@ -127,7 +137,7 @@ impl Sides {
             return Ok(std::fs::set_permissions(own, Permissions::from_mode(to))?);
         }
         let kept = |mode| SyncedAttrs { mode, ..SyncedAttrs::default() };
-        Ok(self.client.change(&self.remote_path(path), kept(from), kept(to)).await?)
+        Ok(self.remote.client.change(&self.remote.place(path), kept(from), kept(to)).await?)
     }
 }
 

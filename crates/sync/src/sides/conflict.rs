@@ -1,36 +1,51 @@
 //! Conflict copies: of two versions that both must stay, one gets a new name.
 
-use super::{Local, Sides};
+use super::remote::Remote;
 use crate::error::StepError;
-use crate::local::fs::rename_new;
-use crate::step::Outcome;
+use crate::host::Host;
+use crate::local::fs::{CONFLICT, Location, Root, now, rename_new, with_suffix};
+use crate::state::journal::Journal;
+use crate::state::log::Log;
 use dfs_core::Code;
+use dfs_core::sync::Direction;
 use dfs_paths::path::split;
 use dfs_paths::text;
+use parking_lot::Mutex;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Maximum number of names to try for a conflict copy.
-pub const ATTEMPTS: usize = 1000;
+const ATTEMPTS: usize = 1000;
 
-impl Sides {
+/// Creates conflict copies.
+#[derive(Clone)]
+pub struct Conflicts {
+    pub(super) root: Arc<Root>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) journal: Arc<Mutex<Journal>>,
+    pub(super) direction: Direction,
+    pub(super) host: Arc<dyn Host>,
+    pub(super) log: Log,
+}
+
+impl Conflicts {
     /// Renames the local entry to make room for the server's, or the reverse if the local directory
-    /// must not change.
-    pub async fn conflict(&self, path: &[u8], here: &Local) -> Result<Outcome, StepError> {
+    /// must not change. Returns the path of the copy.
+    pub async fn resolve(&self, path: &[u8], here: &Location) -> Result<Vec<u8>, StepError> {
         if self.direction.may_change(true) {
-            return Ok(Outcome::Copied(self.rename_to_copy(&here.location.at(), path)?));
+            return self.rename_to_copy(&here.at(), path);
         }
         for attempt in 0..ATTEMPTS {
             let copy = self.copy_of(path, attempt);
-            let (from, to) = (self.remote_path(path), self.remote_path(&copy));
-            match self.client.rename_no_replace(&from, &to).await {
+            match self.remote.rename(path, &copy).await {
                 Err(error) if error.code == Code::Exists => continue,
                 renamed => renamed?,
             }
             let event = format!("conflict; the server's version is now {}", text::safe(&copy));
             self.log.event(path, &event);
-            self.journal().set(path, None)?;
-            return Ok(Outcome::Copied(copy));
+            self.journal.lock().set(path, None)?;
+            return Ok(copy);
         }
         Err(StepError::Changed)
     }
@@ -58,5 +73,34 @@ impl Sides {
             }
         }
         Err(StepError::Changed)
+    }
+
+    /// Restores the names of server entries that an earlier release renamed in order to remove
+    /// them.
+    pub async fn undo_legacy_removals(&self) -> Result<(), StepError> {
+        let aside = self.journal.lock().legacy_removals()?;
+        for (aside, path) in aside {
+            let mut to = path.clone();
+            for attempt in 0..ATTEMPTS {
+                match self.remote.rename(&aside, &to).await {
+                    Err(error) if error.code == Code::Exists => to = self.copy_of(&path, attempt),
+                    Err(error) if error.code != Code::NotFound => return Err(error.into()),
+                    _ => break,
+                }
+            }
+            self.journal.lock().end_legacy_removal(&aside)?;
+        }
+        Ok(())
+    }
+
+    /// The path of a conflict copy, in the same directory.
+    fn copy_of(&self, path: &[u8], attempt: usize) -> Vec<u8> {
+        let time = now().to_string();
+        let time: String = time.chars().take(19).filter(char::is_ascii_alphanumeric).collect();
+        let mut end = [CONFLICT, self.host.name().as_bytes(), b"-", time.as_bytes()].concat();
+        if attempt > 0 {
+            end.extend(format!("-{}", attempt + 1).bytes());
+        }
+        with_suffix(path, &end)
     }
 }

@@ -1,9 +1,12 @@
 //! Downloads a file into the work directory. The local file, and the data of an interrupted
 //! download, supply the blocks that they have.
 
-use super::{Sides, content, stored};
+use super::content;
+use super::remote::{Remote, stored};
 use crate::error::StepError;
-use crate::local::workdir::{RESUMABLE, TEMPORARY};
+use crate::host::Host;
+use crate::local::fs::Root;
+use crate::local::workdir::{RESUMABLE, TEMPORARY, UniqueNumbers};
 use dfs_core::Code;
 use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs};
 use dfs_paths::client::{Content, DELTA_MIN};
@@ -11,6 +14,7 @@ use dfs_paths::progress::Progress;
 use dfs_paths::transfer::{PIECES_AHEAD, forward};
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// A temporary file in the work directory. It is removed on drop unless it was renamed or stays.
@@ -31,10 +35,18 @@ impl Drop for TempFile {
     }
 }
 
-impl Sides {
+/// Writes the temporary files of downloads.
+pub struct Downloader {
+    pub(super) root: Arc<Root>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) host: Arc<dyn Host>,
+    pub(super) numbers: Arc<UniqueNumbers>,
+}
+
+impl Downloader {
     /// A name that was never used.
     pub fn temp_file(&self) -> TempFile {
-        let path = self.root.work_path(&format!("{TEMPORARY}{}", self.number()));
+        let path = self.root.work_path(&format!("{TEMPORARY}{}", self.numbers.next()));
         TempFile { path, is_resumable: false, stays: false }
     }
 
@@ -65,12 +77,12 @@ impl Sides {
         // The data also stays if the step is cancelled.
         to.stays = to.is_resumable;
         let earlier = to.is_resumable.then(|| File::open(&to.path).ok()).flatten();
-        let (place, mut bases) = (self.remote_path(path), Vec::from_iter(earlier));
+        let (place, mut bases) = (self.remote.place(path), Vec::from_iter(earlier));
         bases.extend(self.base(path));
         let received = loop {
             let had_bases = !bases.is_empty();
             let content =
-                self.client.transfers().content_like(&place, std::mem::take(&mut bases)).await;
+                self.remote.transfers().content_like(&place, std::mem::take(&mut bases)).await;
             let received = match content {
                 Ok(content) => Box::pin(self.write_out(content, &to.path, &mode)).await,
                 Err(error) => Ok(Err(error)),

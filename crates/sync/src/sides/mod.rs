@@ -1,34 +1,40 @@
-//! The local and the remote side of a sync, and reading a path on either.
+//! The two sides of a sync, the components that change them safely, and reading a local path.
 
 pub mod access;
-pub mod conflict;
+mod conflict;
 pub mod content;
 pub mod download;
 pub mod guard;
+mod limits;
+pub mod remote;
 pub mod rename;
-pub mod replacement;
+mod replacement;
 
 use crate::error::{Refusal, StepError};
 use crate::host::Host;
-use crate::local::fs::{CONFLICT, Location, Root, Stamp, kind, now, with_suffix};
+use crate::local::fs::{Location, Root, Stamp, kind, now};
 use crate::local::ignore::Ignore;
 use crate::local::retention::Retention;
-use crate::local::submounts::Submounts;
+use crate::local::workdir::UniqueNumbers;
 use crate::state::journal::Journal;
 use crate::state::log::Log;
-use crate::state::server::ServerState;
+use access::WriteAccess;
+use conflict::Conflicts;
 use content::Expected;
 use dfs_core::attr::Kind;
 use dfs_core::sync::{Direction, EntryContent, RemoteState, State, SyncedAttrs};
-use dfs_paths::client::{Client, Entry};
-use dfs_paths::path::TreePath;
+use dfs_paths::client::Entry;
 use dfs_paths::xattrs;
-use dfs_proto::window::SharedWindow;
+use download::Downloader;
+use guard::{Baseline, Guard};
+use limits::CopyLimits;
+use parking_lot::Mutex;
+use remote::{Remote, stored};
+use replacement::Replacer;
 use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A file changed this recently may still be being written. Longer than the file system's timestamp
@@ -38,61 +44,34 @@ pub const QUIET: Duration = Duration::from_millis(200);
 /// each `GROWING_BYTES_PER_SECOND` of its size, because every upload reads all of it.
 const GROWING_DELAY: Duration = Duration::from_secs(4);
 const GROWING_BYTES_PER_SECOND: u64 = 20 << 20;
-/// Fewer than the engine has steps in flight, so that other changes never wait for large files.
-const LARGE_TRANSFERS_MAX: usize = 6;
-/// Batches hold their data in memory, and are not in the window.
-const BATCHES_MAX: usize = 8;
 
 /// The two sides and their last synchronized state.
 pub struct Sides {
     /// The local directory.
     pub root: Arc<Root>,
-    /// The server.
-    pub client: Client,
-    /// The directory on the server.
-    pub remote: TreePath,
-    /// Its inode number.
-    pub remote_ino: u64,
-    /// The ignore rules.
-    pub ignore: Ignore,
+    pub remote: Arc<Remote>,
+    pub ignore: Arc<Ignore>,
+    /// Lock it only briefly.
+    pub journal: Arc<Mutex<Journal>>,
     /// The sides that may be changed.
     pub direction: Direction,
-    /// This machine.
     pub host: Arc<dyn Host>,
-    /// The log of deletions.
     pub log: Log,
-    /// Held while modes are temporarily changed.
-    pub mode_changes: tokio::sync::Mutex<()>,
-    /// Each copy of a file is one request.
-    pub window: SharedWindow,
-    /// Permits for batches.
-    pub batches: tokio::sync::Semaphore,
-    /// Permits for large files that do not fit the window, so that none waits for a much larger one.
-    pub large_transfers: tokio::sync::Semaphore,
-    journal: Mutex<Journal>,
-    retention: Mutex<Retention>,
-    baseline: Mutex<Baseline>,
-    number: AtomicU64,
+    pub guard: Guard,
+    pub access: WriteAccess,
+    pub conflicts: Conflicts,
+    pub replacer: Replacer,
+    pub downloader: Downloader,
+    pub limits: CopyLimits,
 }
 
-/// The directory on the server.
-pub struct Remote {
-    /// The connection.
-    pub client: Client,
-    /// Its path.
-    pub path: TreePath,
-    /// Its inode number; 0 in a dry run if it does not exist.
-    pub ino: u64,
-}
-
-/// The state of both sides against which the journal was validated.
-pub struct Baseline {
-    /// The generation in the work directory.
-    pub generation: u64,
-    /// The mount points inside the directory.
-    pub mounts: Submounts,
-    /// The server at the last checkpoint.
-    pub server: ServerState,
+/// The result of the preparation of a run.
+pub struct RunState {
+    pub journal: Journal,
+    pub retention: Retention,
+    pub remote: Remote,
+    pub ignore: Ignore,
+    pub baseline: Baseline,
 }
 
 /// A local entry.
@@ -120,83 +99,65 @@ impl Local {
 }
 
 impl Sides {
-    /// Assembles the state of a run.
     pub fn new(
-        (root, journal, retention): (Arc<Root>, Journal, Retention),
-        Remote { client, path: remote, ino: remote_ino }: Remote,
-        (ignore, baseline, direction): (Ignore, Baseline, Direction),
+        root: Arc<Root>,
+        state: RunState,
+        direction: Direction,
         host: Arc<dyn Host>,
         log: Log,
     ) -> Sides {
-        // Start from the clock, so that leftovers of an earlier run have lower numbers.
-        let first = now().as_nanos() as u64;
+        let (remote, ignore) = (Arc::new(state.remote), Arc::new(state.ignore));
+        let journal = Arc::new(Mutex::new(state.journal));
+        let numbers = Arc::new(UniqueNumbers::new());
+        let conflicts = Conflicts {
+            root: root.clone(),
+            remote: remote.clone(),
+            journal: journal.clone(),
+            direction,
+            host: host.clone(),
+            log: log.clone(),
+        };
+        let guard = Guard {
+            root: root.clone(),
+            remote: remote.clone(),
+            ignore: ignore.clone(),
+            journal: journal.clone(),
+            log: log.clone(),
+            baseline: Mutex::new(state.baseline),
+        };
+        let access = WriteAccess {
+            root: root.clone(),
+            remote: remote.clone(),
+            journal: journal.clone(),
+            direction,
+            mode_changes: tokio::sync::Mutex::default(),
+        };
+        let replacer = Replacer {
+            root: root.clone(),
+            journal: journal.clone(),
+            log: log.clone(),
+            numbers: numbers.clone(),
+            conflicts: conflicts.clone(),
+            retention: Mutex::new(state.retention),
+        };
+        let downloader =
+            Downloader { root: root.clone(), remote: remote.clone(), host: host.clone(), numbers };
+        let limits = CopyLimits::new();
         Sides {
             root,
-            client,
             remote,
-            remote_ino,
             ignore,
+            journal,
             direction,
             host,
             log,
-            mode_changes: tokio::sync::Mutex::default(),
-            window: SharedWindow::default(),
-            batches: tokio::sync::Semaphore::new(BATCHES_MAX),
-            large_transfers: tokio::sync::Semaphore::new(LARGE_TRANSFERS_MAX),
-            journal: Mutex::new(journal),
-            retention: Mutex::new(retention),
-            baseline: Mutex::new(baseline),
-            number: AtomicU64::new(first),
+            guard,
+            access,
+            conflicts,
+            replacer,
+            downloader,
+            limits,
         }
-    }
-
-    /// Locks the journal. Hold the guard only briefly.
-    pub fn journal(&self) -> MutexGuard<'_, Journal> {
-        // A panic while it was held ends the program.
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Locks the index of the kept files.
-    pub fn retention(&self) -> MutexGuard<'_, Retention> {
-        self.retention.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Locks the baseline.
-    pub fn baseline(&self) -> MutexGuard<'_, Baseline> {
-        self.baseline.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A number that was never used before.
-    pub fn number(&self) -> u64 {
-        self.number.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// The server path for a relative path.
-    pub fn remote_path(&self, path: &[u8]) -> TreePath {
-        self.remote.below(path)
-    }
-
-    /// The path of a conflict copy, in the same directory.
-    pub fn copy_of(&self, path: &[u8], attempt: usize) -> Vec<u8> {
-        let time = now().to_string();
-        let time: String = time.chars().take(19).filter(char::is_ascii_alphanumeric).collect();
-        let mut end = [CONFLICT, self.host.name().as_bytes(), b"-", time.as_bytes()].concat();
-        if attempt > 0 {
-            end.extend(format!("-{}", attempt + 1).bytes());
-        }
-        with_suffix(path, &end)
-    }
-
-    /// Reads the server's entry.
-    pub async fn read_remote(&self, path: &[u8]) -> Result<Option<RemoteState>, StepError> {
-        let place = self.remote_path(path);
-        let Some(entry) = self.client.lookup(&place).await? else { return Ok(None) };
-        let mut there = stored(&entry)?;
-        if entry.attr.has_xattrs && entry.attr.kind == Kind::File {
-            let xattrs = self.client.user_xattrs(&place, None).await?;
-            there.state.kept.xattrs = xattrs::checksum(&xattrs);
-        }
-        Ok(Some(there))
     }
 
     /// Reads the local entry, which has not been synchronized for the time `unsettled`.
@@ -216,7 +177,7 @@ impl Sides {
             _ => 0,
         };
         let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
-        let known = self.journal().get(path).cloned();
+        let known = self.journal.lock().get(path).cloned();
         let thing = match (kind, &known) {
             (Kind::Directory, _) => EntryContent::Directory,
             (Kind::Symlink, _) => {
@@ -265,7 +226,7 @@ impl Sides {
 
     /// Whether the server's entry matches the journal.
     pub fn is_unchanged_remotely(&self, entry: &Entry) -> bool {
-        let journal = self.journal();
+        let journal = self.journal.lock();
         let (Some(record), Ok(there)) = (journal.get(&entry.path), stored(entry)) else {
             return false;
         };
@@ -283,7 +244,7 @@ impl Sides {
     /// Whether a local file matches the journal.
     pub fn is_unchanged_locally(&self, path: &[u8], meta: &Metadata) -> bool {
         let stamp = Stamp::of(meta);
-        let (journal, Some(kind)) = (self.journal(), kind(meta)) else { return false };
+        let (journal, Some(kind)) = (self.journal.lock(), kind(meta)) else { return false };
         let Some(record) = journal.get(path) else { return false };
         // A change of the extended attributes would have changed the ctime.
         let xattrs = record.stored.state.kept.xattrs;
@@ -309,20 +270,4 @@ pub fn is_quiet(stamp: &Stamp) -> Result<(), StepError> {
         true => Err(StepError::Wait(QUIET)),
         false => Ok(()),
     }
-}
-
-/// Converts a server entry, without its extended attributes.
-pub fn stored(entry: &Entry) -> Result<RemoteState, StepError> {
-    let attr = &entry.attr;
-    let thing = match attr.kind {
-        Kind::File => EntryContent::File { size: attr.size, checksum: None },
-        Kind::Directory => EntryContent::Directory,
-        Kind::Symlink => EntryContent::Link(attr.link_target.clone()),
-        _ => {
-            return Err(StepError::Refused(Refusal::Rule("skipped: a special file on the server")));
-        }
-    };
-    let kept = SyncedAttrs::of(attr.kind, attr.mode, attr.mtime, 0);
-    let version = if attr.kind == Kind::File { attr.content_ver } else { 0 };
-    Ok(RemoteState { state: State { thing, kept }, version, ino: attr.ino.0 })
 }

@@ -2,26 +2,37 @@
 //! atomically. It then joins the kept files if it is unchanged, and becomes a conflict copy if not.
 //! The journal records the private name beforehand, so a crash in between loses nothing.
 
-use super::Sides;
-use super::conflict::ATTEMPTS;
+use super::conflict::Conflicts;
 use crate::error::StepError;
-use crate::local::fs::{Location, Stamp, exchange, rename_new};
-use crate::local::retention::Limits;
-use crate::local::workdir::{self, TEMPORARY};
-use crate::state::journal::Replacement;
-use dfs_core::Code;
+use crate::local::fs::{Location, Root, Stamp, exchange, rename_new};
+use crate::local::retention::{Limits, Retention};
+use crate::local::workdir::{self, TEMPORARY, UniqueNumbers};
+use crate::state::journal::{Journal, Replacement};
+use crate::state::log::Log;
 use dfs_core::planted::{Fault, planted};
-use dfs_paths::failure::Result as Done;
+use dfs_paths::failure::Failure;
 use dfs_paths::path::split;
+use parking_lot::Mutex;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The prefix of the private names.
 const PRIVATE_PREFIX: &str = "left-";
 /// The path used for a file whose original path is unknown.
 const LOST: &[u8] = b"recovered";
 
-impl Sides {
+/// Replaces and removes local files, and keeps their old versions.
+pub struct Replacer {
+    pub(super) root: Arc<Root>,
+    pub(super) journal: Arc<Mutex<Journal>>,
+    pub(super) log: Log,
+    pub(super) numbers: Arc<UniqueNumbers>,
+    pub(super) conflicts: Conflicts,
+    pub retention: Mutex<Retention>,
+}
+
+impl Replacer {
     /// Installs a new file in place of `expected`, or of nothing. Fails with `Changed` otherwise.
     pub fn install_file(
         &self,
@@ -74,10 +85,10 @@ impl Sides {
         path: &[u8],
         stamp: &Stamp,
         new: Option<Stamp>,
-    ) -> Done<Replacement> {
-        let name = format!("{PRIVATE_PREFIX}{}", self.number());
+    ) -> Result<Replacement, Failure> {
+        let name = format!("{PRIVATE_PREFIX}{}", self.numbers.next());
         let held = Replacement { name, path: path.to_vec(), stamp: *stamp, new };
-        self.journal().begin_replacement(&held)?;
+        self.journal.lock().begin_replacement(&held)?;
         Ok(held)
     }
 
@@ -94,7 +105,7 @@ impl Sides {
             Err(error) => return Err(error.into()),
             Ok(now) if now.is_same_content(&held.stamp) => {
                 let reason = if held.new.is_some() { "replaced" } else { "deleted" };
-                let id = self.retention().add(&own, &held.path, reason, held.stamp)?;
+                let id = self.retention.lock().add(&own, &held.path, reason, held.stamp)?;
                 self.log.event(&held.path, &format!("{reason} locally; kept as @{id}"));
             }
             // The download that was meant to replace it.
@@ -103,12 +114,12 @@ impl Sides {
             }
             Ok(_) => drop(self.copy_from_work_directory(&own, &held.path)?),
         }
-        Ok(self.journal().end_replacement(&held.name)?)
+        Ok(self.journal.lock().end_replacement(&held.name)?)
     }
 
     /// Turns a kept file into a conflict copy if a program has written to it. Returns its path.
     pub fn rescue_late_write(&self, id: u64) -> Result<Option<Vec<u8>>, StepError> {
-        let mut retention = self.retention();
+        let mut retention = self.retention.lock();
         if !retention.was_written(id) || planted(Fault::SyncLateWriteLost) {
             return Ok(None);
         }
@@ -119,7 +130,7 @@ impl Sides {
 
     /// Removes the kept files that exceed the limits.
     pub fn expire(&self, limits: Limits) {
-        let expired = self.retention().expire(limits);
+        let expired = self.retention.lock().expire(limits);
         match expired {
             Ok(early) => early.iter().for_each(|file| {
                 self.log.event(&file.path, "kept version removed to stay within --keep-size");
@@ -130,13 +141,14 @@ impl Sides {
 
     /// Uses the top directory if the former one is read-only or otherwise unusable.
     fn copy_from_work_directory(&self, from: &Path, path: &[u8]) -> Result<Vec<u8>, StepError> {
-        self.rename_to_copy(from, path).or_else(|_| self.rename_to_copy(from, split(path).1))
+        let copy_of = |path| self.conflicts.rename_to_copy(from, path);
+        copy_of(path).or_else(|_| copy_of(split(path).1))
     }
 
     /// Cleans up after a crash: finishes holds, removes partial downloads, and turns files with an
     /// unrecorded private name into conflict copies.
     pub fn clean(&self) -> Result<(), StepError> {
-        let held = self.journal().replacements()?;
+        let held = self.journal.lock().replacements()?;
         for held in &held {
             self.release(held)?;
         }
@@ -146,30 +158,8 @@ impl Sides {
             if name.starts_with(TEMPORARY) {
                 std::fs::remove_file(entry.path())?;
             } else if name.starts_with(PRIVATE_PREFIX) {
-                self.rename_to_copy(&entry.path(), LOST)?;
+                self.conflicts.rename_to_copy(&entry.path(), LOST)?;
             }
-        }
-        Ok(())
-    }
-
-    /// Restores the names of server entries that an earlier release renamed in order to remove
-    /// them.
-    pub async fn undo_legacy_removals(&self) -> Result<(), StepError> {
-        let aside = self.journal().legacy_removals()?;
-        for (aside, path) in aside {
-            let mut to = path.clone();
-            for attempt in 0..ATTEMPTS {
-                match self
-                    .client
-                    .rename_no_replace(&self.remote_path(&aside), &self.remote_path(&to))
-                    .await
-                {
-                    Err(error) if error.code == Code::Exists => to = self.copy_of(&path, attempt),
-                    Err(error) if error.code != Code::NotFound => return Err(error.into()),
-                    _ => break,
-                }
-            }
-            self.journal().end_legacy_removal(&aside)?;
         }
         Ok(())
     }

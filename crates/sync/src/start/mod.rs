@@ -12,8 +12,9 @@ use crate::local::ignore::{self, Ignore};
 use crate::local::retention::Retention;
 use crate::local::submounts::Submounts;
 use crate::local::workdir::{self, DIRECTION, GENERATION, MARK};
-use crate::sides::guard::rule_version;
-use crate::sides::{Baseline, Remote, Sides};
+use crate::sides::guard::{Baseline, rule_version};
+use crate::sides::remote::Remote;
+use crate::sides::{RunState, Sides};
 use crate::state::dir::{LOCK, StateDir};
 use crate::state::journal::Journal;
 use crate::state::log::Log;
@@ -144,23 +145,16 @@ impl<'a> Start<'a> {
         let retention = Retention::open(root.clone());
         let retention = retention.map_err(|error| workdir::failure(&root, &error))?;
         let baseline = Baseline { generation, mounts, server };
-        let sides = Sides::new(
-            (root, journal, retention),
-            remote,
-            (ignore, baseline, self.direction),
-            self.host.clone(),
-            log,
-        );
+        let state = RunState { journal, retention, remote, ignore, baseline };
+        let sides = Sides::new(root, state, self.direction, self.host.clone(), log);
         if !self.options.dry_run {
             let recorded = workdir::write_remote(&self.root, &self.remote);
             recorded.map_err(|error| workdir::failure(&self.root, &error))?;
-            sides.clean().map_err(|trouble| trouble.into_failure(WORK_DIR))?;
-            sides
-                .undo_legacy_removals()
-                .await
-                .map_err(|trouble| trouble.into_failure(&self.remote))?;
+            sides.replacer.clean().map_err(|trouble| trouble.into_failure(WORK_DIR))?;
+            let undone = sides.conflicts.undo_legacy_removals().await;
+            undone.map_err(|trouble| trouble.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.
-            if let Err(StepError::Fatal(failure)) = Box::pin(sides.restore_modes()).await {
+            if let Err(StepError::Fatal(failure)) = Box::pin(sides.access.restore_modes()).await {
                 return Err(failure);
             }
         }

@@ -9,7 +9,7 @@ use crate::local::fs::{Root, Stamp, creation_time};
 use crate::local::ignore::Ignore;
 use crate::local::submounts::Submounts;
 use crate::local::workdir::{self, GENERATION, MARK};
-use crate::sides::stored;
+use crate::sides::remote::stored;
 use crate::state::journal::{Journal, Record};
 use crate::state::log::Log;
 use crate::state::server::{Relation, SERVER, ServerState};

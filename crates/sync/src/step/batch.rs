@@ -8,7 +8,8 @@ use crate::error::StepError;
 use crate::local::fs::{Stamp, rename_new};
 use crate::local::ignore::FILE;
 use crate::sides::download::TempFile;
-use crate::sides::{QUIET, Sides, content, is_quiet, stored};
+use crate::sides::remote::stored;
+use crate::sides::{QUIET, Sides, content, is_quiet};
 use crate::state::journal::Record;
 use bytes::Bytes;
 use dfs_core::Code;
@@ -40,9 +41,9 @@ impl Sides {
         paths: &[Path],
         done: &mut HashSet<Path>,
     ) -> Result<(), StepError> {
-        let places: Vec<_> = paths.iter().map(|path| self.remote_path(path)).collect();
+        let places: Vec<_> = paths.iter().map(|path| self.remote.place(path)).collect();
         let (found, mut plan) =
-            (self.client.transfers().fetch_files(&places, false).await?, Plan::default());
+            (self.remote.transfers().fetch_files(&places, false).await?, Plan::default());
         for (path, found) in paths.iter().zip(found) {
             let there = match found {
                 Ok((attr, _)) => Some(Entry { path: path.clone(), attr }),
@@ -69,7 +70,7 @@ impl Sides {
         let Ok(here) = location.meta() else { return };
         // An inode that the journal knows may have been renamed.
         let is_new = |here, there| {
-            let journal = self.journal();
+            let journal = self.journal.lock();
             let former = journal.paths_of(Inodes { here, there });
             journal.get(path).is_none() && former.is_ok_and(|paths| paths.is_empty())
         };
@@ -119,9 +120,9 @@ impl Sides {
             Ok::<(Vec<_>, Vec<_>), StepError>(files.into_iter().filter_map(read).unzip())
         });
         let (read, files) = reading.await?;
-        self.guard_local()?;
+        self.guard.check_local()?;
         let (results, mut records) =
-            (self.client.transfers().store_files(files).await?, Vec::new());
+            (self.remote.transfers().store_files(files).await?, Vec::new());
         for ((path, stamp, attrs, checksum), result) in read.into_iter().zip(results) {
             let Ok((attr, _)) = result else { continue };
             let entry = Entry { path, attr };
@@ -131,7 +132,7 @@ impl Sides {
             }
             records.push((entry.path, record));
         }
-        Ok(self.journal().set_all(records)?)
+        Ok(self.journal.lock().set_all(records)?)
     }
 
     fn read_new(&self, path: &[u8], meta: &Metadata) -> Option<NewFile> {
@@ -139,7 +140,7 @@ impl Sides {
         xattrs::read(&location.at()).ok().filter(Vec::is_empty)?;
         let data = content::read_small(&location, stamp).ok()?;
         let attrs = SyncedAttrs::of(Kind::File, meta.mode(), stamp.mtime, 0);
-        Some(NewFile { path: self.remote_path(path), attrs, data })
+        Some(NewFile { path: self.remote.place(path), attrs, data })
     }
 
     async fn download_all(
@@ -147,9 +148,9 @@ impl Sides {
         entries: Vec<Entry>,
         done: &mut HashSet<Path>,
     ) -> Result<(), StepError> {
-        let places: Vec<_> = entries.iter().map(|entry| self.remote_path(&entry.path)).collect();
+        let places: Vec<_> = entries.iter().map(|entry| self.remote.place(&entry.path)).collect();
         let (results, sides) =
-            (self.client.transfers().fetch_files(&places, true).await?, self.clone());
+            (self.remote.transfers().fetch_files(&places, true).await?, self.clone());
         let writing = self.host.blocking(async move {
             let write = |(seen, result): (Entry, dfs_core::Result<(Attr, Bytes)>)| {
                 let (attr, data) = result.ok()?;
@@ -161,7 +162,7 @@ impl Sides {
             sides.root.sync_file_system().map(|()| written)
         });
         let written = writing.await?;
-        self.guard_local()?;
+        self.guard.check_local()?;
         let install = |(temp, path, record)| self.install_new(&temp, path, record);
         let records: Vec<_> = written.into_iter().filter_map(install).collect();
         // If the journal had the names first, a power loss would look like their deletion.
@@ -170,12 +171,12 @@ impl Sides {
             self.host.blocking(async move { root.sync_file_system() }).await?;
         }
         done.extend(records.iter().map(|(path, _)| path.clone()));
-        Ok(self.journal().set_all(records)?)
+        Ok(self.journal.lock().set_all(records)?)
     }
 
     fn write_new(&self, entry: Entry, data: &Bytes) -> Option<(TempFile, Path, Record)> {
         let (temp, stored) =
-            (self.temp_file(), with_checksum(&entry, content::checksum(data)).ok()?);
+            (self.downloader.temp_file(), with_checksum(&entry, content::checksum(data)).ok()?);
         let stamp = content::write_small(&temp.path, stored.state.kept, data).ok()?;
         Some((temp, entry.path, Record { stored, stamp }))
     }

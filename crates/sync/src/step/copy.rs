@@ -2,55 +2,24 @@
 
 use super::{OWNER_ACCESS, Outcome};
 use crate::error::StepError;
-use crate::local::fs::{Location, Stamp};
-use crate::sides::{Local, Sides, content, stored};
+use crate::local::fs::{Location, Stamp, is_absent};
+use crate::sides::remote::stored;
+use crate::sides::{Local, Sides, content};
 use crate::state::journal::Record;
 use dfs_core::Code;
-use dfs_core::limits::INLINE_MAX;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::sync::{EntryContent, RemoteState, State, Step, SyncedAttrs};
+use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
 use dfs_core::time::Timestamp;
 use dfs_paths::client::{Entry, Header, Retries};
+use dfs_paths::path::split;
 use dfs_paths::transfer::PIECES_AHEAD;
 use dfs_paths::xattrs;
-use dfs_proto::window::Slot;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::time::Duration;
-use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc};
-
-/// A larger file needs room in the window, or one of [`Sides::large_transfers`].
-const LARGE: u64 = 1 << 20;
-
-/// What a step holds while it copies a file.
-pub type CopyPermit<'a> = (Option<Slot>, Option<SemaphorePermit<'a>>);
+use tokio::sync::mpsc;
 
 impl Sides {
-    /// The permit for a step. Fails if it copies a large file and must wait.
-    pub fn slot_for(
-        &self,
-        step: Step,
-        here: Option<&Local>,
-        there: Option<&RemoteState>,
-    ) -> Result<CopyPermit<'_>, TryAcquireError> {
-        let source = match step {
-            Step::Store => here.map(|here| &here.state.thing),
-            Step::Fetch => there.map(|there| &there.state.thing),
-            _ => None,
-        };
-        let Some(&EntryContent::File { size, .. }) = source else { return Ok((None, None)) };
-        // A smaller file would measure only the round trip.
-        let slot = (size > INLINE_MAX).then(|| self.window.try_slot(size)).flatten();
-        let needs_permit = size > LARGE && (slot.is_none() || !self.is_link_fast());
-        Ok((slot, needs_permit.then(|| self.large_transfers.try_acquire()).transpose()?))
-    }
-
-    /// Whether the window may add copies. On a slow link, each one delays the small changes.
-    pub fn is_link_fast(&self) -> bool {
-        self.window.delivers(LARGE, Duration::from_secs(1))
-    }
-
     /// Downloads the server's entry, replacing the local entry `here`.
     pub async fn fetch(
         &self,
@@ -65,7 +34,7 @@ impl Sides {
             return Err(StepError::Changed);
         };
         location.check_writable()?;
-        let mut partial = self.temp_file_for(path, &there);
+        let mut partial = self.downloader.temp_file_for(path, &there);
         let stamp = expected.as_ref().map(|(stamp, _)| stamp);
         let (RemoteState { state, version, ino }, has_xattrs) = match there.state.thing {
             EntryContent::Directory => {
@@ -84,12 +53,12 @@ impl Sides {
                     Some((_, here)) => SyncedAttrs::merged(before, *here, there).mode,
                     None => there.mode,
                 };
-                Box::pin(self.receive(path, &mut partial, kept)).await?
+                Box::pin(self.downloader.receive(path, &mut partial, kept)).await?
             }
         };
         // The directory may have been moved out of the tree during the download.
         let location = self.root.locate(path)?.ok_or(StepError::Changed)?;
-        self.guard_local()?;
+        self.guard.check_local()?;
         let is_file = matches!(state.thing, EntryContent::File { .. });
         // Keep the local extended attributes until both sides have been compared.
         let xattrs = match expected {
@@ -101,7 +70,7 @@ impl Sides {
         }
         let new = partial.path.symlink_metadata()?;
         let (new, new_mode) = (Stamp::of(&new), new.mode() & 0o777);
-        self.install_file(&partial.path, &location, path, stamp)?;
+        self.replacer.install_file(&partial.path, &location, path, stamp)?;
         // The rename changed the ctime. If anything else changed too, the file is read again.
         let placed = location.meta()?.map(|meta| Stamp::of(&meta));
         let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
@@ -117,7 +86,7 @@ impl Sides {
         let again = is_file && (mode != state.kept.mode || new_mode != mode || has_xattrs);
         let state = State { kept: SyncedAttrs { mode, xattrs: agreed, ..state.kept }, ..state };
         let record = Record { stored: RemoteState { state, version, ino }, stamp };
-        self.journal().set(path, Some(record))?;
+        self.journal.lock().set(path, Some(record))?;
         Ok(if again { Outcome::Again { last: false } } else { Outcome::Synchronized })
     }
 
@@ -132,10 +101,10 @@ impl Sides {
 
     /// Adds the server's version of a file to the kept files.
     async fn keep_remote_version(&self, path: &[u8]) -> Result<(), StepError> {
-        let mut partial = self.temp_file();
-        Box::pin(self.receive(path, &mut partial, |kept| kept.mode)).await?;
+        let mut partial = self.downloader.temp_file();
+        Box::pin(self.downloader.receive(path, &mut partial, |kept| kept.mode)).await?;
         let stamp = Stamp::of(&partial.path.symlink_metadata()?);
-        let id = self.retention().add(&partial.path, path, "overwritten", stamp)?;
+        let id = self.replacer.retention.lock().add(&partial.path, path, "overwritten", stamp)?;
         self.log
             .event(path, &format!("the server's version is newer than the upload; kept as @{id}"));
         Ok(())
@@ -149,7 +118,7 @@ impl Sides {
         there: Option<RemoteState>,
         known: Option<&Record>,
     ) -> Result<Outcome, StepError> {
-        let place = self.remote_path(path);
+        let place = self.remote.place(path);
         let made = match &here.state.thing {
             // An unreadable subdirectory is reported under its own name.
             EntryContent::Directory if self.has_only_ignored(path).unwrap_or(false) => {
@@ -158,14 +127,14 @@ impl Sides {
             EntryContent::Directory => {
                 here.location.sync()?;
                 // It gets its own mode after its entries.
-                self.client.make_single_dir(&place, here.state.kept.mode | OWNER_ACCESS).await
+                self.remote.make_dir(path, here.state.kept.mode | OWNER_ACCESS).await
             }
             EntryContent::Link(target) => {
                 here.location.sync()?;
                 if let Some(there) = there {
-                    self.client.remove(&place, &there).await?;
+                    self.remote.client.remove(&place, &there).await?;
                 }
-                self.client.make_link(&place, target).await
+                self.remote.client.make_link(&place, target).await
             }
             EntryContent::File { .. } => return self.store_file(path, here, there, known).await,
         };
@@ -239,9 +208,9 @@ impl Sides {
                 (content::read(&here.location, here.expected(), Some(pieces)).await, here)
             });
             let sent = self
-                .client
+                .remote
                 .transfers()
-                .store(&self.remote_path(path), header, read, &retries)
+                .store(&self.remote.place(path), header, read, &retries)
                 .await;
             let sum;
             (sum, here) = reading.await;
@@ -250,7 +219,7 @@ impl Sides {
             match sent {
                 // A restored server may have reused the version that the upload is to replace.
                 Err(error) if retries.has_begun() && retries.again(&error).await => {
-                    self.guard_server().await?;
+                    self.guard.check_server().await?;
                 }
                 sent => return Ok((here, checksum, sent)),
             }
@@ -260,7 +229,7 @@ impl Sides {
     /// Whether the uploaded file is still linked at `path`. If another client removed or replaced
     /// it during the upload, the data is gone with it.
     async fn has_name(&self, path: &[u8], stored: &Entry) -> Result<bool, StepError> {
-        let found = self.client.lookup(&self.remote_path(path)).await?;
+        let found = self.remote.lookup(path).await?;
         let same = |found: Entry| {
             let (found, stored) = (&found.attr, &stored.attr);
             // It may already have a newer version.
@@ -283,5 +252,60 @@ impl Sides {
             Code::NotDirectory => Err(StepError::Blocked),
             _ => Err(error.into()),
         }
+    }
+
+    /// Creates the missing local ancestors of a path, with the server's attributes.
+    pub async fn create_local_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
+        for above in above(path) {
+            let Some(location) = self.root.locate(above)? else { return Err(StepError::Changed) };
+            match location.meta()? {
+                Some(meta) if meta.is_dir() => continue,
+                Some(_) => return Err(StepError::Blocked),
+                None => {}
+            }
+            let there = self.remote.read(above).await?.ok_or(StepError::Changed)?;
+            self.create_local_dir(above, &location, &there)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a local directory that its owner can fill, and records it immediately, because a
+    /// user may rename it at any time. It gets the server's mode once it is filled.
+    fn create_local_dir(
+        &self,
+        path: &[u8],
+        location: &Location,
+        there: &RemoteState,
+    ) -> Result<(), StepError> {
+        std::fs::create_dir(location.at())?;
+        let kept =
+            SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
+        let state = State { thing: EntryContent::Directory, kept };
+        let stored = RemoteState { state, ..*there };
+        dfs_paths::copy_access::set_copied_mode(&location.at(), kept.mode)?;
+        location.open()?.sync_all()?;
+        location.sync()?;
+        Ok(self.journal.lock().set(path, Some(Record { stored, stamp: Stamp::default() }))?)
+    }
+
+    /// Creates the missing ancestors of a path on the server. Fails with `Changed` if none is
+    /// missing.
+    pub async fn create_remote_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
+        self.remote.check_is_present().await?;
+        let parent = split(path).0;
+        if parent.is_empty() || self.remote.lookup(parent).await?.is_some() {
+            return Err(StepError::Changed);
+        }
+        for above in above(path) {
+            let here = self.root.locate(above)?.map(|location| location.meta()).transpose();
+            let here =
+                here.or_else(|error| if is_absent(&error) { Ok(None) } else { Err(error) })?;
+            let mode = here.flatten().ok_or(StepError::Changed)?.mode() & 0o777;
+            match self.remote.make_dir(above, mode | OWNER_ACCESS).await {
+                Err(error) if error.code != Code::Exists => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 }

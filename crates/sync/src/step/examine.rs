@@ -2,7 +2,9 @@
 
 use crate::error::{Refusal, StepError};
 use crate::sides::content::{self, Sum};
-use crate::sides::{Local, Sides, stored};
+use crate::sides::remote::stored;
+use crate::sides::rename::RenameDetector;
+use crate::sides::{Local, Sides};
 use crate::state::journal::Record;
 use dfs_core::sync::{EntryContent, Follow, OneWay, RemoteState, State, Step, decide};
 use dfs_paths::client::Piece;
@@ -31,7 +33,7 @@ impl Sides {
         path: &[u8],
         unsettled: Duration,
     ) -> Result<Examination, StepError> {
-        let mut remote = self.read_remote(path).await?;
+        let mut remote = self.remote.read(path).await?;
         let mut local = self.read_local(path, remote.as_ref(), unsettled).await?;
         // A rule can apply to directories only, or to everything else.
         let is_ignored =
@@ -45,9 +47,11 @@ impl Sides {
                 "the other side has an ignored entry of this name",
             )));
         }
-        let record = self.journal().get(path).cloned();
+        let record = self.journal.lock().get(path).cloned();
+        let renames =
+            RenameDetector { root: &self.root, remote: &self.remote, journal: &self.journal };
         let origin = match record {
-            None => self.origin(path, local.as_ref(), remote.as_ref()).await?,
+            None => renames.origin(path, local.as_ref(), remote.as_ref()).await?,
             Some(_) => None,
         };
         let origin = origin.filter(|(_, follow)| self.direction.may_follow(*follow));
@@ -72,10 +76,10 @@ impl Sides {
         here: Option<&Local>,
         agreed: Option<&RemoteState>,
     ) -> Result<RemoteState, StepError> {
-        let place = self.remote_path(path);
+        let place = self.remote.place(path);
         if let Some(here) = here
             && let EntryContent::File { checksum: Some(local), .. } = here.state.thing
-            && let Some(blocks) = self.client.transfers().blocks(&place).await?
+            && let Some(blocks) = self.remote.transfers().blocks(&place).await?
         {
             let location = self.root.locate(path)?.ok_or(StepError::Changed)?;
             let (expected, block, size) = (here.expected(), blocks.block, blocks.entry.attr.size);
@@ -90,8 +94,8 @@ impl Sides {
                 return Ok(there);
             }
         }
-        let mut content =
-            self.client.transfers().content_like(&place, Vec::from_iter(self.base(path))).await?;
+        let bases = Vec::from_iter(self.downloader.base(path));
+        let mut content = self.remote.transfers().content_like(&place, bases).await?;
         let mut there = stored(&content.entry)?;
         let mut sum = Sum::default();
         loop {

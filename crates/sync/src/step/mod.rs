@@ -5,19 +5,19 @@ mod copy;
 mod examine;
 
 use crate::error::{Refusal, StepError};
-use crate::local::fs::{Location, Stamp, is_absent};
+use crate::local::fs::{Stamp, rename_new};
 use crate::sides::{Local, Sides};
 use crate::state::journal::Record;
+use dfs_core::Code;
 use dfs_core::attr::Kind;
 use dfs_core::sync::{
     Direction, EntryContent, Follow, OneWay, RemoteState, State, Step, SyncedAttrs, above,
 };
 use dfs_core::time::Timestamp;
-use dfs_paths::path::{TreePath, split};
+use dfs_paths::client::{Entry, Filter};
+use dfs_paths::path::{TreePath, join};
 use dfs_paths::xattrs::{self, Xattrs};
 use examine::Examination;
-use std::os::unix::fs::PermissionsExt;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The permissions that the owner needs to add and remove directory entries.
@@ -64,18 +64,18 @@ pub struct StepContext {
 
 /// Executes the next step for a path.
 pub async fn sync_path(
-    sides: &Arc<Sides>,
+    sides: &Sides,
     path: &[u8],
     turn: StepContext,
 ) -> Result<Outcome, StepError> {
-    sides.with_access(&[path], || advance(sides, path, turn)).await
+    sides.access.run(&[path], || advance(sides, path, turn)).await
 }
 
 /// Runs the checks that a decision needs before it is executed.
 async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<(), StepError> {
-    let OneWay::Step(step) = found.action else { return sides.guard_local() };
+    let OneWay::Step(step) = found.action else { return sides.guard.check_local() };
     if step != Step::Nothing {
-        sides.guard_local()?;
+        sides.guard.check_local()?;
     }
     let follows_server = match step {
         Step::DeleteHere => turn.remove,
@@ -83,24 +83,24 @@ async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<
         _ => false,
     };
     if follows_server {
-        sides.guard_server().await?;
+        sides.guard.check_server().await?;
     }
     if follows_server && step == Step::DeleteHere {
-        sides.guard_remote_rules().await?;
+        sides.guard.check_remote_rules().await?;
     }
     Ok(())
 }
 
-async fn advance(sides: &Arc<Sides>, path: &[u8], turn: StepContext) -> Result<Outcome, StepError> {
+async fn advance(sides: &Sides, path: &[u8], turn: StepContext) -> Result<Outcome, StepError> {
     let found = Box::pin(sides.examine(path, turn.unsettled)).await?;
     guard(sides, &found, turn).await?;
     match (&found.origin, found.action) {
         (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
-        (None, OneWay::Step(step)) => execute(sides, path, (step, found), turn).await,
+        (None, OneWay::Step(step)) => execute(sides, path, step, found, turn).await,
         (None, OneWay::Diverged) => Err(StepError::Refused(diverged(sides.direction))),
         (None, OneWay::Forget) if found.record.is_none() => Ok(Outcome::Synchronized),
         (None, OneWay::Forget) => {
-            sides.journal().set(path, None)?;
+            sides.journal.lock().set(path, None)?;
             Ok(Outcome::Again { last: false })
         }
     }
@@ -115,9 +115,10 @@ pub fn diverged(direction: Direction) -> Refusal {
 }
 
 async fn execute(
-    sides: &Arc<Sides>,
+    sides: &Sides,
     path: &[u8],
-    (step, found): (Step, Examination),
+    step: Step,
+    found: Examination,
     turn: StepContext,
 ) -> Result<Outcome, StepError> {
     let Examination { local, remote, record, was_compared, .. } = found;
@@ -125,7 +126,8 @@ async fn execute(
         (was_compared, step, &record, &remote)
     {
         // Only the time has changed. Record it, so that the deletion finds the expected state.
-        sides.journal().set(path, Some(Record { stored: remote.clone(), stamp: record.stamp }))?;
+        let record = Record { stored: remote.clone(), stamp: record.stamp };
+        sides.journal.lock().set(path, Some(record))?;
         return Ok(Outcome::Again { last: false });
     }
     let is_dir = local.as_ref().is_some_and(|local| local.state.thing == EntryContent::Directory);
@@ -141,10 +143,10 @@ async fn execute(
     if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
         return Ok(Outcome::Restore);
     }
-    let Ok((slot, _permit)) = sides.slot_for(step, local.as_ref(), remote.as_ref()) else {
+    let Ok((slot, _permit)) = sides.limits.slot_for(step, local.as_ref(), remote.as_ref()) else {
         return Ok(Outcome::Deferred);
     };
-    let outcome = Box::pin(act(sides, path, step, (local, remote, record), turn)).await;
+    let outcome = Box::pin(act(sides, path, step, local, remote, record, turn)).await;
     if let (Some(slot), Ok(Outcome::Synchronized)) = (slot, &outcome) {
         slot.complete();
     }
@@ -152,16 +154,18 @@ async fn execute(
 }
 
 async fn act(
-    sides: &Arc<Sides>,
+    sides: &Sides,
     path: &[u8],
     step: Step,
-    (local, remote, record): (Option<Local>, Option<RemoteState>, Option<Record>),
+    local: Option<Local>,
+    remote: Option<RemoteState>,
+    record: Option<Record>,
     turn: StepContext,
 ) -> Result<Outcome, StepError> {
     match (step, local, remote) {
         (Step::Nothing, Some(local), _) => {
             if let Some(record) = record.filter(|record| record.stamp != local.stamp) {
-                sides.journal().set(path, Some(Record { stamp: local.stamp, ..record }))?;
+                sides.journal.lock().set(path, Some(Record { stamp: local.stamp, ..record }))?;
             }
             Ok(Outcome::Synchronized)
         }
@@ -170,7 +174,9 @@ async fn act(
             sides.record_synchronized(path, &local, &remote, remote.state.kept)?;
             Ok(Outcome::Synchronized)
         }
-        (Step::Agree, ..) => Ok(sides.journal().set(path, None).map(|()| Outcome::Synchronized)?),
+        (Step::Agree, ..) => {
+            Ok(sides.journal.lock().set(path, None).map(|()| Outcome::Synchronized)?)
+        }
         (Step::Keep(kept), Some(local), Some(remote)) => {
             sides.sync_attrs(path, local, remote, record.as_ref(), kept).await
         }
@@ -215,13 +221,17 @@ impl Sides {
         let same = here.state.kept.xattrs == kept.xattrs;
         let ctime = if same { here.stamp.ctime } else { Timestamp::default() };
         let record = Record { stored, stamp: Stamp { ctime, ..here.stamp } };
-        Ok(self.journal().set(path, Some(record))?)
+        Ok(self.journal.lock().set(path, Some(record))?)
+    }
+
+    async fn conflict(&self, path: &[u8], here: &Local) -> Result<Outcome, StepError> {
+        self.conflicts.resolve(path, &here.location).await.map(Outcome::Copied)
     }
 
     /// The server omits the entries of a directory that this user cannot list.
     async fn check_listable(&self, path: &[u8]) -> Result<(), StepError> {
-        let has_records = self.journal().below(path).next().is_some();
-        match has_records || self.client.can_list(&self.remote_path(path)).await? {
+        let has_records = self.journal.lock().below(path).next().is_some();
+        match has_records || self.remote.client.can_list(&self.remote.place(path)).await? {
             true => Ok(()),
             false => {
                 Err(StepError::Refused(Refusal::Rule("no permission to list it on the server")))
@@ -241,17 +251,17 @@ impl Sides {
         // Record the state first, so that an interrupted step leads to the same decision again.
         let before = known.map_or(here.state.kept, |known| known.stored.state.kept);
         self.record_synchronized(path, &here, &there, before)?;
-        let place = self.remote_path(path);
+        let place = self.remote.place(path);
         let xattrs = self.xattrs_to_copy(&place, &here, &there, kept).await?;
         let mut has = there.state.kept;
         if has.xattrs != kept.xattrs {
             // The owner may have removed their own write permission.
             let writable = SyncedAttrs { mode: has.mode | 0o200, ..has };
-            self.client.change(&place, has, writable).await?;
-            self.client.user_xattrs(&place, xattrs.as_deref()).await?;
+            self.remote.client.change(&place, has, writable).await?;
+            self.remote.client.user_xattrs(&place, xattrs.as_deref()).await?;
             has = writable;
         }
-        self.client.change(&place, has, kept).await?;
+        self.remote.client.change(&place, has, kept).await?;
         let mut stamp = here.stamp;
         if here.state.kept != kept {
             let xattrs = xattrs.filter(|_| here.state.kept.xattrs != kept.xattrs);
@@ -279,7 +289,7 @@ impl Sides {
             match (here.state.kept.xattrs == kept.xattrs, there.state.kept.xattrs == kept.xattrs) {
                 (true, true) => return Ok(None),
                 (true, false) => xattrs::read(&here.location.at())?,
-                _ => self.client.user_xattrs(place, None).await?,
+                _ => self.remote.client.user_xattrs(place, None).await?,
             };
         if xattrs::checksum(&found) == kept.xattrs {
             Ok(Some(found))
@@ -296,18 +306,18 @@ impl Sides {
         other: bool,
     ) -> Result<Outcome, StepError> {
         // If the whole remote directory is missing, its files were not deleted by a user.
-        self.guard_remote_directory().await?;
+        self.remote.check_is_present().await?;
         if here.state.thing != EntryContent::Directory {
-            self.remove_file(&here.location, path, &here.stamp)?;
+            self.replacer.remove_file(&here.location, path, &here.stamp)?;
         } else if let Err(error) = std::fs::remove_dir(here.location.at()) {
             let is_full = error.kind() == std::io::ErrorKind::DirectoryNotEmpty;
             return match is_full {
                 true if other => self.conflict(path, &here).await,
                 true if self.has_only_ignored(path)? || self.has_only_foreign(path) => {
-                    self.journal().set(path, None)?;
+                    self.journal.lock().set(path, None)?;
                     Ok(Outcome::Synchronized)
                 }
-                true if self.is_blocked_remotely(path).await? => Err(StepError::Blocked),
+                true if self.remote.is_blocked(path).await? => Err(StepError::Blocked),
                 true => Err(StepError::NotEmpty),
                 false => Err(error.into()),
             };
@@ -315,7 +325,7 @@ impl Sides {
             self.log.event(path, "directory deleted locally");
         }
         here.location.sync()?;
-        self.journal().set(path, None)?;
+        self.journal.lock().set(path, None)?;
         Ok(Outcome::Again { last: false })
     }
 
@@ -329,17 +339,16 @@ impl Sides {
         if !self.root.is_present() {
             return Err(StepError::Changed);
         }
-        self.guard_deletion(path)?;
+        self.guard.check_deletion(path)?;
         if there.state.thing == EntryContent::Directory {
-            let place = self.remote_path(path);
-            let entry = self.client.lookup(&place).await?.ok_or(StepError::Changed)?;
+            let entry = self.remote.lookup(path).await?.ok_or(StepError::Changed)?;
             if entry.attr.size > 0 {
                 return self.handle_nonempty_remote(path, here).await;
             }
         }
-        self.client.remove(&self.remote_path(path), &there).await?;
+        self.remote.client.remove(&self.remote.place(path), &there).await?;
         self.log.event(path, "deleted on the server");
-        self.journal().set(path, None)?;
+        self.journal.lock().set(path, None)?;
         Ok(Outcome::Again { last: false })
     }
 
@@ -350,11 +359,11 @@ impl Sides {
         path: &[u8],
         here: Option<Local>,
     ) -> Result<Outcome, StepError> {
-        let filter = dfs_paths::client::Filter::default();
-        let mut pages = self.client.pages(&self.remote_path(path), filter);
+        let filter = Filter::default();
+        let mut pages = self.remote.client.pages(&self.remote.place(path), filter);
         while let Some(page) = pages.next().await.map_err(|_| StepError::NotEmpty)? {
-            let is_synced = |entry: &dfs_paths::client::Entry| {
-                let path = dfs_paths::path::join(path, &entry.path);
+            let is_synced = |entry: &Entry| {
+                let path = join(path, &entry.path);
                 !self.ignore.has(&path, entry.attr.kind == Kind::Directory)
             };
             if page.entries.iter().any(is_synced) {
@@ -366,7 +375,7 @@ impl Sides {
                 };
             }
         }
-        self.journal().set(path, None)?;
+        self.journal.lock().set(path, None)?;
         Ok(Outcome::Again { last: false })
     }
 
@@ -381,20 +390,9 @@ impl Sides {
         Ok(false)
     }
 
-    /// Whether an ancestor of the path on the server is not a directory.
-    pub async fn is_blocked_remotely(&self, path: &[u8]) -> Result<bool, StepError> {
-        for above in above(path) {
-            let found = self.client.lookup(&self.remote_path(above)).await?;
-            if found.as_ref().is_none_or(|found| found.attr.kind != Kind::Directory) {
-                return Ok(found.is_some());
-            }
-        }
-        Ok(false)
-    }
-
     /// Whether a one-way sync leaves all entries of a directory, because it has not put them there.
     fn has_only_foreign(&self, path: &[u8]) -> bool {
-        self.direction != Direction::Both && self.journal().below(path).next().is_none()
+        self.direction != Direction::Both && self.journal.lock().below(path).next().is_none()
     }
 
     /// Whether a local directory has entries, and each is ignored, special, or such a directory.
@@ -406,7 +404,7 @@ impl Sides {
             for entry in crate::local::fs::proc_path(&dir, ".".as_ref()).read_dir()? {
                 let entry = entry?;
                 is_empty = false;
-                let path = dfs_paths::path::join(&path, entry.file_name().as_bytes());
+                let path = join(&path, entry.file_name().as_bytes());
                 match entry.file_type()? {
                     kind if self.ignore.has(&path, kind.is_dir()) => {}
                     kind if kind.is_dir() => left.push(path),
@@ -421,58 +419,36 @@ impl Sides {
         Ok(true)
     }
 
-    /// Creates the missing local ancestors of a path, with the server's attributes.
-    pub async fn create_local_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
-        for above in above(path) {
-            let Some(location) = self.root.locate(above)? else { return Err(StepError::Changed) };
-            match location.meta()? {
-                Some(meta) if meta.is_dir() => continue,
-                Some(_) => return Err(StepError::Blocked),
-                None => {}
+    /// Repeats a rename on the other side and records it. Neither path may have a step in flight.
+    pub async fn rename(&self, from: &[u8], to: &[u8], follow: Follow) -> Result<(), StepError> {
+        self.guard.check_local()?;
+        match follow {
+            Follow::There => {
+                let renamed = self.remote.rename(from, to).await;
+                match renamed.as_ref().map_err(|error| error.code) {
+                    Err(Code::NotFound) => self.create_remote_ancestors(to).await?,
+                    // Retrying would keep the ancestor waiting, since it is replaced last.
+                    Err(Code::NotDirectory) if self.remote.is_blocked(to).await? => {
+                        return Err(StepError::Blocked);
+                    }
+                    _ => {}
+                }
+                renamed?;
             }
-            let there = self.read_remote(above).await?.ok_or(StepError::Changed)?;
-            self.create_local_dir(above, &location, &there)?;
-        }
-        Ok(())
-    }
-
-    /// Creates a local directory that its owner can fill, and records it immediately, because a
-    /// user may rename it at any time. It gets the server's mode once it is filled.
-    pub fn create_local_dir(
-        &self,
-        path: &[u8],
-        location: &Location,
-        there: &RemoteState,
-    ) -> Result<(), StepError> {
-        std::fs::create_dir(location.at())?;
-        let kept =
-            SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
-        let state = State { thing: EntryContent::Directory, kept };
-        let stored = RemoteState { state, ..*there };
-        dfs_paths::copy_access::set_copied_mode(&location.at(), kept.mode)?;
-        location.open()?.sync_all()?;
-        location.sync()?;
-        Ok(self.journal().set(path, Some(Record { stored, stamp: Stamp::default() }))?)
-    }
-
-    /// Creates the missing ancestors of a path on the server. Fails with `Changed` if none is
-    /// missing.
-    pub async fn create_remote_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
-        self.guard_remote_directory().await?;
-        let parent = split(path).0;
-        if parent.is_empty() || self.client.lookup(&self.remote_path(parent)).await?.is_some() {
-            return Err(StepError::Changed);
-        }
-        for above in above(path) {
-            let here = self.root.locate(above)?.map(|location| location.meta()).transpose();
-            let here =
-                here.or_else(|error| if is_absent(&error) { Ok(None) } else { Err(error) })?;
-            let mode = here.flatten().ok_or(StepError::Changed)?.permissions().mode() & 0o777;
-            match self.client.make_single_dir(&self.remote_path(above), mode | OWNER_ACCESS).await {
-                Err(error) if error.code != dfs_core::Code::Exists => return Err(error.into()),
-                _ => {}
+            Follow::Here => {
+                self.guard.check_server().await?;
+                let Some(new) = self.root.locate(to)? else {
+                    self.create_local_ancestors(to).await?;
+                    return Err(StepError::Changed);
+                };
+                let old = self.root.locate(from)?.ok_or(StepError::Changed)?;
+                rename_new(&old.at(), &new.at())?;
             }
+            Follow::Neither => {}
         }
-        Ok(())
+        for path in [from, to] {
+            self.root.locate(path)?.map(|location| location.sync()).transpose()?;
+        }
+        Ok(self.journal.lock().rename(from, to)?)
     }
 }

@@ -13,8 +13,9 @@ use dfs_client::config::Address;
 use dfs_client::rpc::StoreClient;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_proto::window::SharedWindow;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -54,21 +55,17 @@ impl Direct {
             return usable;
         }
         let usable = Box::pin(self.stores.probe()).await;
-        *self.usable() = Some((usable, Instant::now()));
+        *self.usable.lock() = Some((usable, Instant::now()));
         usable
     }
 
     /// Sends the next transfers through the name server.
     pub fn suspend(&self) {
-        *self.usable() = Some((false, Instant::now()));
+        *self.usable.lock() = Some((false, Instant::now()));
     }
 
     fn recent(&self) -> Option<bool> {
-        self.usable().filter(|(_, at)| at.elapsed() < RECHECK_AFTER).map(|(usable, _)| usable)
-    }
-
-    fn usable(&self) -> MutexGuard<'_, Option<(bool, Instant)>> {
-        self.usable.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usable.lock().filter(|(_, at)| at.elapsed() < RECHECK_AFTER).map(|(usable, _)| usable)
     }
 }
 

@@ -1,0 +1,89 @@
+//! The directory on the server, addressed by paths that are relative to it.
+
+use crate::error::{Refusal, StepError};
+use dfs_core::attr::Kind;
+use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
+use dfs_paths::client::{Client, Entry, Transfers};
+use dfs_paths::path::TreePath;
+use dfs_paths::xattrs;
+
+/// The directory on the server.
+pub struct Remote {
+    pub client: Client,
+    pub path: TreePath,
+    /// Its inode number; 0 in a dry run if it does not exist.
+    pub ino: u64,
+}
+
+impl Remote {
+    /// The server path for a relative path.
+    pub fn place(&self, path: &[u8]) -> TreePath {
+        self.path.below(path)
+    }
+
+    pub async fn lookup(&self, path: &[u8]) -> dfs_core::Result<Option<Entry>> {
+        self.client.lookup(&self.place(path)).await
+    }
+
+    pub async fn make_dir(&self, path: &[u8], mode: u32) -> dfs_core::Result<Entry> {
+        self.client.make_single_dir(&self.place(path), mode).await
+    }
+
+    pub fn transfers(&self) -> &Transfers {
+        self.client.transfers()
+    }
+
+    /// Fails if `to` exists.
+    pub async fn rename(&self, from: &[u8], to: &[u8]) -> dfs_core::Result<()> {
+        self.client.rename_no_replace(&self.place(from), &self.place(to)).await
+    }
+
+    /// Reads the server's entry.
+    pub async fn read(&self, path: &[u8]) -> Result<Option<RemoteState>, StepError> {
+        let place = self.place(path);
+        let Some(entry) = self.client.lookup(&place).await? else { return Ok(None) };
+        let mut there = stored(&entry)?;
+        if entry.attr.has_xattrs && entry.attr.kind == Kind::File {
+            let xattrs = self.client.user_xattrs(&place, None).await?;
+            there.state.kept.xattrs = xattrs::checksum(&xattrs);
+        }
+        Ok(Some(there))
+    }
+
+    /// Whether an ancestor of the path on the server is not a directory.
+    pub async fn is_blocked(&self, path: &[u8]) -> Result<bool, StepError> {
+        for above in above(path) {
+            let found = self.lookup(above).await?;
+            if found.as_ref().is_none_or(|found| found.attr.kind != Kind::Directory) {
+                return Ok(found.is_some());
+            }
+        }
+        Ok(false)
+    }
+
+    /// Checks that the remote path still leads to the synced directory.
+    pub async fn check_is_present(&self) -> Result<(), StepError> {
+        match self.client.lookup(&self.path).await? {
+            Some(remote) if remote.attr.ino.0 == self.ino => Ok(()),
+            _ => Err(StepError::Refused(Refusal::Rule(
+                "not synced: the directory on the server was renamed or removed",
+            ))),
+        }
+    }
+}
+
+/// Converts a server entry, without its extended attributes.
+pub fn stored(entry: &Entry) -> Result<RemoteState, StepError> {
+    let attr = &entry.attr;
+    let thing = match attr.kind {
+        Kind::File => EntryContent::File { size: attr.size, checksum: None },
+        Kind::Directory => EntryContent::Directory,
+        Kind::Symlink => EntryContent::Link(attr.link_target.clone()),
+        _ => {
+            return Err(StepError::Refused(Refusal::Rule("skipped: a special file on the server")));
+        }
+    };
+    let kept = SyncedAttrs::of(attr.kind, attr.mode, attr.mtime, 0);
+    let version = if attr.kind == Kind::File { attr.content_ver } else { 0 };
+    Ok(RemoteState { state: State { thing, kept }, version, ino: attr.ino.0 })
+}
