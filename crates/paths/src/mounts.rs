@@ -112,7 +112,8 @@ pub fn meant(path: Option<&Path>, named: Option<&str>) -> Vec<Mount> {
 pub fn server_beside<'a>(
     mounts: &'a [Mount],
     server: &'a str,
-    (path, named): (Option<&Path>, Option<&str>),
+    path: Option<&Path>,
+    named: Option<&str>,
 ) -> (&'a str, bool) {
     match mounts {
         [mount] if path.is_some() && named.is_none() => (&mount.source.server, true),
@@ -183,7 +184,7 @@ mod tests {
     fn default_server_is_optional_if_only_others_are_mounted() {
         let (all, here) = (all(TABLE), "127.0.0.1:7440");
         let beside = |mounts, path: Option<&str>, named| {
-            server_beside(mounts, here, (path.map(Path::new), named))
+            server_beside(mounts, here, path.map(Path::new), named)
         };
         assert_eq!(beside(&all, None, None), (here, false));
         assert_eq!(beside(&all, None, Some(here)), (here, true));

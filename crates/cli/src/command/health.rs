@@ -55,8 +55,7 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     let mut mounts = mounts::meant(args.path.as_deref(), named);
     // Other users' mounts refuse the query, which is not a failure.
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
-    let which = (args.path.as_deref(), named);
-    let (server, must_answer) = mounts::server_beside(&mounts, server, which);
+    let (server, must_answer) = mounts::server_beside(&mounts, server, args.path.as_deref(), named);
     let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),

@@ -81,7 +81,7 @@ impl Mover<'_> {
             DestinationKind::Exact => (self.to.clone(), self.destination.clone()),
         };
         if let Some(there) = &there {
-            transfer::same_file::refuse(self.client, (&from, &source), (&to, there)).await?;
+            transfer::same_file::refuse(self.client, &from, &source, &to, there).await?;
         }
         if is_dir && from.contains(&to) {
             return Err(Failure::new(&from, format!("cannot be moved into itself, {to}")));

@@ -26,8 +26,7 @@ pub struct Status {
 /// specified, if any. If the server is unreachable, shows the mounts and then fails.
 pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<()> {
     let mounts = mounts::meant(args.path.as_deref(), named);
-    let which = (args.path.as_deref(), named);
-    let (server, must_answer) = mounts::server_beside(&mounts, server, which);
+    let (server, must_answer) = mounts::server_beside(&mounts, server, args.path.as_deref(), named);
     let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
     let replies = match replies {
         Err(_) if !must_answer => None,

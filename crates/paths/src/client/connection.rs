@@ -26,16 +26,13 @@ impl Connection {
     }
 
     /// Makes a unary call of the service `Paths`, and repeats it during the grace period.
-    pub async fn call<Q: Clone, R: Reply, F: Future<Output = Result<Response<R>, Status>>>(
+    pub async fn call<Q: Clone, R: Reply>(
         &self,
         request: &Q,
-        send: impl Fn(PathsClient<Channel>, Q) -> F,
+        send: impl AsyncFn(&mut PathsClient<Channel>, Q) -> Result<Response<R>, Status>,
     ) -> Result<R> {
-        with_grace_retries(|| {
-            let reply = send(self.paths(), request.clone());
-            async { decode(reply.await) }
-        })
-        .await
+        with_grace_retries(|| async { decode(send(&mut self.paths(), request.clone()).await) })
+            .await
     }
 }
 

@@ -9,7 +9,6 @@ use dfs_core::{Code, FsError};
 use dfs_proto::v1::history_client::HistoryClient;
 use dfs_proto::v1::quotas_client::QuotasClient;
 use dfs_proto::v1::*;
-use tonic::transport::Channel;
 
 /// The calls of a client for history and quotas.
 pub struct History<'a> {
@@ -36,11 +35,10 @@ macro_rules! calls {
                 #[doc = concat!("Calls `", stringify!($method), "` for this user.")]
                 pub async fn $name(&self, mut request: $request) -> dfs_core::Result<$reply> {
                     request.user = self.connection.user();
-                    let service: $service<Channel> =
-                        $service::new(self.connection.channel.clone()).max_decoding_message_size(MESSAGE_MAX);
+                    let channel = self.connection.channel.clone();
+                    let service = $service::new(channel).max_decoding_message_size(MESSAGE_MAX);
                     with_grace_retries(|| async {
-                        let reply = service.clone().$method(request.clone()).await;
-                        decode(reply)
+                        decode(service.clone().$method(request.clone()).await)
                     })
                     .await
                 }

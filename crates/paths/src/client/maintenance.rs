@@ -1,6 +1,7 @@
 //! Maintenance calls: consistency checks, garbage collection and backup snapshots.
 
 use super::connection::{Connection, decode};
+use super::data::check;
 use super::with_grace_retries;
 use crate::failure::{Failure, Result};
 use bytes::Bytes;
@@ -79,8 +80,7 @@ impl Maintenance<'_> {
     pub async fn collect_garbage(&self, request: CleanReq) -> Result<CleanRep> {
         let reply = with_grace_retries(|| async {
             let request = CleanReq { user: self.connection.user(), ..request.clone() };
-            let reply = self.service().clean(request).await;
-            decode(reply)
+            decode(self.service().clean(request).await)
         });
         reply.await.map_err(|error| Failure::of_server("objects", &error))
     }
@@ -167,10 +167,7 @@ impl Snapshot {
     /// Receives the next chunk of the requested files.
     pub async fn part(&mut self) -> Result<Part> {
         let BackupRep { data, crc, end, .. } = self.next().await.map_err(|error| failed(&error))?;
-        if crc32c::crc32c(&data) != crc {
-            let error = FsError::new(Code::BadChecksum, "data was corrupted in transit");
-            return Err(failed(&error));
-        }
+        check(&data, crc).map_err(|error| failed(&error))?;
         Ok(Part { data, end })
     }
 }

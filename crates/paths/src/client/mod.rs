@@ -12,7 +12,6 @@ mod maintenance;
 mod raw;
 mod resolve;
 mod retries;
-mod sync;
 
 pub use admin::Admin;
 pub use bandwidth::Bandwidth;
@@ -35,6 +34,7 @@ use dfs_core::attr::Attr;
 use dfs_core::window::{COST_MAX, MEMORY_MAX};
 use dfs_core::{Code, FsError, Ino};
 use dfs_proto::convert;
+use dfs_proto::v1::paths_client::PathsClient;
 use dfs_proto::v1::*;
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,15 +206,13 @@ impl Client {
     pub async fn names(&self, inos: Vec<Ino>) -> dfs_core::Result<Vec<Entry>> {
         let file_ids = inos.into_iter().map(|ino| ino.0).collect();
         let request = NamesReq { user: self.connection.user(), file_ids };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.names(it).await });
+        let reply = self.connection.call(&request, PathsClient::names);
         reply.await?.nodes.into_iter().map(|node| entry_of(Some(node))).collect()
     }
 
     async fn node(&self, place: Place) -> dfs_core::Result<Entry> {
         let request = StatReq { user: self.connection.user(), place: Some(place) };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.stat(it).await });
+        let reply = self.connection.call(&request, PathsClient::stat);
         entry_of(reply.await?.node)
     }
 
@@ -240,8 +238,7 @@ impl Client {
     ) -> Result<Entry> {
         let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeDirReq { user, place, mode, parents };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.make_dir(it).await });
+        let reply = self.connection.call(&request, PathsClient::make_dir);
         let made = reply.await.and_then(|reply| entry_of(reply.node));
         made.map_err(|error| match error.code {
             Code::NotFound => Failure::of_server(path, &error).hint(MAKE_PARENTS),
@@ -256,8 +253,7 @@ impl Client {
         }
         let (user, place) = (self.connection.user(), Some(path.place()));
         let request = DeleteReq { user, place, recursive, ..DeleteReq::default() };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.delete(it).await });
+        let reply = self.connection.call(&request, PathsClient::delete);
         reply.await.map(drop).map_err(|error| match error.code {
             Code::IsDirectory | Code::NotEmpty if !recursive => Failure::of_server(path, &error)
                 .hint("`dfs rm -r` removes a directory and its contents"),
@@ -267,31 +263,21 @@ impl Client {
 
     /// Renames `from` to `to`, replacing an existing `to`.
     pub async fn rename(&self, from: &TreePath, to: &TreePath) -> Result<()> {
-        let request = MoveReq {
-            user: self.connection.user(),
-            from: Some(from.place()),
-            to: Some(to.place()),
-            noreplace: false,
-        };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.r#move(it).await });
-        let subject = || format!("{from} to {to}");
-        reply.await.map(drop).map_err(|error| Failure::of_server(subject(), &error))
+        let user = self.connection.user();
+        let request =
+            MoveReq { user, from: Some(from.place()), to: Some(to.place()), noreplace: false };
+        let reply = self.connection.call(&request, PathsClient::r#move);
+        reply.await.map(drop).map_err(|error| Failure::of_server(format!("{from} to {to}"), &error))
     }
 
     /// Copies a file or symbolic link to `to`, replacing an existing file.
     pub async fn copy(&self, from: &TreePath, to: &TreePath) -> Result<Entry> {
-        let request = CopyReq {
-            user: self.connection.user(),
-            from: Some(from.place()),
-            to: Some(to.place()),
-            noreplace: false,
-        };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.copy(it).await });
-        let subject = || format!("{from} to {to}");
+        let user = self.connection.user();
+        let request =
+            CopyReq { user, from: Some(from.place()), to: Some(to.place()), noreplace: false };
+        let reply = self.connection.call(&request, PathsClient::copy);
         let copied = reply.await.and_then(|reply| entry_of(reply.node));
-        copied.map_err(|error| Failure::of_server(subject(), &error))
+        copied.map_err(|error| Failure::of_server(format!("{from} to {to}"), &error))
     }
 
     /// Executes all changes atomically: see [`Transaction::submit`].
@@ -305,8 +291,7 @@ impl Pages {
     /// Returns the next page, or `None` after the last.
     pub async fn next(&mut self) -> Result<Option<Page>> {
         let Some(request) = self.request.take() else { return Ok(None) };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.list(it).await });
+        let reply = self.connection.call(&request, PathsClient::list);
         let page = async {
             let reply: ListRep = reply.await?;
             let (shown, hidden): (Vec<_>, Vec<_>) =

@@ -8,13 +8,15 @@ use dfs_client::rpc::transaction::Transaction;
 use dfs_core::access::{ACL_ACCESS, Acl};
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::history::view::{Numbered, numbered};
+use dfs_core::identity::Identity;
 use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::change::What;
+use dfs_proto::v1::paths_client::PathsClient;
 use dfs_proto::v1::{
-    ChangeReq, DeleteReq, MakeDirReq, MakeLinkReq, MoveReq, Place, TableRep, UserXattrsReq,
-    WatchTableReq, Xattr, place,
+    ChangeReq, DeleteReq, HistoryReq, ListReq, MakeDirReq, MakeLinkReq, MoveReq, Place, TableRep,
+    UserXattrsReq, WatchTableReq, Xattr, place,
 };
 use dfs_proto::{convert, status};
 use tonic::Streaming;
@@ -31,25 +33,51 @@ impl Client {
         }
     }
 
+    /// The identity of the file system, after a new checkpoint if one is requested, and the last
+    /// checkpoint of `start`. `None` from an earlier release, which records no history.
+    pub async fn identity(
+        &self,
+        start: u64,
+        checkpoint: bool,
+    ) -> Result<Option<(Identity, Option<u64>)>> {
+        let request = HistoryReq { start, checkpoint };
+        let reply = self.connection.call(&request, PathsClient::history);
+        match reply.await {
+            Ok(reply) => {
+                let last = Some(reply.last_seq).filter(|seq| *seq != 0);
+                Ok(convert::identity_from(reply.identity).map(|identity| (identity, last)))
+            }
+            Err(error) if error.code == Code::TooOld => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether this user may list a directory and look up its entries.
+    pub async fn can_list(&self, dir: &TreePath) -> Result<bool> {
+        let (user, place) = (self.connection.user(), Some(dir.place()));
+        let request = ListReq { user, place, limit: 1, ..ListReq::default() };
+        let reply = self.connection.call(&request, PathsClient::list);
+        match reply.await {
+            Ok(reply) => Ok(reply.nodes.iter().all(|node| node.attr.is_some())),
+            Err(error) if error.code == Code::AccessDenied => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Creates a directory whose parent exists.
     pub async fn make_single_dir(&self, path: &TreePath, mode: u32) -> Result<Entry> {
         let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeDirReq { user, place, mode: Some(mode), parents: false };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.make_dir(it).await });
+        let reply = self.connection.call(&request, PathsClient::make_dir);
         entry_of(reply.await?.node)
     }
 
     /// Renames `from` to `to`, which must not exist.
     pub async fn rename_no_replace(&self, from: &TreePath, to: &TreePath) -> Result<()> {
-        let request = MoveReq {
-            user: self.connection.user(),
-            from: Some(from.place()),
-            to: Some(to.place()),
-            noreplace: true,
-        };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.r#move(it).await });
+        let user = self.connection.user();
+        let request =
+            MoveReq { user, from: Some(from.place()), to: Some(to.place()), noreplace: true };
+        let reply = self.connection.call(&request, PathsClient::r#move);
         reply.await.map(drop)
     }
 
@@ -64,8 +92,7 @@ impl Client {
             if_version: is_file.then_some(seen.version),
             if_file_id: Some(seen.ino),
         };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.delete(it).await });
+        let reply = self.connection.call(&request, PathsClient::delete);
         reply.await.map(drop)
     }
 
@@ -73,10 +100,7 @@ impl Client {
     pub async fn make_link(&self, path: &TreePath, target: &[u8]) -> Result<Entry> {
         let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeLinkReq { user, place, target: target.to_vec().into() };
-        let reply = self
-            .connection
-            .call(&request, |mut paths, it| async move { paths.make_link(it).await });
-        entry_of(reply.await?.node)
+        entry_of(self.connection.call(&request, PathsClient::make_link).await?.node)
     }
 
     /// Returns a file's user extended attributes, after replacing them if `replace` is given.
@@ -186,9 +210,7 @@ impl Client {
     }
 
     async fn ask_xattrs(&self, request: UserXattrsReq) -> Result<Xattrs> {
-        let reply = self
-            .connection
-            .call(&request, |mut paths, it| async move { paths.user_xattrs(it).await });
+        let reply = self.connection.call(&request, PathsClient::user_xattrs);
         let all = reply.await?.xattrs.into_iter();
         Ok(all.map(|xattr| (xattr.name.into(), xattr.value.into())).collect())
     }
@@ -213,8 +235,7 @@ impl Client {
     async fn set_at(&self, place: Place, set: SetAttr) -> Result<()> {
         let (user, place) = (self.connection.user(), Some(place));
         let request = ChangeReq { user, place, set: Some(convert::set_attr_to(&set)) };
-        let reply =
-            self.connection.call(&request, |mut paths, it| async move { paths.change(it).await });
+        let reply = self.connection.call(&request, PathsClient::change);
         reply.await.map(drop)
     }
 

@@ -9,7 +9,7 @@ use dfs_core::attr::Kind;
 use dfs_core::history::{SNAPSHOTS_DIR, view, when};
 use dfs_core::time::Timestamp;
 use dfs_proto::convert;
-use dfs_proto::v1::HistoryStatusReq;
+use dfs_proto::v1::{HistoryStatusRep, HistoryStatusReq};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -51,11 +51,7 @@ impl Client {
     /// The name in `.snapshots` of a time that a user has typed. Relative times refer to the
     /// server's clock, and dates without a zone to the local zone.
     pub async fn time_name(&self, typed: &str) -> Result<String> {
-        let status = self
-            .history()
-            .status(HistoryStatusReq::default())
-            .await
-            .map_err(|e| history_failure(&e))?;
+        let status = self.history_status().await?;
         let time_of = |time| convert::time_from(time).unwrap_or_default();
         let shown = text::safe(typed.as_bytes());
         let time = when::parse(typed, time_of(status.now), local::from_local_time)
@@ -77,6 +73,10 @@ impl Client {
         Ok(format!("@{time}"))
     }
 
+    async fn history_status(&self) -> Result<HistoryStatusRep> {
+        self.history().status(HistoryStatusReq::default()).await.map_err(|e| history_failure(&e))
+    }
+
     /// Replaces a relative time in a path, which would lead each request to a later tree.
     async fn with_fixed_time(&self, path: TreePath) -> Result<TreePath> {
         let full = path.absolute();
@@ -87,9 +87,7 @@ impl Client {
         if !self.find(&dir).await?.is_some_and(|dir| view::is_snapshots_dir(dir.attr.ino)) {
             return Ok(path);
         }
-        let status = self.history().status(HistoryStatusReq::default()).await;
-        let now =
-            convert::time_from(status.map_err(|e| history_failure(&e))?.now).unwrap_or_default();
+        let now = convert::time_from(self.history_status().await?.now).unwrap_or_default();
         let Some(time) = when::of_relative_name(name, now) else { return Ok(path) };
         let mut fixed = dir.below(format!("@{time}").as_bytes()).below(&rest);
         fixed.written = path.written;

@@ -155,19 +155,21 @@ impl Copier<'_> {
             return Err(Failure::new(from, "skipped: it is a special file"));
         }
         if let Some(there) = &there {
-            same_file::refuse(self.client, (from, source), (&to, there)).await?;
+            same_file::refuse(self.client, from, source, &to, there).await?;
         }
         let mode = source.attr.mode & !self.exposure.withheld(&key(&to));
         let (client, from, new) = (self.client.clone(), from.clone(), source.attr.clone());
-        let copy = copy(client, (from, new), (to, mode), there.map(|there| there.attr));
+        let copy = copy(client, from, new, to, mode, there.map(|there| there.attr));
         self.pool.begin(0, Box::pin(copy)).await
     }
 }
 
 async fn copy(
     client: Client,
-    (from, new): (TreePath, Attr),
-    (to, mode): (TreePath, u32),
+    from: TreePath,
+    new: Attr,
+    to: TreePath,
+    mode: u32,
     mut old: Option<Attr>,
 ) -> Result<()> {
     let (is_link, mode) = (new.kind == Kind::Symlink, mode & PERMISSIONS);

@@ -20,7 +20,8 @@ const ATTEMPTS: usize = 3;
 /// they have. The copy does not get the `withheld` permissions.
 pub async fn file(
     client: Client,
-    (from, to): (TreePath, PathBuf),
+    from: TreePath,
+    to: PathBuf,
     withheld: u32,
     progress: Progress,
 ) -> Result<()> {
@@ -29,7 +30,7 @@ pub async fn file(
         let bases = [&leftover, &to].into_iter().filter_map(|base| reading::open(base).ok());
         // Without a base, the server holds one version for the whole download.
         let bases = bases.filter(|_| attempts == 1).collect();
-        match Box::pin(attempt(&client, (&from, &to), withheld, bases, &progress)).await {
+        match Box::pin(attempt(&client, &from, &to, withheld, bases, &progress)).await {
             Ok(written) => {
                 // There is normally none.
                 let _ = written.is_ok().then(|| std::fs::remove_file(&leftover));
@@ -45,7 +46,8 @@ pub async fn file(
 /// The outer error is that of the download; the inner one is local or concerns the attributes.
 async fn attempt(
     client: &Client,
-    (from, to): (&TreePath, &Path),
+    from: &TreePath,
+    to: &Path,
     withheld: u32,
     bases: Vec<File>,
     progress: &Progress,
@@ -56,7 +58,7 @@ async fn attempt(
     let others = others.withholding(withheld);
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.to_owned();
-    let write = move || partial::write(&target, (kept, &others), || arrived.blocking_recv());
+    let write = move || partial::write(&target, kept, &others, || arrived.blocking_recv());
     let writing = tokio::task::spawn_blocking(write);
     let received = forward(&mut content, pieces, progress).await;
     match (received, joined(writing.await)) {

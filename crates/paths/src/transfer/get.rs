@@ -83,7 +83,7 @@ impl Plan {
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
         for Original { from, to, attr, withheld } in std::mem::take(&mut self.files) {
-            let file = download::file(client.clone(), (from, to), withheld, progress.clone());
+            let file = download::file(client.clone(), from, to, withheld, progress.clone());
             pool.begin(attr.size, Box::pin(file)).await?;
         }
         for (from, to) in self.streams.drain(..) {

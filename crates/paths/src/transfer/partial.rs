@@ -144,7 +144,8 @@ impl Abandoned {
 /// file exists without those attributes.
 pub fn write(
     target: &Path,
-    (kept, others): (SyncedAttrs, &Attributes),
+    kept: SyncedAttrs,
+    others: &Attributes,
     mut next: impl FnMut() -> Option<Piece>,
 ) -> io::Result<Option<PartialFile>> {
     let mut partial = PartialFile::create_for(target)?;
@@ -187,7 +188,7 @@ mod tests {
         let pieces =
             [Piece::Data("ab".into()), Piece::Hole(3), Piece::Data("c".into()), Piece::Hole(2)];
         let mut pieces = pieces.into_iter().chain([Piece::End]);
-        write(&target, (KEPT, &Attributes::default()), || pieces.next()).unwrap();
+        write(&target, KEPT, &Attributes::default(), || pieces.next()).unwrap();
         assert_eq!(std::fs::read(&target).unwrap(), b"ab\0\0\0c\0\0");
         let meta = std::fs::metadata(&target).unwrap();
         assert_eq!((meta.mode() & 0o7777, meta.mtime(), meta.mtime_nsec()), (0o640, -2, 5));
@@ -199,7 +200,7 @@ mod tests {
         let target = folder.path().join("a");
         let others = Attributes::of_users(vec![(b"user.".into(), b"no name".into())]);
         let mut pieces = [Piece::Data("ab".into()), Piece::End].into_iter();
-        let error = write(&target, (KEPT, &others), || pieces.next()).unwrap_err();
+        let error = write(&target, KEPT, &others, || pieces.next()).unwrap_err();
         assert!(error.to_string().starts_with("copied without its extended attributes: "));
         assert_eq!(std::fs::read(&target).unwrap(), b"ab");
         assert_eq!(std::fs::metadata(&target).unwrap().mode() & 0o7777, 0o640);
@@ -210,7 +211,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (target, mut end) = (folder.path().join("a"), Some(Piece::End));
         let others = Attributes::unknown(Some((crate::local::user(), crate::local::group())));
-        write(&target, (KEPT, &others), || end.take()).unwrap();
+        write(&target, KEPT, &others, || end.take()).unwrap();
         assert_eq!(target.metadata().unwrap().mode() & 0o777, 0o600);
     }
 
@@ -236,7 +237,7 @@ mod tests {
         let target = folder.path().join("a");
         std::fs::write(&target, "old").unwrap();
         let mut pieces = [Piece::Data("new".into())].into_iter();
-        write(&target, (KEPT, &Attributes::default()), || pieces.next()).unwrap();
+        write(&target, KEPT, &Attributes::default(), || pieces.next()).unwrap();
         assert_eq!(std::fs::read(&target).unwrap(), b"old");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
     }

@@ -294,7 +294,7 @@ async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Resul
             let mode = file.metadata().map_err(unreadable)?.mode() & bits;
             let new = NewNode::File(Some(mode));
             let target = Replacement::begin(&client, &to, old.as_ref(), new).await?;
-            let stored = content(&client, (&from, &file, bits), &target.path, &progress).await;
+            let stored = content(&client, &from, &file, bits, &target.path, &progress).await;
             target.end(&client, stored).await?
         }
     };
@@ -307,7 +307,7 @@ async fn stream(client: &Client, from: &Path, to: &TreePath, old: Option<Attr>) 
     let path = from.to_owned();
     let file = joined(tokio::task::spawn_blocking(move || reading::buffer(&path)).await);
     let file = Arc::new(file.map_err(|error| Failure::of_local(from, &error))?);
-    let stored = content(client, (from, &file, PRIVATE), &target.path, &Progress::none()).await;
+    let stored = content(client, from, &file, PRIVATE, &target.path, &Progress::none()).await;
     target.end(client, stored).await.map(drop)
 }
 
@@ -315,13 +315,15 @@ async fn stream(client: &Client, from: &Path, to: &TreePath, old: Option<Attr>) 
 /// `bits` of the mode.
 async fn content(
     client: &Client,
-    (from, file, bits): (&Path, &Arc<File>, u32),
+    from: &Path,
+    file: &Arc<File>,
+    bits: u32,
     to: &TreePath,
     progress: &Progress,
 ) -> Result<Attr> {
     let (retries, mut reads) = (Retries::default(), 0);
     while reads < READ_ATTEMPTS {
-        let attempt = || upload(client, (file.clone(), bits), to, progress.attempt(), &retries);
+        let attempt = || upload(client, file.clone(), bits, to, progress.attempt(), &retries);
         match with_grace_retries(attempt).await {
             Ok(Ok(Some(stored))) => return Ok(stored),
             Ok(Ok(None)) => reads += 1,
@@ -339,7 +341,8 @@ async fn content(
 /// One attempt; the inner error is local. `None`: the file changed, and nothing was stored.
 async fn upload(
     client: &Client,
-    (file, bits): (Arc<File>, u32),
+    file: Arc<File>,
+    bits: u32,
     to: &TreePath,
     mut progress: Attempt,
     retries: &Retries,

@@ -13,8 +13,10 @@ use std::os::unix::ffi::OsStrExt;
 /// to. Replacing it would destroy the only copy.
 pub async fn refuse(
     client: &Client,
-    (from, source): (&TreePath, &Entry),
-    (to, target): (&TreePath, &Entry),
+    from: &TreePath,
+    source: &Entry,
+    to: &TreePath,
+    target: &Entry,
 ) -> Result<()> {
     let is_link_to_file = source.attr.kind == Kind::Symlink && target.attr.kind != Kind::Symlink;
     if source.attr.ino == target.attr.ino

@@ -169,7 +169,8 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
 
 /// Restores a path and reports the result. Fails if anything was skipped.
 async fn restore(
-    (client, here): (&Client, &[u8]),
+    client: &Client,
+    here: &[u8],
     path: &TreePath,
     source: restore_req::Source,
     destination: &Destination,

@@ -123,7 +123,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
         }
         Action::Restore { path, name, destination } => {
             let (path, name) = (client.resolve(here, path).await?, state_name(client, name).await?);
-            return Box::pin(restore((client, here), &path, Source::Snapshot(name), destination))
+            return Box::pin(restore(client, here, &path, Source::Snapshot(name), destination))
                 .await;
         }
         Action::Schedule { path, counts } => {

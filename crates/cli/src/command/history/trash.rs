@@ -71,7 +71,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
             list(&listed, *table)
         }
         Action::Restore { destination, .. } => {
-            restore((client, here), &path, Source::Trash(true), destination).await
+            restore(client, here, &path, Source::Trash(true), destination).await
         }
         Action::Purge { everywhere, .. } => purge(client, &path, *everywhere).await,
     }

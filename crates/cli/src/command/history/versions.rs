@@ -32,8 +32,7 @@ pub struct Versions {
 pub async fn run(client: &Client, here: &[u8], args: &Versions) -> Result<()> {
     let path = client.resolve(here, &args.path).await?;
     if let Some(id) = &args.restore {
-        return restore((client, here), &path, Source::Version(id.clone()), &args.destination)
-            .await;
+        return restore(client, here, &path, Source::Version(id.clone()), &args.destination).await;
     }
     let listed =
         client.history().versions(VersionsReq { user: None, place: Some(path.place()) }).await;

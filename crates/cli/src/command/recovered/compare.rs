@@ -57,7 +57,7 @@ async fn write<F: Future<Output = Result<()>>>(
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let (target, kept) = (path.to_owned(), SyncedAttrs { mode: 0o600, ..SyncedAttrs::default() });
     let writing = tokio::task::spawn_blocking(move || {
-        partial::write(&target, (kept, &Attributes::default()), || arrived.blocking_recv())
+        partial::write(&target, kept, &Attributes::default(), || arrived.blocking_recv())
     });
     let sent = send(pieces).await;
     joined(writing.await).map_err(|error| Failure::of_local(path, &error)).and(sent)

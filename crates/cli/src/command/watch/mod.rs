@@ -56,13 +56,14 @@ pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
         }
         out.flush()
     };
-    until_ended(listen(client, (&dir, !is_dir), show)).await
+    until_ended(listen(client, &dir, !is_dir, show)).await
 }
 
 /// Reads the watch stream, reconnecting after a server restart. `flat` excludes subdirectories.
 async fn listen(
     client: &Client,
-    (dir, flat): (&TreePath, bool),
+    dir: &TreePath,
+    flat: bool,
     mut show: impl FnMut(WatchUpdate) -> Result<()>,
 ) -> Result<()> {
     let (stderr, mut is_away) = (Progress::none(), false);

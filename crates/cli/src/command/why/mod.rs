@@ -97,7 +97,7 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Ve
         true => return Vec::new(),
         false => {
             let inos = blocked.iter().map(|(_, call, _)| call.ino).collect();
-            query_server(mount, (waiting.session, waiting.silent_ms), inos).await
+            query_server(mount, waiting.session, waiting.silent_ms, inos).await
         }
     };
     let judged = |(process, call, path)| {
@@ -126,7 +126,8 @@ fn persistent_locks(
 /// Queries the server, unless the mount already knows that it is unreachable.
 async fn query_server(
     mount: &Mount,
-    (session, silent_ms): (u64, Option<u64>),
+    session: u64,
+    silent_ms: Option<u64>,
     inos: BTreeSet<u64>,
 ) -> ServerState {
     let server = &mount.source.server;

@@ -58,8 +58,7 @@ impl Admin<'_> {
     pub async fn who_has(&self, path: &TreePath) -> Result<WhoHasRep> {
         let request = |page| async move {
             let (user, place) = (self.connection.user(), Some(path.place()));
-            let reply = self.service().who_has(WhoHasReq { user, place, page }).await;
-            decode(reply)
+            decode(self.service().who_has(WhoHasReq { user, place, page }).await)
         };
         let pages = all_pages(|page| async move {
             let reply = with_grace_retries(|| request(page)).await?;

@@ -47,8 +47,7 @@ impl Admin<'_> {
     pub async fn break_locks(&self, path: &TreePath) -> Result<Vec<LockHolder>> {
         let reply = with_grace_retries(|| async {
             let request = BreakLocksReq { user: self.connection.user(), place: Some(path.place()) };
-            let reply = self.service().break_locks(request).await;
-            decode(reply)
+            decode(self.service().break_locks(request).await)
         });
         reply.await.map(|reply| reply.broken).map_err(|error| match error.code {
             Code::TooOld => Failure::new(path, "the server is too old to break persistent locks")

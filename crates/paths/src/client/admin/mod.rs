@@ -74,11 +74,7 @@ impl Admin<'_> {
 
     /// As [`Admin::status`], with the server's error.
     pub async fn raw_status(&self) -> dfs_core::Result<StatusRep> {
-        with_grace_retries(|| async {
-            let reply = self.service().status(StatusReq {}).await;
-            decode(reply)
-        })
-        .await
+        with_grace_retries(|| async { decode(self.service().status(StatusReq {}).await) }).await
     }
 
     /// The server's own health checks; `None` from an earlier release, which has none.

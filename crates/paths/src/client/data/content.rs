@@ -34,8 +34,8 @@ impl Transfers {
         Ok(Content { entry, source: Source::Whole(stream.into()), path: path.clone() })
     }
 
-    /// Like [`Transfers::content`], but takes the blocks that one of the local files `bases` has from
-    /// there. A piece fails with `StaleVersion` if the server's file no longer has its data.
+    /// Like [`Transfers::content`], but reuses the blocks that the local files `bases` have. A
+    /// piece fails with `StaleVersion` if the server's file no longer has its data.
     pub async fn content_like(
         &self,
         path: &TreePath,

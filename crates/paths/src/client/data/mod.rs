@@ -17,7 +17,7 @@ pub use content::Content;
 pub use direct::Direct;
 pub use local_file::{Pieces, local_digests};
 pub use patch::DELTA_MIN;
-pub use piece::Piece;
+pub use piece::{Piece, check};
 pub use upload::Header;
 
 use super::bandwidth::Pacers;

@@ -50,14 +50,9 @@ impl Call {
                 return Ok((first.node, Call::Relayed(fetch)));
             };
             if direct.is_usable().await {
-                let (node, download) = Download::start(
-                    direct,
-                    transfers.connection.paths(),
-                    request.user,
-                    request.place,
-                    Range::ALL,
-                )
-                .await?;
+                let (node, download) =
+                    Download::start(direct, &transfers.connection, request.place, Range::ALL)
+                        .await?;
                 return Ok((node, Call::Direct(Box::new(download))));
             }
         }
@@ -79,8 +74,7 @@ impl Stream {
         if let Some(direct) = &transfers.direct
             && direct.is_usable().await
         {
-            let (paths, user) = (transfers.connection.paths(), transfers.connection.user());
-            let started = Download::start(direct, paths, user, Some(place), range).await;
+            let started = Download::start(direct, &transfers.connection, Some(place), range).await;
             // The relay reports lasting errors.
             stream.call = started.ok().map(|(_, download)| Call::Direct(download.into()));
         }

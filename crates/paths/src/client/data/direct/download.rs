@@ -2,6 +2,7 @@
 //! bytes in order.
 
 use super::{Direct, Share};
+use crate::client::connection::Connection;
 use crate::client::data::piece::{Piece, check, reply};
 use crate::client::data::task::Task;
 use bytes::Bytes;
@@ -9,14 +10,12 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::object_from;
 use dfs_proto::status;
-use dfs_proto::v1::paths_client::PathsClient;
-use dfs_proto::v1::{DownloadRep, DownloadReq, FilePart, Node, Place, User};
+use dfs_proto::v1::{DownloadRep, DownloadReq, FilePart, Node, Place};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 /// A download in progress. The server holds the objects of its version until it is dropped.
 pub struct Download {
@@ -44,16 +43,15 @@ impl Download {
     /// node.
     pub async fn start(
         direct: &Arc<Direct>,
-        mut paths: PathsClient<Channel>,
-        user: Option<User>,
+        connection: &Connection,
         place: Option<Place>,
         range: Range,
     ) -> Result<(Option<Node>, Download)> {
         let (share, (requests, stream)) = (Share::new(direct), mpsc::channel(1));
         // The queue is new and holds one message.
-        let objects_max = share.window() as u32;
+        let (user, objects_max) = (connection.user(), share.window() as u32);
         let _ = requests.try_send(DownloadReq { user, place, off: range.start, objects_max });
-        let replies = paths.download(ReceiverStream::new(stream)).await;
+        let replies = connection.paths().download(ReceiverStream::new(stream)).await;
         let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
         let DownloadRep { node, parts, .. } = reply(&mut replies).await?;
         let size = node.as_ref().and_then(|node| node.attr.as_ref()).map_or(0, |attr| attr.size);
