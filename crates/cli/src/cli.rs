@@ -193,16 +193,16 @@ mod tests {
 
     #[test]
     fn mistake_is_one_line() {
-        let said = |line: &str| {
+        let error_of = |line: &str| {
             let error = Cli::try_parse_from(line.split(' ')).unwrap_err();
             brief(&error.render().to_string())
         };
-        let (what, hint) = said("dfs get a");
+        let (what, hint) = error_of("dfs get a");
         assert_eq!(what, "the following required arguments were not provided: <REMOTE>...");
         assert_eq!(hint, "dfs get <REMOTE>... <LOCAL>");
-        let (what, hint) = said("dfs lss");
+        let (what, hint) = error_of("dfs lss");
         assert_eq!(what, "unrecognized subcommand 'lss'");
         assert!(hint.contains("'ls'"), "{hint}");
-        assert_eq!(said("dfs ls --wrong").0, "unexpected argument '--wrong' found");
+        assert_eq!(error_of("dfs ls --wrong").0, "unexpected argument '--wrong' found");
     }
 }

@@ -7,12 +7,12 @@
 //! This library exists for the program. It is not a stable interface.
 
 mod args;
-mod ask_mount;
 mod backup;
 mod cli;
 mod command;
 mod help;
 mod mount;
+mod mount_request;
 mod same_tree;
 mod source;
 mod txn;
@@ -32,7 +32,7 @@ use dfs_paths::mounts;
 pub use dfs_paths::row;
 use dfs_paths::transfer::{cp, put};
 pub use dfs_sync::{Daemon, Host, NextEvents};
-use source::{Hints, Named};
+use source::{ServerChoice, SourceSettings};
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::process::ExitCode;
@@ -107,19 +107,20 @@ fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(C
 }
 
 /// Selects the server, and returns how the user specified it.
-async fn source(cli: &Cli) -> Result<(Source, Named)> {
+async fn source(cli: &Cli) -> Result<(Source, ServerChoice)> {
     let variable = std::env::var("DFS_SERVER").ok();
     let mounted = mounts::source_at(&mounts::table(), &mounts::current_dir());
-    let hints = Hints { flag: cli.server.as_deref(), variable: variable.as_deref(), mounted };
-    let named_source = hints.named_source()?;
+    let settings =
+        SourceSettings { flag: cli.server.as_deref(), variable: variable.as_deref(), mounted };
+    let named_source = settings.named_source()?;
     let named = match &named_source {
-        None => Named::Nothing,
-        Some(source) if source.here.is_empty() => Named::Server,
-        Some(_) => Named::Directory,
+        None => ServerChoice::Default,
+        Some(source) if source.here.is_empty() => ServerChoice::Server,
+        Some(_) => ServerChoice::Directory,
     };
     let source = match (&cli.command, named_source) {
         // A named directory is the other side of the sync, wherever the command is started.
-        (Command::Sync(_), Some(source)) if named == Named::Directory => source,
+        (Command::Sync(_), Some(source)) if named == ServerChoice::Directory => source,
         // These must not wait for the server of a mount.
         (
             Command::Status(_)
@@ -130,25 +131,25 @@ async fn source(cli: &Cli) -> Result<(Source, Named)> {
             | Command::Login(_)
             | Command::Txn(Txn { run: Some(_), .. }),
             _,
-        ) => source::choose(&hints)?.0,
+        ) => source::choose(&settings)?.0,
         // A sync waits for the server that it has used.
         (Command::Sync(args), None)
-            if dfs_sync::is_known(&source::choose(&hints)?.0, &args.dir) =>
+            if dfs_sync::is_known(&source::choose(&settings)?.0, &args.dir) =>
         {
-            source::choose(&hints)?.0
+            source::choose(&settings)?.0
         }
-        (_, None) if hints.mounted.is_none() => {
-            Box::pin(login::default_source(source::choose(&hints)?.0)).await
+        (_, None) if settings.mounted.is_none() => {
+            Box::pin(login::default_source(source::choose(&settings)?.0)).await
         }
-        _ => same_tree::confirm(&hints).await?,
+        _ => same_tree::confirm(&settings).await?,
     };
     Ok((source, named))
 }
 
 /// Executes the command that is called `name`.
-async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result<()> {
+async fn execute(cli: &Cli, name: &str, source: &Source, named: ServerChoice) -> Result<()> {
     let Source { server, here } = source;
-    let of = (named != Named::Nothing).then_some(server.as_str());
+    let of = (named != ServerChoice::Default).then_some(server.as_str());
     let client = || Client::connect(server, name);
     let limited = |arg: BandwidthArg| Client::connect_limited(server, name, Bandwidth(arg.bwlimit));
     match &cli.command {

@@ -1,6 +1,6 @@
 //! Finds out whether the named server is the one that the current directory is mounted from.
 
-use crate::source::{Hints, choose};
+use crate::source::{SourceSettings, choose};
 use dfs_paths::address::Source;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
@@ -15,8 +15,8 @@ const COMPARE_TIMEOUT: Duration = Duration::from_secs(4);
 ///
 /// One server has many addresses, so the root directories are compared. Without a reply the current
 /// directory stays in force: a relative path must never mean a namesake at the root by mistake.
-pub async fn confirm(hints: &Hints<'_>) -> Result<Source> {
-    let (source, mounted) = choose(hints)?;
+pub async fn confirm(settings: &SourceSettings<'_>) -> Result<Source> {
+    let (source, mounted) = choose(settings)?;
     let Some(mounted) = mounted else { return Ok(source) };
     let created = async |server: &str| {
         let client = Client::connect(server, "stat").await.ok()?;
@@ -25,5 +25,5 @@ pub async fn confirm(hints: &Hints<'_>) -> Result<Source> {
     let both =
         async { tokio::join!(Box::pin(created(&source.server)), Box::pin(created(&mounted))) };
     let differ = matches!(timeout(COMPARE_TIMEOUT, both).await, Ok((Some(a), Some(b))) if a != b);
-    Ok(hints.named_source()?.filter(|_| differ).unwrap_or(source))
+    Ok(settings.named_source()?.filter(|_| differ).unwrap_or(source))
 }

@@ -8,9 +8,9 @@ const THIS_MACHINE: &str = "127.0.0.1:7440";
 
 /// What the user has named with `--server` or `DFS_SERVER`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Named {
+pub enum ServerChoice {
     /// The server is a default, or that of a mount.
-    Nothing,
+    Default,
     /// Only the server.
     Server,
     /// The server, and a directory on it.
@@ -18,7 +18,7 @@ pub enum Named {
 }
 
 /// The settings that select a source, in order of precedence.
-pub struct Hints<'a> {
+pub struct SourceSettings<'a> {
     /// `--server`.
     pub flag: Option<&'a str>,
     /// `$DFS_SERVER`.
@@ -27,7 +27,7 @@ pub struct Hints<'a> {
     pub mounted: Option<Source>,
 }
 
-impl<'a> Hints<'a> {
+impl<'a> SourceSettings<'a> {
     /// The name and value of the setting with which the user specified a server.
     pub fn named(&self) -> Option<(&'static str, &'a str)> {
         let variable = self.variable.map(dfs_core::text::trim).filter(|text| !text.is_empty());
@@ -50,13 +50,13 @@ impl<'a> Hints<'a> {
 /// In a mount, relative paths start in the current directory, unless `--server` names a directory.
 /// The second result is the mount's server if it is spelled differently from the named one: the
 /// named server may then have another tree, which `same_tree` checks.
-pub fn choose(hints: &Hints<'_>) -> Result<(Source, Option<String>)> {
-    let Some(named) = hints.named_source()? else {
+pub fn choose(settings: &SourceSettings<'_>) -> Result<(Source, Option<String>)> {
+    let Some(named) = settings.named_source()? else {
         let this_machine = || Source { server: THIS_MACHINE.into(), here: Vec::new() };
-        return Ok((hints.mounted.clone().unwrap_or_else(this_machine), None));
+        return Ok((settings.mounted.clone().unwrap_or_else(this_machine), None));
     };
-    let is_explicit = hints.flag.is_some() && !named.here.is_empty();
-    let Some(mounted) = hints.mounted.clone().filter(|_| !is_explicit) else {
+    let is_explicit = settings.flag.is_some() && !named.here.is_empty();
+    let Some(mounted) = settings.mounted.clone().filter(|_| !is_explicit) else {
         return Ok((named, None));
     };
     let other = Some(mounted.server).filter(|server| *server != named.server);
@@ -78,7 +78,7 @@ mod tests {
 
     fn chosen(flag: Option<&str>, variable: Option<&str>, cwd: &str) -> (String, String) {
         let mounted = mounts::source_at(MOUNTS, Path::new(cwd));
-        let (source, _) = choose(&Hints { flag, variable, mounted }).unwrap();
+        let (source, _) = choose(&SourceSettings { flag, variable, mounted }).unwrap();
         (source.server, String::from_utf8(source.here).unwrap())
     }
 

@@ -47,14 +47,14 @@ impl Mount {
     }
 
     /// Converts a path from the mount's root to a local path, if it is visible here.
-    pub fn path_here(&self, path: &[u8]) -> Option<PathBuf> {
+    pub fn local_path(&self, path: &[u8]) -> Option<PathBuf> {
         let below = Path::new(OsStr::from_bytes(path)).strip_prefix(&self.root).ok()?;
         // Avoid a trailing slash on the mount point itself.
         Some(self.at.join(below).components().collect())
     }
 
     /// Converts a path from the server's root to one from the mount's root; empty if it is outside.
-    pub fn path_there(&self, path: &[u8]) -> Vec<u8> {
+    pub fn path_in_mount(&self, path: &[u8]) -> Vec<u8> {
         let path = Path::new(OsStr::from_bytes(path));
         let below = path.strip_prefix(OsStr::from_bytes(&self.source.here));
         let below = below.map(|below| self.root.join(below).components().collect::<PathBuf>());
@@ -101,7 +101,7 @@ fn all(table: &[u8]) -> Vec<Mount> {
 
 /// Selects the mount of `path`, else that of the current directory, else all. With `named` and no
 /// `path`, selects all mounts of that server, regardless of the current directory.
-pub fn meant(path: Option<&Path>, named: Option<&str>) -> Vec<Mount> {
+pub fn select(path: Option<&Path>, named: Option<&str>) -> Vec<Mount> {
     choose(&table(), &current_dir(), path, named)
 }
 
@@ -109,7 +109,7 @@ pub fn meant(path: Option<&Path>, named: Option<&str>) -> Vec<Mount> {
 ///
 /// The server is that of a mount selected by path, or else `server`. It need not reply if the user
 /// did not name it and only other servers are mounted.
-pub fn server_beside<'a>(
+pub fn server_to_query<'a>(
     mounts: &'a [Mount],
     server: &'a str,
     path: Option<&Path>,
@@ -126,7 +126,7 @@ pub fn server_beside<'a>(
 }
 
 /// All mounts.
-pub fn everywhere() -> Vec<Mount> {
+pub fn all_mounts() -> Vec<Mount> {
     all(&table())
 }
 
@@ -184,7 +184,7 @@ mod tests {
     fn default_server_is_optional_if_only_others_are_mounted() {
         let (all, here) = (all(TABLE), "127.0.0.1:7440");
         let beside = |mounts, path: Option<&str>, named| {
-            server_beside(mounts, here, path.map(Path::new), named)
+            server_to_query(mounts, here, path.map(Path::new), named)
         };
         assert_eq!(beside(&all, None, None), (here, false));
         assert_eq!(beside(&all, None, Some(here)), (here, true));
@@ -198,11 +198,11 @@ mod tests {
         let mount = at(TABLE, Path::new("/srv/x")).unwrap();
         assert_eq!((mount.uid, mount.device.as_str()), (1000, "0:40"));
         assert_eq!(mount.source_of(Path::new("/srv/x/y")).unwrap().here, b"home/ann/x/y");
-        assert_eq!(mount.path_here(b"/ann/x"), Some("/srv/x".into()));
-        assert_eq!(mount.path_here(b"/bob"), None);
-        assert_eq!(mount.path_there(b"home/ann/x"), b"/ann/x");
-        assert_eq!(mount.path_there(b"home/bob"), b"");
+        assert_eq!(mount.local_path(b"/ann/x"), Some("/srv/x".into()));
+        assert_eq!(mount.local_path(b"/bob"), None);
+        assert_eq!(mount.path_in_mount(b"home/ann/x"), b"/ann/x");
+        assert_eq!(mount.path_in_mount(b"home/bob"), b"");
         let mount = at(TABLE, Path::new("/mnt/b")).unwrap();
-        assert_eq!((mount.uid, mount.path_here(b"/")), (0, Some("/mnt/b".into())));
+        assert_eq!((mount.uid, mount.local_path(b"/")), (0, Some("/mnt/b".into())));
     }
 }

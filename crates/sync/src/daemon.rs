@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::state::dir::StateDir;
-use crate::state::report::{Answer, Report};
+use crate::state::report::{Decision, Report};
 use crate::{Options, run};
 use dfs_paths::address::Source;
 use std::path::Path;
@@ -34,6 +34,6 @@ impl Daemon {
 
     /// As `dfs sync --confirm`. The error is its message.
     pub fn confirm(&self) -> Result<(), String> {
-        self.0.answer(Answer::Confirm).map_err(|failure| failure.text())
+        self.0.answer(Decision::Confirm).map_err(|failure| failure.text())
     }
 }

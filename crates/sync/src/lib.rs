@@ -32,10 +32,10 @@ pub use host::{Host, NextEvents};
 use local::fs::Root;
 use local::workdir;
 pub use restore::{list_kept, restore};
-use start::{Start, new_server};
+use start::{RunSetup, new_server};
 use state::dir::StateDir;
 use state::journal::Journal;
-use state::report::Answer;
+use state::report::Decision;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub struct Options {
 pub async fn run(source: &Source, dir: &Path, options: &Options) -> Result<()> {
     let state_dir = StateDir::of(source, dir)?;
     let answer =
-        options.confirm.then_some(Answer::Confirm).or(options.reject.then_some(Answer::Reject));
+        options.confirm.then_some(Decision::Confirm).or(options.reject.then_some(Decision::Reject));
     let is_daemon = !options.once && !options.dry_run;
     if is_daemon && let Some((answer, daemon)) = answer.zip(state_dir.running()) {
         check_same_remote(&state_dir, &daemon, source, options)?;
@@ -134,7 +134,9 @@ fn check_same_remote(
     }
     let root = Root::open(&state_dir.dir).ok();
     let running = root.as_ref().and_then(|root| workdir::direction(root).ok());
-    if let Some(running) = running.filter(|its| options.direction.is_some_and(|new| new != *its)) {
+    if let Some(running) =
+        running.filter(|current| options.direction.is_some_and(|new| new != *current))
+    {
         return refuse(format!("--direction {}", running.name()));
     }
     let recorded = root.and_then(|root| workdir::remote(&root));
@@ -153,6 +155,7 @@ async fn dry_run(state_dir: &StateDir, source: &Source, options: &Options) -> Re
     let copy = tempfile::tempdir();
     let copy = copy.map_err(|error| Failure::of_local(&std::env::temp_dir(), &error))?;
     Journal::copy(&state_dir.path, copy.path())?;
-    let sides = Start::new(state_dir, copy.path(), source, options)?.sides(options.confirm).await?;
+    let sides =
+        RunSetup::new(state_dir, copy.path(), source, options)?.sides(options.confirm).await?;
     preview::run(&Arc::new(sides), options.confirm).await
 }

@@ -9,7 +9,7 @@ use crate::local::retention::Limits;
 use crate::local::watcher::{LocalEvent, LocalWatcher};
 use crate::local::workdir;
 use crate::sides::{QUIET, Sides};
-use crate::start::Start;
+use crate::start::RunSetup;
 use crate::state::dir::StateDir;
 use crate::state::report::Report;
 use dfs_paths::address::Source;
@@ -41,7 +41,7 @@ type Events = mpsc::Receiver<Vec<LocalEvent>>;
 
 /// Synchronizes until an error occurs or, with `--once`, until nothing is left to do.
 pub async fn synchronize(state_dir: &StateDir, source: &Source, options: &Options) -> Result<()> {
-    let mut start = Start::new(state_dir, &state_dir.path, source, options)?;
+    let mut start = RunSetup::new(state_dir, &state_dir.path, source, options)?;
     let described = state_dir.describe(&source.server);
     described.map_err(|error| Failure::of_local(&state_dir.path, &error))?;
     let result = Box::pin(repeat_runs(&mut start, state_dir, options)).await;
@@ -53,7 +53,11 @@ pub async fn synchronize(state_dir: &StateDir, source: &Source, options: &Option
     result
 }
 
-async fn repeat_runs(start: &mut Start<'_>, state_dir: &StateDir, options: &Options) -> Result<()> {
+async fn repeat_runs(
+    start: &mut RunSetup<'_>,
+    state_dir: &StateDir,
+    options: &Options,
+) -> Result<()> {
     let (watcher, mut seen) = LocalWatcher::open(state_dir.host.clone())?;
     for number in 0..if options.once { RUNS_MAX } else { usize::MAX } {
         let had_work_directory = start.has_work_directory();
@@ -127,7 +131,7 @@ impl Run<'_> {
             }
             self.begin_checkpoint();
             self.report(false)?;
-            if once && self.engine.unreachable_for().is_some_and(|away| away > UNREACHABLE_MAX) {
+            if once && self.engine.unreachable_for().is_some_and(|time| time > UNREACHABLE_MAX) {
                 return Err(StepError::Unreachable);
             }
             if self.scanned.elapsed()

@@ -30,20 +30,20 @@ pub struct Directory {
 }
 
 /// A file in the staging directory. It is removed if it is dropped before it is installed.
-pub struct Staged {
+pub struct StagedFile {
     temp: PathBuf,
     /// Its destination, relative to the backup.
     pub path: String,
 }
 
-impl Staged {
+impl StagedFile {
     /// Its current location.
     pub fn temp(&self) -> &Path {
         &self.temp
     }
 }
 
-impl Drop for Staged {
+impl Drop for StagedFile {
     fn drop(&mut self) {
         // It is gone if it was installed, and the next run removes what remains.
         let _ = fs::remove_file(&self.temp);
@@ -124,18 +124,18 @@ impl Directory {
     }
 
     /// Creates an empty staged file that is destined for `path`.
-    pub fn create(&mut self, path: &str) -> Result<(Staged, File)> {
+    pub fn create(&mut self, path: &str) -> Result<(StagedFile, File)> {
         let temp = self.next_temp();
         let file = File::options().write(true).create_new(true).mode(0o600).open(&temp);
         let file = file.map_err(failed(&temp))?;
-        Ok((Staged { temp, path: path.into() }, file))
+        Ok((StagedFile { temp, path: path.into() }, file))
     }
 
     /// Stages a hard link to the backup's file `original`.
-    pub fn stage_link(&mut self, path: &str, original: &str) -> Result<Staged> {
+    pub fn stage_link(&mut self, path: &str, original: &str) -> Result<StagedFile> {
         let temp = self.next_temp();
         fs::hard_link(self.at(original), &temp).map_err(failed(&self.at(path)))?;
-        Ok(Staged { temp, path: path.into() })
+        Ok(StagedFile { temp, path: path.into() })
     }
 
     fn next_temp(&mut self) -> PathBuf {
@@ -144,14 +144,14 @@ impl Directory {
     }
 
     /// Stages a file with these contents.
-    pub fn stage(&mut self, path: &str, contents: &[u8]) -> Result<Staged> {
+    pub fn stage(&mut self, path: &str, contents: &[u8]) -> Result<StagedFile> {
         let (staged, mut file) = self.create(path)?;
         file.write_all(contents).map_err(failed(&self.at(path)))?;
         Ok(staged)
     }
 
     /// Syncs staged files, moves them into place, and makes that durable.
-    pub fn install(&self, files: impl IntoIterator<Item = Staged>) -> Result<()> {
+    pub fn install(&self, files: impl IntoIterator<Item = StagedFile>) -> Result<()> {
         let mut dirs = BTreeSet::new();
         for staged in files {
             sync(&staged.temp)?;

@@ -4,7 +4,7 @@
 //! disappears by one rename, and is deleted only under a rule that is known.
 
 use super::directory::{self, Directory, GENERATIONS, failed, names_in, sync};
-use super::retention::{Keep, Rule, Time};
+use super::retention::{RetentionArgs, Rule, Time};
 use dfs_core::data_dir::BACKUP;
 use dfs_core::extent::ObjectName;
 use dfs_paths::failure::{Failure, Result};
@@ -32,7 +32,7 @@ struct Entry {
 }
 
 /// Applies the options to the remembered rule and stores the result. `None`: the rule is lost.
-pub fn update_rule(backup: &mut Directory, keep: Keep) -> Result<Option<Rule>> {
+pub fn update_rule(backup: &mut Directory, keep: RetentionArgs) -> Result<Option<Rule>> {
     let rule = keep.apply(rule_of(backup.root())?);
     if let Some(text) = rule.map(Rule::encode)
         && !fs::read(backup.at(RULE)).is_ok_and(|stored| stored == text.as_bytes())

@@ -12,7 +12,7 @@ use dfs_paths::client::Client;
 use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
 use dfs_paths::output::Output;
 use dfs_paths::text;
-use retention::Keep;
+use retention::RetentionArgs;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
@@ -24,13 +24,13 @@ pub struct Backup {
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
     /// Only verify the backup's checksums; needs no running server
-    #[arg(long, conflicts_with_all = ["repair", "force", "Keep"])]
+    #[arg(long, conflicts_with_all = ["repair", "force", "RetentionArgs"])]
     pub verify: bool,
     /// Only list the generations and the retention rule; needs no running server
-    #[arg(long, conflicts_with_all = ["verify", "repair", "force", "Keep"])]
+    #[arg(long, conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
     pub list: bool,
     /// With --list: print JSON
-    #[arg(long, requires = "list", conflicts_with_all = ["verify", "repair", "force", "Keep"])]
+    #[arg(long, requires = "list", conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
     pub json: bool,
     /// Also verify the data already in the backup, and replace corrupt objects
     #[arg(long)]
@@ -39,7 +39,7 @@ pub struct Backup {
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
-    pub keep: Keep,
+    pub keep: RetentionArgs,
 }
 
 /// `dfs restore`

@@ -49,7 +49,7 @@ impl fmt::Display for Time {
 /// Changes to the retention rule.
 #[derive(Clone, Copy, Debug, Default, Args)]
 #[command(next_help_heading = "Retention (remembered in the backup)")]
-pub struct Keep {
+pub struct RetentionArgs {
     /// Keep the N newest earlier backups [default: 3]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     keep_last: Option<u32>,
@@ -64,7 +64,7 @@ pub struct Keep {
     keep_monthly: Option<u32>,
 }
 
-impl Keep {
+impl RetentionArgs {
     /// The rule after these changes. An unknown rule stays unknown unless all counts are given.
     pub fn apply(self, old: Option<Rule>) -> Option<Rule> {
         let given = [self.keep_last, self.keep_daily, self.keep_weekly, self.keep_monthly];
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn options_change_only_their_own_counts() {
-        let keep = Keep { keep_daily: Some(1), ..Keep::default() };
+        let keep = RetentionArgs { keep_daily: Some(1), ..RetentionArgs::default() };
         assert_eq!(keep.apply(Some(Rule([5, 6, 7, 8]))), Some(Rule([5, 1, 7, 8])));
         assert_eq!(keep.apply(None), None);
     }

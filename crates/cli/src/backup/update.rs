@@ -5,7 +5,7 @@
 //! not refer to, delete expired generations. The directory is a complete backup after every step.
 //! An update that may lose something keeps the previous backup for good.
 
-use super::directory::{Directory, Staged, failed};
+use super::directory::{Directory, StagedFile, failed};
 use super::retention::{Rule, Time};
 use super::{Backup as Options, generations, history};
 use dfs_core::data_dir::{BACKUP, LOCK};
@@ -57,7 +57,7 @@ struct Update<'a> {
     intact: BTreeSet<ObjectName>,
     /// Corrupt objects of which the backup has no copy. Their intact blocks are better than
     /// nothing, but they are installed only together with the manifest that lists them.
-    salvaged: Vec<Staged>,
+    salvaged: Vec<StagedFile>,
     /// The corrupt objects that were replaced, with the inode numbers of their old files.
     replaced: Vec<(ObjectName, u64)>,
     summary: Summary,
@@ -160,7 +160,7 @@ fn is_intact(directory: &Directory, object: ObjectName) -> bool {
 
 impl Update<'_> {
     /// Stages all files that are not objects, in the order in which they must be installed.
-    fn stage_metadata(&mut self, files: &[BackupFile], secured: bool) -> Result<Vec<Staged>> {
+    fn stage_metadata(&mut self, files: &[BackupFile], secured: bool) -> Result<Vec<StagedFile>> {
         let mut staged = Vec::new();
         let others = (0..).zip(files).filter(|(_, file)| object_at(&file.path).is_none());
         for (number, file) in others {
@@ -192,7 +192,7 @@ impl Update<'_> {
 
     /// Builds the new metadata from the backup's and the rows that differ. `None` if that is not
     /// possible for any reason but a failed transfer.
-    fn stage_by_delta(&mut self) -> Result<Option<Staged>> {
+    fn stage_by_delta(&mut self) -> Result<Option<StagedFile>> {
         let old = Database::open(&self.directory.at(layout::METADATA)).ok();
         let Some(old) = old.filter(|_| self.snapshot.offers_delta) else { return Ok(None) };
         let Ok(digests) = old.digests() else { return Ok(None) };
@@ -263,7 +263,7 @@ impl Update<'_> {
     }
 
     /// Returns the staged file if the object is intact. A corrupt one never replaces a copy.
-    fn stage_object(&mut self, object: ObjectName, bytes: &[u8]) -> Result<Option<Staged>> {
+    fn stage_object(&mut self, object: ObjectName, bytes: &[u8]) -> Result<Option<StagedFile>> {
         let (path, had_copy) = (object_path(object), self.existing.contains_key(&object));
         if !object_file::is_intact(object, bytes) {
             if !had_copy && !bytes.is_empty() {
@@ -331,7 +331,7 @@ impl Update<'_> {
 
     /// Makes the directory the new backup. If this is interrupted, the backup has no manifest, and
     /// the next run verifies all of it.
-    fn commit(&mut self, files: Vec<Staged>, manifest: &Manifest) -> Result<()> {
+    fn commit(&mut self, files: Vec<StagedFile>, manifest: &Manifest) -> Result<()> {
         let manifest = self.directory.stage(layout::MANIFEST, manifest.encode().as_bytes())?;
         self.directory.remove_manifest()?;
         self.directory.install(self.salvaged.drain(..))?;

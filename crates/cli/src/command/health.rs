@@ -1,7 +1,7 @@
 //! `dfs health`
 
 use crate::args::Table;
-use crate::ask_mount::ask_all;
+use crate::mount_request::request_all;
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::{Failure, Result};
@@ -52,11 +52,13 @@ pub struct Health {
 /// Checks a server and the selected mounts, prints the results, and fails if a check failed.
 /// `named` is the server that the user specified, if any.
 pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()> {
-    let mut mounts = mounts::meant(args.path.as_deref(), named);
+    let mut mounts = mounts::select(args.path.as_deref(), named);
     // Other users' mounts refuse the query, which is not a failure.
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
-    let (server, must_answer) = mounts::server_beside(&mounts, server, args.path.as_deref(), named);
-    let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
+    let (server, must_answer) =
+        mounts::server_to_query(&mounts, server, args.path.as_deref(), named);
+    let (replies, mounts) =
+        tokio::join!(query(server), request_all(mounts.clone(), MountStatusReq {}));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
         Ok(replies) => checks(&replies),
@@ -130,7 +132,7 @@ fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
 fn checks(replies: &Replies) -> Vec<HealthCheck> {
     let Replies { latency, status, reported, operator, sessions, grants, locks, stores, .. } =
         replies;
-    let away = sessions.iter().filter(|session| session.state != "active").count();
+    let unreachable = sessions.iter().filter(|session| session.state != "active").count();
     let waiters: u32 = grants.iter().map(|grant| grant.waiters).sum();
     let waiting = locks.iter().filter(|lock| lock.waiting_ms.is_some()).count();
     let is_long = |ms: u64| Duration::from_millis(ms) >= LOCK_WAIT_THRESHOLD;
@@ -152,8 +154,11 @@ fn checks(replies: &Replies) -> Vec<HealthCheck> {
         check(
             "clients",
             true,
-            format!("{} active, {away} unreachable", sessions.len() - away),
-            when(away > 0, "`dfs clients` lists them; their unsaved data is on their local disks"),
+            format!("{} active, {unreachable} unreachable", sessions.len() - unreachable),
+            when(
+                unreachable > 0,
+                "`dfs clients` lists them; their unsaved data is on their local disks",
+            ),
         ),
         check(
             "leases",
@@ -187,8 +192,8 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
         Some(ms) => format!("{at}: no reply from the server for {}", text::millis(ms)),
     };
     let hint = "processes block until it is back; `dfs why` lists them";
-    let away = status.silent_ms.is_some();
-    let mut checks = vec![check("mount", !away, found, away.then_some(hint))];
+    let unreachable = status.silent_ms.is_some();
+    let mut checks = vec![check("mount", !unreachable, found, unreachable.then_some(hint))];
     if !status.refusal.is_empty() {
         let found = format!("{at}: the server refuses this mount: {}", status.refusal);
         let hint = "log in again with `dfs login`; the mount then reconnects";

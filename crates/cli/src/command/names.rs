@@ -50,7 +50,7 @@ pub async fn mv(client: &Client, here: &[u8], args: &Mv) -> Result<()> {
         Mover { client, to, destination, sources: args.from.len(), targets: Targets::default() };
     let mut errors = ErrorReporter::new();
     for written in &args.from {
-        errors.take(moving.one(here, written).await)?;
+        errors.take(moving.move_entry(here, written).await)?;
     }
     errors.end()
 }
@@ -64,7 +64,7 @@ struct Mover<'c> {
 }
 
 impl Mover<'_> {
-    async fn one(&mut self, here: &[u8], written: &OsStr) -> Result<()> {
+    async fn move_entry(&mut self, here: &[u8], written: &OsStr) -> Result<()> {
         let from = self.client.resolve(here, written).await?;
         let name = own_name(&from, "move")?;
         let source = self.client.stat(&from).await?;

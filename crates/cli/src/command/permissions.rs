@@ -57,7 +57,7 @@ fn changed_mode(typed: &str, mut mode: u32, is_dir: bool) -> Option<u32> {
         return u32::from_str_radix(typed, 8).ok().filter(|mode| *mode <= MODE_MASK);
     }
     let bits = |letters: &str, known: &[(char, u32)]| {
-        let of = |letter| known.iter().find(|(its, _)| *its == letter).map(|(_, bits)| *bits);
+        let of = |letter| known.iter().find(|(name, _)| *name == letter).map(|(_, bits)| *bits);
         letters.chars().try_fold(0, |all, letter| Some(all | of(letter)?))
     };
     for change in typed.split(',') {

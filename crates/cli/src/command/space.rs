@@ -66,7 +66,7 @@ impl Usage {
     }
 
     /// Reads the server's counts of a directory's entries. Returns false if it has none.
-    async fn ask(
+    async fn read_usage(
         &mut self,
         client: &Client,
         dir: &TreePath,
@@ -121,7 +121,7 @@ impl Usage {
     }
 
     /// The entries, the largest last.
-    fn ordered(&self) -> Vec<(&[u8], Space)> {
+    fn by_size(&self) -> Vec<(&[u8], Space)> {
         let mut entries: Vec<_> = self.entries.iter().map(|(n, space)| (&n[..], *space)).collect();
         entries.sort_by_key(|(_, space)| *space);
         entries
@@ -135,10 +135,10 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
     let entry = client.stat(&path).await?;
     if entry.attr.kind != Kind::Directory {
         usage.add(&Entry { path: vec![], ..entry });
-    } else if args.walk || !usage.ask(client, &path, &mut errors).await? {
+    } else if args.walk || !usage.read_usage(client, &path, &mut errors).await? {
         usage.walk(client, &path, &mut errors).await?;
     }
-    let entries = usage.ordered();
+    let entries = usage.by_size();
     let mut out = Output::new();
     if args.table.json {
         let line = |(name, space): &(&[u8], Space)| {
@@ -167,8 +167,12 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
 pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
     let status = client.admin().status().await?;
     // An earlier release has no history.
-    let history =
-        client.history().status(HistoryStatusReq::default()).await.ok().filter(|its| its.enabled);
+    let history = client
+        .history()
+        .status(HistoryStatusReq::default())
+        .await
+        .ok()
+        .filter(|usage| usage.enabled);
     let (total, free) = (status.total_bytes, status.available_bytes);
     let mut out = Output::new();
     if table.json {
@@ -180,10 +184,10 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
             "file_system_id": FileSystemId(status.file_system_id).to_string(),
             "quarantined": status.quarantined,
             "quarantined_bytes": status.quarantined_bytes,
-            "live_bytes": history.as_ref().map(|its| its.live_bytes),
-            "history_bytes": history.as_ref().map(|its| its.history_bytes),
-            "snapshot_bytes": history.as_ref().map(|its| its.snapshot_bytes),
-            "trash_bytes": history.as_ref().map(|its| its.trash_bytes),
+            "live_bytes": history.as_ref().map(|usage| usage.live_bytes),
+            "history_bytes": history.as_ref().map(|usage| usage.history_bytes),
+            "snapshot_bytes": history.as_ref().map(|usage| usage.snapshot_bytes),
+            "trash_bytes": history.as_ref().map(|usage| usage.trash_bytes),
         }]))?;
     } else {
         let used = total.saturating_sub(free);
@@ -200,12 +204,12 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
         ];
         use Align::{Left, Right};
         out.table(&[Right, Right, Right, Right, Right, Left], &rows)?;
-        if let Some(its) = history {
+        if let Some(usage) = history {
             let parts = [
-                its.live_bytes,
-                its.history_bytes,
-                its.snapshot_bytes,
-                its.trash_bytes,
+                usage.live_bytes,
+                usage.history_bytes,
+                usage.snapshot_bytes,
+                usage.trash_bytes,
                 status.quarantined_bytes,
             ];
             let [live, history, snapshots, trash, quarantine] = parts.map(text::size);
@@ -247,7 +251,7 @@ mod tests {
         }
         let space = |bytes, files| Space { bytes, files };
         let expected = [(&b"small"[..], space(1024, 1)), (b"big", space(6144, 2))];
-        assert_eq!((usage.ordered(), usage.sum), (expected.to_vec(), space(7168, 3)));
+        assert_eq!((usage.by_size(), usage.sum), (expected.to_vec(), space(7168, 3)));
     }
 
     #[test]

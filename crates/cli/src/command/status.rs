@@ -3,7 +3,7 @@
 mod mount;
 
 use crate::args::Table;
-use crate::ask_mount::ask_all;
+use crate::mount_request::request_all;
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
@@ -25,9 +25,11 @@ pub struct Status {
 /// Shows the status of the server and the selected mounts. `named` is the server that the user
 /// specified, if any. If the server is unreachable, shows the mounts and then fails.
 pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<()> {
-    let mounts = mounts::meant(args.path.as_deref(), named);
-    let (server, must_answer) = mounts::server_beside(&mounts, server, args.path.as_deref(), named);
-    let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
+    let mounts = mounts::select(args.path.as_deref(), named);
+    let (server, must_answer) =
+        mounts::server_to_query(&mounts, server, args.path.as_deref(), named);
+    let (replies, mounts) =
+        tokio::join!(query(server), request_all(mounts.clone(), MountStatusReq {}));
     let replies = match replies {
         Err(_) if !must_answer => None,
         replies => Some(replies),

@@ -114,7 +114,7 @@ async fn drain(client: &Client, store: &str, undo: bool) -> Result<()> {
     client.admin().drain(store, undo).await?;
     let warnings = match client.admin().stores().await {
         Ok(stores) if undo => [None, shortage(&stores)],
-        Ok(stores) => [given_up(&stores, store), shortage(&stores)],
+        Ok(stores) => [down_store_warning(&stores, store), shortage(&stores)],
         // The drain has taken effect, so the command must not fail.
         Err(_) => [Some("cannot check the remaining stores; run `dfs health`".into()), None],
     };
@@ -139,7 +139,7 @@ fn rebalancing(progress: &RebalanceProgress) -> Option<String> {
 }
 
 /// A warning if the drained store is down, so that no data can be moved off it.
-fn given_up(stores: &StoresRep, drained: &str) -> Option<String> {
+fn down_store_warning(stores: &StoresRep, drained: &str) -> Option<String> {
     stores.stores.iter().all(|store| store.address != drained).then(|| {
         format!(
             "{drained} is down, so data with no other replica can count as lost; keep its disk \
@@ -178,8 +178,8 @@ fn drain_warns_only_if_too_few_stores_remain() {
 fn drain_of_a_store_that_is_down_warns() {
     let store = dfs_proto::v1::StoreInfo { address: "up:1".into(), ..Default::default() };
     let stores = StoresRep { stores: vec![store], ..StoresRep::default() };
-    assert_eq!(given_up(&stores, "up:1"), None);
-    assert!(given_up(&stores, "down:1").unwrap().starts_with("down:1 is down"));
+    assert_eq!(down_store_warning(&stores, "up:1"), None);
+    assert!(down_store_warning(&stores, "down:1").unwrap().starts_with("down:1 is down"));
 }
 
 #[test]

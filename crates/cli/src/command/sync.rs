@@ -1,7 +1,7 @@
 //! `dfs sync`: selects the mode of the sync engine.
 
 use crate::args::BandwidthArg;
-use crate::source::Named;
+use crate::source::ServerChoice;
 use clap::Args;
 use dfs_core::sync::Direction;
 use dfs_paths::address::Source;
@@ -64,8 +64,8 @@ fn direction(typed: &str) -> std::result::Result<Direction, &'static str> {
 
 /// Synchronizes a directory, or executes one of the other modes. A directory that is named together
 /// with the server takes the place of `--remote`.
-pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
-    let remote = args.remote.clone().or((named == Named::Directory).then(|| ".".into()));
+pub async fn run(source: &Source, args: &Sync, named: ServerChoice) -> Result<()> {
+    let remote = args.remote.clone().or((named == ServerChoice::Directory).then(|| ".".into()));
     if remote.as_ref().is_some_and(|remote| remote.is_empty()) {
         return Err(Failure::usage("--remote is empty").hint("write / for the root directory"));
     }
@@ -80,7 +80,7 @@ pub async fn run(source: &Source, args: &Sync, named: Named) -> Result<()> {
     }
     let options = Options {
         remote,
-        is_server_named: named != Named::Nothing,
+        is_server_named: named != ServerChoice::Default,
         direction: args.direction,
         bandwidth: Bandwidth(args.bandwidth.bwlimit),
         once: args.once,

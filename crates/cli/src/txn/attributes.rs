@@ -56,7 +56,7 @@ pub fn with_mtime(new: &Metadata, set: SetAttr) -> SetAttr {
 }
 
 /// The mode and owner to set, where they differ. Something new belongs to the caller.
-pub fn different(new: &Metadata, old: Option<&Metadata>) -> SetAttr {
+pub fn changed_attrs(new: &Metadata, old: Option<&Metadata>) -> SetAttr {
     let caller = (local::user(), local::group());
     let (uid, gid) = old.map_or(caller, |old| (old.uid(), old.gid()));
     SetAttr {

@@ -5,7 +5,7 @@
 //! before the first change and use old paths; changes use new paths.
 
 use super::attributes::{
-    ACCESS_ACL, DEFAULT_ACL, OWNER_ALL, OWNER_WRITE, committed_xattrs, different, is_read_only,
+    ACCESS_ACL, DEFAULT_ACL, OWNER_ALL, OWNER_WRITE, changed_attrs, committed_xattrs, is_read_only,
     unprotected_mode, with_mtime, xattr,
 };
 use super::plan::Plan;
@@ -83,7 +83,7 @@ impl Layer<'_> {
         let (plan, links, parked, removed, copies) = Default::default();
         let mut walk = Walk { layer: self, plan, links, renamed, parked, removed, copies };
         let (top, now) = (Path::new(""), of_local(self.upper, self.upper.metadata())?);
-        let old = Old { path: top.into(), meta: self.top.clone() };
+        let old = LowerEntry { path: top.into(), meta: self.top.clone() };
         walk.unprotect(top, &old);
         for (name, origin) in self.linked.iter().flatten() {
             walk.store_linked(name, origin)?;
@@ -104,7 +104,7 @@ impl Layer<'_> {
 }
 
 /// An entry of the lower layer, as other clients see it now.
-struct Old {
+struct LowerEntry {
     path: PathBuf,
     meta: Metadata,
 }
@@ -129,7 +129,7 @@ impl Walk<'_> {
         self.plan.demand(&label(path), self.layer.place(path), expected, self.layer.baseline.time);
     }
 
-    fn demand_unchanged(&mut self, old: &Old) -> Result<()> {
+    fn demand_unchanged(&mut self, old: &LowerEntry) -> Result<()> {
         let baseline = &self.layer.baseline;
         let ctime = Timestamp { seconds: old.meta.ctime(), nanos: old.meta.ctime_nsec() as u32 };
         if baseline.time.is_none() && ctime > baseline.local_time {
@@ -145,7 +145,7 @@ impl Walk<'_> {
 
     /// Lets the owner change the read-only directory `old`, which is now at `path`: the command may
     /// have lifted the protection only for a while. The caller restores the mode or removes `old`.
-    fn unprotect(&mut self, path: &Path, old: &Old) {
+    fn unprotect(&mut self, path: &Path, old: &LowerEntry) {
         if let Some(mode) = unprotected_mode(&old.meta) {
             self.set_mode(path, mode);
         }
@@ -252,7 +252,7 @@ impl Walk<'_> {
             self.demand(lower, Expected::Exists(false));
         }
         let original = upper::original(&upper);
-        let is_replaced = |old: &mut Old| match original {
+        let is_replaced = |old: &mut LowerEntry| match original {
             _ if source.is_some() || upper::is_whiteout(&new) => true,
             _ if old.meta.file_type() != new.file_type() => true,
             _ if old.meta.is_dir() => false,
@@ -282,7 +282,7 @@ impl Walk<'_> {
     }
 
     /// Creates an entry, or updates `old`, which is of the same kind.
-    fn create(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
+    fn create(&mut self, path: &Path, new: &Metadata, old: Option<LowerEntry>) -> Result<()> {
         let (upper, kind) = (self.layer.upper.join(path), new.file_type());
         if kind.is_dir() {
             self.directory(path, new, old)
@@ -301,7 +301,7 @@ impl Walk<'_> {
         }
     }
 
-    fn directory(&mut self, path: &Path, new: &Metadata, old: Option<Old>) -> Result<()> {
+    fn directory(&mut self, path: &Path, new: &Metadata, old: Option<LowerEntry>) -> Result<()> {
         let Some(old) = old else { return self.new_directory(path, new) };
         let is_opaque = upper::is_opaque(&self.layer.upper.join(path));
         self.unprotect(path, &old);
@@ -326,7 +326,8 @@ impl Walk<'_> {
         // Creating a directory takes this bit from the parent, not from the mode.
         let own_setgid = (mode ^ of_local(&parent, parent.metadata())?.mode()) & S_ISGID != 0;
         self.change(path, What::MakeDir(mode | OWNER_ALL));
-        let set = SetAttr { mode: own_setgid.then_some(mode | OWNER_ALL), ..different(new, None) };
+        let set =
+            SetAttr { mode: own_setgid.then_some(mode | OWNER_ALL), ..changed_attrs(new, None) };
         self.set_attributes(path, set);
         self.set_xattrs(path, self.xattrs(&self.layer.upper.join(path))?, Xattrs::new());
         self.fill(path, None, Xattrs::new())?;
@@ -338,8 +339,14 @@ impl Walk<'_> {
     }
 
     /// A difference in the attributes is the command's only if the directory is unchanged.
-    fn update_dir(&mut self, path: &Path, new: &Metadata, old: &Old, had: Xattrs) -> Result<()> {
-        let set = different(new, Some(&old.meta));
+    fn update_dir(
+        &mut self,
+        path: &Path,
+        new: &Metadata,
+        old: &LowerEntry,
+        had: Xattrs,
+    ) -> Result<()> {
+        let set = changed_attrs(new, Some(&old.meta));
         let mode = set.mode.map(|mode| unprotected_mode(new).unwrap_or(mode));
         self.set_attributes(path, SetAttr { mode, ..set });
         let has_new_xattrs = self.set_xattrs(path, self.xattrs(&self.layer.upper.join(path))?, had);
@@ -357,7 +364,7 @@ impl Walk<'_> {
         path: &Path,
         upper: &Path,
         new: &Metadata,
-        mut old: Option<Old>,
+        mut old: Option<LowerEntry>,
     ) -> Result<()> {
         let place = self.layer.place(path);
         if let Some(old) = &old {
@@ -395,7 +402,7 @@ impl Walk<'_> {
         let mode = new.mode() & MODE_MASK;
         let has = self.xattrs(upper)?;
         let needs_write = mode & OWNER_WRITE == 0 && has != had;
-        let mut set = different(new, old.as_ref().map(|old| &old.meta));
+        let mut set = changed_attrs(new, old.as_ref().map(|old| &old.meta));
         if needs_write && old.is_some() {
             set.mode = Some(mode | OWNER_WRITE);
         }
@@ -437,7 +444,7 @@ impl Walk<'_> {
     }
 
     /// Removes `old`, which is now at `path`, and its contents.
-    fn remove(&mut self, path: &Path, old: &Old) -> Result<()> {
+    fn remove(&mut self, path: &Path, old: &LowerEntry) -> Result<()> {
         self.demand_unchanged(old)?;
         if old.meta.is_dir() {
             self.unprotect(path, old);
@@ -447,14 +454,14 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn remove_name(&mut self, path: &Path, old: &Old) {
+    fn remove_name(&mut self, path: &Path, old: &LowerEntry) {
         if old.meta.is_file() {
             self.removed.insert(old.meta.ino(), old.path.clone());
         }
         self.change(path, What::Remove(true));
     }
 
-    fn remove_below(&mut self, path: &Path, dir: &Old) -> Result<()> {
+    fn remove_below(&mut self, path: &Path, dir: &LowerEntry) -> Result<()> {
         for name in names(&self.layer.lower.join(&dir.path))? {
             let lower = dir.path.join(&name);
             if let Some(old) = self.old(&lower)?.filter(|_| !self.parked.contains_key(&lower)) {
@@ -464,15 +471,15 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn old(&self, path: &Path) -> Result<Option<Old>> {
+    fn old(&self, path: &Path) -> Result<Option<LowerEntry>> {
         let lower = self.layer.lower.join(path);
         match lower.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            found => Ok(Some(Old { path: path.into(), meta: of_local(&lower, found)? })),
+            found => Ok(Some(LowerEntry { path: path.into(), meta: of_local(&lower, found)? })),
         }
     }
 
-    fn xattrs_of(&self, old: &Old) -> Result<Xattrs> {
+    fn xattrs_of(&self, old: &LowerEntry) -> Result<Xattrs> {
         self.xattrs(&self.layer.lower.join(&old.path))
     }
 

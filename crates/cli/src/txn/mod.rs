@@ -82,15 +82,15 @@ pub enum Run {
 
 /// Executes the transaction that a file describes.
 pub async fn file(client: &Client, here: &[u8], file: &Path) -> Result<()> {
-    let mut said = Vec::new();
+    let mut input = Vec::new();
     let read = match file.as_os_str().as_bytes() {
-        b"-" => std::io::stdin().read_to_end(&mut said),
-        _ => std::fs::File::open(file).and_then(|mut file| file.read_to_end(&mut said)),
+        b"-" => std::io::stdin().read_to_end(&mut input),
+        _ => std::fs::File::open(file).and_then(|mut file| file.read_to_end(&mut input)),
     };
     read.map_err(|error| Failure::of_local(file, &error))?;
     let name = if file == Path::new("-") { "standard input".into() } else { text::shown(file) };
     let mut plan = Plan::default();
-    for line in script::parse(&name, &said, here)? {
+    for line in script::parse(&name, &input, here)? {
         line.add_to(&mut plan, client).await?;
     }
     Ok(plan.commit(client).await?)
@@ -121,12 +121,12 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     // It holds copies of files whose directories other users may not enter.
     let private = Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("dfs-txn-").permissions(private).tempdir_in(&above);
-    let folder = made.map_err(|error| {
+    let layer_dir = made.map_err(|error| {
         Failure::of_local(&above, &error)
             .hint("TMPDIR must be a writable directory of a local file system")
     })?;
-    let mut view = private::View::new(at.clone(), folder.path(), command)?;
-    let upper = private::upper(folder.path());
+    let mut view = private::View::new(at.clone(), layer_dir.path(), command)?;
+    let upper = private::upper(layer_dir.path());
     let top = upper::of_local(&upper, upper.metadata())?;
     let server = view.start_server();
     let ended = wait_for(view, server.as_ref()).await?;
@@ -149,7 +149,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
         Err(failure) => Err(failure),
     };
     done.map(|()| private::unprotect(&upper)).map_err(|failure| {
-        let kept = folder.keep();
+        let kept = layer_dir.keep();
         failure
             .hint(format!("what the command wrote is in {}", text::shown(&private::upper(&kept))))
     })

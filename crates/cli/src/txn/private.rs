@@ -31,20 +31,21 @@ pub struct View {
     /// The directory to cover
     at: PathBuf,
     /// The directory that holds the layers
-    folder: PathBuf,
+    #[arg(value_name = "FOLDER")]
+    layer_dir: PathBuf,
     /// The command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
 }
 
 /// The upper layer, which receives the changes.
-pub fn upper(folder: &Path) -> PathBuf {
-    folder.join("changed")
+pub fn upper(layer_dir: &Path) -> PathBuf {
+    layer_dir.join("changed")
 }
 
 /// The overlay's work directory.
-fn work(folder: &Path) -> PathBuf {
-    folder.join("work")
+fn work_dir(layer_dir: &Path) -> PathBuf {
+    layer_dir.join("work")
 }
 
 /// The directory to cover: for root, the whole mount. Copy-up recreates each ancestor of a change
@@ -62,15 +63,15 @@ pub fn top(mount: &Path, here: &Path) -> Result<PathBuf> {
 }
 
 impl View {
-    /// Creates the layers in the empty directory `folder`.
-    pub fn new(at: PathBuf, folder: &Path, command: &[OsString]) -> Result<View> {
+    /// Creates the layers in the empty directory `layer_dir`.
+    pub fn new(at: PathBuf, layer_dir: &Path, command: &[OsString]) -> Result<View> {
         // New files must not inherit a default ACL of the temporary directory. Most have none.
-        let _ = rustix::fs::removexattr(folder, DEFAULT_ACL);
-        for layer in [upper(folder), work(folder)] {
+        let _ = rustix::fs::removexattr(layer_dir, DEFAULT_ACL);
+        for layer in [upper(layer_dir), work_dir(layer_dir)] {
             std::fs::create_dir(&layer).map_err(|error| Failure::of_local(&layer, &error))?;
         }
         // The view takes the attributes of its top directory from the upper layer.
-        let (top, shown) = (upper(folder), at.metadata());
+        let (top, shown) = (upper(layer_dir), at.metadata());
         let shown = shown.map_err(|error| Failure::of_local(&at, &error))?;
         if local::is_root() {
             // Root in a container may lack this right; then the view shows root as the owner.
@@ -78,7 +79,7 @@ impl View {
         }
         set_permissions(&top, shown.permissions())
             .map_err(|error| Failure::of_local(&top, &error))?;
-        Ok(View { fuse: false, at, folder: folder.into(), command: command.into() })
+        Ok(View { fuse: false, at, layer_dir: layer_dir.into(), command: command.into() })
     }
 
     /// Starts the FUSE server for this view, if it should have one.
@@ -86,7 +87,7 @@ impl View {
         if local::is_root() {
             return None;
         }
-        let server = Server::start(&self.at, &upper(&self.folder), &work(&self.folder))?;
+        let server = Server::start(&self.at, &upper(&self.layer_dir), &work_dir(&self.layer_dir))?;
         self.fuse = true;
         Some(server)
     }
@@ -97,11 +98,12 @@ impl View {
         let own = std::env::current_exe().map_err(|error| Failure::of_system("dfs", &error))?;
         let mut inside = Command::new(own);
         inside.args(["txn", "inside"]).args(self.fuse.then_some("--fuse"));
-        inside.args([&self.at, &self.folder]).arg("--").args(&self.command);
+        inside.args([&self.at, &self.layer_dir]).arg("--").args(&self.command);
         let ended = inside.status().map_err(|error| Failure::of_system("dfs", &error));
         // Overlayfs leaves a directory that only root could remove. It is absent if that mount
         // failed.
-        let _ = set_permissions(work(&self.folder).join("work"), Permissions::from_mode(0o700));
+        let _ =
+            set_permissions(work_dir(&self.layer_dir).join("work"), Permissions::from_mode(0o700));
         ended
     }
 
@@ -121,7 +123,7 @@ impl View {
 
     fn show(&self) -> io::Result<()> {
         let (user, group) = (local::user(), local::group());
-        let mut options = layers(&self.at, &self.folder);
+        let mut options = layers(&self.at, &self.layer_dir);
         if local::is_root() {
             unshare(CloneFlags::CLONE_NEWNS)?;
         } else {
@@ -136,7 +138,7 @@ impl View {
         mount(nothing, "/", nothing, all, nothing)?;
         // Nothing can be committed once `dfs txn run` has ended.
         set_pdeathsig(Signal::SIGTERM)?;
-        if self.fuse && overlay::connect(&self.at, &work(&self.folder))? {
+        if self.fuse && overlay::connect(&self.at, &work_dir(&self.layer_dir))? {
             return Ok(());
         }
         let (source, kind) = (Some(mounts::TXN_VIEW), Some("overlay"));
@@ -164,11 +166,11 @@ pub fn unprotect(layer: &Path) {
 }
 
 /// The overlay's mount options. `,`, `:` and `\` in paths are escaped with a backslash.
-fn layers(lower: &Path, folder: &Path) -> OsString {
+fn layers(lower: &Path, layer_dir: &Path) -> OsString {
     // Copy up whole files under their own names. The layers need not survive a power loss.
     let mut options = OsString::from("index=off,metacopy=off,volatile");
     for (name, path) in
-        [("lowerdir", lower), ("upperdir", &upper(folder)), ("workdir", &work(folder))]
+        [("lowerdir", lower), ("upperdir", &upper(layer_dir)), ("workdir", &work_dir(layer_dir))]
     {
         options.push(format!(",{name}="));
         for byte in path.as_os_str().as_bytes() {

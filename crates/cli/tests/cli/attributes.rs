@@ -8,7 +8,7 @@ use std::path::Path;
 
 const OWNER: (u32, u32) = (1234, 5678);
 
-fn give(path: &Path, name: &str, value: &str) {
+fn set_xattr(path: &Path, name: &str, value: &str) {
     setxattr(path, name, value.as_bytes(), XattrFlags::empty()).unwrap();
 }
 
@@ -19,21 +19,21 @@ fn value(path: &Path, name: &str) -> Option<String> {
 }
 
 /// The owner and group of a path on the server.
-fn owner_there(world: &World, path: &str) -> (u64, u64) {
-    let said: serde_json::Value =
+fn remote_owner(world: &World, path: &str) -> (u64, u64) {
+    let output: serde_json::Value =
         serde_json::from_str(&world.ok(&format!("stat --json {path}"))).unwrap();
-    (said[0]["uid"].as_u64().unwrap(), said[0]["gid"].as_u64().unwrap())
+    (output[0]["uid"].as_u64().unwrap(), output[0]["gid"].as_u64().unwrap())
 }
 
 #[test]
 fn copies_keep_user_xattrs_and_for_root_their_owners() {
     let world = World::new();
-    let at = |path: &str| world.folder.join(path);
+    let at = |path: &str| world.base_dir.join(path);
     std::fs::create_dir_all(at("tree/d")).unwrap();
     std::fs::write(at("tree/f"), "f").unwrap();
     std::os::unix::fs::symlink("f", at("tree/link")).unwrap();
-    give(&at("tree/f"), "user.a", "1");
-    give(&at("tree/d"), "user.d", "2");
+    set_xattr(&at("tree/f"), "user.a", "1");
+    set_xattr(&at("tree/d"), "user.d", "2");
     std::fs::set_permissions(at("tree/f"), Permissions::from_mode(0o444)).unwrap();
     let is_root = at("tree").metadata().unwrap().uid() == 0;
     if is_root {
@@ -50,7 +50,7 @@ fn copies_keep_user_xattrs_and_for_root_their_owners() {
         let [from, to] = ["tree", "copy"].map(|top| at(top).join(name).symlink_metadata().unwrap());
         assert_eq!((from.uid(), from.gid()), (to.uid(), to.gid()), "{name}");
         if is_root {
-            let there = owner_there(&world, &format!("tree/{name}"));
+            let there = remote_owner(&world, &format!("tree/{name}"));
             assert_eq!(there, (OWNER.0.into(), OWNER.1.into()), "{name}");
         }
     }
@@ -60,12 +60,12 @@ fn copies_keep_user_xattrs_and_for_root_their_owners() {
 #[test]
 fn existing_file_gets_its_missing_attributes() {
     let world = World::new();
-    let at = |path: &str| world.folder.join(path);
+    let at = |path: &str| world.base_dir.join(path);
     std::fs::write(at("f"), "f").unwrap();
     world.ok("put f /");
     world.ok("get f copy");
-    give(&at("f"), "user.a", "new");
-    give(&at("copy"), "user.own", "mine");
+    set_xattr(&at("f"), "user.a", "new");
+    set_xattr(&at("copy"), "user.own", "mine");
     let ino = at("copy").metadata().unwrap().ino();
     world.ok("put f /");
     world.ok("get f copy");

@@ -16,9 +16,9 @@ impl World {
     /// Restores a backup in this world's directory, and starts a server on it.
     pub fn restored(&self, backup: &str) -> World {
         let world = World::without_server();
-        let to = world.folder.join("data").display().to_string();
-        let said = run(&mut self.dfs(&format!("restore {backup} {to}")));
-        assert_eq!((said.code, said.stderr.as_str()), (0, ""), "{said:?}");
+        let to = world.base_dir.join("data").display().to_string();
+        let output = run(&mut self.dfs(&format!("restore {backup} {to}")));
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
         world.served()
     }
 }
@@ -27,8 +27,8 @@ impl World {
 struct Program(PathsClient<Channel>);
 
 impl Program {
-    async fn new(folder: &Path) -> Program {
-        let place = format!("unix:{}/s", folder.display());
+    async fn new(base_dir: &Path) -> Program {
+        let place = format!("unix:{}/s", base_dir.display());
         Program(PathsClient::new(Endpoint::from_shared(place).unwrap().connect().await.unwrap()))
     }
 
@@ -61,16 +61,16 @@ fn content(number: u64) -> Vec<u8> {
 /// The number that a file is filled with.
 fn number(world: &World, path: &str) -> u64 {
     world.ok(&format!("get {path} got"));
-    let bytes = std::fs::read(world.folder.join("got")).unwrap();
+    let bytes = std::fs::read(world.base_dir.join("got")).unwrap();
     let number = u64::from_le_bytes(bytes[..8].try_into().unwrap());
     assert!(bytes == content(number), "{path} is not torn");
-    std::fs::remove_file(world.folder.join("got")).unwrap();
+    std::fs::remove_file(world.base_dir.join("got")).unwrap();
     number
 }
 
 /// Repeatedly writes the same number to one file and then to another.
-async fn write_pairs(folder: &Path, written: &AtomicU64, stop: &AtomicBool) {
-    let mut program = Program::new(folder).await;
+async fn write_pairs(base_dir: &Path, written: &AtomicU64, stop: &AtomicBool) {
+    let mut program = Program::new(base_dir).await;
     while !stop.load(Ordering::Relaxed) {
         let number = written.load(Ordering::Relaxed) + 1;
         program.store("first", content(number)).await;
@@ -80,8 +80,8 @@ async fn write_pairs(folder: &Path, written: &AtomicU64, stop: &AtomicBool) {
 }
 
 /// Moves a directory with a file back and forth.
-async fn move_about(folder: &Path, stop: &AtomicBool) {
-    let mut program = Program::new(folder).await;
+async fn move_back_and_forth(base_dir: &Path, stop: &AtomicBool) {
+    let mut program = Program::new(base_dir).await;
     while !stop.load(Ordering::Relaxed) {
         program.rename("here/dir", "there/dir").await;
         program.rename("there/dir", "here/dir").await;
@@ -98,14 +98,14 @@ fn backup_during_writes_is_a_consistent_snapshot() {
     world.ok("mkdir -p here/dir there");
     let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     runtime().block_on(async {
-        let mut program = Program::new(&world.folder).await;
+        let mut program = Program::new(&world.base_dir).await;
         for path in ["first", "second", "here/dir/file"] {
             program.store(path, content(0)).await;
         }
     });
     std::thread::scope(|scope| {
-        scope.spawn(|| runtime().block_on(write_pairs(&world.folder, &written, &stop)));
-        scope.spawn(|| runtime().block_on(move_about(&world.folder, &stop)));
+        scope.spawn(|| runtime().block_on(write_pairs(&world.base_dir, &written, &stop)));
+        scope.spawn(|| runtime().block_on(move_back_and_forth(&world.base_dir, &stop)));
         let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for _ in 0..3 {
                 let before = written.load(Ordering::Relaxed);
@@ -151,7 +151,7 @@ fn killed_backup_leaves_the_previous_one() {
         assert!(["old\n", "new\n"].contains(&names.as_str()), "{names}");
         if ended.success() {
             assert_eq!(names, "new\n");
-            let whole = format!("get /new {}/new", world.folder.display());
+            let whole = format!("get /new {}/new", world.base_dir.display());
             restored.ok(&whole);
             assert!(world.shell("diff -r src new").status().unwrap().success());
             break;
@@ -164,24 +164,24 @@ fn killed_backup_leaves_the_previous_one() {
 #[test]
 fn backups_and_data_directories_are_not_confused() {
     let world = World::new();
-    std::fs::create_dir(world.folder.join("mine")).unwrap();
-    std::fs::write(world.folder.join("mine/file"), "x").unwrap();
+    std::fs::create_dir(world.base_dir.join("mine")).unwrap();
+    std::fs::write(world.base_dir.join("mine/file"), "x").unwrap();
     world.ok("mkdir a");
     assert!(world.fails("backup mine").contains("neither empty nor a backup"));
     assert!(world.fails("backup data").contains("neither empty nor a backup"));
     assert!(world.fails("restore bk new").contains("bk"));
-    assert!(!world.folder.join("new").exists(), "the failed restore left nothing behind");
+    assert!(!world.base_dir.join("new").exists(), "the failed restore left nothing behind");
     assert!(world.fails("restore mine new").contains("not a data directory"));
     world.ok("backup bk");
     assert!(world.fails("restore bk mine").contains("specify a new directory"));
     assert!(world.fails("restore data new").contains("in use by another process"));
     // A server can run directly on a backup, which then stops being a backup.
     let other = World::without_server();
-    std::fs::rename(world.folder.join("bk"), other.folder.join("data")).unwrap();
+    std::fs::rename(world.base_dir.join("bk"), other.base_dir.join("data")).unwrap();
     let other = other.served();
     assert_eq!(other.ok("ls /"), "a\n");
     other.ok("mkdir b");
-    let said = run(world.dfs("backup").arg(other.folder.join("data")));
-    assert!(said.code == 1 && said.stderr.contains("neither empty nor a backup"), "{said:?}");
+    let output = run(world.dfs("backup").arg(other.base_dir.join("data")));
+    assert!(output.code == 1 && output.stderr.contains("neither empty nor a backup"), "{output:?}");
     assert_eq!(other.ok("ls /"), "a\nb\n");
 }

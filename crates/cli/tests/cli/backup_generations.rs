@@ -9,17 +9,17 @@ use std::fs::{self, File};
 impl World {
     /// Updates a backup and returns the bytes that it reports as transferred.
     pub fn transferred(&self, backup: &str) -> u64 {
-        let said = self.ok(&format!("backup {backup}"));
-        let words: Vec<_> = said.split_once(", ").unwrap().1.split(' ').collect();
+        let output = self.ok(&format!("backup {backup}"));
+        let words: Vec<_> = output.split_once(", ").unwrap().1.split(' ').collect();
         let power = ["B", "KiB", "MiB"].iter().position(|unit| *unit == words[1]).unwrap();
         (words[0].parse::<f64>().unwrap() * f64::from(1 << (10 * power))) as u64
     }
 
     /// Runs a script that must succeed, and returns its output.
     pub fn script(&self, script: &str) -> String {
-        let said = run(&mut self.shell(&format!("set -e; {script}")));
-        assert_eq!(said.code, 0, "{script}: {said:?}");
-        said.stdout
+        let output = run(&mut self.shell(&format!("set -e; {script}")));
+        assert_eq!(output.code, 0, "{script}: {output:?}");
+        output.stdout
     }
 
     /// The names in the backup `bk`, without the newest.
@@ -54,10 +54,10 @@ fn update_transfers_only_changed_small_files() {
     world.ok("backup --verify bk");
     world.script("$0 restore bk copy --path /src; diff -r src copy");
     // Another schema, as in a backup of an earlier release, which also has no manifest.
-    let old = Connection::open(world.folder.join("bk/meta.db")).unwrap();
+    let old = Connection::open(world.base_dir.join("bk/meta.db")).unwrap();
     old.pragma_update(None, "user_version", 2).unwrap();
     drop(old);
-    fs::remove_file(world.folder.join("bk/backup/manifest")).unwrap();
+    fs::remove_file(world.base_dir.join("bk/backup/manifest")).unwrap();
     assert!(world.transferred("bk") > 15_000_000);
     world.ok("backup --verify bk");
 }
@@ -112,8 +112,11 @@ fn generations_restore_deleted_files_and_share_repairs() {
     assert!(restored.has_large("/deleted", b'a') && restored.has_large("/kept", b'b'));
     world.ok(&format!("restore bk file --path /deleted --generation {}", day(1)));
     for wrong in [&day(2), "..", "retention"] {
-        let said = world.fails(&format!("restore bk new --generation {wrong}"));
-        assert!(said.contains("has no generation") && !world.folder.join("new").exists(), "{said}");
+        let output = world.fails(&format!("restore bk new --generation {wrong}"));
+        assert!(
+            output.contains("has no generation") && !world.base_dir.join("new").exists(),
+            "{output}"
+        );
     }
     assert!(world.fails("backup --list data").contains("is not a backup"));
     for wrong in ["--keep-last -1", "--keep-daily=", "--keep-last 1 --verify", "--json"] {
@@ -133,7 +136,7 @@ fn retention_is_remembered_and_a_lost_rule_deletes_nothing() {
         assert_eq!(world.generations().len(), count);
     }
     // One generation is being restored, and a server was started on another.
-    let at = |number| world.folder.join("bk/generations").join(day(number));
+    let at = |number| world.base_dir.join("bk/generations").join(day(number));
     let lock = File::open(at(2).join("lock")).unwrap();
     lock.lock_shared().unwrap();
     fs::remove_dir_all(at(3).join("backup")).unwrap();

@@ -34,19 +34,19 @@ impl World {
     /// Stores a large file that is filled with `byte`.
     pub fn put_large(&self, path: &str, byte: u8) {
         // A new length and time, or `put` would skip it.
-        fs::write(self.folder.join("upload"), vec![byte; LARGE + usize::from(byte)]).unwrap();
+        fs::write(self.base_dir.join("upload"), vec![byte; LARGE + usize::from(byte)]).unwrap();
         self.ok(&format!("put upload {path}"));
     }
 
     /// Whether the server returns the file that [`World::put_large`] stored.
     pub fn has_large(&self, path: &str, byte: u8) -> bool {
-        let said = run(&mut self.dfs(&format!("cat {path}")));
-        said.code == 0 && said.stdout.as_bytes() == vec![byte; LARGE + usize::from(byte)]
+        let output = run(&mut self.dfs(&format!("cat {path}")));
+        output.code == 0 && output.stdout.as_bytes() == vec![byte; LARGE + usize::from(byte)]
     }
 
     /// The only object in a directory of this world that is filled with `byte`.
     pub fn object(&self, dir: &str, byte: u8) -> PathBuf {
-        let found = objects_of(&self.folder.join(dir).join("objects"), byte);
+        let found = objects_of(&self.base_dir.join(dir).join("objects"), byte);
         assert_eq!(found.len(), 1, "{found:?}");
         found[0].clone()
     }
@@ -55,9 +55,9 @@ impl World {
     fn restart_after(&mut self, script: &str) {
         self.server.kill().unwrap();
         self.server.wait().unwrap();
-        let said = run(&mut self.shell(script));
-        assert_eq!(said.code, 0, "{said:?}");
-        self.server = serve(&self.folder);
+        let output = run(&mut self.shell(script));
+        assert_eq!(output.code, 0, "{output:?}");
+        self.server = serve(&self.base_dir);
     }
 }
 
@@ -74,11 +74,11 @@ fn backup_keeps_its_copy_of_data_that_the_server_lost() {
     short.set_len(1000).unwrap();
     world.put_large("/replaced", b'd');
     for _ in 0..2 {
-        let said = world.fails("backup bk");
-        assert_eq!(said.matches("the backup keeps its intact copy").count(), 2, "{said}");
+        let output = world.fails("backup bk");
+        assert_eq!(output.matches("the backup keeps its intact copy").count(), 2, "{output}");
     }
-    assert!(!world.folder.join("bk/previous-1").exists(), "the backup is complete");
-    assert!(objects_of(&world.folder.join("bk"), b'c').is_empty());
+    assert!(!world.base_dir.join("bk/previous-1").exists(), "the backup is complete");
+    assert!(objects_of(&world.base_dir.join("bk"), b'c').is_empty());
     let restored = world.restored("bk");
     for (path, byte) in [("/missing", b'a'), ("/short", b'b'), ("/replaced", b'd')] {
         assert!(restored.has_large(path, byte), "{path}");
@@ -96,7 +96,7 @@ fn backup_keeps_the_old_version_of_a_file_whose_new_version_is_corrupt() {
     for _ in 0..2 {
         assert!(world.fails("backup bk").contains("the backup has no intact copy"));
     }
-    assert!(!world.folder.join("bk/previous-2").exists(), "one copy for one defect");
+    assert!(!world.base_dir.join("bk/previous-2").exists(), "one copy for one defect");
     assert!(world.restored("bk/previous-1").has_large("/file", b'a'));
     assert!(world.fails("backup --verify bk").contains("/file: bytes 65536 to 131072 are lost"));
     flip_bit(&object);
@@ -109,14 +109,14 @@ fn backup_refuses_another_file_system_unless_forced() {
     let (world, other) = (World::new(), World::new());
     world.put_large("/file", b'a');
     world.ok("backup bk");
-    let dir = world.folder.join("bk").display().to_string();
-    let said = other.fails(&format!("backup {dir}"));
+    let dir = world.base_dir.join("bk").display().to_string();
+    let output = other.fails(&format!("backup {dir}"));
     let is_id = |word: &&str| word.len() == 16 && word.bytes().all(|b| b.is_ascii_hexdigit());
-    assert_eq!(said.split([' ', ',', '\n']).filter(is_id).count(), 2, "{said}");
-    assert!(said.contains("--force"), "{said}");
+    assert_eq!(output.split([' ', ',', '\n']).filter(is_id).count(), 2, "{output}");
+    assert!(output.contains("--force"), "{output}");
     // A backup of an earlier release has no manifest.
-    fs::remove_file(world.folder.join("bk/backup/manifest")).unwrap();
-    assert_eq!(other.fails(&format!("backup {dir}")), said);
+    fs::remove_file(world.base_dir.join("bk/backup/manifest")).unwrap();
+    assert_eq!(other.fails(&format!("backup {dir}")), output);
     assert!(world.restored("bk").has_large("/file", b'a'));
     assert!(other.ok(&format!("backup --force {dir}")).contains("previous-1"));
     assert_eq!(world.restored("bk").ok("ls /"), "");
@@ -150,14 +150,14 @@ fn backup_leaves_unrelated_files_alone() {
     world.ok(WITHOUT_GENERATIONS);
     let leaf = world.object("bk", b'a').with_file_name("notes");
     let own = ["bk/notes", "bk/keys/own", "bk/backup/notes", "bk/objects/1.2.3", "home/backup/1"];
-    let own = Vec::from_iter(own.map(|path| world.folder.join(path)).into_iter().chain([leaf]));
+    let own = Vec::from_iter(own.map(|path| world.base_dir.join(path)).into_iter().chain([leaf]));
     for path in &own {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, "mine").unwrap();
     }
     world.put_large("/file", b'b');
     world.ok("backup bk");
-    assert!(objects_of(&world.folder.join("bk"), b'a').is_empty(), "its own file is removed");
+    assert!(objects_of(&world.base_dir.join("bk"), b'a').is_empty(), "its own file is removed");
     assert!(world.fails("backup home").contains("neither empty nor a backup"));
     for path in &own {
         assert_eq!(fs::read_to_string(path).unwrap(), "mine", "{}", path.display());
@@ -173,15 +173,15 @@ fn verify_finds_corruption_and_repair_replaces_it() {
     world.ok("--server unix:/nonexistent backup --verify bk");
     flip_bit(&world.object("bk", b'a'));
     fs::remove_file(world.object("bk", b'b')).unwrap();
-    let said = world.fails("backup --verify bk");
-    assert!(said.contains("/flipped: bytes") && said.contains("/missing: bytes"), "{said}");
+    let output = world.fails("backup --verify bk");
+    assert!(output.contains("/flipped: bytes") && output.contains("/missing: bytes"), "{output}");
     assert!(world.ok("backup --repair bk").contains("1 corrupt objects"));
     world.ok("backup --verify bk");
-    flip_bit(&world.folder.join("bk/meta.db"));
+    flip_bit(&world.base_dir.join("bk/meta.db"));
     world.fails("backup --verify bk");
     world.ok("backup bk");
     world.ok("backup --verify bk");
-    fs::remove_file(world.folder.join("bk/meta.db")).unwrap();
+    fs::remove_file(world.base_dir.join("bk/meta.db")).unwrap();
     assert!(world.fails("restore bk new").contains("meta.db is missing"));
 }
 
@@ -198,7 +198,7 @@ fn backup_that_cannot_write_leaves_the_previous_one() {
         assert_eq!(run(&mut world.shell(&script)).code, 1);
         assert!(world.restored("bk").has_large("/old", b'a'));
         assert_eq!(
-            fs::read_dir(world.folder.join("bk/backup")).unwrap().count(),
+            fs::read_dir(world.base_dir.join("bk/backup")).unwrap().count(),
             1,
             "no leftovers"
         );
@@ -207,22 +207,22 @@ fn backup_that_cannot_write_leaves_the_previous_one() {
 
 #[test]
 fn backup_of_a_secured_server_stays_closed_and_has_no_keys() {
-    let folder = World::without_server();
+    let base_dir = World::without_server();
     let secure = |data: &Path| run(server().args(["secure", "--data"]).arg(data));
-    assert_eq!(secure(&folder.folder.join("data")).code, 0);
-    let world = folder.served();
+    assert_eq!(secure(&base_dir.base_dir.join("data")).code, 0);
+    let world = base_dir.served();
     world.put_large("/file", b'a');
     world.ok("backup bk");
-    assert_eq!(fs::read_dir(world.folder.join("bk/security")).unwrap().count(), 1, "a marker");
+    assert_eq!(fs::read_dir(world.base_dir.join("bk/security")).unwrap().count(), 1, "a marker");
     assert!(world.ok("restore bk restored").contains("authentication is required"));
     for dir in ["restored", "bk"] {
-        let data = world.folder.join(dir);
+        let data = world.base_dir.join(dir);
         assert_eq!(fs::read_to_string(data.join("format")).unwrap(), "dfs 2\n");
-        let said = run(server().args(["--listen", "127.0.0.1:0", "--data"]).arg(&data));
-        assert!(said.code == 1 && said.stderr.contains("dfs-server secure"), "{said:?}");
+        let output = run(server().args(["--listen", "127.0.0.1:0", "--data"]).arg(&data));
+        assert!(output.code == 1 && output.stderr.contains("dfs-server secure"), "{output:?}");
         assert_eq!(secure(&data).code, 0);
         let next = World::without_server();
-        fs::rename(data, next.folder.join("data")).unwrap();
+        fs::rename(data, next.base_dir.join("data")).unwrap();
         let next = next.served();
         assert!(
             next.ok("health").contains("authentication required") && next.has_large("/file", b'a')
@@ -239,9 +239,9 @@ fn health_of_a_single_server_names_files_with_lost_data() {
     fs::remove_file(world.object("data", b'a')).unwrap();
     flip_bit(&world.object("data", b'b'));
     let lost = || {
-        let said = run(&mut world.dfs("health --json"));
-        assert_eq!(said.code, 1, "{said:?}");
-        let checks: Vec<serde_json::Value> = serde_json::from_str(&said.stdout).unwrap();
+        let output = run(&mut world.dfs("health --json"));
+        assert_eq!(output.code, 1, "{output:?}");
+        let checks: Vec<serde_json::Value> = serde_json::from_str(&output.stdout).unwrap();
         checks.into_iter().find(|check| check["check"] == "data").unwrap()["paths"].to_string()
     };
     assert_eq!(lost(), r#"["/missing"]"#);
@@ -263,9 +263,9 @@ fn salvage_that_finds_no_inode_fails_and_changes_nothing() {
         size=$(sqlite3 data/meta.db 'PRAGMA page_size')
         dd if=/dev/zero of=data/meta.db bs="$size" seek="$page" count=1 conv=notrunc"#;
     assert_eq!(run(&mut world.shell(script)).code, 0);
-    let data = world.folder.join("data");
+    let data = world.base_dir.join("data");
     let before = fs::read(data.join("meta.db")).unwrap();
-    let said = run(server().arg("salvage").arg("--data").arg(&data));
-    assert!(said.code == 1 && said.stderr.contains("no inode in"), "{said:?}");
+    let output = run(server().arg("salvage").arg("--data").arg(&data));
+    assert!(output.code == 1 && output.stderr.contains("no inode in"), "{output:?}");
     assert!(fs::read(data.join("meta.db")).unwrap() == before);
 }

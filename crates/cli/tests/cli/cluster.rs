@@ -2,7 +2,7 @@
 
 use crate::backup_safety::flip_bit;
 use crate::login::administer;
-use crate::world::{Folder, World, run, serve_at, until};
+use crate::world::{ServerDir, World, run, serve_at, until};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
@@ -22,24 +22,24 @@ fn free_address() -> String {
 
 impl Cluster {
     /// Starts a cluster of three stores; with the role `all`, the name server has one of them.
-    fn start(Folder { folder }: Folder, role: &str, secured: bool) -> Cluster {
+    fn start(ServerDir { base_dir }: ServerDir, role: &str, secured: bool) -> Cluster {
         let (address, metrics) = (free_address(), free_address());
         if secured {
-            administer(&folder, "secure");
+            administer(&base_dir, "secure");
         }
         let options = format!(
             "--listen {address} --metrics-listen {metrics} --role {role} --num-file-servers 3"
         );
-        let server = serve_at(&folder, &format!("unix:{}/s", folder.display()), &options);
-        let names = World { folder, server };
+        let server = serve_at(&base_dir, &format!("unix:{}/s", base_dir.display()), &options);
+        let names = World { base_dir, server };
         let store = |number| {
-            let folder = World::without_server().folder;
+            let base_dir = World::without_server().base_dir;
             if secured {
-                let line = administer(&names.folder, &format!("invite store{number} --store"));
-                administer(&folder, &format!("join {line}"));
+                let line = administer(&names.base_dir, &format!("invite store{number} --store"));
+                administer(&base_dir, &format!("join {line}"));
             }
             let options = format!("--role store --name-server {address}");
-            World { server: serve_at(&folder, &free_address(), &options), folder }
+            World { server: serve_at(&base_dir, &free_address(), &options), base_dir }
         };
         let stores = (usize::from(role == "all")..3).map(store).collect();
         until("the cluster is healthy", || run(&mut names.dfs("health")).code == 0);
@@ -47,10 +47,10 @@ impl Cluster {
     }
 
     /// Runs a command that must find a problem, and returns its output.
-    fn finds(&self, line: &str) -> String {
-        let said = run(&mut self.names.dfs(line));
-        assert_eq!((said.code, said.stderr.as_str()), (1, ""), "dfs {line}: {said:?}");
-        said.stdout
+    fn run_with_findings(&self, line: &str) -> String {
+        let output = run(&mut self.names.dfs(line));
+        assert_eq!((output.code, output.stderr.as_str()), (1, ""), "dfs {line}: {output:?}");
+        output.stdout
     }
 
     fn kill_store(&mut self, number: usize) {
@@ -77,10 +77,10 @@ fn backup_of_a_secured_cluster_restores_into_a_new_cluster() {
     flip_bit(&cluster.stores[1].object("data", b'a'));
     cluster.names.ok("backup bk");
     assert!(cluster.names.transferred("bk") < 32 << 10);
-    let folder = World::without_server();
-    cluster.names.ok(&format!("restore bk {}/data", folder.folder.display()));
+    let base_dir = World::without_server();
+    cluster.names.ok(&format!("restore bk {}/data", base_dir.base_dir.display()));
     drop(cluster);
-    let restored = Cluster::start(folder, "all", true);
+    let restored = Cluster::start(base_dir, "all", true);
     assert!(restored.names.has_large("/file", b'a'));
     for store in &restored.stores {
         store.object("data", b'a');
@@ -96,16 +96,21 @@ fn scrub_checks_every_replica_and_repairs_from_an_intact_one() {
     let intact = fs::read(&replicas[0]).unwrap();
     flip_bit(&replicas[0]);
     fs::remove_file(&replicas[1]).unwrap();
-    assert!(cluster.finds("health").contains("1 missing, 1 object of 1 file is under-rep"));
-    assert!(cluster.finds("fsck").contains("is missing\n") && !replicas[1].exists());
-    let said = cluster.finds("scrub");
-    assert_eq!(said.matches("(rewritten from ").count(), 2, "{said}");
+    assert!(
+        cluster.run_with_findings("health").contains("1 missing, 1 object of 1 file is under-rep")
+    );
+    assert!(cluster.run_with_findings("fsck").contains("is missing\n") && !replicas[1].exists());
+    let output = cluster.run_with_findings("scrub");
+    assert_eq!(output.matches("(rewritten from ").count(), 2, "{output}");
     assert!(replicas.iter().all(|replica| fs::read(replica).unwrap() == intact));
     cluster.names.ok("scrub");
     replicas.iter().for_each(|replica| flip_bit(replica));
-    assert!(cluster.finds("scrub").contains("/file: bytes 65536 to 131072 are lost"));
-    let said = cluster.finds("health");
-    assert!(said.contains("1 object of 1 file is lost") && !said.contains("0 objects"), "{said}");
+    assert!(cluster.run_with_findings("scrub").contains("/file: bytes 65536 to 131072 are lost"));
+    let output = cluster.run_with_findings("health");
+    assert!(
+        output.contains("1 object of 1 file is lost") && !output.contains("0 objects"),
+        "{output}"
+    );
     assert!(cluster.names.fails("backup bk").contains("the backup has no intact copy"));
 }
 
@@ -117,16 +122,16 @@ fn dead_stores_fail_health_and_cost_neither_files_nor_the_backup() {
     let before = cluster.names.ok("stat --json /file");
     cluster.kill_store(0);
     cluster.kill_store(1);
-    let said = cluster.finds("health");
-    assert!(said.contains("1 of 3 up") && said.contains("2 missing"), "{said}");
-    assert!(said.contains("/file"), "{said}");
+    let output = cluster.run_with_findings("health");
+    assert!(output.contains("1 of 3 up") && output.contains("2 missing"), "{output}");
+    assert!(output.contains("/file"), "{output}");
     cluster.kill_store(2);
-    assert!(cluster.finds("health").contains("1 object of 1 file is unavailable"));
+    assert!(cluster.run_with_findings("health").contains("1 object of 1 file is unavailable"));
     until("the metrics count it", || {
         cluster.metrics().contains("\ndfs_objects{state=\"unavailable\"} 1\n")
     });
-    let said = cluster.finds("fsck --repair");
-    assert!(said.contains("are unavailable") && !said.contains("lost"), "{said}");
+    let output = cluster.run_with_findings("fsck --repair");
+    assert!(output.contains("are unavailable") && !output.contains("lost"), "{output}");
     assert_eq!(cluster.names.ok("stat --json /file"), before);
     assert!(cluster.names.fails("backup bk").contains("the backup keeps its intact copy"));
     assert!(cluster.names.restored("bk").has_large("/file", b'a'));
@@ -135,8 +140,8 @@ fn dead_stores_fail_health_and_cost_neither_files_nor_the_backup() {
 #[test]
 fn revoked_store_is_given_up_with_a_warning_and_joins_again_as_its_log_says() {
     let mut cluster = Cluster::start(World::without_server(), "name", true);
-    administer(&cluster.names.folder, "revoke store0");
-    let log = cluster.stores[0].folder.join("log");
+    administer(&cluster.names.base_dir, "revoke store0");
+    let log = cluster.stores[0].base_dir.join("log");
     let refusals = || {
         let log = fs::read_to_string(&log).unwrap();
         Vec::from_iter(log.lines().filter(|line| line.contains("refused this")).map(str::to_owned))
@@ -155,14 +160,17 @@ fn revoked_store_is_given_up_with_a_warning_and_joins_again_as_its_log_says() {
     let [line] = &refusals()[..] else { panic!("not logged once: {:?}", refusals()) };
     assert!(line.contains("`dfs-server join") && !line.contains("dfs login"), "{line}");
 
-    let said = run(&mut cluster.names.dfs(&format!("stores drain {address}")));
-    assert!(said.code == 0 && said.stderr.contains(&format!("{address} is down")), "{said:?}");
+    let output = run(&mut cluster.names.dfs(&format!("stores drain {address}")));
+    assert!(
+        output.code == 0 && output.stderr.contains(&format!("{address} is down")),
+        "{output:?}"
+    );
     cluster.names.ok(&format!("stores drain --undo {address}"));
 
-    let invitation = administer(&cluster.names.folder, "invite store0 --store");
+    let invitation = administer(&cluster.names.base_dir, "invite store0 --store");
     let store = &mut cluster.stores[0];
-    administer(&store.folder, &format!("join {invitation}"));
+    administer(&store.base_dir, &format!("join {invitation}"));
     let options = format!("--role store --name-server {}", cluster.address);
-    store.server = serve_at(&store.folder, &address, &options);
+    store.server = serve_at(&store.base_dir, &address, &options);
     until("the cluster is healthy", || run(&mut cluster.names.dfs("health")).code == 0);
 }

@@ -37,7 +37,7 @@ const IMPOSSIBLE: &str = "f/impossible/x";
 type Tree = BTreeMap<PathBuf, String>;
 
 /// Creates the tree of one side. Its files differ from all others in data and time.
-fn plant(top: &Path, is_server: bool) {
+fn create_tree(top: &Path, is_server: bool) {
     let here = top.join(HERE);
     for dir in DIRECTORIES {
         fs::create_dir_all(here.join(dir)).unwrap();
@@ -105,7 +105,7 @@ struct Case {
 }
 
 impl Case {
-    fn draw(random: &mut StdRng) -> Case {
+    fn random(random: &mut StdRng) -> Case {
         let verbs = ["cp", "cp -r", "mv", "mv", "rm", "rm -r", "mkdir", "mkdir -p", "put", "get"];
         let verb = *verbs.choose(random).unwrap();
         let count = *[1, 1, 1, 2, 2, 3].choose(random).unwrap();
@@ -137,7 +137,7 @@ impl Case {
         }
         self.arguments = vec![source.clone(), target.clone()];
         let copy = server.parent()?.with_extension("copy");
-        plant(&copy, true);
+        create_tree(&copy, true);
         Some(copy.join(HERE).join("d/."))
     }
 
@@ -170,7 +170,7 @@ impl Case {
         if let Some(target) = &target {
             // A link on the server is only a name, and a directory is not copied into its namesake.
             let is_link = to == server && target.is_symlink();
-            if is_link || command[0] == "cp" && is_namesake(&sources, target) {
+            if is_link || command[0] == "cp" && has_same_name(&sources, target) {
                 command.push("-T");
             }
             if command[0] == "cp" && !adapt_copy(&mut sources, target, is_link, server) {
@@ -197,7 +197,7 @@ impl Case {
 
     fn dfs(&self, world: &World, number: usize, local: &Path) -> Outcome {
         let mut command = world.dfs(self.verb);
-        let source = format!("unix:{}/s:/{number}/{HERE}", world.folder.display());
+        let source = format!("unix:{}/s:/{number}/{HERE}", world.base_dir.display());
         run(command.arg("--").args(&self.arguments).env("DFS_SERVER", source).current_dir(local))
     }
 }
@@ -236,7 +236,7 @@ fn last_name(path: &Path) -> Option<&str> {
     name.filter(|name| !matches!(*name, "" | "." | ".."))
 }
 
-fn is_namesake(sources: &[PathBuf], target: &Path) -> bool {
+fn has_same_name(sources: &[PathBuf], target: &Path) -> bool {
     let [source] = sources else { return false };
     let is_directory = source.symlink_metadata().is_ok_and(|meta| meta.is_dir());
     is_directory && last_name(source).is_some() && last_name(source) == last_name(target)
@@ -262,7 +262,7 @@ fn adapt_copy(sources: &mut [PathBuf], target: &Path, is_link: bool, server: &Pa
 /// The tree of a case on the server.
 fn served(world: &World, number: usize) -> Tree {
     world.ok(&format!("get /{number} copy-{number}"));
-    tree(&world.folder.join(format!("copy-{number}")))
+    tree(&world.base_dir.join(format!("copy-{number}")))
 }
 
 fn differences(expected: &Tree, found: &Tree) -> Vec<String> {
@@ -275,29 +275,32 @@ fn differences(expected: &Tree, found: &Tree) -> Vec<String> {
 
 /// Runs cases on a new server, and describes those that differ. Counts those that must succeed.
 fn compare(cases: &mut [Case], succeeded: &mut usize) -> Vec<String> {
-    let folder = World::without_server().folder;
+    let base_dir = World::without_server().base_dir;
     for number in 0..cases.len() {
-        plant(&folder.join(format!("import/{number}")), true);
+        create_tree(&base_dir.join(format!("import/{number}")), true);
     }
     let server = serve_at(
-        &folder,
-        &format!("unix:{}/s", folder.display()),
+        &base_dir,
+        &format!("unix:{}/s", base_dir.display()),
         "--import import --durability relaxed",
     );
-    let world = World { folder, server };
+    let world = World { base_dir, server };
     let mut wrong = Vec::new();
     for (number, case) in cases.iter_mut().enumerate() {
-        let [server, model, local] =
-            ["import", "model", "local"].map(|side| world.folder.join(format!("{side}/{number}")));
-        plant(&model, false);
-        plant(&local, false);
+        let [server, model, local] = ["import", "model", "local"]
+            .map(|side| world.base_dir.join(format!("{side}/{number}")));
+        create_tree(&model, false);
+        create_tree(&local, false);
         let expected = case.reference(&server.join(HERE), &model.join(HERE));
-        let said = case.dfs(&world, number, &local.join(HERE));
+        let output = case.dfs(&world, number, &local.join(HERE));
         let mut found = differences(&tree(&server), &served(&world, number));
         found.extend(differences(&tree(&model), &tree(&local)));
         let codes: &[i32] = if expected { &[0] } else { &[1, 2] };
-        if !found.is_empty() || !codes.contains(&said.code) || said.stderr.is_empty() != expected {
-            wrong.push(format!("{case:?}: must succeed: {expected}; {said:?}; {found:?}"));
+        if !found.is_empty()
+            || !codes.contains(&output.code)
+            || output.stderr.is_empty() != expected
+        {
+            wrong.push(format!("{case:?}: must succeed: {expected}; {output:?}; {found:?}"));
         }
         *succeeded += usize::from(expected);
     }
@@ -311,7 +314,7 @@ fn commands_with_odd_arguments_do_what_coreutils_do() {
     let count = variable("DFS_CASES").unwrap_or(CASES);
     println!("replay with DFS_SEED={seed} DFS_CASES={count}");
     let mut random = StdRng::seed_from_u64(seed);
-    let mut cases: Vec<Case> = (0..count).map(|_| Case::draw(&mut random)).collect();
+    let mut cases: Vec<Case> = (0..count).map(|_| Case::random(&mut random)).collect();
     let mut succeeded = 0;
     let wrong: Vec<String> = cases
         .chunks_mut(CASES_PER_SERVER)

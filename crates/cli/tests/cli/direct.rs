@@ -46,57 +46,57 @@ fn stripes_in(path: &Path) -> usize {
 impl Cluster {
     /// With `secured`, the command acts as an unprivileged user, who owns the root directory.
     fn start(width: u32, secured: bool) -> Cluster {
-        let (folder, firewall) = (World::without_server().folder, Firewall::default());
+        let (base_dir, firewall) = (World::without_server().base_dir, Firewall::default());
         let (address, metrics) = (free_address(), free_address());
         let mut options = format!(
             "--listen {address} --metrics-listen {metrics} --role name --num-file-servers 3 \
              --replicas 1 --stripe-width {width}"
         );
         if secured {
-            administer(&folder, "secure");
+            administer(&base_dir, "secure");
             // The group is for the user of the Unix socket, who need not be root.
             options += &format!(" --root-owner daemon:{} --root-mode 775", nix::unistd::getegid());
         }
-        let server = serve_at(&folder, &format!("unix:{}/s", folder.display()), &options);
-        let names = World { folder, server };
+        let server = serve_at(&base_dir, &format!("unix:{}/s", base_dir.display()), &options);
+        let names = World { base_dir, server };
         let store = |number| {
-            let (folder, listen) = (World::without_server().folder, free_address());
+            let (base_dir, listen) = (World::without_server().base_dir, free_address());
             if secured {
-                let line = administer(&names.folder, &format!("invite store{number} --store"));
-                administer(&folder, &format!("join {line}"));
+                let line = administer(&names.base_dir, &format!("invite store{number} --store"));
+                administer(&base_dir, &format!("join {line}"));
             }
             let proxy = firewall.protect(listen.clone());
             let options = format!("--role store --name-server {address} --advertise {proxy}");
-            World { server: serve_at(&folder, &listen, &options), folder }
+            World { server: serve_at(&base_dir, &listen, &options), base_dir }
         };
         let stores = (0..3).map(store).collect();
         until("the cluster is healthy", || run(&mut names.dfs("health")).code == 0);
         let cluster = Cluster { names, stores, address, metrics, firewall };
         if secured {
-            let line = administer(&cluster.names.folder, "invite user --as daemon");
+            let line = administer(&cluster.names.base_dir, "invite user --as daemon");
             cluster.ok(&format!("login {line}"));
         }
         cluster
     }
 
     fn dfs(&self, line: &str) -> Command {
-        let (mut command, folder) = (self.names.dfs(line), &self.names.folder);
-        command.env("DFS_SERVER", &self.address).env("DFS_IDENTITIES", folder.join("identities"));
-        command.env("XDG_STATE_HOME", folder.join("state"));
+        let (mut command, base_dir) = (self.names.dfs(line), &self.names.base_dir);
+        command.env("DFS_SERVER", &self.address).env("DFS_IDENTITIES", base_dir.join("identities"));
+        command.env("XDG_STATE_HOME", base_dir.join("state"));
         command
     }
 
     fn ok(&self, line: &str) {
-        let said = run(&mut self.dfs(line));
-        assert_eq!((said.code, said.stderr.as_str()), (0, ""), "dfs {line}");
+        let output = run(&mut self.dfs(line));
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "dfs {line}");
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
-        fs::write(self.names.folder.join(name), bytes).unwrap();
+        fs::write(self.names.base_dir.join(name), bytes).unwrap();
     }
 
     fn has(&self, name: &str, bytes: &[u8]) -> bool {
-        fs::read(self.names.folder.join(name)).unwrap() == bytes
+        fs::read(self.names.base_dir.join(name)).unwrap() == bytes
     }
 
     /// The bytes that the name server has read and written.
@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     fn stripes(&self) -> Vec<usize> {
-        self.stores.iter().map(|store| stripes_in(&store.folder.join("data/objects"))).collect()
+        self.stores.iter().map(|store| stripes_in(&store.base_dir.join("data/objects"))).collect()
     }
 
     fn filter_clients(&self, rule: Rule) {
@@ -136,7 +136,7 @@ fn put_get_and_sync_bypass_the_name_server(secured: bool) -> Cluster {
     // The objects of a copy are named after another file.
     cluster.ok("cp /first /shared");
     cluster.ok("rm /first");
-    fs::create_dir(cluster.names.folder.join("synced")).unwrap();
+    fs::create_dir(cluster.names.base_dir.join("synced")).unwrap();
     cluster.write("synced/second", &second);
     cluster.ok("sync synced --once");
     assert!(cluster.has("synced/shared", &first));
@@ -165,7 +165,7 @@ fn large_files_bypass_the_name_server_with_authentication() {
 #[test]
 fn direct_transfer_keeps_holes_and_follows_the_width_of_the_file() {
     let cluster = Cluster::start(1, false);
-    let path = cluster.names.folder.join("sparse");
+    let path = cluster.names.base_dir.join("sparse");
     let file = File::create(&path).unwrap();
     setxattr(&path, "user.dfs.stripe-width", b"3", XattrFlags::empty()).unwrap();
     cluster.ok("put sparse /");
@@ -179,7 +179,7 @@ fn direct_transfer_keeps_holes_and_follows_the_width_of_the_file() {
         assert!(!cluster.stripes().contains(&0), "{:?}", cluster.stripes());
         cluster.ok("get /sparse copy");
         assert!(cluster.has("copy", &fs::read(&path).unwrap()));
-        let blocks = cluster.names.folder.join("copy").metadata().unwrap().blocks();
+        let blocks = cluster.names.base_dir.join("copy").metadata().unwrap().blocks();
         assert!(blocks * 512 < 14 * MIB, "{blocks} blocks");
     }
     cluster.assert_nothing_relayed();
@@ -214,9 +214,9 @@ fn download_outlasts_the_removal_of_its_file_and_the_route_to_the_stores() {
 
 #[test]
 fn name_server_relays_what_the_client_cannot_transfer_directly() {
-    let (cluster, other) = (Cluster::start(3, false), World::without_server().folder);
+    let (cluster, other) = (Cluster::start(3, false), World::without_server().base_dir);
     let address = free_address();
-    let _other = World { server: serve_at(&other, &address, ""), folder: other };
+    let _other = World { server: serve_at(&other, &address, ""), base_dir: other };
     // More stripes than are in flight, so that a transfer has objects in every state.
     for (seed, rule, len) in [
         (5, Rule::Drop, 5 * MIB),

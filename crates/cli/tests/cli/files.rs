@@ -24,7 +24,7 @@ fn file(path: &Path, content: &[u8], mode: u32) {
 #[test]
 fn tree_round_trips_and_is_copied_only_once() {
     let world = World::new();
-    let tree = world.folder.join("tree");
+    let tree = world.base_dir.join("tree");
     file(&tree.join("a/b/program"), b"#!/bin/sh\n", 0o750);
     file(&tree.join("empty"), b"", 0o600);
     file(&tree.join("large"), &[7; 5_000_000], 0o644);
@@ -43,16 +43,16 @@ fn tree_round_trips_and_is_copied_only_once() {
     assert_eq!(world.ok("ls tree"), "a\nempty\nlarge\n");
 
     world.ok("get tree copy");
-    let diff = Command::new("diff").arg("-r").args([&tree, &world.folder.join("copy")]).output();
+    let diff = Command::new("diff").arg("-r").args([&tree, &world.base_dir.join("copy")]).output();
     assert!(diff.unwrap().status.success());
     for name in ["a/b/program", "empty", "large", "a/sparse"] {
-        let [from, to] = ["tree", "copy"].map(|top| world.folder.join(top).join(name));
+        let [from, to] = ["tree", "copy"].map(|top| world.base_dir.join(top).join(name));
         let [from, to] = [from, to].map(|path| path.metadata().unwrap());
         assert_eq!(from.mode(), to.mode(), "{name}");
         assert_eq!((from.mtime(), from.mtime_nsec()), (to.mtime(), to.mtime_nsec()), "{name}");
         assert!(to.blocks() * 512 < 8 << 20, "{name} keeps its hole");
     }
-    let inode = || world.folder.join("copy/large").metadata().unwrap().ino();
+    let inode = || world.base_dir.join("copy/large").metadata().unwrap().ino();
     let (before, _) = (inode(), world.ok("get tree/a tree/large copy"));
     assert_eq!(inode(), before, "the file was not copied again");
 }
@@ -61,10 +61,10 @@ fn tree_round_trips_and_is_copied_only_once() {
 fn links_are_copied_as_links_and_special_files_are_reported() {
     let world = World::new();
     let link = |target: &str, name: &str| {
-        let _ = std::fs::remove_file(world.folder.join(name));
-        std::os::unix::fs::symlink(target, world.folder.join(name)).unwrap();
+        let _ = std::fs::remove_file(world.base_dir.join(name));
+        std::os::unix::fs::symlink(target, world.base_dir.join(name)).unwrap();
     };
-    file(&world.folder.join("d/a"), b"a", 0o644);
+    file(&world.base_dir.join("d/a"), b"a", 0o644);
     link("a", "d/link");
     world.ok("put d new");
     link("/nowhere", "d/link");
@@ -73,17 +73,17 @@ fn links_are_copied_as_links_and_special_files_are_reported() {
     // A local link is not followed, even though its name is now a directory on the server.
     link("d", "got");
     world.ok("get new/. got");
-    assert_eq!(std::fs::read_link(world.folder.join("d/link")).unwrap(), Path::new("/nowhere"));
+    assert_eq!(std::fs::read_link(world.base_dir.join("d/link")).unwrap(), Path::new("/nowhere"));
     world.ok("rm new/link");
     world.ok("mkdir new/link");
     assert_eq!(world.fails("put d/. new"), "dfs: new/link: is a directory\n");
     world.ok("put d/a new/link");
     link("../elsewhere", "d/link");
-    std::fs::create_dir(world.folder.join("elsewhere")).unwrap();
+    std::fs::create_dir(world.base_dir.join("elsewhere")).unwrap();
     assert!(world.fails("get new/. d").starts_with("dfs: d/link: "));
-    assert_eq!(std::fs::read_dir(world.folder.join("elsewhere")).unwrap().count(), 0);
-    std::fs::remove_file(world.folder.join("d/link")).unwrap();
-    let made = std::process::Command::new("mkfifo").arg(world.folder.join("d/pipe")).status();
+    assert_eq!(std::fs::read_dir(world.base_dir.join("elsewhere")).unwrap().count(), 0);
+    std::fs::remove_file(world.base_dir.join("d/link")).unwrap();
+    let made = std::process::Command::new("mkfifo").arg(world.base_dir.join("d/pipe")).status();
     assert!(made.unwrap().success());
     assert_eq!(world.fails("put d/. new"), "dfs: d/./pipe: skipped: it is a special file\n");
 }
@@ -91,23 +91,23 @@ fn links_are_copied_as_links_and_special_files_are_reported() {
 #[test]
 fn copies_go_where_cp_would_put_them() {
     let world = World::new();
-    file(&world.folder.join("a"), b"one", 0o644);
-    file(&world.folder.join("b"), b"two", 0o644);
-    let said = world.fails("put a b new");
-    assert_eq!(said, "dfs: new: no such directory\nhint: `dfs mkdir -p new` creates it\n");
+    file(&world.base_dir.join("a"), b"one", 0o644);
+    file(&world.base_dir.join("b"), b"two", 0o644);
+    let output = world.fails("put a b new");
+    assert_eq!(output, "dfs: new: no such directory\nhint: `dfs mkdir -p new` creates it\n");
     world.ok("mkdir -p x/new");
     world.ok("put a b x/new");
     world.ok("put a x/c");
     assert_eq!(world.ok("cat x/new/a x/new/b x/c"), "onetwoone");
     world.ok("get x/new/b x/c .");
-    assert_eq!(std::fs::read(world.folder.join("c")).unwrap(), b"one");
+    assert_eq!(std::fs::read(world.base_dir.join("c")).unwrap(), b"one");
     // A destination that is not a regular file keeps its type.
-    file(&world.folder.join("long"), b"what was there", 0o644);
-    std::os::unix::fs::symlink("long", world.folder.join("link")).unwrap();
+    file(&world.base_dir.join("long"), b"what was there", 0o644);
+    std::os::unix::fs::symlink("long", world.base_dir.join("link")).unwrap();
     let script =
         "$0 get x/new/a link; mkfifo pipe; $0 get x/new/a pipe & cat pipe link; test -p pipe";
     assert_eq!(run(&mut world.shell(script)).stdout, "oneone");
-    assert!(world.folder.join("link").is_symlink());
+    assert!(world.base_dir.join("link").is_symlink());
     assert!(world.fails("mkdir /").contains("exists"));
     world.ok("mkdir -p /");
 }
@@ -115,7 +115,7 @@ fn copies_go_where_cp_would_put_them() {
 #[test]
 fn names_are_moved_and_removed() {
     let world = World::new();
-    file(&world.folder.join("a"), b"a", 0o644);
+    file(&world.base_dir.join("a"), b"a", 0o644);
     world.ok("mkdir d");
     world.ok("put a /");
     world.ok("mv a b");
@@ -124,9 +124,9 @@ fn names_are_moved_and_removed() {
     assert_eq!(world.ok("find b d"), "d/b\n");
     assert!(run(&mut world.dfs("find /d")).stderr.contains("a pattern is relative to PATH"));
     assert_eq!(world.ok("ls d/[ab]"), "d/b\n");
-    let said = world.fails("rm d nothing");
-    let lines: Vec<_> = said.lines().collect();
-    assert!(lines[0].starts_with("dfs: d: ") && lines[1].contains("dfs rm -r"), "{said}");
+    let output = world.fails("rm d nothing");
+    let lines: Vec<_> = output.lines().collect();
+    assert!(lines[0].starts_with("dfs: d: ") && lines[1].contains("dfs rm -r"), "{output}");
     assert_eq!(lines[2], "dfs: nothing: no such file or directory");
     world.ok("rm -r d");
     assert_eq!(world.ok("ls"), "");
@@ -135,13 +135,13 @@ fn names_are_moved_and_removed() {
 #[test]
 fn cp_copies_files_and_trees_on_the_server() {
     let world = World::new();
-    file(&world.folder.join("tree/a/program"), b"#!/bin/sh\n", 0o750);
-    file(&world.folder.join("tree/f"), &[7; 5_000_000], 0o600);
+    file(&world.base_dir.join("tree/a/program"), b"#!/bin/sh\n", 0o750);
+    file(&world.base_dir.join("tree/f"), &[7; 5_000_000], 0o600);
     world.ok("put tree /");
-    let said = world.fails("cp tree copy");
-    assert!(said.contains("tree: is a directory\nhint: `dfs cp -r`"), "{said}");
-    let said = world.fails("cp -r tree tree/a");
-    assert!(said.starts_with("dfs: tree: cannot be copied into itself"), "{said}");
+    let output = world.fails("cp tree copy");
+    assert!(output.contains("tree: is a directory\nhint: `dfs cp -r`"), "{output}");
+    let output = world.fails("cp -r tree tree/a");
+    assert!(output.starts_with("dfs: tree: cannot be copied into itself"), "{output}");
     world.ok("cp -r tree copy");
     world.ok("cp tree/f copy/a");
     world.ok("cp tree/a/program copy/f");
@@ -156,18 +156,18 @@ fn cp_copies_files_and_trees_on_the_server() {
     assert_eq!(world.ok("stat --json copy/a/program"), before);
     world.ok("get copy .");
     for (name, mode) in [("a/program", 0o750), ("f", 0o600), ("a/f", 0o600)] {
-        let copy = world.folder.join("copy").join(name).metadata().unwrap();
+        let copy = world.base_dir.join("copy").join(name).metadata().unwrap();
         assert_eq!((copy.mode() & 0o777, copy.mtime()), (mode, 1_000_000_000), "{name}");
     }
-    assert_eq!(std::fs::read(world.folder.join("copy/f")).unwrap(), [7; 5_000_000]);
+    assert_eq!(std::fs::read(world.base_dir.join("copy/f")).unwrap(), [7; 5_000_000]);
 }
 
 /// If the copy is interrupted, no reader sees a mix of old and new data.
 #[test]
 fn file_whose_copy_is_interrupted_is_the_old_or_the_new_one() {
     let world = World::new();
-    file(&world.folder.join("old/f"), b"old", 0o644);
-    file(&world.folder.join("new/f"), &random(24 * MB, 1), 0o644);
+    file(&world.base_dir.join("old/f"), b"old", 0o644);
+    file(&world.base_dir.join("new/f"), &random(24 * MB, 1), 0o644);
     world.ok("put old/f /");
     let link = Link::to(&world);
     link.stall_after(9 * MB);
@@ -184,9 +184,9 @@ fn file_whose_copy_is_interrupted_is_the_old_or_the_new_one() {
 #[test]
 fn get_that_is_interrupted_leaves_nothing_behind() {
     let world = World::new();
-    file(&world.folder.join("f"), &random(8 * MB, 1), 0o644);
+    file(&world.base_dir.join("f"), &random(8 * MB, 1), 0o644);
     world.ok("put f /");
-    let copy = world.folder.join("copy");
+    let copy = world.base_dir.join("copy");
     std::fs::create_dir(&copy).unwrap();
     let link = Link::to(&world);
     link.stall_after(MB / 2);
@@ -195,17 +195,17 @@ fn get_that_is_interrupted_leaves_nothing_behind() {
     let names = || copy.read_dir().unwrap().map(|e| e.unwrap().file_name()).collect::<Vec<_>>();
     until("the copy begins", || !names().is_empty());
     kill(Pid::from_raw(get.id() as i32), Signal::SIGINT).unwrap();
-    let said = end_of(get);
-    assert_eq!(said.code, 130, "{said:?}");
+    let output = end_of(get);
+    assert_eq!(output.code, 130, "{output:?}");
     assert_eq!(names(), [""; 0]);
 }
 
 #[test]
 fn closed_pipe_ends_the_command_quietly() {
     let world = World::new();
-    file(&world.folder.join("f"), &[b'\n'; 1_000_000], 0o644);
+    file(&world.base_dir.join("f"), &[b'\n'; 1_000_000], 0o644);
     world.ok("put f /");
     let script = "{ \"$0\" cat f; echo \"ended with $?\" >&2; } | head -n1";
-    let said = run(&mut world.shell(script));
-    assert_eq!((said.stdout.as_str(), said.stderr.as_str()), ("\n", "ended with 0\n"));
+    let output = run(&mut world.shell(script));
+    assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("\n", "ended with 0\n"));
 }

@@ -40,9 +40,9 @@ fn health_of_a_new_server_is_good() {
 fn leases_show_the_path_and_the_writer() {
     let world = World::new();
     world.ok("mkdir d");
-    std::fs::write(world.folder.join("f"), "old").unwrap();
+    std::fs::write(world.base_dir.join("f"), "old").unwrap();
     world.ok("put f /d/f");
-    std::fs::write(world.folder.join("f"), random(3 * MB, 1)).unwrap();
+    std::fs::write(world.base_dir.join("f"), random(3 * MB, 1)).unwrap();
     let link = Link::to(&world);
     link.stall_after(MB);
     let put = world.dfs(&format!("put f /d/f {}", link.option)).spawn().unwrap();
@@ -65,7 +65,7 @@ struct Outcome {
 impl Outcome {
     /// Starts a command in a world.
     fn by(world: &World, line: &str) -> Outcome {
-        let [stdout, stderr] = ["stdout", "stderr"].map(|name| world.folder.join(name));
+        let [stdout, stderr] = ["stdout", "stderr"].map(|name| world.base_dir.join(name));
         let [to, beside] = [&stdout, &stderr].map(|path| File::create(path).unwrap());
         let child = world.dfs(line).stdout(to).stderr(beside).spawn().unwrap();
         Outcome { stdout, stderr, child }
@@ -85,7 +85,7 @@ impl Outcome {
 #[test]
 fn watch_reports_changes_across_a_server_restart() {
     let mut world = World::new();
-    std::fs::write(world.folder.join("f"), "1").unwrap();
+    std::fs::write(world.base_dir.join("f"), "1").unwrap();
     world.ok("mkdir d");
     world.ok("put f d/f");
     let watch = Outcome::by(&world, "watch d");
@@ -96,13 +96,13 @@ fn watch_reports_changes_across_a_server_restart() {
 
     kill(Pid::from_raw(world.server.id() as i32), Signal::SIGTERM).unwrap();
     world.server.wait().unwrap();
-    let said = || std::fs::read_to_string(&watch.stderr).unwrap();
-    until("the outage is reported", || said().contains("does not answer"));
-    world.server = serve(&world.folder);
+    let output = || std::fs::read_to_string(&watch.stderr).unwrap();
+    until("the outage is reported", || output().contains("does not answer"));
+    world.server = serve(&world.base_dir);
     world.ok("rm d/e/f");
     assert_eq!(watch.until(3)[2], "removed d/e/f");
-    until("the reconnection is reported", || said().contains("is back"));
-    assert_eq!(said().lines().count(), 2, "{}", said());
+    until("the reconnection is reported", || output().contains("is back"));
+    assert_eq!(output().lines().count(), 2, "{}", output());
 
     kill(Pid::from_raw(watch.child.id() as i32), Signal::SIGINT).unwrap();
     assert_eq!(end_of(watch.child).code, 0);
@@ -111,7 +111,7 @@ fn watch_reports_changes_across_a_server_restart() {
 #[test]
 fn watch_of_a_file_prints_json_and_ends_on_a_closed_pipe() {
     let world = World::new();
-    std::fs::write(world.folder.join("f"), "1").unwrap();
+    std::fs::write(world.base_dir.join("f"), "1").unwrap();
     world.ok("put f f");
     assert!(world.fails("watch g").starts_with("dfs: g: no such file"));
     let watch = "{ \"$0\" watch --json f; echo \"ended with $?\" >&2; } | head -n1";
@@ -119,19 +119,19 @@ fn watch_of_a_file_prints_json_and_ends_on_a_closed_pipe() {
         let watch = scope.spawn(|| run(&mut world.shell(watch)));
         until("the watch is registered", || world.ok("who-has f").contains("dfs watch"));
         world.ok("put f other");
-        std::fs::write(world.folder.join("f"), "22").unwrap();
+        std::fs::write(world.base_dir.join("f"), "22").unwrap();
         world.ok("put f f");
-        let said = watch.join().unwrap();
-        let change: serde_json::Value = serde_json::from_str(&said.stdout).unwrap();
+        let output = watch.join().unwrap();
+        let change: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
         assert_eq!((&change["change"], &change["path"]), (&"written".into(), &"/f".into()));
-        assert_eq!((&change["size"], said.stderr.as_str()), (&2.into(), "ended with 0\n"));
+        assert_eq!((&change["size"], output.stderr.as_str()), (&2.into(), "ended with 0\n"));
     });
 }
 
 #[test]
 fn top_shows_write_throughput_per_client() {
     let world = World::new();
-    std::fs::write(world.folder.join("f"), vec![7; 300_000]).unwrap();
+    std::fs::write(world.base_dir.join("f"), vec![7; 300_000]).unwrap();
     // A sample is the difference between two requests, so it covers one of these uploads.
     let mut upload = world.shell("\"$0\" put f /$$");
     let option = before_each_request(&world, move || assert_eq!(run(&mut upload).code, 0));

@@ -39,7 +39,7 @@ struct State {
 impl Link {
     pub fn to(world: &World) -> Link {
         let (listener, socket) =
-            (TcpListener::bind("127.0.0.1:0").unwrap(), world.folder.join("s"));
+            (TcpListener::bind("127.0.0.1:0").unwrap(), world.base_dir.join("s"));
         let option = format!("--server {}", listener.local_addr().unwrap());
         let link = Link { option, state: Arc::default() };
         link.limit(u64::MAX, u64::MAX);
@@ -131,9 +131,9 @@ pub fn before_each_request(world: &World, mut hook: impl FnMut() + Send + 'stati
     /// The length of the HTTP/2 connection preface, and the type of the frame that starts a request.
     const PREFACE: u64 = 24;
     const HEADERS: u8 = 1;
-    let path = world.folder.join("hooked");
+    let path = world.base_dir.join("hooked");
     let listener = UnixListener::bind(&path).unwrap();
-    let mut far = UnixStream::connect(world.folder.join("s")).unwrap();
+    let mut far = UnixStream::connect(world.base_dir.join("s")).unwrap();
     std::thread::spawn(move || -> io::Result<()> {
         let (mut near, _) = listener.accept()?;
         let (mut replies, mut client) = (far.try_clone()?, near.try_clone()?);

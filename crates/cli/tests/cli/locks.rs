@@ -12,7 +12,7 @@ fn json(world: &World, line: &str) -> Value {
 fn lock(world: &World, file_id: u64) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let address = format!("unix://{}/s", world.folder.display());
+        let address = format!("unix://{}/s", world.base_dir.display());
         let uid = nix::unistd::geteuid().as_raw();
         let user = Some(User { client: "nightly".into(), uid, ..User::default() });
         let request = LockIdReq { user, file_id, write: true, wait_ms: 20_000 };
@@ -24,7 +24,7 @@ fn lock(world: &World, file_id: u64) {
 #[test]
 fn persistent_lock_is_shown_until_it_is_broken() {
     let world = World::new();
-    std::fs::write(world.folder.join("report"), "x").unwrap();
+    std::fs::write(world.base_dir.join("report"), "x").unwrap();
     world.ok("put report /report");
     let stat = json(&world, "stat /report --json");
     lock(&world, stat.get(0).unwrap_or(&stat)["inode"].as_u64().unwrap());

@@ -10,37 +10,37 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A server with authentication enabled, on a local port.
-pub struct Secured {
+pub struct SecuredServer {
     world: World,
     address: String,
 }
 
 /// A user with a separate identity directory.
 pub struct User<'a> {
-    at: &'a Secured,
+    at: &'a SecuredServer,
     identities: PathBuf,
 }
 
-impl Secured {
-    fn new() -> Secured {
-        Secured::with(World::without_server().folder, "")
+impl SecuredServer {
+    fn new() -> SecuredServer {
+        SecuredServer::with(World::without_server().base_dir, "")
     }
 
     /// Starts a server with options that may name files in the directory.
-    pub fn with(folder: PathBuf, options: &str) -> Secured {
-        administer(&folder, "secure");
+    pub fn with(base_dir: PathBuf, options: &str) -> SecuredServer {
+        administer(&base_dir, "secure");
         let address = dfs_fixtures::free_address().to_string();
-        let server = serve_at(&folder, &address, options);
-        Secured { world: World { folder, server }, address }
+        let server = serve_at(&base_dir, &address, options);
+        SecuredServer { world: World { base_dir, server }, address }
     }
 
     /// Creates an invitation code.
     fn invite(&self, invitee: &str) -> String {
-        administer(&self.folder, &format!("invite {invitee}")).trim().to_owned()
+        administer(&self.base_dir, &format!("invite {invitee}")).trim().to_owned()
     }
 
     pub fn user(&self, name: &str) -> User<'_> {
-        User { at: self, identities: self.folder.join(format!("of-{name}")) }
+        User { at: self, identities: self.base_dir.join(format!("of-{name}")) }
     }
 
     /// Returns a user who has logged in with an invitation.
@@ -51,7 +51,7 @@ impl Secured {
     }
 }
 
-impl Deref for Secured {
+impl Deref for SecuredServer {
     type Target = World;
 
     fn deref(&self) -> &World {
@@ -60,11 +60,12 @@ impl Deref for Secured {
 }
 
 /// Runs a `dfs-server` command, which must succeed.
-pub fn administer(folder: &Path, line: &str) -> String {
+pub fn administer(base_dir: &Path, line: &str) -> String {
     let mut command = server();
-    let said = run(command.args(line.split_whitespace()).arg("--data").arg(folder.join("data")));
-    assert_eq!(said.code, 0, "{line}: {said:?}");
-    said.stdout
+    let output =
+        run(command.args(line.split_whitespace()).arg("--data").arg(base_dir.join("data")));
+    assert_eq!(output.code, 0, "{line}: {output:?}");
+    output.stdout
 }
 
 impl User<'_> {
@@ -74,82 +75,82 @@ impl User<'_> {
         command
     }
 
-    fn says(&self, line: &str) -> Outcome {
+    fn output_of(&self, line: &str) -> Outcome {
         run(&mut self.dfs(line))
     }
 
     pub fn ok(&self, line: &str) -> String {
-        let said = self.says(line);
-        assert_eq!((said.code, said.stderr.as_str()), (0, ""), "dfs {line}");
-        said.stdout
+        let output = self.output_of(line);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "dfs {line}");
+        output.stdout
     }
 
     pub fn fails(&self, line: &str) -> String {
-        let said = self.says(line);
-        assert_eq!(said.code, 1, "dfs {line}: {said:?}");
-        said.stderr
+        let output = self.output_of(line);
+        assert_eq!(output.code, 1, "dfs {line}: {output:?}");
+        output.stderr
     }
 }
 
 #[test]
 fn login_grants_access_until_revoked() {
-    let server = Secured::new();
+    let server = SecuredServer::new();
     let (line, laptop) = (server.invite("laptop --host --root"), server.user("laptop"));
-    let said = laptop.fails("ls");
-    assert!(said.contains("`dfs login INVITATION`"), "{said}");
-    let said = laptop.ok(&format!("login {line}"));
+    let output = laptop.fails("ls");
+    assert!(output.contains("`dfs login INVITATION`"), "{output}");
+    let output = laptop.ok(&format!("login {line}"));
     let mount = if nix::unistd::geteuid().is_root() { "mount" } else { "dfs-fuse" };
     let start = format!("logged in to {} as laptop; try `{mount} ", server.address);
-    assert!(said.starts_with(&start) && said.lines().count() == 1, "{said}");
+    assert!(output.starts_with(&start) && output.lines().count() == 1, "{output}");
 
     let bytes: Vec<u8> = (0..3_000_000_u32).map(|at| (at / 7) as u8).collect();
-    std::fs::write(server.folder.join("f"), &bytes).unwrap();
+    std::fs::write(server.base_dir.join("f"), &bytes).unwrap();
     laptop.ok("put f /");
     assert_eq!(laptop.ok("ls"), "f\n");
     laptop.ok("get f copy");
-    assert_eq!(std::fs::read(server.folder.join("copy")).unwrap(), bytes);
+    assert_eq!(std::fs::read(server.base_dir.join("copy")).unwrap(), bytes);
 
-    let said = server.user("thief").fails(&format!("login {line}"));
-    assert!(said.contains("was used already") && said.contains("\nhint: "), "{said}");
+    let output = server.user("thief").fails(&format!("login {line}"));
+    assert!(output.contains("was used already") && output.contains("\nhint: "), "{output}");
     laptop.ok(&format!("login {}", server.invite("laptop-2 --host --root")));
     assert_eq!(laptop.ok("ls"), "f\n", "the new identity replaces the old one");
-    administer(&server.folder, "revoke laptop-2");
-    until("access is denied", || laptop.says("ls").stderr.contains("`dfs login INVITATION`"));
+    administer(&server.base_dir, "revoke laptop-2");
+    until("access is denied", || laptop.output_of("ls").stderr.contains("`dfs login INVITATION`"));
     assert!(laptop.fails("ls").contains("the access of 'laptop-2' was revoked"));
 }
 
 #[test]
 fn owner_of_the_data_directory_needs_no_invitation() {
-    let server = Secured::new();
+    let server = SecuredServer::new();
     let owner = |line: &str| {
         let mut command = server.dfs(line);
         command.env("DFS_SERVER", &server.address).env_remove("DFS_IDENTITIES");
         run(&mut command)
     };
-    std::fs::write(server.folder.join("f"), vec![7; 300_000]).unwrap();
+    std::fs::write(server.base_dir.join("f"), vec![7; 300_000]).unwrap();
     for line in ["health", "put f /", "get f copy", "clients", "backup backup"] {
-        let said = owner(line);
-        assert_eq!(said.code, 0, "{line}: {said:?}");
+        let output = owner(line);
+        assert_eq!(output.code, 0, "{line}: {output:?}");
     }
-    assert_eq!(administer(&server.folder, "clients"), "");
+    assert_eq!(administer(&server.base_dir, "clients"), "");
     // The files are the proof, not the user of the connection.
-    std::fs::remove_dir_all(server.folder.join("data/security/owner")).unwrap();
+    std::fs::remove_dir_all(server.base_dir.join("data/security/owner")).unwrap();
     assert!(owner("ls").stderr.contains("`dfs login INVITATION`"));
 }
 
 #[test]
 fn login_with_a_path_shows_that_directory_only() {
-    let server = Secured::new();
+    let server = SecuredServer::new();
     let admin = server.invited("admin", "--host --root --admin");
-    std::fs::write(server.folder.join("f"), "text").unwrap();
+    std::fs::write(server.base_dir.join("f"), "text").unwrap();
     admin.ok("mkdir -p shared/doc other");
     admin.ok("put f shared/doc");
     let guest = server.invited("guest", "--host --path /shared --read-only");
     assert_eq!(guest.ok("find **"), "doc\ndoc/f\n");
     assert_eq!(guest.ok("cat /doc/f"), "text");
     for change in ["put f /g", "rm doc/f", "mkdir d"] {
-        let said = guest.fails(change);
-        assert!(said.contains("read-only"), "{change}: {said}");
+        let output = guest.fails(change);
+        assert!(output.contains("read-only"), "{change}: {output}");
     }
     assert!(guest.fails("ls ../other").contains("no such file"));
     assert!(guest.fails("clients").contains("for operators only"));
@@ -159,7 +160,7 @@ fn login_with_a_path_shows_that_directory_only() {
 
 #[test]
 fn failed_login_reports_the_cause_in_one_line() {
-    let (server, other) = (Secured::new(), Secured::new());
+    let (server, other) = (SecuredServer::new(), SecuredServer::new());
     let user = server.user("alice");
     let line = server.invite("alice");
     let free = dfs_fixtures::free_address().to_string();
@@ -172,9 +173,9 @@ fn failed_login_reports_the_cause_in_one_line() {
             "not the server that invited you (untrusted CA)",
         ),
     ] {
-        let said = user.fails(&format!("login {line}"));
-        assert!(said.contains(why) && said.contains("\nhint: "), "{said}");
-        assert_eq!(said.lines().count(), 2, "{said}");
+        let output = user.fails(&format!("login {line}"));
+        assert!(output.contains(why) && output.contains("\nhint: "), "{output}");
+        assert_eq!(output.lines().count(), 2, "{output}");
     }
     user.ok(&format!("login {line}"));
 }
@@ -182,10 +183,10 @@ fn failed_login_reports_the_cause_in_one_line() {
 /// A certificate that is past a third of its lifetime is replaced with a new one.
 #[test]
 fn certificate_is_renewed_in_time() {
-    let server = Secured::new();
+    let server = SecuredServer::new();
     let user = server.invited("old", "--host --root");
     let file = |name: &str| user.identities.join(&server.address).join(name);
-    let security = server.folder.join("data/security");
+    let security = server.base_dir.join("data/security");
     let authority = KeyPair::try_from(std::fs::read(security.join("authority.key")).unwrap());
     let certificate = std::fs::read(file("authority.crt")).unwrap().into();
     let issuer = Issuer::from_ca_cert_der(&certificate, authority.unwrap()).unwrap();
@@ -217,14 +218,14 @@ fn certificate_is_renewed_in_time() {
 
 #[test]
 fn only_login_is_used_if_the_default_server_fails() {
-    let server = Secured::new();
+    let server = SecuredServer::new();
     let laptop = server.invited("laptop", "--host --root");
     laptop.ok("mkdir only-here");
     let default = (std::net::Ipv4Addr::LOCALHOST, 7440);
     // A server that this machine happens to run takes precedence.
     let is_free = std::net::TcpListener::bind(default).is_ok();
     dfs_fixtures::require(is_free, "a free default port");
-    let said = run(laptop.dfs("ls").env_remove("DFS_SERVER"));
-    assert_eq!((said.code, said.stdout.as_str()), (0, "only-here\n"));
-    assert!(said.stderr.starts_with(&format!("dfs: using {}", server.address)), "{said:?}");
+    let output = run(laptop.dfs("ls").env_remove("DFS_SERVER"));
+    assert_eq!((output.code, output.stdout.as_str()), (0, "only-here\n"));
+    assert!(output.stderr.starts_with(&format!("dfs: using {}", server.address)), "{output:?}");
 }

@@ -37,36 +37,36 @@ fn usage_error_is_one_line_and_exits_with_2() {
             "dfs: --server 'host:0' has a wrong port '0': write a number from 1 to 65535\nhint: ",
         ),
     ] {
-        let said = run(dfs().args(line.split(' ')));
-        assert_eq!((said.code, said.stdout.as_str()), (2, ""), "{line}");
-        assert!(said.stderr.starts_with(start), "{line}: {}", said.stderr);
-        assert_eq!(said.stderr.lines().count(), 2, "{line}: {}", said.stderr);
+        let output = run(dfs().args(line.split(' ')));
+        assert_eq!((output.code, output.stdout.as_str()), (2, ""), "{line}");
+        assert!(output.stderr.starts_with(start), "{line}: {}", output.stderr);
+        assert_eq!(output.stderr.lines().count(), 2, "{line}: {}", output.stderr);
     }
-    let said = run(&mut dfs());
-    assert!(said.code == 2 && said.stderr.contains("Usage: dfs"), "{said:?}");
+    let output = run(&mut dfs());
+    assert!(output.code == 2 && output.stderr.contains("Usage: dfs"), "{output:?}");
 }
 
 #[test]
 fn unreachable_server_is_reported_with_a_hint() {
     let free = dfs_fixtures::free_address();
-    let said = run(dfs().args(["ls", "--server", &free.to_string()]));
-    assert_eq!(said.code, 1);
+    let output = run(dfs().args(["ls", "--server", &free.to_string()]));
+    assert_eq!(output.code, 1);
     assert!(
-        said.stderr.starts_with(&format!("dfs: server {free}: connection refused")),
-        "{said:?}"
+        output.stderr.starts_with(&format!("dfs: server {free}: connection refused")),
+        "{output:?}"
     );
-    assert!(said.stderr.lines().nth(1).unwrap().starts_with("hint: "), "{said:?}");
-    let said = run(dfs().env("DFS_SERVER", free.to_string()).arg("health"));
-    assert!(said.code == 1 && said.stdout.starts_with("FAILED  server  "), "{said:?}");
+    assert!(output.stderr.lines().nth(1).unwrap().starts_with("hint: "), "{output:?}");
+    let output = run(dfs().env("DFS_SERVER", free.to_string()).arg("health"));
+    assert!(output.code == 1 && output.stdout.starts_with("FAILED  server  "), "{output:?}");
 }
 
 #[test]
 fn silent_server_times_out() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    let said = run(dfs().args(["df", "--server", &address]));
-    assert_eq!(said.code, 1, "{said:?}");
-    assert!(said.stderr.contains("server does not answer"), "{said:?}");
+    let output = run(dfs().args(["df", "--server", &address]));
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.stderr.contains("server does not answer"), "{output:?}");
     silent.set_nonblocking(true).unwrap();
     assert_eq!(silent.incoming().map_while(Result::ok).count(), 1, "it waits only once");
 }
@@ -74,6 +74,6 @@ fn silent_server_times_out() {
 /// mount.fuse(8) runs `dfs SOURCE DIR -o OPTIONS`.
 #[test]
 fn mount_arguments_are_passed_to_dfs_fuse() {
-    let said: Outcome = run(dfs().args([":0", "/nonexistent", "-o", "rw"]));
-    assert!(said.stderr.starts_with("dfs-fuse: source ':0' lacks a host"), "{said:?}");
+    let output: Outcome = run(dfs().args([":0", "/nonexistent", "-o", "rw"]));
+    assert!(output.stderr.starts_with("dfs-fuse: source ':0' lacks a host"), "{output:?}");
 }

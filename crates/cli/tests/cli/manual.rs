@@ -7,8 +7,8 @@ use std::process::Command;
 #[test]
 fn pages_are_valid_and_bash_completes_commands_and_options() {
     let dir = tempfile::tempdir().unwrap();
-    let said = run(dfs().arg("manual").arg(dir.path()));
-    assert_eq!((said.code, said.stderr.as_str()), (0, ""));
+    let output = run(dfs().arg("manual").arg(dir.path()));
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""));
     let help = run(dfs().arg("--help")).stdout;
     let of_commands = commands(&help).into_iter().map(|command| format!("man1/dfs-{command}.1"));
     let others = ["man1/dfs.1", "man8/dfs-server.8", "man8/dfs-fuse.8", "man8/mount.dfs.8"];
@@ -36,6 +36,6 @@ fn pages_are_valid_and_bash_completes_commands_and_options() {
         complete dfs who
         complete dfs watch --js
     "#;
-    let said = run(Command::new("bash").args(["-c", script]).current_dir(dir.path()));
-    assert_eq!((said.stdout.as_str(), said.stderr.as_str()), ("who-has\n--json\n", ""));
+    let output = run(Command::new("bash").args(["-c", script]).current_dir(dir.path()));
+    assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("who-has\n--json\n", ""));
 }

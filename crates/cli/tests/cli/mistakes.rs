@@ -4,9 +4,9 @@ use crate::world::{World, run};
 
 /// Runs a script that must succeed, with the command as `dfs`. Returns its output.
 fn script(world: &World, text: &str) -> String {
-    let said = run(&mut world.shell(&format!("set -e; dfs() {{ \"$0\" \"$@\"; }}\n{text}")));
-    assert_eq!(said.code, 0, "{said:?}");
-    said.stdout
+    let output = run(&mut world.shell(&format!("set -e; dfs() {{ \"$0\" \"$@\"; }}\n{text}")));
+    assert_eq!(output.code, 0, "{output:?}");
+    output.stdout
 }
 
 fn mode(world: &World, path: &str) -> String {
@@ -27,8 +27,8 @@ fn regression_empty_and_dot_arguments_change_nothing() {
         "du ''",
         "mv e/f x/",
     ]) {
-        let said = run(&mut world.shell(&format!("DFS_SERVER=$DFS_SERVER:/d \"$0\" {line}")));
-        assert_eq!(said.code, 1, "{line}: {said:?}");
+        let output = run(&mut world.shell(&format!("DFS_SERVER=$DFS_SERVER:/d \"$0\" {line}")));
+        assert_eq!(output.code, 1, "{line}: {output:?}");
         assert_eq!(world.ok("ls -R"), ".:\nd\n\n./d:\ne\n\n./d/e:\nf\n", "{line}");
     }
 }
@@ -102,12 +102,12 @@ fn files_and_links_replace_each_other_in_a_tree() {
 #[test]
 fn regression_transaction_file_means_the_same_however_it_was_saved() {
     let world = World::new();
-    std::fs::write(world.folder.join("f"), "data").unwrap();
+    std::fs::write(world.base_dir.join("f"), "data").unwrap();
     let text = "# comment\nmkdir d\nput f 'd/a b'\nmv 'd/a b' d/f\n";
     let marked = format!("\u{feff}{text}").replace('\n', "\r\n");
     let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for saved in [text.replace('\n', "\r").into_bytes(), marked.into_bytes(), utf16] {
-        std::fs::write(world.folder.join("lines"), saved).unwrap();
+        std::fs::write(world.base_dir.join("lines"), saved).unwrap();
         world.ok("txn lines");
         assert_eq!([world.ok("find *"), world.ok("cat d/f")], ["d\nd/f\n", "data"]);
         world.ok("rm -r d");
@@ -122,9 +122,9 @@ fn regression_transaction_names_the_line_that_failed() {
         ["rm missing", "if-absent f", "if-exists f/x", "put missing x", "mkdir f", "mv f new/"]
     {
         let text = format!("if-exists f\nmkdir a\n\n{line}\nif-absent a\nmkdir b\n");
-        std::fs::write(world.folder.join("lines"), text).unwrap();
-        let said = world.fails("txn lines");
-        assert!(said.contains(&format!(" lines: line 4: {line}: ")), "{said}");
+        std::fs::write(world.base_dir.join("lines"), text).unwrap();
+        let output = world.fails("txn lines");
+        assert!(output.contains(&format!(" lines: line 4: {line}: ")), "{output}");
         assert_eq!(world.ok("ls"), "f\n");
     }
     script(&world, "chmod 600 f; echo put f f | dfs txn -");

@@ -14,13 +14,13 @@ struct Conflict {
 impl Conflict {
     fn new() -> Conflict {
         let world = World::new();
-        fs::write(world.folder.join("f"), "abcdefg").unwrap();
+        fs::write(world.base_dir.join("f"), "abcdefg").unwrap();
         world.ok("put f /f");
         let stat: serde_json::Value = serde_json::from_str(&world.ok("stat --json /f")).unwrap();
-        let cache = world.folder.join("cache");
+        let cache = world.base_dir.join("cache");
         let area = cache.join("recovered");
         fs::create_dir_all(&area).unwrap();
-        let source = format!("pid=1\nsource=unix:{}/s\naccess=rw\n", world.folder.display());
+        let source = format!("pid=1\nsource=unix:{}/s\naccess=rw\n", world.base_dir.display());
         fs::write(cache.join("dfs-fuse.lock"), source).unwrap();
         fs::write(area.join("e.data"), "ab\0DE\0\0").unwrap();
         let manifest = format!(
@@ -37,9 +37,9 @@ impl Conflict {
     }
 
     fn ok(&self, rest: &str) -> String {
-        let said = crate::world::run(&mut self.world.dfs(&self.line(rest)));
-        assert_eq!(said.code, 0, "{rest}: {said:?}");
-        said.stdout
+        let output = crate::world::run(&mut self.world.dfs(&self.line(rest)));
+        assert_eq!(output.code, 0, "{rest}: {output:?}");
+        output.stdout
     }
 
     fn fails(&self, rest: &str) -> String {
@@ -65,7 +65,7 @@ fn recovered_file_is_completed_from_its_base_version() {
 fn recovered_file_never_silently_replaces_or_mixes_with_newer_data() {
     let conflict = Conflict::new();
     let world = &conflict.world;
-    fs::write(world.folder.join("g"), "ABCDEFG, newer").unwrap();
+    fs::write(world.base_dir.join("g"), "ABCDEFG, newer").unwrap();
     world.ok("put g /f");
     world.ok("mv /f /moved");
     // It is found under its new name.

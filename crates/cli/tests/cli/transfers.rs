@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 fn round_trip(world: &World, link: &Link) {
     world.ok(&format!("put a /f {}", link.option));
     world.ok(&format!("get /f b {}", link.option));
-    let [a, b] = ["a", "b"].map(|name| fs::read(world.folder.join(name)).unwrap());
+    let [a, b] = ["a", "b"].map(|name| fs::read(world.base_dir.join(name)).unwrap());
     assert!(a == b, "the copy differs");
 }
 
 /// The sizes of the temporary files of `dfs get`.
 fn leftovers(world: &World) -> Vec<u64> {
-    let entries = fs::read_dir(&world.folder).unwrap().map(Result::unwrap);
+    let entries = fs::read_dir(&world.base_dir).unwrap().map(Result::unwrap);
     let found = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(".dfs-get"));
     found.map(|entry| entry.metadata().map_or(0, |status| status.len())).collect()
 }
@@ -25,7 +25,7 @@ fn leftovers(world: &World) -> Vec<u64> {
 #[test]
 fn put_and_get_transfer_only_changed_blocks() {
     let world = World::new();
-    let (link, file) = (Link::to(&world), File::create(world.folder.join("a")).unwrap());
+    let (link, file) = (Link::to(&world), File::create(world.base_dir.join("a")).unwrap());
     file.write_all_at(&random(20 * MB, 1), 0).unwrap();
     round_trip(&world, &link);
     assert!(link.take().iter().all(|bytes| *bytes > 20 * MB));
@@ -42,7 +42,7 @@ fn put_and_get_transfer_only_changed_blocks() {
         round_trip(&world, &link);
         link.assert_below(most);
     }
-    assert!(fs::metadata(world.folder.join("b")).unwrap().blocks() * 512 < 15 * MB, "holes stay");
+    assert!(fs::metadata(world.base_dir.join("b")).unwrap().blocks() * 512 < 15 * MB, "holes stay");
     world.ok("gc");
     world.ok("scrub");
 }
@@ -53,7 +53,7 @@ fn put_and_get_finish_on_a_link_that_keeps_dropping() {
     let link = Link::to(&world);
     for (seed, drop_after) in [(1, 6 * MB), (2, 3 * MB / 2)] {
         link.limit(drop_after, u64::MAX);
-        fs::write(world.folder.join("a"), random(10 * MB, seed)).unwrap();
+        fs::write(world.base_dir.join("a"), random(10 * MB, seed)).unwrap();
         round_trip(&world, &link);
         link.assert_below(20 * MB);
     }
@@ -63,7 +63,7 @@ fn put_and_get_finish_on_a_link_that_keeps_dropping() {
 #[test]
 fn large_put_sends_concurrent_parts_that_end_with_a_drop_or_a_refusal() {
     let world = World::new();
-    let (link, file) = (Link::to(&world), File::create(world.folder.join("a")).unwrap());
+    let (link, file) = (Link::to(&world), File::create(world.base_dir.join("a")).unwrap());
     // The holes make it large.
     for (seed, off) in [(1, 1000), (2, 20 * MB), (3, 40 * MB)] {
         file.write_all_at(&random(2 * MB, seed), off).unwrap();
@@ -76,7 +76,7 @@ fn large_put_sends_concurrent_parts_that_end_with_a_drop_or_a_refusal() {
         link.limit(drop_after, u64::MAX);
         round_trip(&world, &link);
         world.ok("rm /f");
-        fs::remove_file(world.folder.join("b")).unwrap();
+        fs::remove_file(world.base_dir.join("b")).unwrap();
     }
 }
 
@@ -84,23 +84,23 @@ fn large_put_sends_concurrent_parts_that_end_with_a_drop_or_a_refusal() {
 fn repeated_put_and_get_resume_inside_the_file() {
     let world = World::new();
     let (link, mut data) = (Link::to(&world), random(10 * MB, 1));
-    fs::write(world.folder.join("a"), &data).unwrap();
+    fs::write(world.base_dir.join("a"), &data).unwrap();
     for command in ["put a /f", "get /f b"] {
         link.limit(u64::MAX, 8 * MB);
         world.fails(&format!("{command} {}", link.option));
-        assert!(!world.folder.join("b").exists());
+        assert!(!world.base_dir.join("b").exists());
         if command.starts_with("put") {
             assert_eq!(world.ok("ls"), "");
             // What was sent before this change must not end up in the file.
             data[100] ^= 1;
-            fs::write(world.folder.join("a"), &data).unwrap();
+            fs::write(world.base_dir.join("a"), &data).unwrap();
         }
         link.take();
         link.limit(u64::MAX, u64::MAX);
         world.ok(&format!("{command} {}", link.option));
         link.assert_below(4 * MB);
     }
-    assert!(fs::read(world.folder.join("b")).unwrap() == data);
+    assert!(fs::read(world.base_dir.join("b")).unwrap() == data);
     assert_eq!(leftovers(&world), [0; 0]);
 }
 
@@ -108,7 +108,7 @@ fn repeated_put_and_get_resume_inside_the_file() {
 fn get_resumes_after_a_kill() {
     let world = World::new();
     let (link, data) = (Link::to(&world), random(10 * MB, 1));
-    fs::write(world.folder.join("a"), &data).unwrap();
+    fs::write(world.base_dir.join("a"), &data).unwrap();
     world.ok("put a /f");
     let mut kept = 0;
     // The second run must keep something although the link fails soon.
@@ -125,7 +125,7 @@ fn get_resumes_after_a_kill() {
     link.limit(u64::MAX, u64::MAX);
     world.ok(&format!("get /f b {}", link.option));
     link.assert_below(4 * MB);
-    assert!(fs::read(world.folder.join("b")).unwrap() == data);
+    assert!(fs::read(world.base_dir.join("b")).unwrap() == data);
     assert_eq!(leftovers(&world), [0; 0]);
 }
 
@@ -133,7 +133,7 @@ fn get_resumes_after_a_kill() {
 fn gc_removes_the_data_of_an_interrupted_upload() {
     let world = World::new();
     let link = Link::to(&world);
-    fs::write(world.folder.join("a"), random(10 * MB, 1)).unwrap();
+    fs::write(world.base_dir.join("a"), random(10 * MB, 1)).unwrap();
     link.limit(u64::MAX, 8 * MB);
     world.fails(&format!("put a /f {}", link.option));
     world.ok("gc");
@@ -147,7 +147,7 @@ fn gc_removes_the_data_of_an_interrupted_upload() {
 fn file_that_a_quota_refuses_is_not_sent_again_until_there_is_room() {
     let world = World::new();
     let link = Link::to(&world);
-    fs::write(world.folder.join("a"), random(5 * MB, 1)).unwrap();
+    fs::write(world.base_dir.join("a"), random(5 * MB, 1)).unwrap();
     world.ok("quota set / --size 1M");
     world.fails(&format!("put a /f {}", link.option));
     link.assert_below(6 * MB);
@@ -163,22 +163,22 @@ fn file_that_a_quota_refuses_is_not_sent_again_until_there_is_room() {
 #[test]
 fn put_repairs_a_corrupt_file_instead_of_keeping_its_blocks() {
     let world = World::new();
-    let (link, file) = (Link::to(&world), File::create(world.folder.join("a")).unwrap());
+    let (link, file) = (Link::to(&world), File::create(world.base_dir.join("a")).unwrap());
     file.write_all_at(&vec![b'a'; MB as usize], 0).unwrap();
     round_trip(&world, &link);
     // The server has computed the digests once.
-    File::open(world.folder.join("b")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    File::open(world.base_dir.join("b")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     round_trip(&world, &link);
     flip_bit(&world.object("data", b'a'));
     file.set_modified(std::time::UNIX_EPOCH).unwrap();
-    fs::remove_file(world.folder.join("b")).unwrap();
+    fs::remove_file(world.base_dir.join("b")).unwrap();
     round_trip(&world, &link);
 }
 
 #[test]
 fn regression_file_with_lost_data_is_not_reported_as_absent() {
     let world = World::new();
-    fs::write(world.folder.join("a"), vec![b'a'; MB as usize]).unwrap();
+    fs::write(world.base_dir.join("a"), vec![b'a'; MB as usize]).unwrap();
     world.ok("put a /f");
     fs::remove_file(world.object("data", b'a')).unwrap();
     for command in ["cat /f", "get /f b"] {
@@ -190,9 +190,9 @@ fn regression_file_with_lost_data_is_not_reported_as_absent() {
 #[test]
 fn bwlimit_is_shared_by_all_files_and_refuses_a_missing_unit() {
     let world = World::new();
-    fs::create_dir(world.folder.join("d")).unwrap();
+    fs::create_dir(world.base_dir.join("d")).unwrap();
     for (seed, len) in [600_000, 300_000, 50_000, 50_000].into_iter().enumerate() {
-        fs::write(world.folder.join(format!("d/{seed}")), random(len, seed as u64)).unwrap();
+        fs::write(world.base_dir.join(format!("d/{seed}")), random(len, seed as u64)).unwrap();
     }
     for command in ["put d /d", "get /d e"] {
         let began = Instant::now();
@@ -200,6 +200,6 @@ fn bwlimit_is_shared_by_all_files_and_refuses_a_missing_unit() {
         assert!(began.elapsed() > Duration::from_millis(1800), "{command}");
     }
     assert_eq!(run(&mut world.shell("diff -r d e")).code, 0);
-    let said = run(&mut world.dfs("put d /d --bwlimit 500"));
-    assert!(said.code == 2 && said.stderr.contains("the lowest limit is 10K"), "{said:?}");
+    let output = run(&mut world.dfs("put d /d --bwlimit 500"));
+    assert!(output.code == 2 && output.stderr.contains("the lowest limit is 10K"), "{output:?}");
 }

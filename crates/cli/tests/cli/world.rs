@@ -75,21 +75,21 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// A directory for a server.
-pub struct Folder {
-    pub folder: PathBuf,
+pub struct ServerDir {
+    pub base_dir: PathBuf,
 }
 
-impl Folder {
+impl ServerDir {
     /// Starts the server.
     pub fn served(self) -> World {
-        let server = serve(&self.folder);
-        World { folder: self.folder, server }
+        let server = serve(&self.base_dir);
+        World { base_dir: self.base_dir, server }
     }
 }
 
 /// A temporary directory, and a server that keeps its data there.
 pub struct World {
-    pub folder: PathBuf,
+    pub base_dir: PathBuf,
     pub server: Child,
 }
 
@@ -100,46 +100,47 @@ impl World {
     }
 
     /// Creates a directory for a server that is started later.
-    pub fn without_server() -> Folder {
+    pub fn without_server() -> ServerDir {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = std::env::temp_dir().join(format!("dfs-cli-{}-{number}", std::process::id()));
-        std::fs::create_dir(&folder).unwrap();
-        Folder { folder }
+        let base_dir =
+            std::env::temp_dir().join(format!("dfs-cli-{}-{number}", std::process::id()));
+        std::fs::create_dir(&base_dir).unwrap();
+        ServerDir { base_dir }
     }
 
     /// The command for this server, run in its directory.
     pub fn dfs(&self, line: &str) -> Command {
         let mut command = dfs();
         command.args(line.split_whitespace());
-        self.here(command)
+        self.in_world(command)
     }
 
     /// A shell script in which `$0` is the command.
     pub fn shell(&self, script: &str) -> Command {
         let mut command = isolated("sh");
         command.args(["-c", script, env!("CARGO_BIN_EXE_dfs")]);
-        self.here(command)
+        self.in_world(command)
     }
 
-    fn here(&self, mut command: Command) -> Command {
-        command.env("DFS_SERVER", format!("unix:{}/s", self.folder.display()));
-        command.current_dir(&self.folder);
+    fn in_world(&self, mut command: Command) -> Command {
+        command.env("DFS_SERVER", format!("unix:{}/s", self.base_dir.display()));
+        command.current_dir(&self.base_dir);
         command
     }
 
     /// Runs the command, which must succeed with empty stderr, and returns its output.
     pub fn ok(&self, line: &str) -> String {
-        let said = run(&mut self.dfs(line));
-        assert_eq!((said.code, said.stderr.as_str()), (0, ""), "dfs {line}");
-        said.stdout
+        let output = run(&mut self.dfs(line));
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "dfs {line}");
+        output.stdout
     }
 
     /// Runs the command, which must fail, and returns its stderr.
     pub fn fails(&self, line: &str) -> String {
-        let said = run(&mut self.dfs(line));
-        assert_eq!(said.code, 1, "dfs {line}: {said:?}");
-        said.stderr
+        let output = run(&mut self.dfs(line));
+        assert_eq!(output.code, 1, "dfs {line}: {output:?}");
+        output.stderr
     }
 }
 
@@ -151,20 +152,20 @@ pub fn server() -> Command {
 }
 
 /// Starts a server on a socket in a directory and waits until it is ready.
-pub fn serve(folder: &Path) -> Child {
-    serve_at(folder, &format!("unix:{}/s", folder.display()), "")
+pub fn serve(base_dir: &Path) -> Child {
+    serve_at(base_dir, &format!("unix:{}/s", base_dir.display()), "")
 }
 
 /// Like [`serve`], but on any address and with more options.
-pub fn serve_at(folder: &Path, address: &str, options: &str) -> Child {
+pub fn serve_at(base_dir: &Path, address: &str, options: &str) -> Child {
     let mut command = server();
-    command.arg("--data").arg(folder.join("data")).args(["--listen", address]);
-    command.current_dir(folder).args(options.split_whitespace());
+    command.arg("--data").arg(base_dir.join("data")).args(["--listen", address]);
+    command.current_dir(base_dir).args(options.split_whitespace());
     if !options.contains("--root-owner") {
         // The commands run as the user of the tests, who need not be root.
         command.arg(format!("--root-owner={}:{}", geteuid(), getegid()));
     }
-    let log = std::fs::File::options().create(true).append(true).open(folder.join("log"));
+    let log = std::fs::File::options().create(true).append(true).open(base_dir.join("log"));
     command.stdout(Stdio::piped()).stderr(log.unwrap());
     let mut server = command.spawn().unwrap();
     let stdout = BufReader::new(server.stdout.take().unwrap());
@@ -188,6 +189,6 @@ impl Drop for World {
         // Either may already be gone; a failing test has reported the cause.
         let _ = self.server.kill();
         let _ = self.server.wait();
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.base_dir);
     }
 }

@@ -26,7 +26,7 @@ use crate::local;
 use crate::path::TreePath;
 use bandwidth::Pacers;
 use connection::Connection;
-use data::Direct;
+use data::DirectStores;
 use dfs_client::config::{Address, Dialer};
 use dfs_client::rpc::transaction::Transaction;
 use dfs_client::transport::{self, reason};
@@ -136,7 +136,8 @@ impl Client {
         };
         let channel = open_channel(address.clone(), limit).await.map_err(|why| failure(&why))?;
         // Direct transfers send whole objects in bursts, and a slow link gains nothing from them.
-        let direct = limit.rate().is_none().then(|| Direct::new(address, channel.clone()).into());
+        let direct =
+            limit.rate().is_none().then(|| DirectStores::new(address, channel.clone()).into());
         let pacers = Arc::new(limit.pacers());
         if !is_local {
             // A failed renewal is retried later; some commands run for months.
@@ -158,7 +159,7 @@ impl Client {
     fn new(
         channel: Channel,
         user: User,
-        direct: Option<Arc<Direct>>,
+        direct: Option<Arc<DirectStores>>,
         pacers: Arc<Pacers>,
     ) -> Client {
         let connection = Arc::new(Connection { channel, user });

@@ -57,7 +57,7 @@ impl Attributes {
     }
 
     /// Also withholds these permissions from the copy.
-    pub(super) fn withholding(self, withheld: u32) -> Attributes {
+    pub(super) fn without_permissions(self, withheld: u32) -> Attributes {
         Attributes { withheld: self.withheld | withheld, ..self }
     }
 
@@ -71,7 +71,7 @@ impl Attributes {
     pub fn read_local(path: &Path, local: &Metadata) -> Result<Attributes> {
         let is_wanted = |name: &[u8]| name.starts_with(xattrs::USER) || name == ACL_ACCESS;
         let xattrs = xattrs::read_matching(path, is_wanted)
-            .map_err(|error| Failure::of_local(path, &without(XATTRS, &error)))?;
+            .map_err(|error| Failure::of_local(path, &attribute_error(XATTRS, &error)))?;
         Ok(Attributes::new(xattrs, owner(local.uid(), local.gid())))
     }
 
@@ -121,8 +121,8 @@ impl Attributes {
             Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
             _ => Ok(()),
         };
-        added.map_err(|error| without(XATTRS, &error))?;
-        owned.map_err(|error| without(OWNER, &error))
+        added.map_err(|error| attribute_error(XATTRS, &error))?;
+        owned.map_err(|error| attribute_error(OWNER, &error))
     }
 
     /// Applies the attributes to a server file, whose current attributes are `there`.
@@ -145,7 +145,7 @@ impl Attributes {
 }
 
 /// The copy exists. `ENOSPC` may concern only these attributes, so the error is not fatal.
-fn without(what: &str, error: &io::Error) -> io::Error {
+fn attribute_error(what: &str, error: &io::Error) -> io::Error {
     io::Error::other(Failure::of_system(missing(what), error).brief().to_owned())
 }
 

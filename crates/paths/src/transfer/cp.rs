@@ -56,9 +56,9 @@ impl Copier<'_> {
             let hint = "`dfs cp -r` copies a directory and its contents";
             return Err(Failure::new(from, "is a directory").hint(hint));
         }
-        let landing = destination_kind(sources, is_dir, to, there)?;
+        let placement = destination_kind(sources, is_dir, to, there)?;
         let name = path::name_inside(&to.written, &from.written, is_dir && sources == 1);
-        let name = name.filter(|_| landing == DestinationKind::Inside);
+        let name = name.filter(|_| placement == DestinationKind::Inside);
         let file = (!is_dir).then_some((0, source.attr.ino.0));
         match self.targets.check(from, name, file)? {
             Overlap::Duplicate => return Ok(()),
@@ -74,7 +74,7 @@ impl Copier<'_> {
         }
         match is_dir {
             true => self.tree(from, &source, &to, found).await?,
-            false => self.one(from, &source, to, found).await?,
+            false => self.add_entry(from, &source, to, found).await?,
         }
         self.targets.take(name, file);
         Ok(())
@@ -126,7 +126,7 @@ impl Copier<'_> {
                 Kind::Directory => {
                     self.dir(&to, entry, there.as_ref()).await.inspect_err(|_| refused.push(to))
                 }
-                _ => self.one(&from, entry, to, there).await,
+                _ => self.add_entry(&from, entry, to, there).await,
             };
             self.pool.errors.take(copied)?;
         }
@@ -144,7 +144,7 @@ impl Copier<'_> {
     }
 
     /// Starts copying a file or a symbolic link, unless the destination is up to date.
-    async fn one(
+    async fn add_entry(
         &mut self,
         from: &TreePath,
         source: &Entry,

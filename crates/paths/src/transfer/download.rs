@@ -55,7 +55,7 @@ async fn attempt(
     let mut content = Box::pin(client.transfers().content_like(from, bases)).await?;
     let kept = attrs_to_copy(&content.entry.attr);
     let (others, read) = Attributes::read_remote(client, from, &content.entry.attr).await;
-    let others = others.withholding(withheld);
+    let others = others.without_permissions(withheld);
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let target = to.to_owned();
     let write = move || partial::write(&target, kept, &others, || arrived.blocking_recv());

@@ -3,7 +3,7 @@
 use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
 use super::exposure::Exposure;
-use super::partial::{Abandoned, set_mtime};
+use super::partial::{AbandonedFiles, set_mtime};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, mtime, reading, unfinished};
@@ -34,7 +34,7 @@ struct Plan {
     links: Vec<Original>,
     errors: ErrorReporter,
     targets: Targets,
-    abandoned: Abandoned,
+    abandoned: AbandonedFiles,
     exposure: Exposure,
 }
 
@@ -114,12 +114,12 @@ impl Plan {
         let entry = client.stat(&from).await?;
         let is_dir = entry.attr.kind == Kind::Directory;
         let to = target.as_os_str().as_bytes();
-        let landing = path::destination_kind(sources, is_dir, to, target.is_dir());
-        let landing = landing.ok_or_else(|| {
+        let placement = path::destination_kind(sources, is_dir, to, target.is_dir());
+        let placement = placement.ok_or_else(|| {
             Failure::new(text::shown(target), "no such directory").fatal().hint("create it first")
         })?;
         let name = path::name_inside(to, &from.written, is_dir && sources == 1);
-        let name = name.filter(|_| landing == DestinationKind::Inside);
+        let name = name.filter(|_| placement == DestinationKind::Inside);
         let file = (!is_dir).then_some((0, entry.attr.ino.0));
         match self.targets.check(&from, name, file)? {
             Overlap::Duplicate => return Ok(()),

@@ -89,8 +89,9 @@ pub fn destination_kind(
     to: &TreePath,
     there: Option<&Entry>,
 ) -> Result<DestinationKind> {
-    let landing = path::destination_kind(sources, from_directory, &to.written, is_directory(there));
-    landing.ok_or_else(|| match there {
+    let placement =
+        path::destination_kind(sources, from_directory, &to.written, is_directory(there));
+    placement.ok_or_else(|| match there {
         Some(_) => Failure::new(to, "not a directory").fatal(),
         None => {
             let hint = format!("`dfs mkdir -p {to}` creates it");

@@ -62,7 +62,7 @@ impl PartialFile {
         let end = self.size.saturating_add(data.len() as u64);
         // Small files go without, because a lock costs a round trip on a network file system.
         if end >= DELTA_MIN && !std::mem::replace(&mut self.is_locked, true) {
-            // On a file system without locks, `Abandoned` cannot get one either.
+            // On a file system without locks, `AbandonedFiles` cannot get one either.
             let _ = self.file.try_lock();
         }
         self.file.write_all_at(data, self.size)?;
@@ -111,9 +111,9 @@ pub fn leftover(target: &Path) -> PathBuf {
 
 /// The temporary files in target directories, each of which is listed once.
 #[derive(Default)]
-pub struct Abandoned(HashMap<PathBuf, Vec<OsString>>);
+pub struct AbandonedFiles(HashMap<PathBuf, Vec<OsString>>);
 
-impl Abandoned {
+impl AbandonedFiles {
     /// Makes the longest download of `target` that a killed process has left the [`leftover`], and
     /// removes the other large ones. Errors are ignored, because they only cost a longer download.
     pub fn adopt(&mut self, target: &Path) {
@@ -182,8 +182,8 @@ mod tests {
 
     #[test]
     fn download_keeps_holes_mode_and_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let target = folder.path().join("a");
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("a");
         std::fs::write(&target, "old").unwrap();
         let pieces =
             [Piece::Data("ab".into()), Piece::Hole(3), Piece::Data("c".into()), Piece::Hole(2)];
@@ -196,8 +196,8 @@ mod tests {
 
     #[test]
     fn download_without_its_attributes_is_kept_and_reported() {
-        let folder = tempfile::tempdir().unwrap();
-        let target = folder.path().join("a");
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("a");
         let others = Attributes::of_users(vec![(b"user.".into(), b"no name".into())]);
         let mut pieces = [Piece::Data("ab".into()), Piece::End].into_iter();
         let error = write(&target, KEPT, &others, || pieces.next()).unwrap_err();
@@ -208,8 +208,8 @@ mod tests {
 
     #[test]
     fn regression_download_whose_acl_is_unknown_stays_private() {
-        let folder = tempfile::tempdir().unwrap();
-        let (target, mut end) = (folder.path().join("a"), Some(Piece::End));
+        let dir = tempfile::tempdir().unwrap();
+        let (target, mut end) = (dir.path().join("a"), Some(Piece::End));
         let others = Attributes::unknown(Some((crate::local::user(), crate::local::group())));
         write(&target, KEPT, &others, || end.take()).unwrap();
         assert_eq!(target.metadata().unwrap().mode() & 0o777, 0o600);
@@ -217,28 +217,28 @@ mod tests {
 
     #[test]
     fn only_the_longest_abandoned_download_is_adopted() {
-        let folder = tempfile::tempdir().unwrap();
-        let target = folder.path().join("a");
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("a");
         let data = |extra: usize| vec![1; DELTA_MIN as usize + extra];
         let mut running = PartialFile::create_for(&target).unwrap();
         running.append(&data(9)).unwrap();
         for (suffix, extra) in [("1-0", 1), ("2-0", 3), ("3-0", 2), ("mine", 4)] {
             std::fs::write(target.with_file_name(prefix(&target) + suffix), data(extra)).unwrap();
         }
-        Abandoned::default().adopt(&target);
+        AbandonedFiles::default().adopt(&target);
         assert!(std::fs::read(leftover(&target)).unwrap() == data(3));
         assert!(running.temporary.exists());
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3);
     }
 
     #[test]
     fn interrupted_download_leaves_the_old_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let target = folder.path().join("a");
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("a");
         std::fs::write(&target, "old").unwrap();
         let mut pieces = [Piece::Data("new".into())].into_iter();
         write(&target, KEPT, &Attributes::default(), || pieces.next()).unwrap();
         assert_eq!(std::fs::read(&target).unwrap(), b"old");
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

@@ -88,10 +88,11 @@ impl Plan<'_> {
         let progress = Progress::with_total(std::mem::take(&mut self.bytes));
         self.errors.with_progress(progress.clone());
         let mut pool = CopyPool::new(std::mem::take(&mut self.errors));
-        for offer in self.files.drain(..) {
-            let is_there = offer.old.as_ref().is_some_and(|old| has_content(old, &offer.local));
-            let bytes = if is_there { 0 } else { offer.local.len() };
-            pool.begin(bytes, Box::pin(file(self.client.clone(), offer, progress.clone()))).await?;
+        for pending in self.files.drain(..) {
+            let is_there = pending.old.as_ref().is_some_and(|old| has_content(old, &pending.local));
+            let bytes = if is_there { 0 } else { pending.local.len() };
+            pool.begin(bytes, Box::pin(file(self.client.clone(), pending, progress.clone())))
+                .await?;
         }
         self.errors = pool.end().await?;
         progress.end();
@@ -107,10 +108,10 @@ impl Plan<'_> {
         sources: usize,
     ) -> Result<()> {
         let local = from.symlink_metadata().map_err(|error| Failure::of_local(from, &error))?;
-        let landing = destination_kind(sources, local.is_dir(), to, there)?;
+        let placement = destination_kind(sources, local.is_dir(), to, there)?;
         let written = from.as_os_str().as_bytes();
         let name = path::name_inside(&to.written, written, local.is_dir() && sources == 1);
-        let name = name.filter(|_| landing == DestinationKind::Inside);
+        let name = name.filter(|_| placement == DestinationKind::Inside);
         let file = (!local.is_dir()).then(|| (local.dev(), local.ino()));
         match self.targets.check(text::shown(from), name, file)? {
             Overlap::Duplicate => return Ok(()),
@@ -129,7 +130,7 @@ impl Plan<'_> {
             Box::pin(stream(self.client, from, &to, there.map(|there| there.attr))).await?;
         } else {
             self.refuse_own_source(from, &local, &to).await?;
-            self.one(from.into(), local, to, there.as_ref()).await?;
+            self.add_entry(from.into(), local, to, there.as_ref()).await?;
         }
         self.targets.take(name, file);
         Ok(())
@@ -154,7 +155,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    async fn one(
+    async fn add_entry(
         &mut self,
         from: PathBuf,
         local: Metadata,
@@ -240,7 +241,7 @@ impl Plan<'_> {
         match old.as_ref().filter(|old| has_content(old, &local)) {
             // An earlier copy may have been interrupted after the data.
             Some(old) => {
-                let others = Attributes::read_local(&from, &local)?.withholding(withheld);
+                let others = Attributes::read_local(&from, &local)?.without_permissions(withheld);
                 let has_mode = (old.mode ^ others.mode(local.mode())) & PERMISSIONS == 0;
                 if has_mode && !others.may_lack(old) {
                     return Ok(());
@@ -279,8 +280,8 @@ fn read_attributes(from: &Path, local: &Metadata) -> (Attributes, Result<()>) {
     }
 }
 
-async fn file(client: Client, offer: PendingUpload, progress: Progress) -> Result<()> {
-    let PendingUpload { from, to, local, mut old, withheld } = offer;
+async fn file(client: Client, pending: PendingUpload, progress: Progress) -> Result<()> {
+    let PendingUpload { from, to, local, mut old, withheld } = pending;
     let unreadable = |error| Failure::of_local(&from, &error);
     let (others, read) = read_attributes(&from, &local);
     let bits = others.mode(PERMISSIONS) & !withheld;

@@ -179,8 +179,8 @@ mod tests {
 
     #[test]
     fn file_is_read_with_its_holes_up_to_the_size_it_had() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("f");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
         let file = File::create(&path).unwrap();
         file.write_all_at(b"ab", 0).unwrap();
         file.write_all_at(b"cdef", 1 << 20).unwrap();

@@ -169,9 +169,9 @@ impl Engine {
                 self.is_watching = false;
                 self.unreachable_since.get_or_insert_with(Instant::now);
                 let failure = Failure::of_server(&self.sides.remote.path, &error);
-                let is_away =
+                let is_unreachable =
                     matches!(StepError::from(error), StepError::Unreachable | StepError::Wait(_));
-                return if is_away { Ok(()) } else { Err(failure.into()) };
+                return if is_unreachable { Ok(()) } else { Err(failure.into()) };
             }
         };
         if update.starts_listing {

@@ -1,7 +1,7 @@
 //! Delays deletions until all other paths are examined, and holds mass deletions for confirmation.
 
 use crate::sides::Sides;
-use crate::state::report::{self, Answer};
+use crate::state::report::{self, Decision};
 use dfs_core::BootTime;
 use dfs_core::sync::{DELETIONS_ALWAYS_ALLOWED, DeletionBurst, is_below};
 use dfs_paths::failure::{Failure, Result};
@@ -139,7 +139,7 @@ impl DeletionGuard {
         // An answer that arrived before the question is discarded. An earlier run may have asked.
         let was_asked = self.stopped.is_some() || self.requested_at != [0; 2];
         let answer = report::take_answer(&self.state_dir).filter(|_| was_asked);
-        let answer = answer.or(self.rejects.then_some(Answer::Reject));
+        let answer = answer.or(self.rejects.then_some(Decision::Reject));
         let files = sides.journal.lock().files();
         self.stopped = None;
         let is_free = |pending: &PendingDeletion| pending.is_local.is_none() || pending.confirmed;
@@ -154,7 +154,7 @@ impl DeletionGuard {
             let left = if *asked > 0 { files.min(*asked) } else { files }.saturating_sub(more);
             // If nothing would remain, a disk or server was more likely replaced.
             let emptied = more > 0 && left == 0;
-            let is_rejected = answer == Some(Answer::Reject);
+            let is_rejected = answer == Some(Decision::Reject);
             if is_rejected {
                 // Without its record, a file that only one side has is copied to the other.
                 let paths: Vec<_> = all.clone().map(|(path, _)| path.clone()).collect();

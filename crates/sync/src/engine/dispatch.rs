@@ -48,11 +48,12 @@ impl Engine {
     }
 
     fn start_step(&mut self, path: Vec<u8>, last: bool, now: BootTime) {
-        let unsettled = self.attempts.get(&path).map_or(Duration::ZERO, |its| now.since(its.since));
-        let turn = StepContext { last, remove: self.deletions.may_remove(&path), unsettled };
+        let unsettled =
+            self.attempts.get(&path).map_or(Duration::ZERO, |tries| now.since(tries.since));
+        let context = StepContext { last, remove: self.deletions.may_remove(&path), unsettled };
         let sides = self.sides.clone();
         self.tasks.spawn(async move {
-            let outcome = Box::pin(sync_path(&sides, &path, turn)).await;
+            let outcome = Box::pin(sync_path(&sides, &path, context)).await;
             vec![(path, outcome)]
         });
     }

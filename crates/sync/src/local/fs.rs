@@ -210,12 +210,12 @@ impl Location {
         xattrs: Option<&Xattrs>,
         expected: &Stamp,
     ) -> io::Result<bool> {
-        let thing = dfs_paths::local::open_path(&self.at())?;
-        let meta = thing.metadata()?;
+        let handle = dfs_paths::local::open_path(&self.at())?;
+        let meta = handle.metadata()?;
         if Stamp::of(&meta) != *expected {
             return Ok(false);
         }
-        let path = PathBuf::from(format!("/proc/self/fd/{}", thing.as_raw_fd()));
+        let path = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
         if let Some(xattrs) = xattrs {
             dfs_paths::xattrs::write(&path, xattrs)?;
         }
@@ -313,12 +313,12 @@ mod tests {
 
     #[test]
     fn location_is_never_reached_through_a_link() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
-        std::fs::create_dir_all(folder.join("d/e")).unwrap();
-        std::fs::write(folder.join("d/e/f"), "x").unwrap();
-        std::os::unix::fs::symlink("d", folder.join("l")).unwrap();
-        let root = Root::open(folder).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        std::fs::create_dir_all(dir.join("d/e")).unwrap();
+        std::fs::write(dir.join("d/e/f"), "x").unwrap();
+        std::os::unix::fs::symlink("d", dir.join("l")).unwrap();
+        let root = Root::open(dir).unwrap();
         let meta =
             |path: &[u8]| root.locate(path).unwrap().and_then(|location| location.meta().unwrap());
         assert!(meta(b"d/e/f").is_some_and(|meta| meta.is_file()));

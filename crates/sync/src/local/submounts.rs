@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 const TABLE: &str = "/proc/self/mountinfo";
 
 /// Each mount point relative to the directory, with the mounted directory of its file system.
-type Points = BTreeSet<(Vec<u8>, Vec<u8>)>;
+type MountPoints = BTreeSet<(Vec<u8>, Vec<u8>)>;
 
 /// The mount points at the start of a run.
 pub struct Submounts {
     root: PathBuf,
     /// Signals every change of the mount table once (proc(5)).
     table: File,
-    points: Points,
+    points: MountPoints,
     has_changed: bool,
 }
 
@@ -28,14 +28,19 @@ impl Submounts {
     /// Reads the mount points below `root`.
     pub fn read(root: &Path) -> io::Result<Submounts> {
         let table = File::open(TABLE)?;
-        Ok(Submounts { root: root.to_owned(), table, points: points(root)?, has_changed: false })
+        Ok(Submounts {
+            root: root.to_owned(),
+            table,
+            points: mount_points(root)?,
+            has_changed: false,
+        })
     }
 
     /// Whether the mount points are unchanged.
     pub fn is_current(&mut self) -> bool {
         let mut table = [PollFd::new(self.table.as_fd(), PollFlags::POLLPRI)];
         if poll(&mut table, PollTimeout::ZERO) != Ok(0) {
-            self.has_changed |= !points(&self.root).is_ok_and(|now| now == self.points);
+            self.has_changed |= !mount_points(&self.root).is_ok_and(|now| now == self.points);
         }
         !self.has_changed
     }
@@ -50,13 +55,13 @@ impl Submounts {
     pub fn changed_since(&self, encoded: &[u8]) -> Vec<Vec<u8>> {
         let fields: Vec<&[u8]> = encoded.split(|byte| *byte == 0).collect();
         let pairs = fields.as_chunks().0.iter();
-        let before: Points =
+        let before: MountPoints =
             pairs.map(|[point, source]| (point.to_vec(), source.to_vec())).collect();
         before.symmetric_difference(&self.points).map(|(point, _)| point.clone()).collect()
     }
 }
 
-fn points(root: &Path) -> io::Result<Points> {
+fn mount_points(root: &Path) -> io::Result<MountPoints> {
     let table = std::fs::read(TABLE)?;
     let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
     let inside = mountinfo::parse(&table).filter_map(|mount| {

@@ -21,13 +21,13 @@ const HOLE_MAX: u64 = 64 << 20;
 
 /// The checksum of a whole file, computed from its pieces.
 #[derive(Default)]
-pub struct Sum {
+pub struct Checksummer {
     hasher: SipHasher13,
     /// Bytes so far.
     pub size: u64,
 }
 
-impl Sum {
+impl Checksummer {
     /// Adds the next piece.
     pub fn add(&mut self, piece: &Piece) {
         match piece {
@@ -56,7 +56,7 @@ impl Sum {
 
 /// The state of a file that is to be read.
 #[derive(Clone, Copy, Debug)]
-pub struct Expected {
+pub struct ExpectedFile {
     /// Its stamp.
     pub stamp: Stamp,
     /// It may have grown since. The bytes beyond the size of the stamp are left out.
@@ -65,13 +65,13 @@ pub struct Expected {
     pub checksum: Option<u128>,
 }
 
-impl From<Stamp> for Expected {
-    fn from(stamp: Stamp) -> Expected {
-        Expected { stamp, may_grow: false, checksum: None }
+impl From<Stamp> for ExpectedFile {
+    fn from(stamp: Stamp) -> ExpectedFile {
+        ExpectedFile { stamp, may_grow: false, checksum: None }
     }
 }
 
-impl Expected {
+impl ExpectedFile {
     fn check(&self, file: &File) -> Result<(), StepError> {
         let (now, then) = (Stamp::of(&file.metadata()?), self.stamp);
         let has_grown = self.may_grow && now.ino == then.ino && now.size > then.size;
@@ -83,11 +83,11 @@ impl Expected {
 /// receiver is closed. Fails with `Changed` if the file is not as expected.
 pub async fn read(
     location: &Location,
-    expected: Expected,
+    expected: ExpectedFile,
     receiver: Option<mpsc::Sender<Piece>>,
 ) -> Result<u128, StepError> {
     let file = opened(location, expected)?;
-    let (mut sum, mut pieces) = (Sum::default(), Pieces::new(&file, expected.stamp.size));
+    let (mut sum, mut pieces) = (Checksummer::default(), Pieces::new(&file, expected.stamp.size));
     let is_complete = 'reading: loop {
         let piece = match pieces.read() {
             Ok(Piece::End) => break Ok(true),
@@ -117,7 +117,7 @@ pub async fn read(
 /// The block digests of a file. Fails with `Changed` if it is not as expected.
 pub fn digests(
     location: &Location,
-    expected: Expected,
+    expected: ExpectedFile,
     block: u64,
 ) -> Result<Vec<Digest>, StepError> {
     let file = location.open()?;
@@ -131,13 +131,13 @@ pub fn digests(
 pub fn read_small(location: &Location, stamp: Stamp) -> Result<Bytes, StepError> {
     let (file, mut data) = (location.open()?, vec![0; stamp.size as usize]);
     let read = file.read_exact_at(&mut data, 0);
-    Expected::from(stamp).check(&file)?;
+    ExpectedFile::from(stamp).check(&file)?;
     Ok(read.map(|()| data.into())?)
 }
 
 /// The checksum of a whole file.
 pub fn checksum(data: &Bytes) -> u128 {
-    let mut sum = Sum::default();
+    let mut sum = Checksummer::default();
     sum.add(&Piece::Data(data.clone()));
     sum.end()
 }
@@ -154,7 +154,7 @@ fn parts(piece: Piece) -> impl Iterator<Item = Piece> {
 /// Opens and syncs the file, if it is still as expected. The sync ensures that the server never
 /// has newer data than this disk after a power loss, and that later writes through a memory mapping
 /// update the file's times.
-fn opened(location: &Location, expected: Expected) -> Result<File, StepError> {
+fn opened(location: &Location, expected: ExpectedFile) -> Result<File, StepError> {
     let file = location.open()?;
     expected.check(&file)?;
     file.sync_all()?;
@@ -183,7 +183,7 @@ pub async fn write(
     mut pieces: mpsc::Receiver<Piece>,
 ) -> io::Result<Option<(u128, Stamp)>> {
     let file = create(path)?;
-    let mut sum = Sum::default();
+    let mut sum = Checksummer::default();
     while let Some(piece) = pieces.recv().await {
         if let Piece::Data(data) = &piece {
             file.write_all_at(data, sum.size)?;
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn checksum_does_not_depend_on_piece_boundaries() {
         let sum = |pieces: &[Piece]| {
-            let mut sum = Sum::default();
+            let mut sum = Checksummer::default();
             pieces.iter().for_each(|piece| sum.add(piece));
             (sum.end(), sum.size)
         };
@@ -228,10 +228,10 @@ mod tests {
 
     #[tokio::test]
     async fn reading_stops_when_the_receiver_is_closed() {
-        let folder = tempfile::tempdir().unwrap();
-        File::create(folder.path().join("f")).unwrap().set_len(1 << 40).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        File::create(dir.path().join("f")).unwrap().set_len(1 << 40).unwrap();
         let location =
-            crate::local::fs::Root::open(folder.path()).unwrap().locate(b"f").unwrap().unwrap();
+            crate::local::fs::Root::open(dir.path()).unwrap().locate(b"f").unwrap().unwrap();
         let stamp = Stamp::of(&location.meta().unwrap().unwrap());
         let (sender, mut receiver) = mpsc::channel(1);
         let take_one = async move { receiver.recv().await };

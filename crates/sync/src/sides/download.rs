@@ -2,7 +2,7 @@
 //! download, supply the blocks that they have.
 
 use super::content;
-use super::remote::{Remote, stored};
+use super::remote::{Remote, remote_state};
 use crate::error::StepError;
 use crate::host::Host;
 use crate::local::fs::Root;
@@ -104,7 +104,7 @@ impl Downloader {
         to: &Path,
         mode: impl Fn(SyncedAttrs) -> u32,
     ) -> Result<dfs_core::Result<(RemoteState, bool)>, StepError> {
-        let there = stored(&content.entry)?;
+        let there = remote_state(&content.entry)?;
         let EntryContent::File { size, .. } = there.state.thing else {
             return Err(StepError::Changed);
         };
@@ -120,8 +120,8 @@ impl Downloader {
         }
         let complete = written.filter(|(_, stamp)| stamp.size == size);
         let (checksum, _) = complete.ok_or(StepError::Changed)?;
-        let thing = EntryContent::File { size, checksum: Some(checksum) };
-        let state = State { thing, kept: there.state.kept };
+        let file = EntryContent::File { size, checksum: Some(checksum) };
+        let state = State { thing: file, kept: there.state.kept };
         Ok(Ok((RemoteState { state, ..there }, content.entry.attr.has_xattrs)))
     }
 }

@@ -1,6 +1,6 @@
 //! Limits the copies in flight, so that large files do not delay small changes.
 
-use super::Local;
+use super::LocalEntry;
 use dfs_core::limits::INLINE_MAX;
 use dfs_core::sync::{EntryContent, RemoteState, Step};
 use dfs_proto::window::{SharedWindow, Slot};
@@ -36,7 +36,7 @@ impl CopyLimits {
     pub fn slot_for(
         &self,
         step: Step,
-        here: Option<&Local>,
+        here: Option<&LocalEntry>,
         there: Option<&RemoteState>,
     ) -> Result<CopyPermit<'_>, TryAcquireError> {
         let source = match step {

@@ -20,7 +20,7 @@ use crate::state::journal::Journal;
 use crate::state::log::Log;
 use access::WriteAccess;
 use conflict::Conflicts;
-use content::Expected;
+use content::ExpectedFile;
 use dfs_core::attr::Kind;
 use dfs_core::sync::{Direction, EntryContent, RemoteState, State, SyncedAttrs};
 use dfs_paths::client::Entry;
@@ -29,7 +29,7 @@ use download::Downloader;
 use guard::{Baseline, Guard};
 use limits::CopyLimits;
 use parking_lot::Mutex;
-use remote::{Remote, stored};
+use remote::{Remote, remote_state};
 use replacement::Replacer;
 use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
@@ -76,7 +76,7 @@ pub struct RunState {
 
 /// A local entry.
 #[derive(Debug)]
-pub struct Local {
+pub struct LocalEntry {
     /// Its location.
     pub location: Location,
     /// Its type, data and attributes.
@@ -87,14 +87,14 @@ pub struct Local {
     pub is_growing: bool,
 }
 
-impl Local {
+impl LocalEntry {
     /// What another read of the file must find.
-    pub fn expected(&self) -> Expected {
+    pub fn expected(&self) -> ExpectedFile {
         let checksum = match self.state.thing {
             EntryContent::File { checksum, .. } => checksum.filter(|_| self.is_growing),
             _ => None,
         };
-        Expected { stamp: self.stamp, may_grow: self.is_growing, checksum }
+        ExpectedFile { stamp: self.stamp, may_grow: self.is_growing, checksum }
     }
 }
 
@@ -166,7 +166,7 @@ impl Sides {
         path: &[u8],
         there: Option<&RemoteState>,
         unsettled: Duration,
-    ) -> Result<Option<Local>, StepError> {
+    ) -> Result<Option<LocalEntry>, StepError> {
         let Some(location) = self.root.locate(path)? else { return Ok(None) };
         let Some(meta) = location.meta()? else { return Ok(None) };
         let stamp = Stamp::of(&meta);
@@ -178,7 +178,7 @@ impl Sides {
         };
         let kept = SyncedAttrs::of(kind, meta.mode(), stamp.mtime, xattrs);
         let known = self.journal.lock().get(path).cloned();
-        let thing = match (kind, &known) {
+        let content = match (kind, &known) {
             (Kind::Directory, _) => EntryContent::Directory,
             (Kind::Symlink, _) => {
                 EntryContent::Link(location.at().read_link()?.as_os_str().as_bytes().to_vec())
@@ -191,21 +191,26 @@ impl Sides {
                 let is_growing = unsettled >= delay && size > before;
                 let state = State { thing: EntryContent::File { size, checksum: None }, kept };
                 let others = [there, known.as_ref().map(|known| &known.stored)];
-                let local = Local { location, state, stamp, is_growing };
+                let local = LocalEntry { location, state, stamp, is_growing };
                 return Box::pin(self.read_changed(local, others)).await.map(Some);
             }
         };
-        Ok(Some(Local { location, state: State { thing, kept }, stamp, is_growing: false }))
+        Ok(Some(LocalEntry {
+            location,
+            state: State { thing: content, kept },
+            stamp,
+            is_growing: false,
+        }))
     }
 
     /// Adds the checksum of a changed file if it is growing, or if one of `others` has its size.
     async fn read_changed(
         &self,
-        local: Local,
+        local: LocalEntry,
         others: [Option<&RemoteState>; 2],
-    ) -> Result<Local, StepError> {
+    ) -> Result<LocalEntry, StepError> {
         let size = local.stamp.size;
-        let has_size = |other: &&RemoteState| matches!(other.state.thing, EntryContent::File { size: its, .. } if its == size);
+        let has_size = |other: &&RemoteState| matches!(other.state.thing, EntryContent::File { size: length, .. } if length == size);
         if !local.is_growing {
             is_quiet(&local.stamp)?;
             if !others.iter().flatten().any(has_size) {
@@ -227,7 +232,7 @@ impl Sides {
     /// Whether the server's entry matches the journal.
     pub fn is_unchanged_remotely(&self, entry: &Entry) -> bool {
         let journal = self.journal.lock();
-        let (Some(record), Ok(there)) = (journal.get(&entry.path), stored(entry)) else {
+        let (Some(record), Ok(there)) = (journal.get(&entry.path), remote_state(entry)) else {
             return false;
         };
         let noted = &record.stored;

@@ -42,7 +42,7 @@ impl Remote {
     pub async fn read(&self, path: &[u8]) -> Result<Option<RemoteState>, StepError> {
         let place = self.place(path);
         let Some(entry) = self.client.lookup(&place).await? else { return Ok(None) };
-        let mut there = stored(&entry)?;
+        let mut there = remote_state(&entry)?;
         if entry.attr.has_xattrs && entry.attr.kind == Kind::File {
             let xattrs = self.client.user_xattrs(&place, None).await?;
             there.state.kept.xattrs = xattrs::checksum(&xattrs);
@@ -73,9 +73,9 @@ impl Remote {
 }
 
 /// Converts a server entry, without its extended attributes.
-pub fn stored(entry: &Entry) -> Result<RemoteState, StepError> {
+pub fn remote_state(entry: &Entry) -> Result<RemoteState, StepError> {
     let attr = &entry.attr;
-    let thing = match attr.kind {
+    let content = match attr.kind {
         Kind::File => EntryContent::File { size: attr.size, checksum: None },
         Kind::Directory => EntryContent::Directory,
         Kind::Symlink => EntryContent::Link(attr.link_target.clone()),
@@ -85,5 +85,5 @@ pub fn stored(entry: &Entry) -> Result<RemoteState, StepError> {
     };
     let kept = SyncedAttrs::of(attr.kind, attr.mode, attr.mtime, 0);
     let version = if attr.kind == Kind::File { attr.content_ver } else { 0 };
-    Ok(RemoteState { state: State { thing, kept }, version, ino: attr.ino.0 })
+    Ok(RemoteState { state: State { thing: content, kept }, version, ino: attr.ino.0 })
 }

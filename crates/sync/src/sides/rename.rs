@@ -1,6 +1,6 @@
 //! Detects a rename on one side.
 
-use super::Local;
+use super::LocalEntry;
 use super::remote::Remote;
 use crate::error::StepError;
 use crate::local::fs::Root;
@@ -24,7 +24,7 @@ impl RenameDetector<'_> {
     pub async fn origin(
         &self,
         path: &[u8],
-        here: Option<&Local>,
+        here: Option<&LocalEntry>,
         there: Option<&RemoteState>,
     ) -> Result<Option<(Vec<u8>, Follow)>, StepError> {
         let new =
@@ -32,9 +32,13 @@ impl RenameDetector<'_> {
         let olds = self.journal.lock().paths_of(new)?;
         for old in olds {
             let Some(record) = self.journal.lock().get(&old).cloned() else { continue };
-            let agreed = Inodes { here: known(record.stamp.ino), there: known(record.stored.ino) };
-            let is_other =
-                |here: &Local| agreed.here == new.here && !self.is_same(here, &record, &old, path);
+            let agreed = Inodes {
+                here: recorded_ino(record.stamp.ino),
+                there: recorded_ino(record.stored.ino),
+            };
+            let is_other = |here: &LocalEntry| {
+                agreed.here == new.here && !self.is_same(here, &record, &old, path)
+            };
             if here.is_some_and(is_other) {
                 continue;
             }
@@ -55,7 +59,7 @@ impl RenameDetector<'_> {
 
     /// Whether a local inode is the recorded one, given that inode numbers are reused. A file must
     /// have the same size and time; a directory must still contain one of its recorded entries.
-    fn is_same(&self, here: &Local, record: &Record, old: &[u8], new: &[u8]) -> bool {
+    fn is_same(&self, here: &LocalEntry, record: &Record, old: &[u8], new: &[u8]) -> bool {
         match (&here.state.thing, &record.stored.state.thing) {
             (EntryContent::Directory, EntryContent::Directory) => {
                 let inside: Vec<(Vec<u8>, u64)> = {
@@ -78,6 +82,6 @@ impl RenameDetector<'_> {
     }
 }
 
-fn known(ino: u64) -> Option<u64> {
+fn recorded_ino(ino: u64) -> Option<u64> {
     Some(ino).filter(|ino| *ino != 0)
 }

@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LOCK_WAIT: Duration = Duration::from_millis(500);
 
 /// An open directory that no other process syncs, unless this is a dry run.
-pub struct Start<'a> {
+pub struct RunSetup<'a> {
     source: &'a Source,
     options: &'a Options,
     remote: TreePath,
@@ -55,40 +55,40 @@ pub struct Start<'a> {
     locks: [Option<File>; 2],
 }
 
-impl<'a> Start<'a> {
-    /// Opens the directory, and locks the state directory `folder`.
+impl<'a> RunSetup<'a> {
+    /// Opens the directory, and locks the state directory `journal_dir`.
     pub fn new(
         state_dir: &StateDir,
-        folder: &Path,
+        journal_dir: &Path,
         source: &'a Source,
         options: &'a Options,
-    ) -> Result<Start<'a>> {
+    ) -> Result<RunSetup<'a>> {
         let mut root = Root::open(&state_dir.dir)
             .map_err(|error| Failure::of_local(&state_dir.dir, &error))?;
         let outside = state_dir.path.join(WORK_DIR);
         let only_uploads = options.direction.map_or(outside.is_dir(), |it| it == Direction::Upload);
         root.outside_work_dir = (only_uploads && !root.is_writable()).then_some(outside);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-        let lock = created.and_then(|()| open_lock(folder)).map_err(|error| {
-            let subject = format_args!("cannot create the journal in {}", text::shown(folder));
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(journal_dir);
+        let lock = created.and_then(|()| open_lock(journal_dir)).map_err(|error| {
+            let subject = format_args!("cannot create the journal in {}", text::shown(journal_dir));
             Failure::of_system(subject, &error)
                 .hint("set HOME or XDG_STATE_HOME to a writable directory")
         })?;
         // `--status` attributes the report to the holder of the exclusive lock, so the report of the
         // previous process is replaced under a shared one. `sides` reports a failure to write it.
         acquire(&root, || lock.try_lock_shared())?;
-        let _ = Report { waiting: 1, ..Report::default() }.write(folder);
+        let _ = Report { waiting: 1, ..Report::default() }.write(journal_dir);
         acquire(&root, || lock.try_lock())?;
         let locks = [Some(lock), None];
         let written = options.remote.as_ref().map_or(&b"."[..], |remote| remote.as_bytes());
         let remote = TreePath::new(&source.here, written);
-        let (host, log) = (state_dir.host.clone(), Log::new(folder, state_dir.host.clone()));
-        Ok(Start {
+        let (host, log) = (state_dir.host.clone(), Log::new(journal_dir, state_dir.host.clone()));
+        Ok(RunSetup {
             remote,
             direction: Direction::Both,
             source,
             options,
-            state_dir: folder.to_owned(),
+            state_dir: journal_dir.to_owned(),
             root: Arc::new(root),
             host,
             log,
@@ -137,7 +137,7 @@ impl<'a> Start<'a> {
                     tokio::time::sleep(PAUSE).await;
                 }
                 connected => {
-                    break connected.map_err(|trouble| trouble.into_failure(&self.remote))?;
+                    break connected.map_err(|error| error.into_failure(&self.remote))?;
                 }
             }
         };
@@ -150,9 +150,9 @@ impl<'a> Start<'a> {
         if !self.options.dry_run {
             let recorded = workdir::write_remote(&self.root, &self.remote);
             recorded.map_err(|error| workdir::failure(&self.root, &error))?;
-            sides.replacer.clean().map_err(|trouble| trouble.into_failure(WORK_DIR))?;
+            sides.replacer.clean().map_err(|error| error.into_failure(WORK_DIR))?;
             let undone = sides.conflicts.undo_legacy_removals().await;
-            undone.map_err(|trouble| trouble.into_failure(&self.remote))?;
+            undone.map_err(|error| error.into_failure(&self.remote))?;
             // If the server is unreachable again, a later checkpoint restores the modes.
             if let Err(StepError::Fatal(failure)) = Box::pin(sides.access.restore_modes()).await {
                 return Err(failure);
@@ -280,8 +280,8 @@ async fn read_remote_rules(
     Ok(())
 }
 
-fn open_lock(folder: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(false).open(folder.join(LOCK))
+fn open_lock(journal_dir: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(false).open(journal_dir.join(LOCK))
 }
 
 fn acquire(root: &Root, try_lock: impl Fn() -> Result<(), TryLockError>) -> Result<()> {

@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Fails unless the server has the same file system as before, or the user confirms another one.
 pub async fn check(state_dir: &StateDir, source: &Source, options: &Options) -> Result<()> {
-    let Some((earlier, server)) = state_dir.earlier() else { return Ok(()) };
+    let Some((earlier, server)) = state_dir.previous_sync() else { return Ok(()) };
     let text = format!("was synced with the server {server}, not with {}", source.server);
     let failure = || Failure::new(dfs_paths::text::shown(&state_dir.dir), &text);
     let use_earlier = || failure().hint(format!("add --server {server}"));

@@ -9,7 +9,7 @@ use crate::local::fs::{Root, Stamp, creation_time};
 use crate::local::ignore::Ignore;
 use crate::local::submounts::Submounts;
 use crate::local::workdir::{self, GENERATION, MARK};
-use crate::sides::remote::stored;
+use crate::sides::remote::remote_state;
 use crate::state::journal::{Journal, Record};
 use crate::state::log::Log;
 use crate::state::server::{Relation, SERVER, ServerState};
@@ -305,7 +305,9 @@ pub async fn remote_tree(client: &Client, remote: &TreePath) -> dfs_core::Result
     loop {
         let part = watch.next().await?;
         let entries = part.found.into_iter();
-        tree.extend(entries.filter_map(|entry| stored(&entry).ok().map(|one| (entry.path, one))));
+        tree.extend(
+            entries.filter_map(|entry| remote_state(&entry).ok().map(|one| (entry.path, one))),
+        );
         if part.complete {
             return Ok(tree);
         }

@@ -4,7 +4,7 @@
 //! directory can have several, of which at most one has a running process.
 
 use super::journal::Journal;
-use super::report::{self, Answer, Report};
+use super::report::{self, Decision, Report};
 use crate::host::{Host, ThisHost};
 use crate::local::fs::Root;
 use crate::local::workdir;
@@ -69,14 +69,14 @@ impl StateDir {
     /// The other state directories of this directory with their servers, last used first.
     pub fn others(&self) -> Vec<(StateDir, String)> {
         let all = self.path.parent().and_then(|all| all.read_dir().ok());
-        let folders = all.into_iter().flatten().flatten().map(|entry| entry.path());
+        let paths = all.into_iter().flatten().flatten().map(|entry| entry.path());
         let other = |path: PathBuf| {
             let pair = std::fs::read(path.join(PAIR)).ok()?;
             let server = pair.strip_prefix(self.dir.as_os_str().as_bytes())?.strip_prefix(&[0])?;
             Some((StateDir { path, ..self.clone() }, text::safe(server).into_owned()))
         };
         let mut others: Vec<_> =
-            folders.filter(|path| *path != self.path).filter_map(other).collect();
+            paths.filter(|path| *path != self.path).filter_map(other).collect();
         let used =
             |state_dir: &StateDir| state_dir.path.metadata().and_then(|meta| meta.modified()).ok();
         others.sort_by_key(|(state_dir, _)| std::cmp::Reverse(used(state_dir)));
@@ -90,7 +90,7 @@ impl StateDir {
     }
 
     /// The state directory and the server of the last sync, unless there was one with this server.
-    pub fn earlier(&self) -> Option<(StateDir, String)> {
+    pub fn previous_sync(&self) -> Option<(StateDir, String)> {
         let mut others = self.others().into_iter();
         let other = others.find(|(state_dir, _)| Journal::exists(&state_dir.path));
         other.filter(|_| !Journal::exists(&self.path))
@@ -110,7 +110,7 @@ impl StateDir {
             Report::read(&running.as_ref().unwrap_or(self).path)
         else {
             let failure = Failure::new(text::shown(&self.dir), "was never synced with this server");
-            return Err(match self.earlier() {
+            return Err(match self.previous_sync() {
                 Some((_, server)) => failure.hint(format!("it was synced with --server {server}")),
                 None => failure,
             });
@@ -130,7 +130,7 @@ impl StateDir {
     }
 
     /// Tells the running process what to do about the deletions that it has stopped at.
-    pub fn answer(&self, answer: Answer) -> Result<()> {
+    pub fn answer(&self, answer: Decision) -> Result<()> {
         report::answer(&self.path, answer).map_err(|error| Failure::of_local(&self.path, &error))
     }
 }

@@ -103,8 +103,8 @@ fn is_file(record: &Record) -> bool {
 
 impl Journal {
     /// Opens the journal, creating it if necessary.
-    pub fn open(folder: &Path) -> Result<Journal> {
-        let file = folder.join("journal.db");
+    pub fn open(state_dir: &Path) -> Result<Journal> {
+        let file = state_dir.join("journal.db");
         let about = |db: &Connection| db.query_row("PRAGMA user_version", [], |row| row.get(0));
         let db = Connection::open(&file).and_then(|db| Ok((about(&db)?, db)));
         let (format, db): (u32, _) = db.map_err(|error| failure(&file, &error))?;
@@ -140,8 +140,8 @@ impl Journal {
     }
 
     /// Whether a state directory has a journal.
-    pub fn exists(folder: &Path) -> bool {
-        folder.join("journal.db").exists()
+    pub fn exists(state_dir: &Path) -> bool {
+        state_dir.join("journal.db").exists()
     }
 
     /// Copies the journal of one state directory, if it has one, into another.
@@ -450,7 +450,7 @@ fn insert(db: &Connection, path: &[u8], record: &Record) -> rusqlite::Result<usi
 fn record(row: &Row<'_>) -> rusqlite::Result<Record> {
     let size = row.get::<_, i64>(2)? as u64;
     let content: Vec<u8> = row.get(3)?;
-    let thing = match row.get(1)? {
+    let content = match row.get(1)? {
         0 => {
             let checksum = <[u8; 16]>::try_from(content.as_slice()).map(u128::from_be_bytes);
             EntryContent::File { size, checksum: checksum.ok() }
@@ -470,7 +470,10 @@ fn record(row: &Row<'_>) -> rusqlite::Result<Record> {
         ctime: Timestamp { seconds: row.get(9)?, nanos: row.get(10)? },
     };
     let (version, ino) = (row.get::<_, i64>(7)? as u64, row.get::<_, i64>(13)? as u64);
-    Ok(Record { stored: RemoteState { state: State { thing, kept }, version, ino }, stamp })
+    Ok(Record {
+        stored: RemoteState { state: State { thing: content, kept }, version, ino },
+        stamp,
+    })
 }
 
 #[cfg(test)]

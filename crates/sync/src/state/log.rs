@@ -21,8 +21,8 @@ pub struct Log {
 
 impl Log {
     /// The log in a state directory.
-    pub fn new(folder: &Path, host: Arc<dyn Host>) -> Log {
-        Log { file: folder.join("log"), host }
+    pub fn new(state_dir: &Path, host: Arc<dyn Host>) -> Log {
+        Log { file: state_dir.join("log"), host }
     }
 
     /// Records an event that concerns one path.

@@ -41,7 +41,7 @@ impl Report {
     }
 
     /// Replaces the status file atomically.
-    pub fn write(&self, folder: &Path) -> Result<()> {
+    pub fn write(&self, state_dir: &Path) -> Result<()> {
         let problems: Vec<_> = self.problems.iter().take(LISTED_MAX).collect();
         let copies: Vec<_> = self.copies.iter().take(LISTED_MAX).collect();
         let failed = self.stopped.is_some() || !self.problems.is_empty();
@@ -49,15 +49,15 @@ impl Report {
         let text =
             json!({ "line": line, "problems": problems, "copies": copies, "failed": failed });
         let text = text.to_string();
-        let (new, file) = (folder.join("status.new"), folder.join("status"));
+        let (new, file) = (state_dir.join("status.new"), state_dir.join("status"));
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file));
         written.map_err(|error| Failure::of_local(&file, &error).fatal())
     }
 
     /// The line that a daemon wrote last, one for each problem and conflict copy, and whether
     /// something could not be synced.
-    pub fn read(folder: &Path) -> Option<(String, Vec<String>, bool)> {
-        let text = std::fs::read_to_string(folder.join("status")).ok()?;
+    pub fn read(state_dir: &Path) -> Option<(String, Vec<String>, bool)> {
+        let text = std::fs::read_to_string(state_dir.join("status")).ok()?;
         let value: Value = serde_json::from_str(&text).ok()?;
         let listed =
             |key: &str| value[key].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -69,41 +69,42 @@ impl Report {
 
 /// The file counts when confirmation of local and of remote deletions was requested; 0 if it was
 /// not.
-pub fn requested_counts(folder: &Path) -> [usize; 2] {
-    let text = std::fs::read_to_string(folder.join("asked")).unwrap_or_default();
+pub fn requested_counts(state_dir: &Path) -> [usize; 2] {
+    let text = std::fs::read_to_string(state_dir.join("asked")).unwrap_or_default();
     let mut numbers = text.split_whitespace().map(|number| number.parse().unwrap_or_default());
     [numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default()]
 }
 
 /// Stores the counts that [`requested_counts`] returns.
-pub fn save_requested_counts(folder: &Path, [here, there]: [usize; 2]) -> io::Result<()> {
-    std::fs::write(folder.join("asked"), format!("{here} {there}\n"))
+pub fn save_requested_counts(state_dir: &Path, [here, there]: [usize; 2]) -> io::Result<()> {
+    std::fs::write(state_dir.join("asked"), format!("{here} {there}\n"))
 }
 
 /// The user's decision about the deletions at which a sync has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Decision {
     /// Execute them.
     Confirm,
     /// Copy the files back.
     Reject,
 }
 
-impl Answer {
-    fn file(self, folder: &Path) -> PathBuf {
-        folder.join(if self == Answer::Confirm { "confirmed" } else { "rejected" })
+impl Decision {
+    fn file(self, state_dir: &Path) -> PathBuf {
+        state_dir.join(if self == Decision::Confirm { "confirmed" } else { "rejected" })
     }
 }
 
 /// Leaves an answer for the daemon.
-pub fn answer(folder: &Path, answer: Answer) -> io::Result<()> {
-    std::fs::write(answer.file(folder), "")
+pub fn answer(state_dir: &Path, answer: Decision) -> io::Result<()> {
+    std::fs::write(answer.file(state_dir), "")
 }
 
 /// Takes the answer that was left. Of two, the one that deletes nothing counts.
-pub fn take_answer(folder: &Path) -> Option<Answer> {
-    let take = |answer: Answer| std::fs::remove_file(answer.file(folder)).ok().map(|()| answer);
-    take(Answer::Reject).or(take(Answer::Confirm))
+pub fn take_answer(state_dir: &Path) -> Option<Decision> {
+    let take =
+        |answer: Decision| std::fs::remove_file(answer.file(state_dir)).ok().map(|()| answer);
+    take(Decision::Reject).or(take(Decision::Confirm))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::error::StepError;
 use crate::local::fs::{Stamp, rename_new};
 use crate::local::ignore::FILE;
 use crate::sides::download::TempFile;
-use crate::sides::remote::stored;
+use crate::sides::remote::remote_state;
 use crate::sides::{QUIET, Sides, content, is_quiet};
 use crate::state::journal::Record;
 use bytes::Bytes;
@@ -198,7 +198,7 @@ fn is_plain(attr: &Attr) -> bool {
 }
 
 fn with_checksum(entry: &Entry, checksum: u128) -> Result<RemoteState, StepError> {
-    let mut there = stored(entry)?;
+    let mut there = remote_state(entry)?;
     there.state.thing = EntryContent::File { size: entry.attr.size, checksum: Some(checksum) };
     Ok(there)
 }

@@ -3,8 +3,8 @@
 use super::{OWNER_ACCESS, Outcome};
 use crate::error::StepError;
 use crate::local::fs::{Location, Stamp, is_absent};
-use crate::sides::remote::stored;
-use crate::sides::{Local, Sides, content};
+use crate::sides::remote::remote_state;
+use crate::sides::{LocalEntry, Sides, content};
 use crate::state::journal::Record;
 use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
@@ -24,7 +24,7 @@ impl Sides {
     pub async fn fetch(
         &self,
         path: &[u8],
-        here: Option<Local>,
+        here: Option<LocalEntry>,
         there: RemoteState,
         known: Option<&Record>,
     ) -> Result<Outcome, StepError> {
@@ -114,7 +114,7 @@ impl Sides {
     pub async fn store(
         &self,
         path: &[u8],
-        here: Local,
+        here: LocalEntry,
         there: Option<RemoteState>,
         known: Option<&Record>,
     ) -> Result<Outcome, StepError> {
@@ -140,7 +140,7 @@ impl Sides {
         };
         match made {
             Ok(made) => {
-                let made = stored(&made)?;
+                let made = remote_state(&made)?;
                 self.record_synchronized(path, &here, &made, made.state.kept)?;
                 let is_done = made.state.kept == here.state.kept;
                 Ok(if is_done { Outcome::Synchronized } else { Outcome::Again { last: true } })
@@ -152,7 +152,7 @@ impl Sides {
     async fn store_file(
         &self,
         path: &[u8],
-        here: Local,
+        here: LocalEntry,
         there: Option<RemoteState>,
         known: Option<&Record>,
     ) -> Result<Outcome, StepError> {
@@ -173,7 +173,7 @@ impl Sides {
         if !self.has_name(path, &entry).await? {
             return Err(StepError::Changed);
         }
-        let made = stored(&entry)?;
+        let made = remote_state(&entry)?;
         here.state.thing = EntryContent::File { size, checksum: Some(checksum) };
         // An existing file keeps its mode and extended attributes, which are then compared with the
         // last synchronized state. A new file has no extended attributes.
@@ -198,9 +198,9 @@ impl Sides {
     async fn send(
         &self,
         path: &[u8],
-        mut here: Local,
+        mut here: LocalEntry,
         header: Header,
-    ) -> Result<(Local, u128, dfs_core::Result<Entry>), StepError> {
+    ) -> Result<(LocalEntry, u128, dfs_core::Result<Entry>), StepError> {
         let retries = Retries::default();
         loop {
             let (pieces, read) = mpsc::channel(PIECES_AHEAD);

@@ -1,10 +1,10 @@
 //! Reads one path on both sides and decides its next step. Nothing is changed here.
 
 use crate::error::{Refusal, StepError};
-use crate::sides::content::{self, Sum};
-use crate::sides::remote::stored;
+use crate::sides::content::{self, Checksummer};
+use crate::sides::remote::remote_state;
 use crate::sides::rename::RenameDetector;
-use crate::sides::{Local, Sides};
+use crate::sides::{LocalEntry, Sides};
 use crate::state::journal::Record;
 use dfs_core::sync::{EntryContent, Follow, OneWay, RemoteState, State, Step, decide};
 use dfs_paths::client::Piece;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The state of a path and the decision about it.
 pub struct Examination {
     /// The local entry, unless it is ignored.
-    pub local: Option<Local>,
+    pub local: Option<LocalEntry>,
     /// The server's entry, unless it is ignored.
     pub remote: Option<RemoteState>,
     /// The journal record.
@@ -73,7 +73,7 @@ impl Sides {
     async fn compared(
         &self,
         path: &[u8],
-        here: Option<&Local>,
+        here: Option<&LocalEntry>,
         agreed: Option<&RemoteState>,
     ) -> Result<RemoteState, StepError> {
         let place = self.remote.place(path);
@@ -88,7 +88,7 @@ impl Sides {
                 size == here.stamp.size && self.host.blocking(digests).await? == blocks.digests;
             // If only one other state is known, any checksum but its own gives the same decision.
             if is_equal || agreed.is_none_or(|agreed| agreed.state.thing == here.state.thing) {
-                let mut there = stored(&blocks.entry)?;
+                let mut there = remote_state(&blocks.entry)?;
                 let checksum = Some(if is_equal { local } else { !local });
                 there.state.thing = EntryContent::File { size, checksum };
                 return Ok(there);
@@ -96,8 +96,8 @@ impl Sides {
         }
         let bases = Vec::from_iter(self.downloader.base(path));
         let mut content = self.remote.transfers().content_like(&place, bases).await?;
-        let mut there = stored(&content.entry)?;
-        let mut sum = Sum::default();
+        let mut there = remote_state(&content.entry)?;
+        let mut sum = Checksummer::default();
         loop {
             match content.piece().await? {
                 Piece::End => break,

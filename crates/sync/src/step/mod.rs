@@ -6,7 +6,7 @@ mod examine;
 
 use crate::error::{Refusal, StepError};
 use crate::local::fs::{Stamp, rename_new};
-use crate::sides::{Local, Sides};
+use crate::sides::{LocalEntry, Sides};
 use crate::state::journal::Record;
 use dfs_core::Code;
 use dfs_core::attr::Kind;
@@ -66,19 +66,19 @@ pub struct StepContext {
 pub async fn sync_path(
     sides: &Sides,
     path: &[u8],
-    turn: StepContext,
+    context: StepContext,
 ) -> Result<Outcome, StepError> {
-    sides.access.run(&[path], || advance(sides, path, turn)).await
+    sides.access.run(&[path], || advance(sides, path, context)).await
 }
 
 /// Runs the checks that a decision needs before it is executed.
-async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<(), StepError> {
+async fn guard(sides: &Sides, found: &Examination, context: StepContext) -> Result<(), StepError> {
     let OneWay::Step(step) = found.action else { return sides.guard.check_local() };
     if step != Step::Nothing {
         sides.guard.check_local()?;
     }
     let follows_server = match step {
-        Step::DeleteHere => turn.remove,
+        Step::DeleteHere => context.remove,
         Step::Fetch | Step::Keep(_) => found.record.is_some(),
         _ => false,
     };
@@ -91,12 +91,12 @@ async fn guard(sides: &Sides, found: &Examination, turn: StepContext) -> Result<
     Ok(())
 }
 
-async fn advance(sides: &Sides, path: &[u8], turn: StepContext) -> Result<Outcome, StepError> {
-    let found = Box::pin(sides.examine(path, turn.unsettled)).await?;
-    guard(sides, &found, turn).await?;
+async fn advance(sides: &Sides, path: &[u8], context: StepContext) -> Result<Outcome, StepError> {
+    let found = Box::pin(sides.examine(path, context.unsettled)).await?;
+    guard(sides, &found, context).await?;
     match (&found.origin, found.action) {
         (Some((from, follow)), _) => Ok(Outcome::Renamed(from.clone(), *follow)),
-        (None, OneWay::Step(step)) => execute(sides, path, step, found, turn).await,
+        (None, OneWay::Step(step)) => execute(sides, path, step, found, context).await,
         (None, OneWay::Diverged) => Err(StepError::Refused(diverged(sides.direction))),
         (None, OneWay::Forget) if found.record.is_none() => Ok(Outcome::Synchronized),
         (None, OneWay::Forget) => {
@@ -119,7 +119,7 @@ async fn execute(
     path: &[u8],
     step: Step,
     found: Examination,
-    turn: StepContext,
+    context: StepContext,
 ) -> Result<Outcome, StepError> {
     let Examination { local, remote, record, was_compared, .. } = found;
     if let (true, Step::DeleteThere, Some(record), Some(remote)) =
@@ -133,20 +133,20 @@ async fn execute(
     let is_dir = local.as_ref().is_some_and(|local| local.state.thing == EntryContent::Directory);
     // The mode of a directory is only reliable while no step below it is in flight.
     let changes_mode = matches!(step, Step::Keep(_)) || (step == Step::Agree && record.is_some());
-    if is_dir && changes_mode && !turn.last {
+    if is_dir && changes_mode && !context.last {
         return Ok(Outcome::Again { last: true });
     }
     if is_dir && matches!(step, Step::Nothing | Step::Agree) {
         sides.check_listable(path).await?;
     }
     let is_gone = local.is_none() || remote.is_none();
-    if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !turn.remove {
+    if record.is_some() && is_gone && matches!(step, Step::Fetch | Step::Store) && !context.remove {
         return Ok(Outcome::Restore);
     }
     let Ok((slot, _permit)) = sides.limits.slot_for(step, local.as_ref(), remote.as_ref()) else {
         return Ok(Outcome::Deferred);
     };
-    let outcome = Box::pin(act(sides, path, step, local, remote, record, turn)).await;
+    let outcome = Box::pin(act(sides, path, step, local, remote, record, context)).await;
     if let (Some(slot), Ok(Outcome::Synchronized)) = (slot, &outcome) {
         slot.complete();
     }
@@ -157,10 +157,10 @@ async fn act(
     sides: &Sides,
     path: &[u8],
     step: Step,
-    local: Option<Local>,
+    local: Option<LocalEntry>,
     remote: Option<RemoteState>,
     record: Option<Record>,
-    turn: StepContext,
+    context: StepContext,
 ) -> Result<Outcome, StepError> {
     match (step, local, remote) {
         (Step::Nothing, Some(local), _) => {
@@ -188,10 +188,10 @@ async fn act(
         (Step::Store, Some(local), remote) => {
             sides.store(path, local, remote, record.as_ref()).await
         }
-        (Step::DeleteHere, Some(local), remote) if turn.remove => {
+        (Step::DeleteHere, Some(local), remote) if context.remove => {
             sides.delete_local(path, local, remote.is_some()).await
         }
-        (Step::DeleteThere, local, Some(remote)) if turn.remove => {
+        (Step::DeleteThere, local, Some(remote)) if context.remove => {
             sides.delete_remote(path, local, remote).await
         }
         (Step::DeleteHere | Step::DeleteThere, ..) => {
@@ -211,7 +211,7 @@ impl Sides {
     pub fn record_synchronized(
         &self,
         path: &[u8],
-        here: &Local,
+        here: &LocalEntry,
         there: &RemoteState,
         kept: SyncedAttrs,
     ) -> Result<(), StepError> {
@@ -224,7 +224,7 @@ impl Sides {
         Ok(self.journal.lock().set(path, Some(record))?)
     }
 
-    async fn conflict(&self, path: &[u8], here: &Local) -> Result<Outcome, StepError> {
+    async fn conflict(&self, path: &[u8], here: &LocalEntry) -> Result<Outcome, StepError> {
         self.conflicts.resolve(path, &here.location).await.map(Outcome::Copied)
     }
 
@@ -243,7 +243,7 @@ impl Sides {
     async fn sync_attrs(
         &self,
         path: &[u8],
-        here: Local,
+        here: LocalEntry,
         there: RemoteState,
         known: Option<&Record>,
         kept: SyncedAttrs,
@@ -273,7 +273,7 @@ impl Sides {
             let ctime = Timestamp::default();
             stamp = Stamp { ctime, mtime: kept.mtime, ..here.stamp };
         }
-        self.record_synchronized(path, &Local { stamp, ..here }, &there, kept)?;
+        self.record_synchronized(path, &LocalEntry { stamp, ..here }, &there, kept)?;
         Ok(Outcome::Again { last: true })
     }
 
@@ -281,7 +281,7 @@ impl Sides {
     async fn xattrs_to_copy(
         &self,
         place: &TreePath,
-        here: &Local,
+        here: &LocalEntry,
         there: &RemoteState,
         kept: SyncedAttrs,
     ) -> Result<Option<Xattrs>, StepError> {
@@ -302,7 +302,7 @@ impl Sides {
     async fn delete_local(
         &self,
         path: &[u8],
-        here: Local,
+        here: LocalEntry,
         other: bool,
     ) -> Result<Outcome, StepError> {
         // If the whole remote directory is missing, its files were not deleted by a user.
@@ -333,7 +333,7 @@ impl Sides {
     async fn delete_remote(
         &self,
         path: &[u8],
-        here: Option<Local>,
+        here: Option<LocalEntry>,
         there: RemoteState,
     ) -> Result<Outcome, StepError> {
         if !self.root.is_present() {
@@ -357,7 +357,7 @@ impl Sides {
     async fn handle_nonempty_remote(
         &self,
         path: &[u8],
-        here: Option<Local>,
+        here: Option<LocalEntry>,
     ) -> Result<Outcome, StepError> {
         let filter = Filter::default();
         let mut pages = self.remote.client.pages(&self.remote.place(path), filter);

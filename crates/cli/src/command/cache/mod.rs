@@ -4,7 +4,7 @@ mod selection;
 mod unused;
 
 use crate::args::Table;
-use crate::ask_mount::ask;
+use crate::mount_request::request_mount;
 use clap::{Args, Subcommand};
 use dfs_paths::failure::{ErrorReporter, Failure, Result};
 use dfs_paths::mounts::{self, Mount};
@@ -66,16 +66,16 @@ pub async fn run(args: &Cache, named: Option<&str>) -> Result<()> {
     match &args.action {
         Action::Ls { path, table } => ls(path.as_deref(), *table, named).await,
         Action::Unused(args) => unused::run(args),
-        Action::Pin(paths) => each(paths, pin).await,
-        Action::Unpin(paths) => each(paths, unpin).await,
-        Action::Warm(paths) => each(paths, warm).await,
-        Action::Drop(paths) => each(paths, drop_clean).await,
-        Action::Check(paths) => each(paths, check).await,
+        Action::Pin(paths) => for_each_path(paths, pin).await,
+        Action::Unpin(paths) => for_each_path(paths, unpin).await,
+        Action::Warm(paths) => for_each_path(paths, warm).await,
+        Action::Drop(paths) => for_each_path(paths, drop_clean).await,
+        Action::Check(paths) => for_each_path(paths, check).await,
     }
 }
 
 /// Runs `work` on each path, continuing after failures.
-async fn each(paths: &Paths, work: impl AsyncFn(Selection) -> Result<()>) -> Result<()> {
+async fn for_each_path(paths: &Paths, work: impl AsyncFn(Selection) -> Result<()>) -> Result<()> {
     let mut errors = ErrorReporter::new();
     for path in &paths.paths {
         let done = match Selection::find(path) {
@@ -90,20 +90,21 @@ async fn each(paths: &Paths, work: impl AsyncFn(Selection) -> Result<()>) -> Res
 async fn pin(selection: Selection) -> Result<()> {
     let files = selection.in_tree().await?;
     let pin = files.iter().map(|file| PinnedFile { ino: file.ino, size: file.size }).collect();
-    ask(&selection.mount, CachePinReq { pin, unpin: Vec::new() }).await?;
+    request_mount(&selection.mount, CachePinReq { pin, unpin: Vec::new() }).await?;
     fetch(&selection, &files).await
 }
 
 async fn unpin(selection: Selection) -> Result<()> {
     let files = selection.in_cache().await?;
     let unpin = files.iter().filter(|file| file.pinned).map(|file| file.ino).collect();
-    ask(&selection.mount, CachePinReq { unpin, pin: Vec::new() }).await.map(drop)
+    request_mount(&selection.mount, CachePinReq { unpin, pin: Vec::new() }).await.map(drop)
 }
 
 async fn warm(selection: Selection) -> Result<()> {
     let files = selection.in_tree().await?;
     let wanted: u64 = files.iter().map(|file| file.size).sum();
-    let limit = ask(&selection.mount, dfs_proto::v1::MountStatusReq {}).await?.limit_bytes;
+    let limit =
+        request_mount(&selection.mount, dfs_proto::v1::MountStatusReq {}).await?.limit_bytes;
     if wanted > limit {
         let (wanted, limit) = (text::size(wanted), text::size(limit));
         return Err(selection.failure(format!("needs {wanted}, but the cache limit is {limit}")));
@@ -117,7 +118,9 @@ async fn fetch(selection: &Selection, files: &[CachedFile]) -> Result<()> {
         dfs_paths::progress::Progress::with_total(files.iter().map(|file| file.size).sum());
     for file in files {
         let (ino, mut from) = (file.ino, 0);
-        while let Some(next) = ask(&selection.mount, CacheFetchReq { ino, from }).await?.next {
+        while let Some(next) =
+            request_mount(&selection.mount, CacheFetchReq { ino, from }).await?.next
+        {
             progress.add(next - from);
             from = next;
         }
@@ -131,7 +134,7 @@ async fn drop_clean(selection: Selection) -> Result<()> {
     let files = selection.in_cache().await?;
     let pinned = files.iter().filter(|file| file.pinned).count();
     let inos = files.iter().map(|file| file.ino).collect();
-    let dropped = ask(&selection.mount, CacheDropReq { inos }).await?;
+    let dropped = request_mount(&selection.mount, CacheDropReq { inos }).await?;
     let stay = if pinned > 0 { format!(", {pinned} pinned files kept") } else { String::new() };
     let mut out = Output::new();
     out.line(&format!("{} evicted{stay}", text::size(dropped.bytes)))?;
@@ -144,7 +147,8 @@ async fn check(selection: Selection) -> Result<()> {
     for file in selection.in_cache().await?.iter().rev().filter(|file| file.bytes > 0) {
         let mut from = Some(0);
         while let Some(at) = from {
-            let part = ask(&selection.mount, CacheCheckReq { ino: file.ino, from: at }).await?;
+            let part =
+                request_mount(&selection.mount, CacheCheckReq { ino: file.ino, from: at }).await?;
             (bytes, from) = (bytes + part.bytes, part.next);
             damaged += part.damaged_bytes;
         }
@@ -164,14 +168,14 @@ async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -
     let selection = path.map(Selection::find).transpose()?;
     let mounts = match &selection {
         Some(selection) => vec![selection.mount.clone()],
-        None => mounts::meant(None, named),
+        None => mounts::select(None, named),
     };
     let mut errors = ErrorReporter::new();
     let mut found: Vec<(Mount, CachedFile)> = Vec::new();
     for mount in mounts {
         let listed = match &selection {
             Some(selection) => selection.in_cache().await,
-            None => ask(&mount, CacheListReq {}).await.map(|list| list.files),
+            None => request_mount(&mount, CacheListReq {}).await.map(|list| list.files),
         };
         match listed {
             Ok(mut files) => {
@@ -182,7 +186,7 @@ async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -
         }
     }
     let mut out = Output::new();
-    let path = |(mount, file): &(Mount, CachedFile)| mount.path_here(&file.path);
+    let path = |(mount, file): &(Mount, CachedFile)| mount.local_path(&file.path);
     if table.json {
         let line = |found: &(Mount, CachedFile)| {
             json!({

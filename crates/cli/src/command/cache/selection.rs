@@ -2,7 +2,7 @@
 //! directories, and the mount daemon reports which files are cached.
 
 use super::failure;
-use crate::ask_mount::ask;
+use crate::mount_request::request_mount;
 use dfs_core::Ino;
 use dfs_core::attr::Kind;
 use dfs_paths::client::{Client, Entry, Filter};
@@ -45,7 +45,7 @@ impl Selection {
         let file = |entry: &Entry| CachedFile {
             ino: entry.attr.ino.0,
             size: entry.attr.size,
-            path: self.mount.path_there(&[&source.here[..], &entry.path].join(&b'/')).into(),
+            path: self.mount.path_in_mount(&[&source.here[..], &entry.path].join(&b'/')).into(),
             ..CachedFile::default()
         };
         let entry = client.find(&path).await?;
@@ -65,7 +65,7 @@ impl Selection {
     /// Lists the cached or pinned files at or below this path. For the mount point itself, this
     /// does not contact the server.
     pub async fn in_cache(&self) -> Result<Vec<CachedFile>> {
-        let cached = ask(&self.mount, CacheListReq {}).await?.files;
+        let cached = request_mount(&self.mount, CacheListReq {}).await?.files;
         if self.path == self.mount.at && self.mount.root == Path::new("/") {
             return Ok(cached);
         }
@@ -90,7 +90,7 @@ pub async fn name(mount: &Mount, files: &mut [CachedFile], most: usize) {
     let Ok(client) = Client::connect(&mount.source.server, "cache").await else { return };
     for entry in client.names(inos).await.unwrap_or_default() {
         if let Some(file) = files.iter_mut().find(|file| file.ino == entry.attr.ino.0) {
-            file.path = mount.path_there(&entry.path).into();
+            file.path = mount.path_in_mount(&entry.path).into();
         }
     }
 }

@@ -116,8 +116,8 @@ pub async fn run(client: &Client, args: &History) -> Result<()> {
     print(&status.map_err(|error| history_failure(&error))?, args.table)
 }
 
-fn retained_json(its: &v1::RetainedByUser) -> Value {
-    json!({"uid": its.uid, "retained_bytes": its.bytes, "quota_bytes": its.quota_bytes})
+fn retained_json(user: &v1::RetainedByUser) -> Value {
+    json!({"uid": user.uid, "retained_bytes": user.bytes, "quota_bytes": user.quota_bytes})
 }
 
 fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
@@ -155,10 +155,11 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
             row!["snapshots", text::size(status.snapshot_bytes)],
         ];
         let mut names = Names::default();
-        for its in &status.retained {
-            let quota = its.quota_bytes.map(|quota| format!(", quota {}", text::size(quota)));
-            let retained = format!("retain {}{}", text::size(its.bytes), quota.unwrap_or_default());
-            rows.push(row![format!("  of {}", names.user(its.uid)), retained]);
+        for user in &status.retained {
+            let quota = user.quota_bytes.map(|quota| format!(", quota {}", text::size(quota)));
+            let retained =
+                format!("retain {}{}", text::size(user.bytes), quota.unwrap_or_default());
+            rows.push(row![format!("  of {}", names.user(user.uid)), retained]);
         }
         rows.push(row!["snapshot limit", switch(status.limit_snapshots)]);
         rows.push(row!["browsing", switch(status.browsable)]);

@@ -23,7 +23,7 @@ pub struct Snapshot {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Take a snapshot of a directory, readable as PATH/.snapshots/NAME
-    Create(Named),
+    Create(SnapshotName),
     /// List the snapshots and schedules at, above and below a path
     List {
         /// A path on the server
@@ -33,7 +33,7 @@ enum Action {
         table: Table,
     },
     /// Delete a snapshot
-    Delete(Named),
+    Delete(SnapshotName),
     /// List what was added (+), removed (-) or modified (M) between two states
     Diff {
         /// A directory
@@ -59,12 +59,12 @@ enum Action {
         /// A directory
         path: OsString,
         #[command(flatten)]
-        counts: Counts,
+        counts: ScheduleCounts,
     },
 }
 
 #[derive(Debug, Args)]
-struct Named {
+struct SnapshotName {
     /// A directory
     path: OsString,
     /// The name of the snapshot
@@ -73,7 +73,7 @@ struct Named {
 
 #[derive(Debug, Args)]
 #[group(required = true)]
-struct Counts {
+struct ScheduleCounts {
     /// Keep this many hourly snapshots
     #[arg(long, value_name = "N")]
     hourly: Option<u16>,
@@ -98,10 +98,10 @@ pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
         Ok(SnapshotReq { user: None, place, name: name.to_owned() })
     };
     let reply = match &args.action {
-        Action::Create(Named { path, name }) => {
+        Action::Create(SnapshotName { path, name }) => {
             client.history().create_snapshot(request(path, name).await?).await
         }
-        Action::Delete(Named { path, name }) => {
+        Action::Delete(SnapshotName { path, name }) => {
             client.history().delete_snapshot(request(path, name).await?).await
         }
         Action::List { path, table } => {
@@ -166,18 +166,18 @@ fn to_json(snapshot: &SnapshotInfo) -> Value {
 
 fn list(listed: &SnapshotsRep, table: Table) -> Result<()> {
     let (mut out, mut names) = (Output::new(), Names::default());
-    let counts = |its: &ScheduleInfo| {
+    let counts = |info: &ScheduleInfo| {
         [
-            ("hourly", its.hourly),
-            ("daily", its.daily),
-            ("weekly", its.weekly),
-            ("monthly", its.monthly),
+            ("hourly", info.hourly),
+            ("daily", info.daily),
+            ("weekly", info.weekly),
+            ("monthly", info.monthly),
         ]
     };
     if table.json {
-        let schedule = |its: &ScheduleInfo| {
-            let fields = counts(its).map(|(period, count)| (period, Value::from(count)));
-            Value::from_iter(fields.into_iter().chain([("path", path_json(&its.path))]))
+        let schedule = |info: &ScheduleInfo| {
+            let fields = counts(info).map(|(period, count)| (period, Value::from(count)));
+            Value::from_iter(fields.into_iter().chain([("path", path_json(&info.path))]))
         };
         out.json(&json!({
             "snapshots": Value::from_iter(listed.snapshots.iter().map(to_json)),
@@ -186,24 +186,24 @@ fn list(listed: &SnapshotsRep, table: Table) -> Result<()> {
         return out.flush();
     }
     let mut rows = vec![row!["TIME", "USER", "NAME", "PATH"]];
-    for its in &listed.snapshots {
+    for info in &listed.snapshots {
         let path =
-            [&absolute(&its.path)[..], if its.removed { b" (removed)" } else { b"" }].concat();
-        let time = text::second(time_of(its.time));
+            [&absolute(&info.path)[..], if info.removed { b" (removed)" } else { b"" }].concat();
+        let time = text::second(time_of(info.time));
         rows.push(row![
             time,
-            names.user(its.creator),
-            out.name(its.name.as_bytes()),
+            names.user(info.creator),
+            out.name(info.name.as_bytes()),
             out.name(&path)
         ]);
     }
     out.table(&[Align::Left; 4], &rows)?;
-    for its in &listed.schedules {
-        let kept = counts(its).into_iter().filter(|(_, count)| *count > 0);
+    for info in &listed.schedules {
+        let kept = counts(info).into_iter().filter(|(_, count)| *count > 0);
         let kept: Vec<_> = kept.map(|(period, count)| format!("{count} {period}")).collect();
         out.line(&format!(
             "schedule of {}: {}",
-            text::safe(&absolute(&its.path)),
+            text::safe(&absolute(&info.path)),
             kept.join(", ")
         ))?;
     }

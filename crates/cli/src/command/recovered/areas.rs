@@ -1,6 +1,6 @@
 //! The recovery areas of this machine, whether or not their caches are mounted.
 
-use crate::ask_mount::ask_all;
+use crate::mount_request::request_all;
 use dfs_client::cache::home;
 use dfs_client::recovered::{Entry, RecoveryArea};
 use dfs_core::Ino;
@@ -104,8 +104,8 @@ pub async fn find(cache: Option<&Path>, named: Option<&str>) -> Result<Vec<Recov
 async fn caches() -> BTreeSet<PathBuf> {
     let entries = std::fs::read_dir(home::caches()).into_iter().flatten().flatten();
     let mut caches: BTreeSet<PathBuf> = entries.map(|entry| entry.path()).collect();
-    let mounts = mounts::everywhere();
-    for (_, status) in ask_all(mounts, MountStatusReq {}).await {
+    let mounts = mounts::all_mounts();
+    for (_, status) in request_all(mounts, MountStatusReq {}).await {
         caches.extend(status.ok().map(|status| PathBuf::from(OsStr::from_bytes(&status.cache))));
     }
     caches.retain(|cache| cache.join("recovered").is_dir());
@@ -132,7 +132,7 @@ fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<RecoveredFile>> {
 }
 
 /// Finds the entry with this name.
-pub fn one<'f>(found: &'f [RecoveredFile], name: &str) -> Result<&'f RecoveredFile> {
+pub fn find_by_name<'f>(found: &'f [RecoveredFile], name: &str) -> Result<&'f RecoveredFile> {
     let mut of_name = found.iter().filter(|found| found.entry.name == name);
     match (of_name.next(), of_name.next()) {
         (Some(one), None) => Ok(one),

@@ -21,8 +21,8 @@ pub async fn run(found: &RecoveredFile) -> Result<()> {
         let hint = format!("`dfs recovered show {}` prints what was recovered", found.entry.name);
         return Err(failure(found, "the original file is not on the server").hint(hint));
     };
-    let folder = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
-    let (current, recovered) = (folder.path().join("today"), folder.path().join("recovered"));
+    let dir = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
+    let (current, recovered) = (dir.path().join("today"), dir.path().join("recovered"));
     let content = client.transfers().fetch(&path).await?;
     write(&current, |to| forward(content, to)).await?;
     let theirs = match found.missing().is_empty() {

@@ -69,13 +69,15 @@ pub async fn run(here: &[u8], args: &Recovered, named: Option<&str>) -> Result<(
     let found = areas::find(args.cache.as_deref(), named).await?;
     match &args.action {
         Action::Ls(table) => ls(&found, *table),
-        Action::Show { entry } => assemble::show(areas::one(&found, entry)?).await,
-        Action::Diff { entry } => compare::run(areas::one(&found, entry)?).await,
-        Action::Apply(apply) => apply::run(areas::one(&found, &apply.entry)?, here, apply).await,
+        Action::Show { entry } => assemble::show(areas::find_by_name(&found, entry)?).await,
+        Action::Diff { entry } => compare::run(areas::find_by_name(&found, entry)?).await,
+        Action::Apply(apply) => {
+            apply::run(areas::find_by_name(&found, &apply.entry)?, here, apply).await
+        }
         Action::Drop { entries } => {
             let mut errors = ErrorReporter::new();
             for entry in entries {
-                errors.take(areas::one(&found, entry).and_then(RecoveredFile::remove))?;
+                errors.take(areas::find_by_name(&found, entry).and_then(RecoveredFile::remove))?;
             }
             errors.end()
         }

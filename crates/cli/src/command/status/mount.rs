@@ -125,7 +125,7 @@ fn unsaved(out: &Output, mount: &Mount, files: &[UnsavedFile]) -> Vec<Vec<Vec<u8
 
 /// The local path of a file, if it is known.
 fn path(mount: &Mount, file: &UnsavedFile) -> Option<Vec<u8>> {
-    Some(mount.path_here(&file.path)?.into_os_string().into_vec())
+    Some(mount.local_path(&file.path)?.into_os_string().into_vec())
 }
 
 /// The error message without the mount point, which the table already shows.

@@ -66,7 +66,7 @@ async fn listen(
     flat: bool,
     mut show: impl FnMut(WatchUpdate) -> Result<()>,
 ) -> Result<()> {
-    let (stderr, mut is_away) = (Progress::none(), false);
+    let (stderr, mut is_unreachable) = (Progress::none(), false);
     loop {
         let mut watch = client.watch(dir, flat).await;
         let error = loop {
@@ -76,7 +76,7 @@ async fn listen(
             };
             match update {
                 Ok(update) => {
-                    if update.complete && std::mem::take(&mut is_away) {
+                    if update.complete && std::mem::take(&mut is_unreachable) {
                         stderr.eprint(
                             "dfs: the server is back; reporting the changes since the disconnect\n",
                         );
@@ -89,7 +89,7 @@ async fn listen(
         if error.code != Code::Unavailable {
             return Err(Failure::of_server(dir, &error));
         }
-        if !std::mem::replace(&mut is_away, true) {
+        if !std::mem::replace(&mut is_unreachable, true) {
             stderr.eprint("dfs: the server does not answer; waiting for it\n");
         }
         tokio::time::sleep(PAUSE).await;
@@ -97,7 +97,7 @@ async fn listen(
 }
 
 fn line(change: &Change, at: impl Fn(&[u8]) -> TreePath) -> Vec<u8> {
-    let word = format!("{:<8}", change.kind.word());
+    let word = format!("{:<8}", change.kind.label());
     let path = at(&change.path).written;
     match &change.kind {
         ChangeKind::Moved { from } => [word.as_bytes(), &at(from).written, b" -> ", &path].concat(),
@@ -111,7 +111,7 @@ fn object(change: &Change, at: impl Fn(&[u8]) -> TreePath) -> Value {
         Some(attr) => to_json(&path, attr),
         None => json!({ "path": String::from_utf8_lossy(&path.absolute()) }),
     };
-    object["change"] = change.kind.word().into();
+    object["change"] = change.kind.label().into();
     if let ChangeKind::Moved { from } = &change.kind {
         object["from"] = String::from_utf8_lossy(&at(from).absolute()).into();
     }

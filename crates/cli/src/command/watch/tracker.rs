@@ -26,7 +26,7 @@ pub enum ChangeKind {
 
 impl ChangeKind {
     /// The name of the change in the output.
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
             ChangeKind::Created => "created",
             ChangeKind::Written => "written",
@@ -217,21 +217,21 @@ mod tests {
         Entry { path: path.trim_end_matches('/').into(), attr }
     }
 
-    fn told(removed: &str, found: &str) -> WatchUpdate {
+    fn update_of(removed: &str, found: &str) -> WatchUpdate {
         let removed = removed.split_whitespace().map(|path| path.as_bytes().to_vec()).collect();
         let found = found.split_whitespace().map(entry).collect();
         WatchUpdate { removed, found, ..WatchUpdate::default() }
     }
 
     fn table(found: &str) -> WatchUpdate {
-        WatchUpdate { starts_listing: true, complete: true, ..told("", found) }
+        WatchUpdate { starts_listing: true, complete: true, ..update_of("", found) }
     }
 
     fn shown(changes: Vec<Change>) -> String {
         let text = |path: &[u8]| String::from_utf8(path.to_vec()).unwrap();
         let line = |change: &Change| match &change.kind {
             ChangeKind::Moved { from } => format!("{}>{}", text(from), text(&change.path)),
-            what => format!("{} {}", what.word(), text(&change.path)),
+            what => format!("{} {}", what.label(), text(&change.path)),
         };
         changes.iter().map(line).collect::<Vec<_>>().join(", ")
     }
@@ -258,8 +258,8 @@ mod tests {
         ] {
             let mut known = Tracker::default();
             assert_eq!(known.apply(table("f:3:1 d/:2:0 d/a:4:1 d/b:5:1")), []);
-            assert_eq!(shown(known.apply(told(gone, found))), changes, "{gone} | {found}");
-            assert_eq!(known.apply(told("", found)), [], "{found} again");
+            assert_eq!(shown(known.apply(update_of(gone, found))), changes, "{gone} | {found}");
+            assert_eq!(known.apply(update_of("", found)), [], "{found} again");
         }
     }
 
@@ -267,7 +267,7 @@ mod tests {
     fn repeated_listing_reports_the_changes_in_between() {
         let mut known = Tracker::default();
         known.apply(WatchUpdate { complete: false, ..table("d/:2:0 d/a:4:1") });
-        assert_eq!(known.apply(WatchUpdate { complete: true, ..told("", "f:3:1") }), []);
+        assert_eq!(known.apply(WatchUpdate { complete: true, ..update_of("", "f:3:1") }), []);
         let changes = known.apply(table("d/:2:0 f:3:2 g:4:1 h:9:1"));
         assert_eq!(shown(changes), "written f, d/a>g, created h");
         assert_eq!(shown(known.apply(table("d/:2:0"))), "removed f, removed g, removed h");
@@ -277,7 +277,7 @@ mod tests {
     fn watch_of_one_name_ignores_other_names() {
         let mut known = Tracker::of_one(b"f");
         known.apply(table("f:3:1 g:4:1"));
-        assert_eq!(shown(known.apply(told("g f", "f:4:1"))), "written f");
-        assert_eq!(shown(known.apply(told("f", "g:4:2"))), "removed f");
+        assert_eq!(shown(known.apply(update_of("g f", "f:4:1"))), "written f");
+        assert_eq!(shown(known.apply(update_of("f", "g:4:2"))), "removed f");
     }
 }

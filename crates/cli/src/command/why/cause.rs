@@ -27,7 +27,7 @@ pub enum ServerState {
         /// Record locks.
         locks: Vec<LockInfo>,
         /// Inodes locked by path API clients, with the holder of each.
-        standing: Vec<(u64, String)>,
+        path_api_locks: Vec<(u64, String)>,
     },
 }
 
@@ -58,12 +58,12 @@ const WRITES: [&str; 4] = ["open", "write", "setattr", "fallocate"];
 
 /// Determines what a call is waiting for.
 pub fn cause(call: &WaitingCall, server_state: &ServerState) -> Cause {
-    let (ours, recovering, sessions, grants, locks, standing) = match server_state {
+    let (ours, recovering, sessions, grants, locks, path_api_locks) = match server_state {
         ServerState::Unreachable { server, ms } => {
             return Cause::Unreachable { server: server.clone(), ms: *ms };
         }
-        ServerState::Available { session, recovering, sessions, grants, locks, standing } => {
-            (*session, *recovering, sessions, grants, locks, standing)
+        ServerState::Available { session, recovering, sessions, grants, locks, path_api_locks } => {
+            (*session, *recovering, sessions, grants, locks, path_api_locks)
         }
     };
     if call.op == "setlk" {
@@ -83,7 +83,7 @@ pub fn cause(call: &WaitingCall, server_state: &ServerState) -> Cause {
         return Cause::Lease(holders);
     }
     if WRITES.contains(&call.op.as_str()) {
-        let of_file = standing.iter().filter(|(ino, _)| *ino == call.ino);
+        let of_file = path_api_locks.iter().filter(|(ino, _)| *ino == call.ino);
         let programs: Vec<String> = of_file.map(|(_, program)| program.clone()).collect();
         if !programs.is_empty() {
             return Cause::Lock(programs);
@@ -223,7 +223,7 @@ mod tests {
             sessions: vec![session(OURS, 1), session(2, 0)],
             grants: vec![grant(7, OURS, 1), grant(8, 2, 1), grant(7, 2, 0)],
             locks: Vec::new(),
-            standing: vec![(7, "backup".into())],
+            path_api_locks: vec![(7, "backup".into())],
         };
         change(&mut server_state);
         cause(&call(op), &server_state)

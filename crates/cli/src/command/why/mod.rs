@@ -4,7 +4,7 @@ mod cause;
 mod process;
 
 use crate::args::Table;
-use crate::ask_mount::ask_all;
+use crate::mount_request::request_all;
 use cause::{Cause, ServerState};
 use clap::Args;
 use dfs_paths::client::Client;
@@ -59,17 +59,17 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
         },
     };
     let mounts = match &about {
-        Subject::Everything => mounts::meant(None, named),
+        Subject::Everything => mounts::select(None, named),
         // A process can block on any mount, regardless of the current directory.
-        Subject::Process(_) => mounts::everywhere(),
-        Subject::Path(_, path) => mounts::meant(Some(path), named),
+        Subject::Process(_) => mounts::all_mounts(),
+        Subject::Path(_, path) => mounts::select(Some(path), named),
     };
     if let (Subject::Path(_, path), []) = (&about, &mounts[..]) {
         return Err(Failure::new(text::shown(path), "not in a dfs mount"));
     }
     let mut errors = ErrorReporter::new();
     let mut blocked = Vec::new();
-    for (mount, answer) in ask_all(mounts, WaitingReq {}).await {
+    for (mount, answer) in request_all(mounts, WaitingReq {}).await {
         match answer {
             Ok(waiting) => blocked.extend(of_mount(&mount, waiting, &about).await),
             Err(failure) => errors.add(failure)?,
@@ -83,7 +83,7 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
 async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Vec<BlockedCall> {
     let mut blocked = Vec::new();
     for call in waiting.calls {
-        let (process, path) = (Process::of_thread(call.tid), mount.path_here(&call.path));
+        let (process, path) = (Process::of_thread(call.tid), mount.local_path(&call.path));
         let is_meant = match about {
             Subject::Everything => call.since_ms >= WAIT_THRESHOLD_MS,
             Subject::Process(pid) => process.pid == *pid || call.tid == *pid,
@@ -100,12 +100,12 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Ve
             query_server(mount, waiting.session, waiting.silent_ms, inos).await
         }
     };
-    let judged = |(process, call, path)| {
+    let with_cause = |(process, call, path)| {
         let cause = cause::cause(&call, &server_state);
         let persistent = persistent_locks(&call, &cause, &server_state);
         BlockedCall { cause, persistent, process, call, path }
     };
-    blocked.into_iter().map(judged).collect()
+    blocked.into_iter().map(with_cause).collect()
 }
 
 /// The persistent locks that a call waits for. Record lock requests never wait for them.
@@ -137,12 +137,12 @@ async fn query_server(
     }
     let asked = async {
         let client = Client::connect(server, "why").await?;
-        let (mut standing, mut locks) = (Vec::new(), Vec::new());
+        let (mut path_api_locks, mut locks) = (Vec::new(), Vec::new());
         for ino in inos {
             // An earlier server lists the record locks of all files, and no persistent locks.
             let blockers = client.admin().all_locks(Some(ino), false).await?;
             locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
-            standing.extend(
+            path_api_locks.extend(
                 client.admin().lockers(ino).await.into_iter().map(|program| (ino, program)),
             );
         }
@@ -152,7 +152,7 @@ async fn query_server(
             sessions: client.admin().sessions().await?,
             grants: client.admin().grants().await?,
             locks,
-            standing,
+            path_api_locks,
         })
     };
     asked.await.unwrap_or_else(|_| silent(None))

@@ -29,16 +29,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const CACHED_FOR: Duration = Duration::from_secs(1);
 
 /// The state that the serving thread shares with its process.
-pub struct Shared {
+pub struct SharedOverlay {
     /// `None` once it is exported.
     pub overlay: Mutex<Option<Overlay>>,
     /// The serving thread, known from its first request.
     pub thread: OnceLock<Pid>,
 }
 
-impl Shared {
-    pub fn new(overlay: Overlay) -> Shared {
-        Shared { overlay: Mutex::new(Some(overlay)), thread: OnceLock::new() }
+impl SharedOverlay {
+    pub fn new(overlay: Overlay) -> SharedOverlay {
+        SharedOverlay { overlay: Mutex::new(Some(overlay)), thread: OnceLock::new() }
     }
 }
 
@@ -46,14 +46,14 @@ impl Shared {
 type DirEntry = (OsString, (u64, Kind));
 
 struct Fuse {
-    shared: Arc<Shared>,
+    shared: Arc<SharedOverlay>,
     /// The names that each directory handle is reading. Locked before the overlay.
     listings: Mutex<HashMap<FileHandle, Vec<DirEntry>>>,
     next_handle: AtomicU64,
 }
 
 /// Serves a mounted `/dev/fuse` descriptor until the mount is gone.
-pub fn serve(shared: Arc<Shared>, device: OwnedFd) -> io::Result<()> {
+pub fn serve(shared: Arc<SharedOverlay>, device: OwnedFd) -> io::Result<()> {
     let fuse = Fuse { shared, listings: Mutex::default(), next_handle: AtomicU64::new(0) };
     // The kernel admits only the user who mounted it.
     Session::from_fd(fuse, device, SessionACL::All, Config::default())?.run()

@@ -21,7 +21,7 @@ use super::upper;
 use dfs_core::mountinfo;
 use dfs_paths::failure::{Failure, Result};
 use dfs_paths::mounts;
-use fuse::Shared;
+use fuse::SharedOverlay;
 use inodes::Overlay;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
@@ -31,7 +31,7 @@ use std::sync::Arc;
 pub use connection::connect;
 
 /// The FUSE server of one command. It runs until this process ends.
-pub struct Server(Arc<Shared>);
+pub struct Server(Arc<SharedOverlay>);
 
 impl Server {
     /// Waits in the background for [`connect`]. `None` if these directories are unsuitable;
@@ -45,7 +45,7 @@ impl Server {
             return None;
         }
         upper::probe(staging).ok()?;
-        let shared = Arc::new(Shared::new(Overlay::new(lower, upper, staging).ok()?));
+        let shared = Arc::new(SharedOverlay::new(Overlay::new(lower, upper, staging).ok()?));
         let (server, socket) = (Server(shared.clone()), connection::listen(staging).ok()?);
         // A failure closes the connection, which fails the command's calls.
         let serve = move || {

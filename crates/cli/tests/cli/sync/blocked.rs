@@ -10,13 +10,13 @@ fn synced(world: &World) -> Dir<'_> {
     let local = Dir::new(world, "a");
     local.write("d/e/old", "old");
     local.once();
-    fs::write(world.folder.join("new"), "new").unwrap();
+    fs::write(world.base_dir.join("new"), "new").unwrap();
     local
 }
 
 fn confirm(local: &Dir<'_>) {
     assert_eq!(local.sync("--confirm").code, 0);
-    local.until_says("in step");
+    local.wait_for_status("in step");
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn regression_upload_resumes_when_the_blocking_file_leaves_the_server() {
     world.ok("put new d");
     local.write("d/e/a", "new");
     local.start();
-    local.until_says("stopped");
+    local.wait_for_status("stopped");
     world.ok("rm d");
     confirm(&local);
     assert_eq!(world.ok("cat d/e/a"), "new");
@@ -42,7 +42,7 @@ fn regression_download_resumes_when_the_blocking_local_file_is_removed() {
     local.write("d", "a file");
     world.ok("put new d/e/a");
     local.start();
-    local.until_says("stopped");
+    local.wait_for_status("stopped");
     fs::remove_file(local.at("d")).unwrap();
     confirm(&local);
     assert_eq!(local.read("d/e/a"), "new");
@@ -53,15 +53,15 @@ fn regression_download_resumes_when_the_blocking_local_file_is_removed() {
 fn rename_into_a_directory_that_became_a_file_on_the_server_keeps_the_file() {
     let world = World::new();
     let local = Dir::new(&world, "a");
-    fs::write(world.folder.join("new"), "new").unwrap();
+    fs::write(world.base_dir.join("new"), "new").unwrap();
     local.write("d/old", "old");
     local.write("moved", "moved");
     local.once();
     world.ok("rm -r d");
     world.ok("put new d");
     fs::rename(local.at("moved"), local.at("d/moved")).unwrap();
-    let said = local.sync("--once --confirm");
-    assert_eq!(said.code, 0, "{said:?}");
+    let output = local.sync("--once --confirm");
+    assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(local.read("d"), "new");
     let copy = local.names("d.").into_iter().find(|name| name.ends_with("/moved"));
     assert_eq!(world.ok(&format!("cat {}", copy.expect("a conflict copy"))), "moved");

@@ -34,13 +34,13 @@ fn regression_rule_applies_as_soon_as_it_is_saved() {
     let mut a = filled(&world, &["d/f"]);
     let _socket = std::os::unix::net::UnixListener::bind(a.at("socket")).unwrap();
     a.start();
-    a.until_says("1 cannot be synced");
+    a.wait_for_status("1 cannot be synced");
     assert_eq!(a.sync("--status").code, 1);
     a.write(".dfsignore", "d\nsecret\nsocket\n");
     a.write("secret", "password");
     fs::remove_dir_all(a.at("d")).unwrap();
     until("the rules are uploaded", || world.ok("ls").contains(".dfsignore"));
-    a.until_says("in step");
+    a.wait_for_status("in step");
     assert_eq!(world.ok("ls"), ".dfsignore\n1\n2\n3\nd\n");
     assert_eq!(world.ok("cat d/f"), "old");
 }
@@ -68,17 +68,20 @@ fn regression_invalid_line_is_named_and_pauses_the_sync() {
     a.write("secret", "password");
     for line in [&b"[abc"[..], b"{a,b", b"[[:digit:]]", b"\xff"] {
         fs::write(a.at(".dfsignore"), [b"secret\r\n\r\n", line].concat()).unwrap();
-        let said = a.sync("--once");
-        assert!(said.code == 1 && said.stderr.starts_with("dfs: .dfsignore: line 3: "), "{said:?}");
+        let output = a.sync("--once");
+        assert!(
+            output.code == 1 && output.stderr.starts_with("dfs: .dfsignore: line 3: "),
+            "{output:?}"
+        );
     }
     a.start();
-    a.until_says("1 cannot be synced\n.dfsignore: line 3: ");
+    a.wait_for_status("1 cannot be synced\n.dfsignore: line 3: ");
     assert_eq!(world.ok("ls"), "1\n2\n3\n");
     let utf16: Vec<u8> = "\u{feff}secret\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     // Atomically: a truncated file has no rules, so the daemon would upload the secret.
-    fs::write(world.folder.join("rules"), utf16).unwrap();
-    fs::rename(world.folder.join("rules"), a.at(".dfsignore")).unwrap();
-    a.until_says("in step");
+    fs::write(world.base_dir.join("rules"), utf16).unwrap();
+    fs::rename(world.base_dir.join("rules"), a.at(".dfsignore")).unwrap();
+    a.wait_for_status("in step");
     assert_eq!(world.ok("ls"), ".dfsignore\n1\n2\n3\n");
 }
 
@@ -100,7 +103,7 @@ fn regression_deleted_tree_with_a_nested_ignored_file_is_finished() {
 fn rule_that_is_lifted_before_the_server_returns_deletes_nothing() {
     let world = World::new();
     let a = filled(&world, &["d/f"]);
-    let (socket, hidden) = (world.folder.join("s"), world.folder.join("hidden"));
+    let (socket, hidden) = (world.base_dir.join("s"), world.base_dir.join("hidden"));
     fs::rename(&socket, &hidden).unwrap();
     a.write(".dfsignore", "d\n");
     fs::remove_dir_all(a.at("d")).unwrap();

@@ -12,7 +12,7 @@ fn outdated(world: &World) -> Dir<'_> {
         a.write(name, name);
     }
     a.once();
-    fs::write(world.folder.join("new"), "new").unwrap();
+    fs::write(world.base_dir.join("new"), "new").unwrap();
     world.ok("put new replaced");
     world.ok("rm -r d");
     a
@@ -29,7 +29,7 @@ fn deleted_and_replaced_files_are_logged_listed_and_restored() {
     let a = outdated(&world);
     fs::remove_file(a.at("local")).unwrap();
     let printed = a.sync("--once").stdout;
-    let state = world.folder.join("state/dfs/sync").read_dir().unwrap().next().unwrap().unwrap();
+    let state = world.base_dir.join("state/dfs/sync").read_dir().unwrap().next().unwrap().unwrap();
     let log = fs::read_to_string(state.path().join("log")).unwrap();
     for line in ["d/deleted: deleted locally; kept as @", "local: deleted on the server"] {
         assert!(printed.contains(line) && log.contains(line), "{printed}{log}");
@@ -80,8 +80,8 @@ fn dry_run_names_each_step_and_changes_nothing() {
                 renamed: would be renamed on the server from local\n\
                 replaced: would be downloaded\n";
     for _ in 0..2 {
-        let said = a.sync("--dry-run");
-        assert_eq!((said.code, said.stdout.as_str(), said.stderr.as_str()), (0, plan, ""));
+        let output = a.sync("--dry-run");
+        assert_eq!((output.code, output.stdout.as_str(), output.stderr.as_str()), (0, plan, ""));
     }
     let b = Dir::new(&world, "b");
     b.write("f", "text");
@@ -126,11 +126,11 @@ fn regression_confirmation_covers_only_pending_deletions() {
     paths("d").chain(["e/0".into()]).for_each(|path| fs::remove_file(a.at(&path)).unwrap());
     a.start_with("--confirm");
     until("the confirmed deletions", || world.ok("ls d").is_empty());
-    a.until_says("in step");
+    a.wait_for_status("in step");
     // Nothing is pending, so this must not cover the next deletions either.
     assert_eq!(a.sync("--confirm").code, 0);
-    fs::rename(a.at("e"), world.folder.join("away")).unwrap();
-    a.until_says("stopped");
+    fs::rename(a.at("e"), world.base_dir.join("away")).unwrap();
+    a.wait_for_status("stopped");
     a.write("witness", "text");
     until("a later change", || world.ok("ls").contains("witness"));
     assert_eq!(world.ok("ls e").lines().count(), 11);
@@ -142,7 +142,7 @@ fn regression_once_ends_while_files_keep_changing() {
     let a = Dir::new(&world, "a");
     a.write("quiet", "text");
     let mut busy = File::create(a.at("busy")).unwrap();
-    let said = std::thread::scope(|scope| {
+    let output = std::thread::scope(|scope| {
         let run = scope.spawn(|| a.sync("--once"));
         while !run.is_finished() {
             busy.write_all(b"x").unwrap();
@@ -151,7 +151,7 @@ fn regression_once_ends_while_files_keep_changing() {
         run.join().unwrap()
     });
     // A loaded machine can pause the writer for long enough that the upload succeeds.
-    let is_named = said.code == 1 && said.stderr == "dfs: busy: it keeps changing\n";
-    assert!(is_named || (said.code == 0 && world.ok("ls").contains("busy")), "{said:?}");
+    let is_named = output.code == 1 && output.stderr == "dfs: busy: it keeps changing\n";
+    assert!(is_named || (output.code == 0 && world.ok("ls").contains("busy")), "{output:?}");
     assert_eq!(world.ok("cat quiet"), "text");
 }

@@ -21,12 +21,12 @@ pub type Tree = BTreeMap<Vec<u8>, (String, Vec<u8>)>;
 impl<'w> Dir<'w> {
     /// A new, empty directory.
     pub fn new(world: &'w World, name: &str) -> Dir<'w> {
-        std::fs::create_dir(world.folder.join(name)).unwrap();
+        std::fs::create_dir(world.base_dir.join(name)).unwrap();
         Dir { world, name: name.into(), daemon: None }
     }
 
     pub fn at(&self, path: &str) -> PathBuf {
-        self.world.folder.join(&self.name).join(path)
+        self.world.base_dir.join(&self.name).join(path)
     }
 
     pub fn write(&self, path: &str, text: &str) {
@@ -41,14 +41,14 @@ impl<'w> Dir<'w> {
     /// Runs `dfs sync` for it, with these options.
     pub fn sync(&self, options: &str) -> Outcome {
         let mut command = self.world.dfs(&format!("sync {} {options}", self.name));
-        command.env("XDG_STATE_HOME", self.world.folder.join("state"));
+        command.env("XDG_STATE_HOME", self.world.base_dir.join("state"));
         run(&mut command)
     }
 
     /// Runs `--once`, which must succeed without warnings.
     pub fn once(&self) {
-        let said = self.sync("--once");
-        assert_eq!((said.code, said.stderr.as_str()), (0, ""), "{}", self.name);
+        let output = self.sync("--once");
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{}", self.name);
     }
 
     pub fn start(&mut self) {
@@ -57,8 +57,8 @@ impl<'w> Dir<'w> {
 
     pub fn start_with(&mut self, options: &str) {
         let mut command = self.world.dfs(&format!("sync {} {options}", self.name));
-        command.env("XDG_STATE_HOME", self.world.folder.join("state"));
-        let log = log(&self.world.folder, &self.name);
+        command.env("XDG_STATE_HOME", self.world.base_dir.join("state"));
+        let log = log(&self.world.base_dir, &self.name);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         self.daemon = Some(command.spawn().unwrap());
     }
@@ -72,11 +72,11 @@ impl<'w> Dir<'w> {
     }
 
     /// Waits until the daemon's status starts with this text.
-    pub fn until_says(&self, start: &str) {
-        let mut said = String::new();
+    pub fn wait_for_status(&self, start: &str) {
+        let mut output = String::new();
         until(&format!("{} reports {start}", self.name), || {
-            said = self.sync("--status").stdout;
-            said.starts_with(start)
+            output = self.sync("--status").stdout;
+            output.starts_with(start)
         });
     }
 
@@ -106,12 +106,12 @@ pub fn kill_server(world: &mut World) {
 
 /// Restarts the server on its data directory.
 pub fn start_server(world: &mut World) {
-    world.server = serve(&world.folder);
+    world.server = serve(&world.base_dir);
 }
 
 /// The file that receives the stderr of a directory's daemon.
-pub fn log(folder: &Path, name: &str) -> File {
-    let path = folder.join(format!("{name}.log"));
+pub fn log(base_dir: &Path, name: &str) -> File {
+    let path = base_dir.join(format!("{name}.log"));
     File::options().create(true).append(true).open(path).unwrap()
 }
 

@@ -12,8 +12,11 @@ fn mostly_deleted(world: &World) -> Dir<'_> {
     (0..20).for_each(|number| a.write(&format!("d/{number}"), "x"));
     assert_eq!(a.sync("--once --remote /w").code, 0);
     fs::remove_dir_all(a.at("d")).unwrap();
-    let said = a.sync("--once --remote /w");
-    assert!(said.code == 1 && said.stderr.contains("`--reject` copies them back"), "{said:?}");
+    let output = a.sync("--once --remote /w");
+    assert!(
+        output.code == 1 && output.stderr.contains("`--reject` copies them back"),
+        "{output:?}"
+    );
     a
 }
 
@@ -21,8 +24,8 @@ fn mostly_deleted(world: &World) -> Dir<'_> {
 fn confirmation_without_remote_applies_to_the_recorded_directory() {
     let world = World::new();
     let a = mostly_deleted(&world);
-    let said = a.sync("--once --remote /typo");
-    assert!(said.code == 1 && said.stderr.contains("it was synced with /w"), "{said:?}");
+    let output = a.sync("--once --remote /typo");
+    assert!(output.code == 1 && output.stderr.contains("it was synced with /w"), "{output:?}");
     assert_eq!(a.sync("--once --confirm").code, 0);
     assert_eq!((world.ok("ls /"), world.ok("ls /w")), ("w\n".into(), "diary\n".into()));
 }
@@ -35,9 +38,9 @@ fn rejected_deletions_are_copied_back() {
     assert_eq!(a.names("d/").len(), 20);
     world.ok("rm -r /w/d");
     a.start();
-    a.until_says("stopped: 20 of 21 files would be removed here");
+    a.wait_for_status("stopped: 20 of 21 files would be removed here");
     assert_eq!(a.sync("--reject").code, 0);
-    a.until_says("in step");
+    a.wait_for_status("in step");
     assert_eq!((a.names("d/").len(), world.ok("ls /w/d").lines().count()), (20, 20));
 }
 
@@ -45,19 +48,19 @@ fn rejected_deletions_are_copied_back() {
 fn daemon_is_found_however_the_server_is_spelled() {
     let world = World::new();
     let mut a = mostly_deleted(&world);
-    let alias = format!("--server unix:{}/alias", world.folder.display());
-    std::os::unix::fs::symlink("s", world.folder.join("alias")).unwrap();
+    let alias = format!("--server unix:{}/alias", world.base_dir.display());
+    std::os::unix::fs::symlink("s", world.base_dir.join("alias")).unwrap();
     for options in ["--status", "--once --confirm"] {
-        let said = a.sync(&format!("{alias} {options}"));
-        assert!(said.code == 1 && said.stderr.contains("--server unix:"), "{said:?}");
+        let output = a.sync(&format!("{alias} {options}"));
+        assert!(output.code == 1 && output.stderr.contains("--server unix:"), "{output:?}");
     }
     a.start();
     until("the status is that of the daemon", || {
         a.sync(&format!("{alias} --status")).stdout.starts_with("stopped: 20 of 21")
     });
     for wrong in [alias.as_str(), "--remote /typo"] {
-        let said = a.sync(&format!("{wrong} --confirm"));
-        assert!(said.code == 1 && said.stderr.contains("the running sync uses"), "{said:?}");
+        let output = a.sync(&format!("{wrong} --confirm"));
+        assert!(output.code == 1 && output.stderr.contains("the running sync uses"), "{output:?}");
     }
     let without_server = r#"DFS_SERVER= XDG_STATE_HOME="$PWD/state" "$0" sync a --confirm"#;
     assert_eq!(run(&mut world.shell(without_server)).code, 0);
@@ -79,13 +82,15 @@ fn renamed_remote_directory_is_reported() {
     let world = World::new();
     let mut a = Dir::new(&world, "a");
     a.start_with("--remote /w");
-    a.until_says("in step");
+    a.wait_for_status("in step");
     world.ok("mv /w /elsewhere");
     a.write("new", "work");
-    a.until_says("1 cannot be synced\nnew: not synced: the directory on the server was renamed");
+    a.wait_for_status(
+        "1 cannot be synced\nnew: not synced: the directory on the server was renamed",
+    );
     assert_eq!(a.sync("--status").code, 1);
     world.ok("mv /elsewhere /w");
-    a.until_says("in step");
+    a.wait_for_status("in step");
     assert_eq!(world.ok("cat /w/new"), "work");
 }
 
@@ -94,9 +99,9 @@ fn daemon_exits_when_its_directory_is_renamed_and_the_status_says_why() {
     let world = World::new();
     let mut a = Dir::new(&world, "a");
     a.start();
-    a.until_says("in step");
-    fs::rename(a.at(""), world.folder.join("old")).unwrap();
-    a.until_says("not running; last status: stopped: ");
+    a.wait_for_status("in step");
+    fs::rename(a.at(""), world.base_dir.join("old")).unwrap();
+    a.wait_for_status("not running; last status: stopped: ");
     assert!(a.sync("--status").stdout.contains("the directory was removed or replaced"));
 }
 
@@ -107,8 +112,8 @@ fn single_run_names_each_conflict_copy() {
     a.write("f", "one");
     b.write("f", "another");
     a.once();
-    let said = b.sync("--once").stdout;
-    assert_eq!(said, format!("f: conflict; the local version is now {}\n", b.names("f.")[0]));
+    let output = b.sync("--once").stdout;
+    assert_eq!(output, format!("f: conflict; the local version is now {}\n", b.names("f.")[0]));
 }
 
 #[test]
@@ -152,8 +157,8 @@ fn regression_one_start_with_another_file_system_changes_nothing() {
     }
     a.once();
     fs::remove_file(a.at("removed")).unwrap();
-    let said = a.sync(&format!("--once --server unix:{}/s", other.folder.display()));
-    assert!(said.code == 1 && said.stderr.contains("another file system"), "{said:?}");
+    let output = a.sync(&format!("--once --server unix:{}/s", other.base_dir.display()));
+    assert!(output.code == 1 && output.stderr.contains("another file system"), "{output:?}");
     assert_eq!(other.ok("ls /"), "");
     a.once();
     assert_eq!(world.ok("ls /"), "also kept\nkept\n");
@@ -162,7 +167,10 @@ fn regression_one_start_with_another_file_system_changes_nothing() {
 #[test]
 fn remote_with_a_server_is_refused() {
     let world = World::new();
-    let said = Dir::new(&world, "a").sync("--once --remote store:/work");
-    assert!(said.code == 2 && said.stderr.contains("--server store --remote /work"), "{said:?}");
+    let output = Dir::new(&world, "a").sync("--once --remote store:/work");
+    assert!(
+        output.code == 2 && output.stderr.contains("--server store --remote /work"),
+        "{output:?}"
+    );
     assert_eq!(world.ok("ls /"), "");
 }

@@ -9,9 +9,9 @@ use std::fs;
 fn copy(source: &Dir<'_>, destination: &Dir<'_>) -> (i32, String) {
     destination.sync("--once --confirm");
     let before = source.tree();
-    let said = [source, destination, source].map(|dir| dir.sync("--once --confirm"));
+    let output = [source, destination, source].map(|dir| dir.sync("--once --confirm"));
     assert!(source.tree() == before, "the source was changed");
-    said.into_iter().map(|said| (said.code, said.stderr)).max().unwrap()
+    output.into_iter().map(|output| (output.code, output.stderr)).max().unwrap()
 }
 
 fn one_way_sync_mirrors_the_source_and_loses_nothing(direction: &str) {
@@ -71,13 +71,13 @@ fn download_refuses_a_missing_directory_and_a_lost_direction() {
     let world = World::new();
     let a = Dir::new(&world, "a");
     a.write("own", "private");
-    let said = a.sync("--once --direction download --remote /typo");
-    assert!(said.code == 1 && said.stderr.contains("no such directory"), "{said:?}");
+    let output = a.sync("--once --direction download --remote /typo");
+    assert!(output.code == 1 && output.stderr.contains("no such directory"), "{output:?}");
     // Only the work directory knows the direction of a directory that was moved.
     let moved = Dir::new(&world, "moved");
     moved.write(".dfs-sync/direction", "");
-    let said = moved.sync("--once");
-    assert!(said.code == 1 && said.stderr.contains("--direction"), "{said:?}");
+    let output = moved.sync("--once");
+    assert!(output.code == 1 && output.stderr.contains("--direction"), "{output:?}");
     assert_eq!((a.sync("--once --direction up").code, world.ok("ls")), (2, String::new()));
 }
 
@@ -144,8 +144,8 @@ fn rules_of_one_machine_stay_there_and_add_to_the_shared_ones() {
     assert_eq!(world.ok("ls"), ".dfsignore\nshared\nvideos\n");
     assert!(!b.at("videos").exists());
     b.write(".dfsignore.local", "[oops\n");
-    let said = b.sync("--once");
-    assert!(said.code == 1 && said.stderr.contains(".dfsignore.local: line 1"), "{said:?}");
+    let output = b.sync("--once");
+    assert!(output.code == 1 && output.stderr.contains(".dfsignore.local: line 1"), "{output:?}");
     fs::remove_file(b.at(".dfsignore.local")).unwrap();
     b.once();
     assert_eq!(b.read("videos/large"), "data");

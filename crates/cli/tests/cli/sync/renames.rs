@@ -53,8 +53,8 @@ fn rename_while_both_run_keeps_the_files() {
     a.start();
     b.start();
     until("b has all files", || b.names("d/").len() == 30);
-    b.until_says("in step");
-    a.until_says("in step");
+    b.wait_for_status("in step");
+    a.wait_for_status("in step");
     let inside = ino(&b, "d/7");
     std::fs::rename(a.at("d"), a.at("e")).unwrap();
     until("the rename reaches b", || b.names("e/").len() == 30 && b.names("d").is_empty());
@@ -62,8 +62,8 @@ fn rename_while_both_run_keeps_the_files() {
     world.ok("mv e f");
     until("both follow the server", || [&a, &b].iter().all(|dir| dir.names("f/").len() == 30));
     assert_eq!(ino(&b, "f/7"), inside);
-    a.until_says("in step\n");
-    b.until_says("in step\n");
+    a.wait_for_status("in step\n");
+    b.wait_for_status("in step\n");
 }
 
 /// A new file can reuse the inode number of a removed one. That is not a rename.

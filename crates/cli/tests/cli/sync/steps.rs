@@ -92,8 +92,8 @@ fn first_run_with_files_on_both_sides_keeps_all() {
     assert_eq!(a.tree(), b.tree());
     // Both sides report the conflict copy.
     for dir in [&a, &b] {
-        let said = dir.sync("--status").stdout;
-        assert!(said.contains("1 conflict copies\nother.conflict-"), "{said}");
+        let output = dir.sync("--status").stdout;
+        assert!(output.contains("1 conflict copies\nother.conflict-"), "{output}");
     }
     assert_eq!(a.names("same"), ["same"]);
     assert_eq!(
@@ -163,8 +163,8 @@ fn change_in_a_directory_that_became_a_file_is_kept() {
         b.write("d/e/y", "new");
         let order = if file_is_first { [&a, &b, &a, &b] } else { [&b, &a, &b, &a] };
         for dir in order {
-            let said = dir.sync("--once --confirm");
-            assert_eq!((said.code, said.stderr.as_str()), (0, ""), "{file_is_first}");
+            let output = dir.sync("--once --confirm");
+            assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{file_is_first}");
         }
         assert_eq!(a.tree(), b.tree());
         let tree = a.tree();
@@ -185,7 +185,7 @@ fn removal_begun_by_an_earlier_release_is_finished() {
         a.write(name, name);
     }
     a.once();
-    let journal = world.folder.join("state/dfs/sync").read_dir().unwrap().next().unwrap();
+    let journal = world.base_dir.join("state/dfs/sync").read_dir().unwrap().next().unwrap();
     let db = rusqlite::Connection::open(journal.unwrap().path().join("journal.db")).unwrap();
     for (number, name) in ["gone", "changed"].iter().enumerate() {
         std::fs::remove_file(a.at(name)).unwrap();
@@ -195,7 +195,7 @@ fn removal_begun_by_an_earlier_release_is_finished() {
         db.execute("INSERT INTO aside VALUES (?1, ?2)", row).unwrap();
     }
     drop(db);
-    std::fs::write(world.folder.join("new"), "by another").unwrap();
+    std::fs::write(world.base_dir.join("new"), "by another").unwrap();
     world.ok("put new .dfs-sync-1-1");
     a.once();
     assert_eq!(a.names(""), ["changed", "stays"]);
@@ -215,9 +215,9 @@ fn special_and_ignored_files_are_left_alone() {
     b.once();
     assert_eq!(b.names(""), [".dfsignore", "d", "d/a.c"]);
     let socket = std::os::unix::net::UnixListener::bind(a.at("socket")).unwrap();
-    let said = a.sync("--once");
+    let output = a.sync("--once");
     assert_eq!(
-        (said.code, said.stderr.as_str()),
+        (output.code, output.stderr.as_str()),
         (1, "dfs: socket: skipped: it is a special file\n")
     );
     drop(socket);
@@ -226,11 +226,11 @@ fn special_and_ignored_files_are_left_alone() {
 #[test]
 fn daemons_follow_changes_and_catch_up_after_a_kill() {
     let mut world = World::new();
-    let folder = world.folder.clone();
-    let write = |path: &str, text: &str| std::fs::write(folder.join(path), text).unwrap();
+    let base_dir = world.base_dir.clone();
+    let write = |path: &str, text: &str| std::fs::write(base_dir.join(path), text).unwrap();
     let is = |path: &str, text: &str| {
         until(&format!("{path} is {text}"), || {
-            std::fs::read_to_string(folder.join(path)).is_ok_and(|found| found == text)
+            std::fs::read_to_string(base_dir.join(path)).is_ok_and(|found| found == text)
         });
     };
     {
@@ -239,21 +239,21 @@ fn daemons_follow_changes_and_catch_up_after_a_kill() {
         b.start();
         write("a/f", "one");
         is("b/f", "one");
-        std::fs::create_dir_all(folder.join("b/x/y")).unwrap();
+        std::fs::create_dir_all(base_dir.join("b/x/y")).unwrap();
         write("b/x/y/z", "deep");
         is("a/x/y/z", "deep");
-        std::fs::rename(folder.join("a/x"), folder.join("a/w")).unwrap();
+        std::fs::rename(base_dir.join("a/x"), base_dir.join("a/w")).unwrap();
         is("b/w/y/z", "deep");
-        until("the old name is removed", || !folder.join("b/x").exists());
+        until("the old name is removed", || !base_dir.join("b/x").exists());
         write("put", "by another");
         run(&mut world.dfs("put put /w/y"));
         is("a/w/y/put", "by another");
         // The kernel reports only the name through which a file is written.
-        std::fs::hard_link(folder.join("a/f"), folder.join("a/linked")).unwrap();
+        std::fs::hard_link(base_dir.join("a/f"), base_dir.join("a/linked")).unwrap();
         is("b/linked", "one");
         write("a/f", "by the other name");
         is("b/linked", "by the other name");
-        a.until_says("in step");
+        a.wait_for_status("in step");
         a.kill();
         write("a/f", "while it was dead");
         write("b/g", "while it was dead");
@@ -261,11 +261,11 @@ fn daemons_follow_changes_and_catch_up_after_a_kill() {
         is("b/f", "while it was dead");
         is("a/g", "while it was dead");
         // A download that is not recorded yet would be repeated after the removal below.
-        a.until_says("in step");
+        a.wait_for_status("in step");
         b.kill();
     }
     // The server is down.
-    let state = folder.join("state");
+    let state = base_dir.join("state");
     let daemon = || {
         let mut command = world.dfs("sync a");
         command.env("XDG_STATE_HOME", &state).spawn().unwrap()
@@ -273,7 +273,7 @@ fn daemons_follow_changes_and_catch_up_after_a_kill() {
     let mut daemon = daemon();
     kill_server(&mut world);
     write("a/h", "offline");
-    std::fs::remove_file(folder.join("a/g")).unwrap();
+    std::fs::remove_file(base_dir.join("a/g")).unwrap();
     start_server(&mut world);
     until("the offline changes reach the server", || {
         run(&mut world.dfs("cat /h")).stdout == "offline"

@@ -19,9 +19,9 @@ fn second_sync_of_a_directory_is_refused() {
     let mut a = Dir::new(&world, "a");
     assert_eq!(a.sync("--status").code, 1);
     a.start();
-    a.until_says("in step\n");
-    let said = a.sync("--once");
-    assert!(said.code == 1 && said.stderr.contains("another `dfs sync` runs"), "{said:?}");
+    a.wait_for_status("in step\n");
+    let output = a.sync("--once");
+    assert!(output.code == 1 && output.stderr.contains("another `dfs sync` runs"), "{output:?}");
     a.kill();
     assert!(a.sync("--status").stdout.starts_with("not running"));
 }
@@ -33,8 +33,8 @@ fn removal_of_more_than_half_waits_for_confirmation() {
     for number in 0..20 {
         std::fs::remove_file(a.at(&format!("d/{number}"))).unwrap();
     }
-    let said = a.sync("--once");
-    assert!(said.code == 1 && said.stderr.contains("20 of 30 files"), "{said:?}");
+    let output = a.sync("--once");
+    assert!(output.code == 1 && output.stderr.contains("20 of 30 files"), "{output:?}");
     assert_eq!(world.ok("ls d").lines().count(), 30);
     // New files must not bring the deletions under the threshold.
     for number in 0..25 {
@@ -43,12 +43,12 @@ fn removal_of_more_than_half_waits_for_confirmation() {
     assert_eq!(a.sync("--once").code, 1);
     assert_eq!((world.ok("ls d").lines().count(), world.ok("ls more").lines().count()), (30, 25));
     a.start();
-    a.until_says("stopped: 20 of 30 files would be removed at the server");
+    a.wait_for_status("stopped: 20 of 30 files would be removed at the server");
     a.write("new", "goes on");
     until("other changes are still synced", || world.ok("ls").contains("new"));
     assert_eq!(world.ok("ls d").lines().count(), 30);
     assert_eq!(a.sync("--confirm").code, 0);
-    a.until_says("in step");
+    a.wait_for_status("in step");
     assert_eq!(world.ok("ls d").lines().count(), 10);
     a.kill();
     world.ok("rm -r more");
@@ -60,8 +60,8 @@ fn removal_of_more_than_half_waits_for_confirmation() {
     a.write("d/x", "x");
     a.once();
     world.ok("rm -r d");
-    let said = a.sync("--once");
-    assert!(said.code == 1 && said.stderr.contains("would be removed here"), "{said:?}");
+    let output = a.sync("--once");
+    assert!(output.code == 1 && output.stderr.contains("would be removed here"), "{output:?}");
     assert_eq!(a.names("d/").len(), 21);
     assert_eq!(a.sync("--once --confirm").code, 0);
     assert_eq!(a.names(""), ["new"]);
@@ -93,14 +93,14 @@ fn empty_or_missing_directory_is_not_treated_as_deletions() {
     let world = World::new();
     let mut a = filled(&world, 3);
     // As if its disk was not mounted.
-    let (here, away) = (a.at(""), world.folder.join("away"));
+    let (here, away) = (a.at(""), world.base_dir.join("away"));
     std::fs::rename(&here, &away).unwrap();
     assert_eq!(a.sync("--once").code, 1);
     std::fs::create_dir(&here).unwrap();
-    let said = a.sync("--once");
+    let output = a.sync("--once");
     assert!(
-        said.code == 1 && said.stderr.contains("not the directory that was synced"),
-        "{said:?}"
+        output.code == 1 && output.stderr.contains("not the directory that was synced"),
+        "{output:?}"
     );
     assert_eq!(world.ok("ls d").lines().count(), 3);
     std::fs::remove_dir(&here).unwrap();
@@ -108,7 +108,7 @@ fn empty_or_missing_directory_is_not_treated_as_deletions() {
     a.once();
     // While it runs.
     a.start();
-    a.until_says("in step");
+    a.wait_for_status("in step");
     std::fs::rename(&here, &away).unwrap();
     std::fs::create_dir(&here).unwrap();
     a.write("x", "x");
@@ -129,11 +129,11 @@ fn empty_or_missing_directory_is_not_treated_as_deletions() {
 fn directory_replaced_before_the_server_replies_is_detected() {
     let world = World::new();
     let mut a = filled(&world, 3);
-    let (here, away) = (a.at(""), world.folder.join("away"));
-    let (socket, hidden) = (world.folder.join("s"), world.folder.join("hidden"));
+    let (here, away) = (a.at(""), world.base_dir.join("away"));
+    let (socket, hidden) = (world.base_dir.join("s"), world.base_dir.join("hidden"));
     std::fs::rename(&socket, &hidden).unwrap();
     a.start();
-    a.until_says("the server does not answer");
+    a.wait_for_status("the server does not answer");
     std::fs::rename(&here, &away).unwrap();
     std::fs::create_dir(&here).unwrap();
     std::fs::remove_dir_all(away.join("d")).unwrap();
@@ -153,7 +153,7 @@ fn write_to_a_file_that_was_just_replaced_becomes_a_conflict_copy() {
     a.once();
     b.once();
     a.start();
-    a.until_says("in step");
+    a.wait_for_status("in step");
     let open = |name| std::fs::File::options().append(true).open(a.at(name)).unwrap();
     let (mut f, mut g) = (open("f"), open("g"));
     b.write("f", "newer");

@@ -11,8 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 fn sync_all(dirs: [&Dir<'_>; 2], link: &Link) {
     for dir in dirs {
-        let said = dir.sync(&format!("--once {}", link.option));
-        assert_eq!((said.code, said.stderr.as_str()), (0, ""));
+        let output = dir.sync(&format!("--once {}", link.option));
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""));
     }
     assert!(dirs[0].tree() == dirs[1].tree(), "the directories differ");
 }

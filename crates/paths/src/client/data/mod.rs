@@ -14,7 +14,7 @@ mod upload_call;
 
 pub use batch::NewFile;
 pub use content::Content;
-pub use direct::Direct;
+pub use direct::DirectStores;
 pub use local_file::{Pieces, local_digests};
 pub use patch::DELTA_MIN;
 pub use piece::{Piece, check};
@@ -31,7 +31,7 @@ use tonic::transport::Channel;
 pub struct Transfers {
     pub(super) connection: Arc<Connection>,
     /// The file stores; `None` with a dialer or a bandwidth limit.
-    pub(super) direct: Option<Arc<Direct>>,
+    pub(super) direct: Option<Arc<DirectStores>>,
     pub(super) pacers: Arc<Pacers>,
 }
 

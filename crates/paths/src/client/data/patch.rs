@@ -141,7 +141,9 @@ impl Sources {
         zeros.add_zeros(*block);
         let mut runs = VecDeque::<(Origin, Range)>::new();
         for (index, range) in Range::new(0, entry.attr.size).cut(*block).enumerate() {
-            let base = local.iter().position(|its| its.get(index) == Some(&digests[index]));
+            let base = local
+                .iter()
+                .position(|base_digests| base_digests.get(index) == Some(&digests[index]));
             let origin = match digests[index] == zeros.digests()[0] {
                 true => Origin::Zeros,
                 false => base.map_or(Origin::Server, Origin::Base),

@@ -2,18 +2,18 @@ use super::*;
 
 #[test]
 fn journal_is_unchanged_after_reopening() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let mtime = Timestamp { seconds: -5, nanos: 9 };
     let stamp = Stamp { ino: u64::MAX, size: 3, mtime, ctime: mtime };
-    let record = |thing| {
-        let state = State { thing, kept: SyncedAttrs { mode: 0o640, mtime, xattrs: 5 } };
+    let record = |content| {
+        let state = State { thing: content, kept: SyncedAttrs { mode: 0o640, mtime, xattrs: 5 } };
         Record { stored: RemoteState { state, version: 7, ino: 8 }, stamp }
     };
     let file = record(EntryContent::File { size: 3, checksum: Some(u128::MAX - 1) });
     let link = record(EntryContent::Link(b"\xff".into()));
     let held = Replacement { name: "a".into(), path: b"d/\xff".into(), stamp, new: Some(stamp) };
-    let mut journal = Journal::open(folder).unwrap();
+    let mut journal = Journal::open(dir).unwrap();
     journal.set(b"d/\xff", Some(file.clone())).unwrap();
     journal.set(b"d/b.conflict-x", Some(link.clone())).unwrap();
     journal.set(b"e", Some(link.clone())).unwrap();
@@ -21,7 +21,7 @@ fn journal_is_unchanged_after_reopening() {
     journal.begin_replacement(&held).unwrap();
     journal.run("INSERT INTO aside VALUES (?1, ?2)", params![b"x", b"y"]).unwrap();
     drop(journal);
-    let journal = Journal::open(folder).unwrap();
+    let journal = Journal::open(dir).unwrap();
     assert_eq!(journal.get(b"d/\xff"), Some(&file));
     assert_eq!(journal.below(b"d").count(), 2);
     assert_eq!((journal.get(b"d/b.conflict-x"), journal.get(b"e")), (Some(&link), None));
@@ -32,14 +32,14 @@ fn journal_is_unchanged_after_reopening() {
     assert_eq!(journal.legacy_removals().unwrap(), [(b"x".to_vec(), b"y".to_vec())]);
     journal.run("PRAGMA user_version = 3", &[]).unwrap();
     drop(journal);
-    let failure = Journal::open(folder).unwrap_err();
+    let failure = Journal::open(dir).unwrap_err();
     assert!(failure.text().contains("has format 3"), "{failure:?}");
 }
 
 #[test]
 fn rename_moves_records_to_the_new_path() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut journal = Journal::open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = Journal::open(dir.path()).unwrap();
     let record = |ino| {
         let state = State { thing: EntryContent::Directory, kept: SyncedAttrs::default() };
         let stamp = Stamp { ino, ..Stamp::default() };
@@ -57,7 +57,7 @@ fn rename_moves_records_to_the_new_path() {
     };
     check(&journal);
     drop(journal);
-    let journal = Journal::open(folder.path()).unwrap();
+    let journal = Journal::open(dir.path()).unwrap();
     check(&journal);
     let paths = |here, there| journal.paths_of(Inodes { here, there }).unwrap();
     assert_eq!(paths(Some(2), None), [b"c/x"]);
@@ -68,12 +68,12 @@ fn rename_moves_records_to_the_new_path() {
 /// Covers the journals of the first releases, with and without a version number.
 #[test]
 fn journals_before_format_2_open_intact() {
-    (0..2).for_each(opens_whole);
+    (0..2).for_each(assert_opens_intact);
 }
 
-fn opens_whole(format: u32) {
-    let folder = tempfile::tempdir().unwrap();
-    let db = Connection::open(folder.path().join("journal.db")).unwrap();
+fn assert_opens_intact(format: u32) {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Connection::open(dir.path().join("journal.db")).unwrap();
     db.execute_batch(&format!(
         "PRAGMA user_version = {format};
         CREATE TABLE about (key TEXT PRIMARY KEY, value BLOB NOT NULL);
@@ -95,7 +95,7 @@ fn opens_whole(format: u32) {
     let stamp = Stamp { ino: 8, size: 3, mtime: time(5, 6), ctime: time(3, 4) };
     let record = Record { stored: RemoteState { state, version: 7, ino: 0 }, stamp };
     for _ in 0..2 {
-        let journal = Journal::open(folder.path()).unwrap();
+        let journal = Journal::open(dir.path()).unwrap();
         assert_eq!(journal.get(b"a"), Some(&record));
         assert_eq!(journal.legacy_removals().unwrap(), [(b"b".to_vec(), b"a".to_vec())]);
     }

@@ -1,7 +1,7 @@
 //! The client of `Paths.Download`: reads the objects of a file concurrently, and returns their
 //! bytes in order.
 
-use super::{Direct, Share};
+use super::{DirectStores, Share};
 use crate::client::connection::Connection;
 use crate::client::data::piece::{Piece, check, reply};
 use crate::client::data::task::Task;
@@ -42,7 +42,7 @@ impl Download {
     /// Starts a download of the part of `range` that the file has, and returns it with the file's
     /// node.
     pub async fn start(
-        direct: &Arc<Direct>,
+        direct: &Arc<DirectStores>,
         connection: &Connection,
         place: Option<Place>,
         range: Range,

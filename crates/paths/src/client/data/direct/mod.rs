@@ -26,7 +26,7 @@ const WINDOW_MIN: usize = 2;
 const RECHECK_AFTER: Duration = Duration::from_secs(60);
 
 /// The file stores, and whether this client can use them.
-pub struct Direct {
+pub struct DirectStores {
     stores: StoreClient,
     /// The last finding whether they are usable, and its time.
     usable: Mutex<Option<(bool, Instant)>>,
@@ -37,10 +37,10 @@ pub struct Direct {
     pub window: SharedWindow,
 }
 
-impl Direct {
-    pub fn new(server: Address, names: Channel) -> Direct {
+impl DirectStores {
+    pub fn new(server: Address, names: Channel) -> DirectStores {
         let (usable, probing, transfers, window) = Default::default();
-        Direct { stores: StoreClient::new(server, names), usable, probing, transfers, window }
+        DirectStores { stores: StoreClient::new(server, names), usable, probing, transfers, window }
     }
 
     /// Whether the stores have recently been found unusable.
@@ -70,10 +70,10 @@ impl Direct {
 }
 
 /// A transfer's share of the objects in flight.
-struct Share(Arc<Direct>);
+struct Share(Arc<DirectStores>);
 
 impl Share {
-    fn new(direct: &Arc<Direct>) -> Share {
+    fn new(direct: &Arc<DirectStores>) -> Share {
         direct.transfers.fetch_add(1, Ordering::Relaxed);
         Share(direct.clone())
     }

@@ -2,7 +2,7 @@
 //!
 //! The bytes of an object stay in memory until the name server has found it in its stores.
 
-use super::{Direct, Share};
+use super::{DirectStores, Share};
 use crate::client::data::task::Task;
 use crate::client::data::upload_call::{Call, Part, with_data};
 use bytes::Bytes;
@@ -35,7 +35,7 @@ struct Write {
 
 impl Upload {
     /// For a call whose server offers direct access.
-    pub fn new(direct: &Arc<Direct>) -> Upload {
+    pub fn new(direct: &Arc<DirectStores>) -> Upload {
         let (segmenter, writes) = Default::default();
         Upload { share: Share::new(direct), segmenter, announced: 0, writes }
     }

@@ -1,4 +1,4 @@
-//! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`DaemonRequest::within`].
+//! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`DaemonRequest::timeout`].
 
 use dfs_core::{Code, FsError, errno};
 use dfs_paths::failure::{Failure, Result};
@@ -16,63 +16,63 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 /// Timeout for simple requests. A healthy daemon replies within milliseconds.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for requests that process megabytes, perhaps over a slow link or on a busy disk.
-const WORK_WITHIN: Duration = Duration::from_secs(60);
+const WORK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request to a mount daemon.
 pub trait DaemonRequest: Clone + Send + 'static {
     /// The reply type.
-    type Answer: Send + 'static;
+    type Reply: Send + 'static;
     /// Converts the request to its wire form.
-    fn ask(self) -> Ask;
+    fn into_wire(self) -> Ask;
     /// Extracts the reply, if it has the expected type.
-    fn answer(answer: Answer) -> Option<Self::Answer>;
+    fn from_wire(answer: Answer) -> Option<Self::Reply>;
     /// The timeout.
-    fn within() -> Duration;
+    fn timeout() -> Duration;
 }
 
-macro_rules! questions {
-    ($($kind:ident: $question:ident -> $answer:ident within $within:ident,)*) => {$(
-        impl DaemonRequest for $question {
-            type Answer = $answer;
-            fn ask(self) -> Ask {
+macro_rules! requests {
+    ($($kind:ident: $request:ident -> $answer:ident within $within:ident,)*) => {$(
+        impl DaemonRequest for $request {
+            type Reply = $answer;
+            fn into_wire(self) -> Ask {
                 Ask::$kind(self)
             }
-            fn answer(answer: Answer) -> Option<$answer> {
+            fn from_wire(answer: Answer) -> Option<$answer> {
                 match answer {
                     Answer::$kind(answer) => Some(answer),
                     _ => None,
                 }
             }
-            fn within() -> Duration {
+            fn timeout() -> Duration {
                 $within
             }
         }
     )*};
 }
 
-questions! {
-    Status: MountStatusReq -> MountStatusRep within ANSWER_WITHIN,
-    Waiting: WaitingReq -> WaitingRep within ANSWER_WITHIN,
-    CacheList: CacheListReq -> CacheListRep within ANSWER_WITHIN,
-    CachePin: CachePinReq -> CachePinRep within ANSWER_WITHIN,
-    CacheFetch: CacheFetchReq -> CacheFetchRep within WORK_WITHIN,
-    CacheDrop: CacheDropReq -> CacheDropRep within WORK_WITHIN,
-    CacheCheck: CacheCheckReq -> CacheCheckRep within WORK_WITHIN,
+requests! {
+    Status: MountStatusReq -> MountStatusRep within REPLY_TIMEOUT,
+    Waiting: WaitingReq -> WaitingRep within REPLY_TIMEOUT,
+    CacheList: CacheListReq -> CacheListRep within REPLY_TIMEOUT,
+    CachePin: CachePinReq -> CachePinRep within REPLY_TIMEOUT,
+    CacheFetch: CacheFetchReq -> CacheFetchRep within WORK_TIMEOUT,
+    CacheDrop: CacheDropReq -> CacheDropRep within WORK_TIMEOUT,
+    CacheCheck: CacheCheckReq -> CacheCheckRep within WORK_TIMEOUT,
 }
 
 /// Sends a request to all of these mounts concurrently.
-pub async fn ask_all<Q: DaemonRequest>(
+pub async fn request_all<Q: DaemonRequest>(
     mounts: Vec<Mount>,
-    question: Q,
-) -> Vec<(Mount, Result<Q::Answer>)> {
+    request: Q,
+) -> Vec<(Mount, Result<Q::Reply>)> {
     let asked: Vec<_> = mounts
         .into_iter()
         .map(|mount| {
-            let question = question.clone();
+            let request = request.clone();
             tokio::spawn(async move {
-                let answer = ask(&mount, question).await;
+                let answer = request_mount(&mount, request).await;
                 (mount, answer)
             })
         })
@@ -85,7 +85,7 @@ pub async fn ask_all<Q: DaemonRequest>(
 }
 
 /// Sends a request to the daemon of a mount.
-pub async fn ask<Q: DaemonRequest>(mount: &Mount, question: Q) -> Result<Q::Answer> {
+pub async fn request_mount<Q: DaemonRequest>(mount: &Mount, request: Q) -> Result<Q::Reply> {
     let failure = |what: &str| Failure::new(text::shown(&mount.at), what);
     let table = std::fs::read_to_string(SOCKETS).unwrap_or_default();
     let socket = listening(&table).into_iter().find(|socket| socket.device == mount.device);
@@ -94,10 +94,10 @@ pub async fn ask<Q: DaemonRequest>(mount: &Mount, question: Q) -> Result<Q::Answ
             "if the daemon has exited, unmount and mount again; otherwise it is older than this dfs, or in another network namespace",
         ));
     };
-    match timeout(Q::within(), converse(&socket, mount, question)).await {
+    match timeout(Q::timeout(), round_trip(&socket, mount, request)).await {
         Ok(answered) => answered.map_err(|error| match error.message.as_str() {
             "" => failure(errno::text(error.code)),
-            said => failure(&text::safe(said.as_bytes())),
+            message => failure(&text::safe(message.as_bytes())),
         }),
         Err(_) => {
             let what = format!("its daemon, process {}, does not answer", socket.pid);
@@ -108,11 +108,11 @@ pub async fn ask<Q: DaemonRequest>(mount: &Mount, question: Q) -> Result<Q::Answ
     }
 }
 
-async fn converse<Q: DaemonRequest>(
+async fn round_trip<Q: DaemonRequest>(
     socket: &Socket,
     mount: &Mount,
-    question: Q,
-) -> dfs_core::Result<Q::Answer> {
+    request: Q,
+) -> dfs_core::Result<Q::Reply> {
     let lost = |error: io::Error| FsError::new(Code::Io, format!("its daemon is gone: {error}"));
     let mut stream = UnixStream::connect(format!("\0{}", socket.name())).await.map_err(lost)?;
     // Any user can bind an abstract socket name, so check the peer.
@@ -121,12 +121,12 @@ async fn converse<Q: DaemonRequest>(
         let text = format!("its socket belongs to user {peer}, who did not mount it");
         return Err(FsError::new(Code::AccessDenied, text));
     }
-    let question = MountReq { ask: Some(question.ask()) };
-    stream.write_all(&to_bytes(&question)).await.map_err(lost)?;
+    let request = MountReq { ask: Some(request.into_wire()) };
+    stream.write_all(&to_bytes(&request)).await.map_err(lost)?;
     stream.shutdown().await.map_err(lost)?;
     let mut answer = Vec::new();
     stream.take(REPLY_MAX).read_to_end(&mut answer).await.map_err(lost)?;
     let answer = from_bytes::<MountRep>(&answer)?.into_result()?.answer;
     let unknown = || FsError::new(Code::NotSupported, "its daemon sent an unexpected reply");
-    answer.and_then(Q::answer).ok_or_else(unknown)
+    answer.and_then(Q::from_wire).ok_or_else(unknown)
 }
