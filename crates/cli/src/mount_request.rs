@@ -1,4 +1,4 @@
-//! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout: [`DaemonRequest::timeout`].
+//! Requests to mount daemons (`proto/src/mount.rs`). Each has a timeout.
 
 use dfs_core::{Code, FsError, errno};
 use dfs_paths::failure::{Failure, Result};

@@ -12,7 +12,7 @@ use tokio::task::JoinError;
 /// Exit code: something failed.
 pub const FAILED: u8 = 1;
 /// Exit code: the command line is wrong.
-pub const USAGE_ERROR: u8 = 2;
+pub(crate) const USAGE_ERROR: u8 = 2;
 /// Exit code after SIGINT, by shell convention.
 const INTERRUPTED: u8 = 130;
 
@@ -136,7 +136,7 @@ impl Failure {
     }
 
     /// Whether the command must stop.
-    pub fn is_fatal(&self) -> bool {
+    pub(crate) fn is_fatal(&self) -> bool {
         !matches!(self, Failure::Message(message) if !message.is_fatal)
     }
 
@@ -234,7 +234,7 @@ impl ErrorReporter {
     }
 
     /// Prints later errors without garbling this progress bar.
-    pub fn with_progress(&mut self, progress: Progress) {
+    pub(crate) fn with_progress(&mut self, progress: Progress) {
         self.progress = progress;
     }
 

@@ -79,7 +79,7 @@ pub fn host() -> String {
 }
 
 /// Converts a time in the local zone, given as if it were UTC, to seconds since 1970.
-pub fn from_local_time(seconds: i64) -> i64 {
+pub(crate) fn from_local_time(seconds: i64) -> i64 {
     let Ok(as_utc) = jiff::Timestamp::from_second(seconds) else { return seconds };
     let civil = jiff::tz::TimeZone::UTC.to_datetime(as_utc);
     jiff::tz::TimeZone::system().to_timestamp(civil).map_or(seconds, jiff::Timestamp::as_second)

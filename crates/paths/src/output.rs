@@ -21,6 +21,12 @@ pub enum Align {
     Right,
 }
 
+impl Default for Output {
+    fn default() -> Output {
+        Output::new()
+    }
+}
+
 impl Output {
     /// Standard output of this process.
     pub fn new() -> Output {

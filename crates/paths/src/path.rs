@@ -49,7 +49,7 @@ impl TreePath {
     }
 
     /// Another name in the same directory.
-    pub fn sibling(&self, name: &[u8]) -> TreePath {
+    pub(crate) fn sibling(&self, name: &[u8]) -> TreePath {
         let written = join(split(&self.written).0, name);
         TreePath { written, full: join(split(&self.full).0, name) }
     }
@@ -154,7 +154,7 @@ pub fn destination_kind(
 /// The name of a copy of `from` in the directory `to`, or `None` if the copy is `to` itself. That
 /// applies to `from/.`, and to an `only` directory with the same name as `to`, which is taken as a
 /// repeated copy.
-pub fn name_inside<'a>(to: &[u8], from: &'a [u8], only: bool) -> Option<&'a [u8]> {
+pub(crate) fn name_inside<'a>(to: &[u8], from: &'a [u8], only: bool) -> Option<&'a [u8]> {
     last_name(from).filter(|name| !only || last_name(to) != Some(name))
 }
 

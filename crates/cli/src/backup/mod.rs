@@ -30,7 +30,8 @@ pub struct Backup {
     #[arg(long, conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
     pub list: bool,
     /// With --list: print JSON
-    #[arg(long, requires = "list", conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
+    #[arg(long, requires = "list")]
+    #[arg(conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
     pub json: bool,
     /// Also verify the data already in the backup, and replace corrupt objects
     #[arg(long)]

@@ -18,8 +18,9 @@ pub use bandwidth::Bandwidth;
 pub use data::{Content, DELTA_MIN, Header, NewFile, Piece, Pieces, Transfers, local_digests};
 pub use history::{History, failure as history_failure};
 pub use maintenance::{Maintenance, Snapshot};
-pub use raw::WatchUpdate;
-pub use retries::{Retries, with_grace_retries};
+pub use raw::{Watch, WatchUpdate};
+pub use retries::Retries;
+pub(crate) use retries::with_grace_retries;
 
 use crate::failure::{Failure, Result};
 use crate::local;
@@ -53,7 +54,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: u32 = COST_MAX as u32;
 const CONNECTION_WINDOW: u32 = MEMORY_MAX as u32;
 /// The hint for a missing parent directory.
-pub const MAKE_PARENTS: &str = "`dfs mkdir -p` creates missing parent directories";
+pub(crate) const MAKE_PARENTS: &str = "`dfs mkdir -p` creates missing parent directories";
 
 /// A connection to a server. Clones share it.
 #[derive(Clone)]

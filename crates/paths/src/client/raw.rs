@@ -121,7 +121,7 @@ impl Client {
     }
 
     /// Like [`xattrs_of`](Client::xattrs_of), and the ACLs. An earlier release leaves those out.
-    pub async fn xattrs_and_acls_of(&self, attr: &Attr) -> Result<Xattrs> {
+    pub(crate) async fn xattrs_and_acls_of(&self, attr: &Attr) -> Result<Xattrs> {
         match attr.has_xattrs {
             true => self.xattrs_and_acls_at(place_of(attr)).await,
             false => Ok(Xattrs::new()),
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Adds extended attributes, overwriting those with the same names.
-    pub async fn add_xattrs(&self, attr: &Attr, more: &Xattrs) -> Result<()> {
+    pub(crate) async fn add_xattrs(&self, attr: &Attr, more: &Xattrs) -> Result<()> {
         let mut all = self.xattrs_of(attr).await?;
         if more.iter().all(|xattr| all.contains(xattr)) {
             return Ok(());

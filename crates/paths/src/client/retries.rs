@@ -58,7 +58,7 @@ impl Retries {
 }
 
 /// Runs `attempt`, retrying for up to `GRACE_MAX` while the server replies `Grace` or `Retry`.
-pub async fn with_grace_retries<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
+pub(crate) async fn with_grace_retries<R, F>(attempt: impl Fn() -> F) -> dfs_core::Result<R>
 where
     F: Future<Output = dfs_core::Result<R>>,
 {

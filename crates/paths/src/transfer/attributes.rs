@@ -63,7 +63,7 @@ impl Attributes {
 
     /// Only these extended attributes, and no owner.
     #[cfg(test)]
-    pub fn of_users(xattrs: Xattrs) -> Attributes {
+    pub(crate) fn of_users(xattrs: Xattrs) -> Attributes {
         Attributes::new(xattrs, None)
     }
 
@@ -76,7 +76,7 @@ impl Attributes {
     }
 
     /// Reads the attributes of a server file. Returns what could be read, and any error.
-    pub async fn read_remote(
+    pub(crate) async fn read_remote(
         client: &Client,
         path: &TreePath,
         attr: &Attr,
@@ -94,12 +94,12 @@ impl Attributes {
     }
 
     /// Whether the server's file may lack any of these attributes.
-    pub fn may_lack(&self, there: &Attr) -> bool {
+    pub(crate) fn may_lack(&self, there: &Attr) -> bool {
         !self.xattrs.is_empty() || self.owner != owner(there.uid, there.gid)
     }
 
     /// Drops the extended attributes that a local file already has.
-    pub fn without_existing(mut self, path: &Path) -> io::Result<Attributes> {
+    pub(crate) fn without_existing(mut self, path: &Path) -> io::Result<Attributes> {
         if !self.xattrs.is_empty() {
             let has = xattrs::read(path)?;
             self.xattrs.retain(|xattr| !has.contains(xattr));
@@ -108,7 +108,7 @@ impl Attributes {
     }
 
     /// Applies the attributes to a local file.
-    pub fn apply_local(&self, to: &File) -> io::Result<()> {
+    pub(crate) fn apply_local(&self, to: &File) -> io::Result<()> {
         let path = format!("/proc/self/fd/{}", to.as_raw_fd());
         let added = match self.xattrs.is_empty() {
             true => Ok(()),
@@ -126,7 +126,12 @@ impl Attributes {
     }
 
     /// Applies the attributes to a server file, whose current attributes are `there`.
-    pub async fn apply_remote(&self, client: &Client, path: &TreePath, there: &Attr) -> Result<()> {
+    pub(crate) async fn apply_remote(
+        &self,
+        client: &Client,
+        path: &TreePath,
+        there: &Attr,
+    ) -> Result<()> {
         let added = match self.xattrs.is_empty() {
             true => Ok(()),
             false => Box::pin(client.add_xattrs(there, &self.xattrs)).await,

@@ -71,7 +71,7 @@ impl PartialFile {
     }
 
     /// Leaves the data for the next download of `target`, if there is enough of it.
-    pub fn keep_for(self, target: &Path) {
+    pub(crate) fn keep_for(self, target: &Path) {
         if self.size >= DELTA_MIN {
             // Otherwise the next download starts over.
             let _ = std::fs::rename(&self.temporary, leftover(target));
@@ -105,13 +105,13 @@ fn prefix(target: &Path) -> String {
 }
 
 /// The file with the data of an interrupted download of `target`.
-pub fn leftover(target: &Path) -> PathBuf {
+pub(crate) fn leftover(target: &Path) -> PathBuf {
     target.with_file_name(prefix(target) + "part")
 }
 
 /// The temporary files in target directories, each of which is listed once.
 #[derive(Default)]
-pub struct AbandonedFiles(HashMap<PathBuf, Vec<OsString>>);
+pub(crate) struct AbandonedFiles(HashMap<PathBuf, Vec<OsString>>);
 
 impl AbandonedFiles {
     /// Makes the longest download of `target` that a killed process has left the [`leftover`], and
@@ -140,7 +140,7 @@ impl AbandonedFiles {
 }
 
 /// Writes a file from its pieces, replacing `target`. If they end before [`Piece::End`], nothing
-/// changes and the unfinished file is returned. After an error of [`Attributes::apply_local`], the
+/// changes and the unfinished file is returned. After an error of `Attributes::apply_local`, the
 /// file exists without those attributes.
 pub fn write(
     target: &Path,
@@ -160,7 +160,10 @@ pub fn write(
 }
 
 /// Writes pieces into a device, a pipe or a file descriptor. A redirection with `>>` keeps its data.
-pub fn write_stream(target: &Path, mut next: impl FnMut() -> Option<Piece>) -> io::Result<()> {
+pub(crate) fn write_stream(
+    target: &Path,
+    mut next: impl FnMut() -> Option<Piece>,
+) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).append(target.is_file()).open(target)?;
     while let Some(piece) = next() {
         match piece {

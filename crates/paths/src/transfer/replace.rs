@@ -9,10 +9,10 @@ use dfs_core::sync::SyncedAttrs;
 use std::hash::{BuildHasher, RandomState};
 
 /// The permission bits that copies keep.
-pub const PERMISSIONS: u32 = 0o777;
+pub(crate) const PERMISSIONS: u32 = 0o777;
 /// The bits that copies of directories keep. Without the sticky bit, users could remove each other's
 /// files.
-pub const DIRECTORY_BITS: u32 = 0o3777;
+pub(crate) const DIRECTORY_BITS: u32 = 0o3777;
 /// All permissions for the owner.
 const OWNER_ACCESS: u32 = 0o700;
 /// Read permission for the group and for others.
@@ -20,7 +20,7 @@ const READ_BY_OTHERS: u32 = 0o044;
 
 /// The type of the copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewNode {
+pub(crate) enum NewNode {
     /// A file with these permissions; `None` keeps those of the old file.
     File(Option<u32>),
     /// A symbolic link.
@@ -28,7 +28,7 @@ pub enum NewNode {
 }
 
 /// A copy in progress. The old content stays until the new content is complete.
-pub struct Replacement {
+pub(crate) struct Replacement {
     /// Where to write the copy: the target, or a temporary name next to it.
     pub path: TreePath,
     to: TreePath,
@@ -66,7 +66,7 @@ impl Replacement {
 
     /// Makes the copy overwrite a file of this `mode`, for a writer that cannot choose the mode of a
     /// new file.
-    pub async fn with_mode(mut self, client: &Client, mode: u32) -> Result<Replacement> {
+    pub(crate) async fn with_mode(mut self, client: &Client, mode: u32) -> Result<Replacement> {
         if self.modes.is_none() {
             self.path = self.to.sibling(&temporary_name());
             let attrs = SyncedAttrs { mode: mode | OWNER_ACCESS, ..SyncedAttrs::default() };
@@ -112,7 +112,7 @@ impl Replacement {
 }
 
 /// Gives a file these permissions, unless it has them.
-pub async fn set_permissions(
+pub(crate) async fn set_permissions(
     client: &Client,
     path: &TreePath,
     attr: &mut Attr,
@@ -128,7 +128,7 @@ pub async fn set_permissions(
 }
 
 /// Creates the copy of a directory that has this mode. Its owner may always fill it.
-pub async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> Result<Attr> {
+pub(crate) async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> Result<Attr> {
     let mode = mode & DIRECTORY_BITS | OWNER_ACCESS;
     let made = client.make_dir(path, Some(mode), false).await?.attr;
     // As mkdir(2) does, the server ignores this bit.
@@ -141,7 +141,7 @@ pub async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> Result<A
 }
 
 /// Fails if the target that the user names is a symbolic link: cp(1) would write through it.
-pub fn refuse_link(to: &TreePath, there: Option<&Entry>) -> Result<()> {
+pub(crate) fn refuse_link(to: &TreePath, there: Option<&Entry>) -> Result<()> {
     match there.is_some_and(|entry| entry.attr.kind == Kind::Symlink) {
         true => Err(Failure::new(to, "is a symbolic link, which is not followed")
             .hint("name the path that it points to, or remove the link first")),

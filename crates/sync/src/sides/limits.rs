@@ -22,7 +22,7 @@ pub struct CopyLimits {
     /// Each copy of a file is one request.
     pub window: SharedWindow,
     pub batches: Semaphore,
-    /// Permits for large files that do not fit the window, so that none waits for a much larger one.
+    /// For large files that do not fit the window, so that none waits for a much larger one.
     pub large_transfers: Semaphore,
 }
 

@@ -210,7 +210,10 @@ impl Sides {
         others: [Option<&RemoteState>; 2],
     ) -> Result<LocalEntry, StepError> {
         let size = local.stamp.size;
-        let has_size = |other: &&RemoteState| matches!(other.state.thing, EntryContent::File { size: length, .. } if length == size);
+        let has_size = |other: &&RemoteState| match other.state.thing {
+            EntryContent::File { size: length, .. } => length == size,
+            _ => false,
+        };
         if !local.is_growing {
             is_quiet(&local.stamp)?;
             if !others.iter().flatten().any(has_size) {

@@ -29,7 +29,7 @@ impl Piece {
     }
 
     /// Removes and returns its first `len` bytes.
-    pub fn split_to(&mut self, len: u64) -> Piece {
+    pub(crate) fn split_to(&mut self, len: u64) -> Piece {
         match self {
             Piece::Data(data) => Piece::Data(data.split_to(len as usize)),
             Piece::Hole(rest) => {
@@ -41,7 +41,7 @@ impl Piece {
     }
 
     /// Adds it to the block digests of its file.
-    pub fn hash(&self, hasher: &mut Hasher) {
+    pub(crate) fn hash(&self, hasher: &mut Hasher) {
         match self {
             Piece::Data(data) => hasher.add(data),
             Piece::Hole(len) => hasher.add_zeros(*len),
