@@ -1,5 +1,6 @@
 //! The command line. Each command's arguments are defined next to its implementation.
 
+use crate::args::Table;
 use crate::backup::{Backup, Restore};
 use crate::command::cache::Cache;
 use crate::command::cat::Cat;
@@ -22,15 +23,12 @@ use crate::command::space::Du;
 use crate::command::stat::Stat;
 use crate::command::status::Status;
 use crate::command::stores::Stores;
+use crate::command::sync::Sync;
 use crate::command::top::Top;
+use crate::command::transfer::{Cp, Get, Put};
 use crate::command::watch::Watch;
 use crate::command::who_has::WhoHas;
 use crate::command::why::Why;
-use crate::output::Table;
-use crate::sync::Sync;
-use crate::transfer::cp::Cp;
-use crate::transfer::get::Get;
-use crate::transfer::put::Put;
 use crate::txn::{self, Txn};
 use clap::{Parser, Subcommand};
 
@@ -195,16 +193,16 @@ mod tests {
 
     #[test]
     fn mistake_is_one_line() {
-        let said = |line: &str| {
+        let error_of = |line: &str| {
             let error = Cli::try_parse_from(line.split(' ')).unwrap_err();
             brief(&error.render().to_string())
         };
-        let (what, hint) = said("dfs get a");
+        let (what, hint) = error_of("dfs get a");
         assert_eq!(what, "the following required arguments were not provided: <REMOTE>...");
         assert_eq!(hint, "dfs get <REMOTE>... <LOCAL>");
-        let (what, hint) = said("dfs lss");
+        let (what, hint) = error_of("dfs lss");
         assert_eq!(what, "unrecognized subcommand 'lss'");
         assert!(hint.contains("'ls'"), "{hint}");
-        assert_eq!(said("dfs ls --wrong").0, "unexpected argument '--wrong' found");
+        assert_eq!(error_of("dfs ls --wrong").0, "unexpected argument '--wrong' found");
     }
 }

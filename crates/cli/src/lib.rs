@@ -1,50 +1,42 @@
 //! The `dfs` command: file operations and administration without a mount.
 //!
 //! [`main`] parses the arguments (`cli`), selects the server (`source`) and runs one subcommand on
-//! a single-threaded runtime. Subcommands reach the server through `client`, and local mounts
-//! through the daemons' sockets (`mounts`). Every error is a `Failure`, which sets the exit code.
+//! a single-threaded runtime. Subcommands reach the server through `dfs_paths`, and local mounts
+//! through the daemons' sockets. Every error is a `Failure`, which sets the exit code.
 //!
-//! This library exists for the program and the simulator. It is not a stable interface.
+//! This library exists for the program. It is not a stable interface.
 
-mod address;
-mod ask_mount;
+mod args;
 mod backup;
 mod cli;
-mod client;
 mod command;
-mod copy_access;
-mod failure;
 mod help;
-mod local;
 mod mount;
-mod mounts;
-mod output;
-mod path;
-mod progress;
+mod mount_request;
 mod same_tree;
 mod source;
-mod sync;
-mod text;
-mod transfer;
 mod txn;
-mod xattrs;
 
+use args::BandwidthArg;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
-use client::Client;
 use command::history::{self, snapshot, trash, versions};
 use command::{
     cache, cat, health, holders, login, ls, maintenance, manual, names, permissions, quota,
-    recovered, space, stat, status, stores, top, watch, who_has, why,
+    recovered, space, stat, status, stores, sync, top, transfer, watch, who_has, why,
 };
-use failure::{Failure, Result};
-use source::{Hints, Named, Source};
+use dfs_paths::address::Source;
+use dfs_paths::client::{Bandwidth, Client};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts;
+pub use dfs_paths::row;
+use dfs_paths::transfer::{cp, put};
+pub use dfs_sync::{Daemon, Host, NextEvents};
+use source::{ServerChoice, SourceSettings};
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
-pub use sync::{Daemon, Host, NextEvents};
-use transfer::{cp, get, put};
 use txn::{Run, Txn};
 
 /// Time allowed for removing partial files after a command was interrupted.
@@ -115,19 +107,20 @@ fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(C
 }
 
 /// Selects the server, and returns how the user specified it.
-async fn source(cli: &Cli) -> Result<(Source, Named)> {
+async fn source(cli: &Cli) -> Result<(Source, ServerChoice)> {
     let variable = std::env::var("DFS_SERVER").ok();
     let mounted = mounts::source_at(&mounts::table(), &mounts::current_dir());
-    let hints = Hints { flag: cli.server.as_deref(), variable: variable.as_deref(), mounted };
-    let named_source = hints.named_source()?;
+    let settings =
+        SourceSettings { flag: cli.server.as_deref(), variable: variable.as_deref(), mounted };
+    let named_source = settings.named_source()?;
     let named = match &named_source {
-        None => Named::Nothing,
-        Some(source) if source.here.is_empty() => Named::Server,
-        Some(_) => Named::Directory,
+        None => ServerChoice::Default,
+        Some(source) if source.here.is_empty() => ServerChoice::Server,
+        Some(_) => ServerChoice::Directory,
     };
     let source = match (&cli.command, named_source) {
         // A named directory is the other side of the sync, wherever the command is started.
-        (Command::Sync(_), Some(source)) if named == Named::Directory => source,
+        (Command::Sync(_), Some(source)) if named == ServerChoice::Directory => source,
         // These must not wait for the server of a mount.
         (
             Command::Status(_)
@@ -138,33 +131,39 @@ async fn source(cli: &Cli) -> Result<(Source, Named)> {
             | Command::Login(_)
             | Command::Txn(Txn { run: Some(_), .. }),
             _,
-        ) => source::choose(&hints)?.0,
+        ) => source::choose(&settings)?.0,
         // A sync waits for the server that it has used.
-        (Command::Sync(args), None) if sync::is_known(&source::choose(&hints)?.0, args) => {
-            source::choose(&hints)?.0
+        (Command::Sync(args), None)
+            if dfs_sync::is_known(&source::choose(&settings)?.0, &args.dir) =>
+        {
+            source::choose(&settings)?.0
         }
-        (_, None) if hints.mounted.is_none() => {
-            Box::pin(login::default_source(source::choose(&hints)?.0)).await
+        (_, None) if settings.mounted.is_none() => {
+            Box::pin(login::default_source(source::choose(&settings)?.0)).await
         }
-        _ => same_tree::confirm(&hints).await?,
+        _ => same_tree::confirm(&settings).await?,
     };
     Ok((source, named))
 }
 
 /// Executes the command that is called `name`.
-async fn execute(cli: &Cli, name: &str, source: &Source, named: Named) -> Result<()> {
+async fn execute(cli: &Cli, name: &str, source: &Source, named: ServerChoice) -> Result<()> {
     let Source { server, here } = source;
-    let of = (named != Named::Nothing).then_some(server.as_str());
+    let of = (named != ServerChoice::Default).then_some(server.as_str());
     let client = || Client::connect(server, name);
-    let limited = |limit| Client::connect_limited(server, name, limit);
+    let limited = |arg: BandwidthArg| Client::connect_limited(server, name, Bandwidth(arg.bwlimit));
     match &cli.command {
-        Command::Get(args) => get::run(&limited(args.bandwidth).await?, here, args).await,
-        Command::Put(args) => put::run(&limited(args.bandwidth).await?, here, args).await,
+        Command::Get(args) => transfer::get(&limited(args.bandwidth).await?, here, args).await,
+        Command::Put(args) => {
+            put::run(&limited(args.bandwidth).await?, here, &args.local, &args.remote).await
+        }
         Command::Ls(args) => ls::ls(&client().await?, here, args).await,
         Command::Sync(args) => Box::pin(sync::run(source, args, named)).await,
         Command::Cat(args) => cat::run(&client().await?, here, args).await,
         Command::Stat(args) => stat::run(&client().await?, here, args).await,
-        Command::Cp(args) => cp::run(&client().await?, here, args).await,
+        Command::Cp(args) => {
+            cp::run(&client().await?, here, &args.from, &args.to, args.recursive).await
+        }
         Command::Mv(args) => names::mv(&client().await?, here, args).await,
         Command::Rm(args) => names::rm(&client().await?, here, args).await,
         Command::Mkdir(args) => names::mkdir(&client().await?, here, args).await,

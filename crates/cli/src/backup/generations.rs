@@ -4,12 +4,12 @@
 //! disappears by one rename, and is deleted only under a rule that is known.
 
 use super::directory::{self, Directory, GENERATIONS, failed, names_in, sync};
-use super::retention::{Keep, Rule, Time};
-use crate::failure::{Failure, Result};
-use crate::output::{Align, Output};
-use crate::text;
+use super::retention::{RetentionArgs, Rule, Time};
 use dfs_core::data_dir::BACKUP;
 use dfs_core::extent::ObjectName;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::text;
 use dfs_proto::backup::{self as layout, FORMAT, METADATA, object_path};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ struct Entry {
 }
 
 /// Applies the options to the remembered rule and stores the result. `None`: the rule is lost.
-pub fn update_rule(backup: &mut Directory, keep: Keep) -> Result<Option<Rule>> {
+pub fn update_rule(backup: &mut Directory, keep: RetentionArgs) -> Result<Option<Rule>> {
     let rule = keep.apply(rule_of(backup.root())?);
     if let Some(text) = rule.map(Rule::encode)
         && !fs::read(backup.at(RULE)).is_ok_and(|stored| stored == text.as_bytes())

@@ -6,14 +6,13 @@ mod history;
 mod retention;
 mod update;
 
-use crate::client::Client;
-use crate::failure::{ErrorReporter, Failure, Result};
 use crate::mount;
-use crate::output::Output;
-use crate::text;
-use crate::transfer::joined;
 use clap::Args;
-use retention::Keep;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
+use dfs_paths::output::Output;
+use dfs_paths::text;
+use retention::RetentionArgs;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
@@ -25,13 +24,14 @@ pub struct Backup {
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
     /// Only verify the backup's checksums; needs no running server
-    #[arg(long, conflicts_with_all = ["repair", "force", "Keep"])]
+    #[arg(long, conflicts_with_all = ["repair", "force", "RetentionArgs"])]
     pub verify: bool,
     /// Only list the generations and the retention rule; needs no running server
-    #[arg(long, conflicts_with_all = ["verify", "repair", "force", "Keep"])]
+    #[arg(long, conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
     pub list: bool,
     /// With --list: print JSON
-    #[arg(long, requires = "list", conflicts_with_all = ["verify", "repair", "force", "Keep"])]
+    #[arg(long, requires = "list")]
+    #[arg(conflicts_with_all = ["verify", "repair", "force", "RetentionArgs"])]
     pub json: bool,
     /// Also verify the data already in the backup, and replace corrupt objects
     #[arg(long)]
@@ -40,7 +40,7 @@ pub struct Backup {
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
-    pub keep: Keep,
+    pub keep: RetentionArgs,
 }
 
 /// `dfs restore`

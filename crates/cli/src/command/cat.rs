@@ -1,11 +1,11 @@
 //! `dfs cat`
 
-use crate::client::{Client, Piece};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::path::TreePath;
-use crate::progress::Progress;
-use crate::transfer::{PIECES_AHEAD, joined, receive};
 use clap::Args;
+use dfs_paths::client::{Client, Piece};
+use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
+use dfs_paths::path::TreePath;
+use dfs_paths::progress::Progress;
+use dfs_paths::transfer::{PIECES_AHEAD, receive};
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use tokio::sync::mpsc;
@@ -34,7 +34,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
 }
 
 async fn print(client: &Client, path: &TreePath) -> Result<()> {
-    let mut content = client.fetch(path).await?;
+    let mut content = client.transfers().fetch(path).await?;
     let (pieces, mut received) = mpsc::channel(PIECES_AHEAD);
     // Write on another thread, so that a slow reader cannot stall the connection's keep-alives.
     let writing = tokio::task::spawn_blocking(move || write(|| received.blocking_recv()));

@@ -1,13 +1,13 @@
 //! `dfs health`
 
-use crate::ask_mount::ask_all;
-use crate::client::Client;
-use crate::failure::{Failure, Result};
-use crate::local;
-use crate::mounts::{self, Mount};
-use crate::output::{Align, Output, Table};
-use crate::{row, text};
+use crate::args::Table;
+use crate::mount_request::request_all;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::mounts::{self, Mount};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{local, row, text};
 use dfs_proto::health::{check, of_status};
 use dfs_proto::json;
 use dfs_proto::v1::{
@@ -52,12 +52,13 @@ pub struct Health {
 /// Checks a server and the selected mounts, prints the results, and fails if a check failed.
 /// `named` is the server that the user specified, if any.
 pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()> {
-    let mut mounts = mounts::meant(args.path.as_deref(), named);
+    let mut mounts = mounts::select(args.path.as_deref(), named);
     // Other users' mounts refuse the query, which is not a failure.
     mounts.retain(|mount| args.path.is_some() || local::is_root() || mount.uid == local::user());
-    let which = (args.path.as_deref(), named);
-    let (server, must_answer) = mounts::server_beside(&mounts, server, which);
-    let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
+    let (server, must_answer) =
+        mounts::server_to_query(&mounts, server, args.path.as_deref(), named);
+    let (replies, mounts) =
+        tokio::join!(query(server), request_all(mounts.clone(), MountStatusReq {}));
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
         Ok(replies) => checks(&replies),
@@ -99,10 +100,10 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
 async fn query(server: &str) -> Result<Replies> {
     let client = Client::connect(server, "health").await?;
     let asked = Instant::now();
-    let status = client.status().await?;
+    let status = client.admin().status().await?;
     let latency = asked.elapsed();
-    let reported = client.health().await?;
-    let Some(sessions) = client.sessions_if_permitted().await? else {
+    let reported = client.admin().health().await?;
+    let Some(sessions) = client.admin().sessions_if_permitted().await? else {
         return Ok(Replies { latency, status, reported, ..Replies::default() });
     };
     Ok(Replies {
@@ -111,10 +112,10 @@ async fn query(server: &str) -> Result<Replies> {
         reported,
         operator: true,
         sessions,
-        grants: client.grants().await?,
-        locks: client.locks().await?,
+        grants: client.admin().grants().await?,
+        locks: client.admin().locks().await?,
         persistent: Box::pin(super::locks::health_check(&client)).await,
-        stores: client.stores().await.unwrap_or_default(),
+        stores: client.admin().stores().await.unwrap_or_default(),
     })
 }
 
@@ -131,7 +132,7 @@ fn of_stores(stores: &StoresRep) -> Option<HealthCheck> {
 fn checks(replies: &Replies) -> Vec<HealthCheck> {
     let Replies { latency, status, reported, operator, sessions, grants, locks, stores, .. } =
         replies;
-    let away = sessions.iter().filter(|session| session.state != "active").count();
+    let unreachable = sessions.iter().filter(|session| session.state != "active").count();
     let waiters: u32 = grants.iter().map(|grant| grant.waiters).sum();
     let waiting = locks.iter().filter(|lock| lock.waiting_ms.is_some()).count();
     let is_long = |ms: u64| Duration::from_millis(ms) >= LOCK_WAIT_THRESHOLD;
@@ -153,8 +154,11 @@ fn checks(replies: &Replies) -> Vec<HealthCheck> {
         check(
             "clients",
             true,
-            format!("{} active, {away} unreachable", sessions.len() - away),
-            when(away > 0, "`dfs clients` lists them; their unsaved data is on their local disks"),
+            format!("{} active, {unreachable} unreachable", sessions.len() - unreachable),
+            when(
+                unreachable > 0,
+                "`dfs clients` lists them; their unsaved data is on their local disks",
+            ),
         ),
         check(
             "leases",
@@ -188,8 +192,8 @@ fn of_mount(mount: &Mount, answer: &Result<MountStatusRep>) -> Vec<HealthCheck> 
         Some(ms) => format!("{at}: no reply from the server for {}", text::millis(ms)),
     };
     let hint = "processes block until it is back; `dfs why` lists them";
-    let away = status.silent_ms.is_some();
-    let mut checks = vec![check("mount", !away, found, away.then_some(hint))];
+    let unreachable = status.silent_ms.is_some();
+    let mut checks = vec![check("mount", !unreachable, found, unreachable.then_some(hint))];
     if !status.refusal.is_empty() {
         let found = format!("{at}: the server refuses this mount: {}", status.refusal);
         let hint = "log in again with `dfs login`; the mount then reconnects";
@@ -257,7 +261,7 @@ mod tests {
 
     #[test]
     fn mount_fails_on_old_unsaved_data_recovered_files_or_no_reply() {
-        use crate::source::Source;
+        use dfs_paths::address::Source;
         use dfs_proto::v1::UnsavedFile;
         let source = Source { server: "h:7440".into(), here: vec![] };
         let (at, root, device) = ("/mnt".into(), "/".into(), "0:40".into());

@@ -1,12 +1,12 @@
 //! `dfs mv`, `dfs rm` and `dfs mkdir`
 
-use crate::client::{Client, Entry};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::path::{self, DestinationKind, TreePath};
-use crate::transfer::targets::Targets;
-use crate::{local, transfer};
 use clap::Args;
 use dfs_core::attr::Kind;
+use dfs_paths::client::{Client, Entry};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::path::{self, DestinationKind, TreePath};
+use dfs_paths::transfer::targets::Targets;
+use dfs_paths::{local, transfer};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -50,7 +50,7 @@ pub async fn mv(client: &Client, here: &[u8], args: &Mv) -> Result<()> {
         Mover { client, to, destination, sources: args.from.len(), targets: Targets::default() };
     let mut errors = ErrorReporter::new();
     for written in &args.from {
-        errors.take(moving.one(here, written).await)?;
+        errors.take(moving.move_entry(here, written).await)?;
     }
     errors.end()
 }
@@ -64,7 +64,7 @@ struct Mover<'c> {
 }
 
 impl Mover<'_> {
-    async fn one(&mut self, here: &[u8], written: &OsStr) -> Result<()> {
+    async fn move_entry(&mut self, here: &[u8], written: &OsStr) -> Result<()> {
         let from = self.client.resolve(here, written).await?;
         let name = own_name(&from, "move")?;
         let source = self.client.stat(&from).await?;
@@ -81,7 +81,7 @@ impl Mover<'_> {
             DestinationKind::Exact => (self.to.clone(), self.destination.clone()),
         };
         if let Some(there) = &there {
-            transfer::same_file::refuse(self.client, (&from, &source), (&to, there)).await?;
+            transfer::same_file::refuse(self.client, &from, &source, &to, there).await?;
         }
         if is_dir && from.contains(&to) {
             return Err(Failure::new(&from, format!("cannot be moved into itself, {to}")));

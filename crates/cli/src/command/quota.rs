@@ -1,12 +1,13 @@
 //! `dfs quota`
 
-use crate::client::{Client, history_failure};
-use crate::failure::Result;
-use crate::local::{self, Names};
-use crate::output::{Align, Output, Table};
-use crate::{row, text};
+use crate::args::Table;
 use clap::{Args, Subcommand};
 use dfs_core::quota::{Limits, Usage};
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::Result;
+use dfs_paths::local::{self, Names};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::v1::{QuotaInfo, QuotasReq, SetQuotaReq, quota_info, set_quota_req};
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -81,7 +82,7 @@ fn count_limit(typed: &str) -> Result<u64, String> {
 pub async fn run(client: &Client, here: &[u8], args: &Quota) -> Result<()> {
     let (account, bytes, inodes) = match &args.action {
         Action::List(table) => {
-            let listed = client.list_quotas(QuotasReq::default()).await;
+            let listed = client.history().list_quotas(QuotasReq::default()).await;
             return list(&listed.map_err(|error| history_failure(&error))?.quotas, *table);
         }
         Action::Set { account, limits } => (account, limits.size, limits.inodes),
@@ -96,7 +97,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Quota) -> Result<()> {
             .map(set_quota_req::Account::Uid)
             .or(account.group.map(set_quota_req::Account::Gid)),
     };
-    let set = client.set_quota(SetQuotaReq { user: None, account, bytes, inodes }).await;
+    let set = client.history().set_quota(SetQuotaReq { user: None, account, bytes, inodes }).await;
     match &set.map_err(|error| history_failure(&error))?.quotas[..] {
         [] => Ok(()),
         quota => list(quota, Table { json: false }),

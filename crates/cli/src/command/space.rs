@@ -1,14 +1,15 @@
 //! `dfs du` and `dfs df`
 
-use crate::client::{Client, Entry, Filter};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::{Align, Output, Table};
-use crate::path::TreePath;
-use crate::{row, text};
+use crate::args::Table;
 use clap::Args;
 use dfs_core::attr::Kind;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, Ino};
+use dfs_paths::client::{Client, Entry, Filter};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::TreePath;
+use dfs_paths::{row, text};
 use dfs_proto::v1::{HistoryStatusReq, UsageReq};
 use serde_json::json;
 use std::collections::{BTreeMap, HashSet};
@@ -65,7 +66,7 @@ impl Usage {
     }
 
     /// Reads the server's counts of a directory's entries. Returns false if it has none.
-    async fn ask(
+    async fn read_usage(
         &mut self,
         client: &Client,
         dir: &TreePath,
@@ -73,7 +74,7 @@ impl Usage {
     ) -> Result<bool> {
         let mut request = UsageReq { user: None, place: Some(dir.place()), cookie: 0 };
         loop {
-            let page = match client.usage(request.clone()).await {
+            let page = match client.history().usage(request.clone()).await {
                 Ok(page) => page,
                 // A walk also reports what it can of a directory that may not be searched.
                 Err(error)
@@ -120,7 +121,7 @@ impl Usage {
     }
 
     /// The entries, the largest last.
-    fn ordered(&self) -> Vec<(&[u8], Space)> {
+    fn by_size(&self) -> Vec<(&[u8], Space)> {
         let mut entries: Vec<_> = self.entries.iter().map(|(n, space)| (&n[..], *space)).collect();
         entries.sort_by_key(|(_, space)| *space);
         entries
@@ -134,10 +135,10 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
     let entry = client.stat(&path).await?;
     if entry.attr.kind != Kind::Directory {
         usage.add(&Entry { path: vec![], ..entry });
-    } else if args.walk || !usage.ask(client, &path, &mut errors).await? {
+    } else if args.walk || !usage.read_usage(client, &path, &mut errors).await? {
         usage.walk(client, &path, &mut errors).await?;
     }
-    let entries = usage.ordered();
+    let entries = usage.by_size();
     let mut out = Output::new();
     if args.table.json {
         let line = |(name, space): &(&[u8], Space)| {
@@ -164,10 +165,14 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
 
 /// Shows the server's used and free space.
 pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
-    let status = client.status().await?;
+    let status = client.admin().status().await?;
     // An earlier release has no history.
-    let history =
-        client.history_status(HistoryStatusReq::default()).await.ok().filter(|its| its.enabled);
+    let history = client
+        .history()
+        .status(HistoryStatusReq::default())
+        .await
+        .ok()
+        .filter(|usage| usage.enabled);
     let (total, free) = (status.total_bytes, status.available_bytes);
     let mut out = Output::new();
     if table.json {
@@ -179,10 +184,10 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
             "file_system_id": FileSystemId(status.file_system_id).to_string(),
             "quarantined": status.quarantined,
             "quarantined_bytes": status.quarantined_bytes,
-            "live_bytes": history.as_ref().map(|its| its.live_bytes),
-            "history_bytes": history.as_ref().map(|its| its.history_bytes),
-            "snapshot_bytes": history.as_ref().map(|its| its.snapshot_bytes),
-            "trash_bytes": history.as_ref().map(|its| its.trash_bytes),
+            "live_bytes": history.as_ref().map(|usage| usage.live_bytes),
+            "history_bytes": history.as_ref().map(|usage| usage.history_bytes),
+            "snapshot_bytes": history.as_ref().map(|usage| usage.snapshot_bytes),
+            "trash_bytes": history.as_ref().map(|usage| usage.trash_bytes),
         }]))?;
     } else {
         let used = total.saturating_sub(free);
@@ -199,12 +204,12 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
         ];
         use Align::{Left, Right};
         out.table(&[Right, Right, Right, Right, Right, Left], &rows)?;
-        if let Some(its) = history {
+        if let Some(usage) = history {
             let parts = [
-                its.live_bytes,
-                its.history_bytes,
-                its.snapshot_bytes,
-                its.trash_bytes,
+                usage.live_bytes,
+                usage.history_bytes,
+                usage.snapshot_bytes,
+                usage.trash_bytes,
                 status.quarantined_bytes,
             ];
             let [live, history, snapshots, trash, quarantine] = parts.map(text::size);
@@ -246,7 +251,7 @@ mod tests {
         }
         let space = |bytes, files| Space { bytes, files };
         let expected = [(&b"small"[..], space(1024, 1)), (b"big", space(6144, 2))];
-        assert_eq!((usage.ordered(), usage.sum), (expected.to_vec(), space(7168, 3)));
+        assert_eq!((usage.by_size(), usage.sum), (expected.to_vec(), space(7168, 3)));
     }
 
     #[test]

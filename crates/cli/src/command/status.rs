@@ -2,12 +2,13 @@
 
 mod mount;
 
-use crate::ask_mount::ask_all;
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output, Table};
-use crate::{mounts, row, text};
+use crate::args::Table;
+use crate::mount_request::request_all;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{mounts, row, text};
 use dfs_proto::json::{self, durability};
 use dfs_proto::v1::{MountStatusReq, StatusRep};
 use std::path::PathBuf;
@@ -24,10 +25,11 @@ pub struct Status {
 /// Shows the status of the server and the selected mounts. `named` is the server that the user
 /// specified, if any. If the server is unreachable, shows the mounts and then fails.
 pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<()> {
-    let mounts = mounts::meant(args.path.as_deref(), named);
-    let which = (args.path.as_deref(), named);
-    let (server, must_answer) = mounts::server_beside(&mounts, server, which);
-    let (replies, mounts) = tokio::join!(query(server), ask_all(mounts.clone(), MountStatusReq {}));
+    let mounts = mounts::select(args.path.as_deref(), named);
+    let (server, must_answer) =
+        mounts::server_to_query(&mounts, server, args.path.as_deref(), named);
+    let (replies, mounts) =
+        tokio::join!(query(server), request_all(mounts.clone(), MountStatusReq {}));
     let replies = match replies {
         Err(_) if !must_answer => None,
         replies => Some(replies),
@@ -61,8 +63,8 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
 /// Fetches the server's status and, for operators, the number of clients.
 async fn query(server: &str) -> Result<(StatusRep, Option<usize>)> {
     let client = Client::connect(server, "status").await?;
-    let clients = client.sessions_if_permitted().await?.map(|sessions| sessions.len());
-    Ok((client.status().await?, clients))
+    let clients = client.admin().sessions_if_permitted().await?.map(|sessions| sessions.len());
+    Ok((client.admin().status().await?, clients))
 }
 
 fn rows(server: &str, status: &StatusRep, clients: Option<usize>) -> Vec<Vec<Vec<u8>>> {
@@ -86,7 +88,7 @@ fn rows(server: &str, status: &StatusRep, clients: Option<usize>) -> Vec<Vec<Vec
 
 /// Lists the clients.
 pub async fn clients(client: &Client, table: Table) -> Result<()> {
-    let sessions = client.sessions().await?;
+    let sessions = client.admin().sessions().await?;
     let mut out = Output::new();
     if table.json {
         out.json(&sessions.iter().map(json::session).collect())?;

@@ -1,12 +1,13 @@
 //! `dfs stores`: the file stores of a cluster.
 
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output, Table};
-use crate::{row, text};
+use crate::args::Table;
 use clap::{Args, Subcommand};
 use dfs_core::stores::MAINTENANCE_MAX;
 use dfs_core::time::Timestamp;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::json;
 use dfs_proto::v1::{RebalanceProgress, StoresRep};
 use std::time::Duration;
@@ -55,15 +56,15 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
         return drain(client, store, *undo).await;
     }
     if let Some(Action::Maintenance { store, time, undo }) = &args.action {
-        client.set_maintenance(store, (!undo).then_some(*time)).await?;
-        if !undo && client.stores().await.is_ok_and(|stores| stores.replicas == 1) {
+        client.admin().set_maintenance(store, (!undo).then_some(*time)).await?;
+        if !undo && client.admin().stores().await.is_ok_and(|stores| stores.replicas == 1) {
             eprintln!(
                 "dfs: warning: with one replica, the data of a store is unavailable while it is down"
             );
         }
         return Ok(());
     }
-    let stores = client.stores().await?;
+    let stores = client.admin().stores().await?;
     let mut out = Output::new();
     if args.table.json {
         out.json(&json::stores(&stores))?;
@@ -110,10 +111,10 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
 }
 
 async fn drain(client: &Client, store: &str, undo: bool) -> Result<()> {
-    client.drain(store, undo).await?;
-    let warnings = match client.stores().await {
+    client.admin().drain(store, undo).await?;
+    let warnings = match client.admin().stores().await {
         Ok(stores) if undo => [None, shortage(&stores)],
-        Ok(stores) => [given_up(&stores, store), shortage(&stores)],
+        Ok(stores) => [down_store_warning(&stores, store), shortage(&stores)],
         // The drain has taken effect, so the command must not fail.
         Err(_) => [Some("cannot check the remaining stores; run `dfs health`".into()), None],
     };
@@ -138,7 +139,7 @@ fn rebalancing(progress: &RebalanceProgress) -> Option<String> {
 }
 
 /// A warning if the drained store is down, so that no data can be moved off it.
-fn given_up(stores: &StoresRep, drained: &str) -> Option<String> {
+fn down_store_warning(stores: &StoresRep, drained: &str) -> Option<String> {
     stores.stores.iter().all(|store| store.address != drained).then(|| {
         format!(
             "{drained} is down, so data with no other replica can count as lost; keep its disk \
@@ -177,8 +178,8 @@ fn drain_warns_only_if_too_few_stores_remain() {
 fn drain_of_a_store_that_is_down_warns() {
     let store = dfs_proto::v1::StoreInfo { address: "up:1".into(), ..Default::default() };
     let stores = StoresRep { stores: vec![store], ..StoresRep::default() };
-    assert_eq!(given_up(&stores, "up:1"), None);
-    assert!(given_up(&stores, "down:1").unwrap().starts_with("down:1 is down"));
+    assert_eq!(down_store_warning(&stores, "up:1"), None);
+    assert!(down_store_warning(&stores, "down:1").unwrap().starts_with("down:1 is down"));
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! `dfs top`: the current activity of each client.
 
 use super::live::until_ended;
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output, Table};
-use crate::{row, text};
+use crate::args::Table;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::v1::{ClientTraffic, TrafficRep};
 use serde_json::json;
 use std::collections::HashMap;
@@ -43,10 +44,10 @@ pub async fn run(client: &Client, server: &str, args: Top) -> Result<()> {
     let once = args.once || args.table.json;
     let work = async {
         let mut out = Output::new();
-        let mut before = client.traffic().await?;
+        let mut before = client.admin().traffic().await?;
         loop {
             tokio::time::sleep(SPAN).await;
-            let now = client.traffic().await?;
+            let now = client.admin().traffic().await?;
             let rates = rates(&before, &now);
             before = now;
             let is_live = out.is_terminal() && !once;

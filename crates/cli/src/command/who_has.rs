@@ -1,10 +1,11 @@
 //! `dfs who-has`
 
-use crate::client::Client;
-use crate::failure::Result;
-use crate::output::{Align, Output, Table};
-use crate::row;
+use crate::args::Table;
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::row;
 use dfs_proto::v1::Holder;
 use serde_json::json;
 use std::ffi::OsString;
@@ -21,7 +22,7 @@ pub struct WhoHas {
 
 /// Lists the clients that cache a file.
 pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
-    let found = client.who_has(&client.resolve(here, &args.path).await?).await?;
+    let found = client.admin().who_has(&client.resolve(here, &args.path).await?).await?;
     let state = |holder: &Holder| match holder {
         Holder { writes: true, .. } => "writes",
         Holder { ver, .. } if *ver == found.ver => "current",

@@ -1,11 +1,11 @@
 //! The attributes that a commit takes from the upper layer.
 
 use super::upper::{self, of_local};
-use crate::failure::Result;
-use crate::local;
-use crate::transfer::mtime;
-use crate::xattrs::{self, Xattrs};
 use dfs_core::attr::{MODE_MASK, SetAttr, SetTime};
+use dfs_paths::failure::Result;
+use dfs_paths::local;
+use dfs_paths::transfer::mtime;
+use dfs_paths::xattrs::{self, Xattrs};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -56,7 +56,7 @@ pub fn with_mtime(new: &Metadata, set: SetAttr) -> SetAttr {
 }
 
 /// The mode and owner to set, where they differ. Something new belongs to the caller.
-pub fn different(new: &Metadata, old: Option<&Metadata>) -> SetAttr {
+pub fn changed_attrs(new: &Metadata, old: Option<&Metadata>) -> SetAttr {
     let caller = (local::user(), local::group());
     let (uid, gid) = old.map_or(caller, |old| (old.uid(), old.gid()));
     SetAttr {

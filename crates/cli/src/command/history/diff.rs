@@ -1,12 +1,13 @@
 //! `dfs snapshot diff`
 
-use crate::client::{Client, Filter, Piece};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::output::{Output, Table};
-use crate::path::TreePath;
-use crate::xattrs::Xattrs;
+use crate::args::Table;
 use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind};
+use dfs_paths::client::{Client, Filter, Piece};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::output::Output;
+use dfs_paths::path::TreePath;
+use dfs_paths::xattrs::Xattrs;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -16,7 +17,7 @@ const COMPARED_MODE: u32 = 0o1777;
 
 /// A hash of the data and the holes of a file.
 async fn digest(client: &Client, file: &TreePath) -> Result<u64> {
-    let (mut content, mut hasher) = (client.fetch(file).await?, DefaultHasher::new());
+    let (mut content, mut hasher) = (client.transfers().fetch(file).await?, DefaultHasher::new());
     loop {
         match content.next().await? {
             Piece::Data(data) => hasher.write(&data),

@@ -5,14 +5,15 @@ pub mod snapshot;
 pub mod trash;
 pub mod versions;
 
-use crate::client::{Client, history_failure};
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::local::Names;
-use crate::output::{Align, Output, Table};
-use crate::path::TreePath;
-use crate::{row, text};
+use crate::args::Table;
 use clap::{Args, Subcommand};
 use dfs_core::time::Timestamp;
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::local::Names;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::TreePath;
+use dfs_paths::{row, text};
 use dfs_proto::convert;
 use dfs_proto::v1::{
     self, ConfigureHistoryReq, HistoryStatusRep, HistoryStatusReq, RestoreReq, restore_req,
@@ -106,8 +107,8 @@ pub async fn run(client: &Client, args: &History) -> Result<()> {
     };
     let wants_limit = request.as_ref().and_then(|request| request.limit_snapshots) == Some(true);
     let status = match request {
-        Some(request) => client.configure_history(request).await,
-        None => client.history_status(HistoryStatusReq { user: None, by_user: true }).await,
+        Some(request) => client.history().configure(request).await,
+        None => client.history().status(HistoryStatusReq { user: None, by_user: true }).await,
     };
     if wants_limit && status.as_ref().is_ok_and(|status| !status.limit_snapshots) {
         return Err(Failure::line("the server is too old to limit snapshots").hint("upgrade it"));
@@ -115,8 +116,8 @@ pub async fn run(client: &Client, args: &History) -> Result<()> {
     print(&status.map_err(|error| history_failure(&error))?, args.table)
 }
 
-fn retained_json(its: &v1::RetainedByUser) -> Value {
-    json!({"uid": its.uid, "retained_bytes": its.bytes, "quota_bytes": its.quota_bytes})
+fn retained_json(user: &v1::RetainedByUser) -> Value {
+    json!({"uid": user.uid, "retained_bytes": user.bytes, "quota_bytes": user.quota_bytes})
 }
 
 fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
@@ -154,10 +155,11 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
             row!["snapshots", text::size(status.snapshot_bytes)],
         ];
         let mut names = Names::default();
-        for its in &status.retained {
-            let quota = its.quota_bytes.map(|quota| format!(", quota {}", text::size(quota)));
-            let retained = format!("retain {}{}", text::size(its.bytes), quota.unwrap_or_default());
-            rows.push(row![format!("  of {}", names.user(its.uid)), retained]);
+        for user in &status.retained {
+            let quota = user.quota_bytes.map(|quota| format!(", quota {}", text::size(quota)));
+            let retained =
+                format!("retain {}{}", text::size(user.bytes), quota.unwrap_or_default());
+            rows.push(row![format!("  of {}", names.user(user.uid)), retained]);
         }
         rows.push(row!["snapshot limit", switch(status.limit_snapshots)]);
         rows.push(row!["browsing", switch(status.browsable)]);
@@ -168,7 +170,8 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
 
 /// Restores a path and reports the result. Fails if anything was skipped.
 async fn restore(
-    (client, here): (&Client, &[u8]),
+    client: &Client,
+    here: &[u8],
     path: &TreePath,
     source: restore_req::Source,
     destination: &Destination,
@@ -185,7 +188,7 @@ async fn restore(
     };
     let (place, source) = (Some(path.place()), Some(source));
     let request = RestoreReq { user: None, place, to: to.as_ref().map(TreePath::place), source };
-    let done = client.restore_path(request).await.map_err(|error| history_failure(&error))?;
+    let done = client.history().restore(request).await.map_err(|error| history_failure(&error))?;
     let (mut out, mut errors) = (Output::new(), ErrorReporter::new());
     let removed =
         if done.removed > 0 { format!(", {} removed", done.removed) } else { String::new() };

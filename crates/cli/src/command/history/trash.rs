@@ -1,14 +1,15 @@
 //! `dfs trash`
 
 use super::{Destination, absolute, path_json, restore, time_of};
-use crate::client::{Client, history_failure};
-use crate::failure::{Failure, Result};
-use crate::local::Names;
-use crate::output::{Align, Output, Table};
-use crate::path::TreePath;
-use crate::{row, text};
+use crate::args::Table;
 use clap::{Args, Subcommand};
 use dfs_core::attr::Kind;
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::local::Names;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::path::TreePath;
+use dfs_paths::{row, text};
 use dfs_proto::convert;
 use dfs_proto::v1::restore_req::Source;
 use dfs_proto::v1::{PurgeReq, TrashRep, TrashReq};
@@ -62,7 +63,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
     match &args.action {
         Action::List { recursive, table, .. } => {
             let request = TrashReq { user: None, place: Some(path.place()), recursive: *recursive };
-            let listed = client.list_trash(request).await;
+            let listed = client.history().list_trash(request).await;
             let listed = listed.map_err(|error| history_failure(&error))?;
             if listed.entries.is_empty() {
                 client.stat(&path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
@@ -70,7 +71,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
             list(&listed, *table)
         }
         Action::Restore { destination, .. } => {
-            restore((client, here), &path, Source::Trash(true), destination).await
+            restore(client, here, &path, Source::Trash(true), destination).await
         }
         Action::Purge { everywhere, .. } => purge(client, &path, *everywhere).await,
     }
@@ -110,7 +111,7 @@ fn list(listed: &TrashRep, table: Table) -> Result<()> {
 
 async fn purge(client: &Client, path: &TreePath, everywhere: bool) -> Result<()> {
     let request = PurgeReq { user: None, place: Some(path.place()), everywhere };
-    let done = client.purge(request).await.map_err(|error| history_failure(&error))?;
+    let done = client.history().purge(request).await.map_err(|error| history_failure(&error))?;
     if done.purged == 0 && done.still_linked == 0 && !path.name().is_empty() {
         client.stat(path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
     }

@@ -1,11 +1,12 @@
 //! `dfs versions`
 
 use super::{Destination, restore};
-use crate::client::{Client, history_failure};
-use crate::failure::Result;
-use crate::output::{Align, Output, Table};
-use crate::{row, text};
+use crate::args::Table;
 use clap::Args;
+use dfs_paths::client::{Client, history_failure};
+use dfs_paths::failure::Result;
+use dfs_paths::output::{Align, Output};
+use dfs_paths::{row, text};
 use dfs_proto::convert;
 use dfs_proto::v1::VersionsReq;
 use dfs_proto::v1::restore_req::Source;
@@ -31,10 +32,10 @@ pub struct Versions {
 pub async fn run(client: &Client, here: &[u8], args: &Versions) -> Result<()> {
     let path = client.resolve(here, &args.path).await?;
     if let Some(id) = &args.restore {
-        return restore((client, here), &path, Source::Version(id.clone()), &args.destination)
-            .await;
+        return restore(client, here, &path, Source::Version(id.clone()), &args.destination).await;
     }
-    let listed = client.versions(VersionsReq { user: None, place: Some(path.place()) }).await;
+    let listed =
+        client.history().versions(VersionsReq { user: None, place: Some(path.place()) }).await;
     let (mut out, mut documents) = (Output::new(), Vec::new());
     let mut rows = vec![row!["VERSION", "MODIFIED", "SIZE", "SOURCE"]];
     for version in listed.map_err(|error| history_failure(&error))?.versions {

@@ -2,13 +2,12 @@
 
 use super::areas::RecoveredFile;
 use super::failure;
-use crate::client::{Content, Piece};
 use crate::command::cat;
-use crate::failure::{Failure, Result};
-use crate::local;
-use crate::text;
-use crate::transfer::{PIECES_AHEAD, joined};
 use dfs_core::range::Range;
+use dfs_paths::client::{Content, Piece};
+use dfs_paths::failure::{Failure, Result, joined};
+use dfs_paths::transfer::PIECES_AHEAD;
+use dfs_paths::{local, text};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -35,7 +34,7 @@ async fn base(found: &RecoveredFile) -> Result<Content> {
     let gone = || failure(found, "was only partly cached, and the rest has changed since");
     let client = found.connect().await.map_err(|failure| failure.hint(&hint))?;
     let Some((path, _)) = found.current(&client).await? else { return Err(gone().hint(hint)) };
-    let content = client.fetch(&path).await?;
+    let content = client.transfers().fetch(&path).await?;
     match content.entry.attr.content_ver == found.entry.base_ver {
         true => Ok(content),
         false => Err(gone().hint(hint)),

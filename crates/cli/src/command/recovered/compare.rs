@@ -2,13 +2,13 @@
 
 use super::areas::RecoveredFile;
 use super::{assemble, failure};
-use crate::client::{Content, Piece};
-use crate::failure::{Failure, Result};
-use crate::progress::Progress;
-use crate::text;
-use crate::transfer::attributes::Attributes;
-use crate::transfer::{PIECES_AHEAD, joined, partial, receive};
 use dfs_core::sync::SyncedAttrs;
+use dfs_paths::client::{Content, Piece};
+use dfs_paths::failure::{Failure, Result, joined};
+use dfs_paths::progress::Progress;
+use dfs_paths::text;
+use dfs_paths::transfer::attributes::Attributes;
+use dfs_paths::transfer::{PIECES_AHEAD, partial, receive};
 use std::future::Future;
 use std::path::Path;
 use std::process::Command;
@@ -21,13 +21,13 @@ pub async fn run(found: &RecoveredFile) -> Result<()> {
         let hint = format!("`dfs recovered show {}` prints what was recovered", found.entry.name);
         return Err(failure(found, "the original file is not on the server").hint(hint));
     };
-    let folder = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
-    let (current, recovered) = (folder.path().join("today"), folder.path().join("recovered"));
-    let content = client.fetch(&path).await?;
+    let dir = tempfile::tempdir().map_err(|error| Failure::of_system("diff", &error))?;
+    let (current, recovered) = (dir.path().join("today"), dir.path().join("recovered"));
+    let content = client.transfers().fetch(&path).await?;
     write(&current, |to| forward(content, to)).await?;
     let theirs = match found.missing().is_empty() {
         true => None,
-        false => Some(client.fetch(&path).await?),
+        false => Some(client.transfers().fetch(&path).await?),
     };
     write(&recovered, |to| assemble::send(found, theirs, to)).await?;
     let versions = (entry.attr.content_ver, found.entry.base_ver);
@@ -57,7 +57,7 @@ async fn write<F: Future<Output = Result<()>>>(
     let (pieces, mut arrived) = mpsc::channel(PIECES_AHEAD);
     let (target, kept) = (path.to_owned(), SyncedAttrs { mode: 0o600, ..SyncedAttrs::default() });
     let writing = tokio::task::spawn_blocking(move || {
-        partial::write(&target, (kept, &Attributes::default()), || arrived.blocking_recv())
+        partial::write(&target, kept, &Attributes::default(), || arrived.blocking_recv())
     });
     let sent = send(pieces).await;
     joined(writing.await).map_err(|error| Failure::of_local(path, &error)).and(sent)

@@ -4,14 +4,14 @@ mod tracker;
 
 use super::live::until_ended;
 use super::stat::to_json;
-use crate::client::{Client, WatchUpdate};
-use crate::failure::{Failure, Result};
-use crate::output::Output;
-use crate::path::TreePath;
-use crate::progress::Progress;
 use clap::Args;
 use dfs_core::Code;
 use dfs_core::attr::Kind;
+use dfs_paths::client::{Client, WatchUpdate};
+use dfs_paths::failure::{Failure, Result};
+use dfs_paths::output::Output;
+use dfs_paths::path::TreePath;
+use dfs_paths::progress::Progress;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -56,16 +56,17 @@ pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
         }
         out.flush()
     };
-    until_ended(listen(client, (&dir, !is_dir), show)).await
+    until_ended(listen(client, &dir, !is_dir, show)).await
 }
 
 /// Reads the watch stream, reconnecting after a server restart. `flat` excludes subdirectories.
 async fn listen(
     client: &Client,
-    (dir, flat): (&TreePath, bool),
+    dir: &TreePath,
+    flat: bool,
     mut show: impl FnMut(WatchUpdate) -> Result<()>,
 ) -> Result<()> {
-    let (stderr, mut is_away) = (Progress::none(), false);
+    let (stderr, mut is_unreachable) = (Progress::none(), false);
     loop {
         let mut watch = client.watch(dir, flat).await;
         let error = loop {
@@ -75,7 +76,7 @@ async fn listen(
             };
             match update {
                 Ok(update) => {
-                    if update.complete && std::mem::take(&mut is_away) {
+                    if update.complete && std::mem::take(&mut is_unreachable) {
                         stderr.eprint(
                             "dfs: the server is back; reporting the changes since the disconnect\n",
                         );
@@ -88,7 +89,7 @@ async fn listen(
         if error.code != Code::Unavailable {
             return Err(Failure::of_server(dir, &error));
         }
-        if !std::mem::replace(&mut is_away, true) {
+        if !std::mem::replace(&mut is_unreachable, true) {
             stderr.eprint("dfs: the server does not answer; waiting for it\n");
         }
         tokio::time::sleep(PAUSE).await;
@@ -96,7 +97,7 @@ async fn listen(
 }
 
 fn line(change: &Change, at: impl Fn(&[u8]) -> TreePath) -> Vec<u8> {
-    let word = format!("{:<8}", change.kind.word());
+    let word = format!("{:<8}", change.kind.label());
     let path = at(&change.path).written;
     match &change.kind {
         ChangeKind::Moved { from } => [word.as_bytes(), &at(from).written, b" -> ", &path].concat(),
@@ -110,7 +111,7 @@ fn object(change: &Change, at: impl Fn(&[u8]) -> TreePath) -> Value {
         Some(attr) => to_json(&path, attr),
         None => json!({ "path": String::from_utf8_lossy(&path.absolute()) }),
     };
-    object["change"] = change.kind.word().into();
+    object["change"] = change.kind.label().into();
     if let ChangeKind::Moved { from } = &change.kind {
         object["from"] = String::from_utf8_lossy(&at(from).absolute()).into();
     }

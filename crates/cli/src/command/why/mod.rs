@@ -3,14 +3,15 @@
 mod cause;
 mod process;
 
-use crate::ask_mount::ask_all;
-use crate::client::Client;
-use crate::failure::{ErrorReporter, Failure, Result};
-use crate::mounts::{self, Mount};
-use crate::output::{Output, Table};
-use crate::text;
+use crate::args::Table;
+use crate::mount_request::request_all;
 use cause::{Cause, ServerState};
 use clap::Args;
+use dfs_paths::client::Client;
+use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::mounts::{self, Mount};
+use dfs_paths::output::Output;
+use dfs_paths::text;
 use dfs_proto::v1::{LockHolder, WaitingCall, WaitingRep, WaitingReq};
 use process::Process;
 use serde_json::{Value, json};
@@ -54,21 +55,21 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
         None => Subject::Everything,
         Some(text) => match text.to_str().and_then(|text| text.parse().ok()) {
             Some(pid) => Subject::Process(pid),
-            None => Subject::Path(crate::path::lexical(&mounts::current_dir(), text), text),
+            None => Subject::Path(dfs_paths::path::lexical(&mounts::current_dir(), text), text),
         },
     };
     let mounts = match &about {
-        Subject::Everything => mounts::meant(None, named),
+        Subject::Everything => mounts::select(None, named),
         // A process can block on any mount, regardless of the current directory.
-        Subject::Process(_) => mounts::everywhere(),
-        Subject::Path(_, path) => mounts::meant(Some(path), named),
+        Subject::Process(_) => mounts::all_mounts(),
+        Subject::Path(_, path) => mounts::select(Some(path), named),
     };
     if let (Subject::Path(_, path), []) = (&about, &mounts[..]) {
         return Err(Failure::new(text::shown(path), "not in a dfs mount"));
     }
     let mut errors = ErrorReporter::new();
     let mut blocked = Vec::new();
-    for (mount, answer) in ask_all(mounts, WaitingReq {}).await {
+    for (mount, answer) in request_all(mounts, WaitingReq {}).await {
         match answer {
             Ok(waiting) => blocked.extend(of_mount(&mount, waiting, &about).await),
             Err(failure) => errors.add(failure)?,
@@ -82,7 +83,7 @@ pub async fn run(args: &Why, named: Option<&str>) -> Result<()> {
 async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Vec<BlockedCall> {
     let mut blocked = Vec::new();
     for call in waiting.calls {
-        let (process, path) = (Process::of_thread(call.tid), mount.path_here(&call.path));
+        let (process, path) = (Process::of_thread(call.tid), mount.local_path(&call.path));
         let is_meant = match about {
             Subject::Everything => call.since_ms >= WAIT_THRESHOLD_MS,
             Subject::Process(pid) => process.pid == *pid || call.tid == *pid,
@@ -96,15 +97,15 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Ve
         true => return Vec::new(),
         false => {
             let inos = blocked.iter().map(|(_, call, _)| call.ino).collect();
-            query_server(mount, (waiting.session, waiting.silent_ms), inos).await
+            query_server(mount, waiting.session, waiting.silent_ms, inos).await
         }
     };
-    let judged = |(process, call, path)| {
+    let with_cause = |(process, call, path)| {
         let cause = cause::cause(&call, &server_state);
         let persistent = persistent_locks(&call, &cause, &server_state);
         BlockedCall { cause, persistent, process, call, path }
     };
-    blocked.into_iter().map(judged).collect()
+    blocked.into_iter().map(with_cause).collect()
 }
 
 /// The persistent locks that a call waits for. Record lock requests never wait for them.
@@ -125,7 +126,8 @@ fn persistent_locks(
 /// Queries the server, unless the mount already knows that it is unreachable.
 async fn query_server(
     mount: &Mount,
-    (session, silent_ms): (u64, Option<u64>),
+    session: u64,
+    silent_ms: Option<u64>,
     inos: BTreeSet<u64>,
 ) -> ServerState {
     let server = &mount.source.server;
@@ -135,20 +137,22 @@ async fn query_server(
     }
     let asked = async {
         let client = Client::connect(server, "why").await?;
-        let (mut standing, mut locks) = (Vec::new(), Vec::new());
+        let (mut path_api_locks, mut locks) = (Vec::new(), Vec::new());
         for ino in inos {
             // An earlier server lists the record locks of all files, and no persistent locks.
-            let blockers = client.all_locks(Some(ino), false).await?;
+            let blockers = client.admin().all_locks(Some(ino), false).await?;
             locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
-            standing.extend(client.lockers(ino).await.into_iter().map(|program| (ino, program)));
+            path_api_locks.extend(
+                client.admin().lockers(ino).await.into_iter().map(|program| (ino, program)),
+            );
         }
         Ok::<_, Failure>(ServerState::Available {
             session,
-            recovering: client.status().await?.recovering,
-            sessions: client.sessions().await?,
-            grants: client.grants().await?,
+            recovering: client.admin().status().await?.recovering,
+            sessions: client.admin().sessions().await?,
+            grants: client.admin().grants().await?,
             locks,
-            standing,
+            path_api_locks,
         })
     };
     asked.await.unwrap_or_else(|_| silent(None))

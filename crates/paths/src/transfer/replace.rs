@@ -1,0 +1,155 @@
+//! Replaces an existing entry on the server with a copy.
+
+use crate::client::{Client, Entry, NewFile};
+use crate::failure::{Failure, Result};
+use crate::path::TreePath;
+use bytes::Bytes;
+use dfs_core::attr::{Attr, Kind, S_ISGID};
+use dfs_core::sync::SyncedAttrs;
+use std::hash::{BuildHasher, RandomState};
+
+/// The permission bits that copies keep.
+pub(crate) const PERMISSIONS: u32 = 0o777;
+/// The bits that copies of directories keep. Without the sticky bit, users could remove each other's
+/// files.
+pub(crate) const DIRECTORY_BITS: u32 = 0o3777;
+/// All permissions for the owner.
+const OWNER_ACCESS: u32 = 0o700;
+/// Read permission for the group and for others.
+const READ_BY_OTHERS: u32 = 0o044;
+
+/// The type of the copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NewNode {
+    /// A file with these permissions; `None` keeps those of the old file.
+    File(Option<u32>),
+    /// A symbolic link.
+    Link,
+}
+
+/// A copy in progress. The old content stays until the new content is complete.
+pub(crate) struct Replacement {
+    /// Where to write the copy: the target, or a temporary name next to it.
+    pub path: TreePath,
+    to: TreePath,
+    /// For a file that is overwritten: its old, its current and its final permissions.
+    modes: Option<[u32; 3]>,
+}
+
+impl Replacement {
+    /// Prepares the target. A private file's data is never stored under wider read permissions.
+    pub async fn begin(
+        client: &Client,
+        to: &TreePath,
+        old: Option<&Attr>,
+        new: NewNode,
+    ) -> Result<Replacement> {
+        let mut replacement = Replacement { path: to.clone(), to: to.clone(), modes: None };
+        let Some(old) = old else { return Ok(replacement) };
+        match (old.kind, new) {
+            (Kind::Directory, _) => return Err(Failure::new(to, "is a directory")),
+            (Kind::File, NewNode::File(None)) => {}
+            (Kind::File, NewNode::File(Some(mode))) => {
+                let current = old.mode & !(READ_BY_OTHERS & !mode);
+                if current != old.mode {
+                    let subject = format!("{to}: not copied: cannot restrict its permissions");
+                    let restricted = Box::pin(client.set_mode(to, current)).await;
+                    restricted.map_err(|error| Failure::of_server(subject, &error))?;
+                }
+                replacement.modes = Some([old.mode, current, mode]);
+            }
+            (Kind::File | Kind::Symlink, _) => replacement.path = to.sibling(&temporary_name()),
+            _ => return Err(Failure::new(to, "is a special file, which a copy does not replace")),
+        }
+        Ok(replacement)
+    }
+
+    /// Makes the copy overwrite a file of this `mode`, for a writer that cannot choose the mode of a
+    /// new file.
+    pub(crate) async fn with_mode(mut self, client: &Client, mode: u32) -> Result<Replacement> {
+        if self.modes.is_none() {
+            self.path = self.to.sibling(&temporary_name());
+            let attrs = SyncedAttrs { mode: mode | OWNER_ACCESS, ..SyncedAttrs::default() };
+            let empty = NewFile { path: self.path.clone(), attrs, data: Bytes::new() };
+            let created = Box::pin(client.transfers().store_files(vec![empty])).await;
+            let created =
+                created.and_then(|results| results.into_iter().try_for_each(|it| it.map(drop)));
+            created.map_err(|error| Failure::of_server(&self.to, &error))?;
+            self.modes = Some([mode; 3]);
+        }
+        Ok(self)
+    }
+
+    /// Completes the replacement if the copy was `written`, else leaves the target as it was.
+    pub async fn end(self, client: &Client, written: Result<Attr>) -> Result<Attr> {
+        let mut attr = match (written, self.modes) {
+            (Ok(attr), _) => attr,
+            // After a lost connection the new data may be there.
+            (Err(failure), Some([old, current, _])) if old != current && !failure.is_fatal() => {
+                // The first failure is the one to report.
+                let _ = Box::pin(client.set_mode(&self.to, old)).await;
+                return Err(failure);
+            }
+            (Err(failure), Some(_)) if self.path != self.to && !failure.is_fatal() => {
+                // As above.
+                let _ = Box::pin(client.delete(&self.path, false)).await;
+                return Err(failure);
+            }
+            (Err(failure), _) => return Err(failure),
+        };
+        if self.path != self.to
+            && let Err(failure) = Box::pin(client.rename(&self.path, &self.to)).await
+        {
+            // As above.
+            let _ = Box::pin(client.delete(&self.path, false)).await;
+            return Err(failure);
+        }
+        if let Some([.., mode]) = self.modes {
+            set_permissions(client, &self.to, &mut attr, mode).await?;
+        }
+        Ok(attr)
+    }
+}
+
+/// Gives a file these permissions, unless it has them.
+pub(crate) async fn set_permissions(
+    client: &Client,
+    path: &TreePath,
+    attr: &mut Attr,
+    mode: u32,
+) -> Result<()> {
+    if attr.mode & PERMISSIONS != mode {
+        let subject = format!("{path}: copied without its permissions");
+        let set = Box::pin(client.set_copied_mode(path, mode)).await;
+        set.map_err(|error| Failure::of_server(subject, &error))?;
+        attr.mode = mode;
+    }
+    Ok(())
+}
+
+/// Creates the copy of a directory that has this mode. Its owner may always fill it.
+pub(crate) async fn create_dir(client: &Client, path: &TreePath, mode: u32) -> Result<Attr> {
+    let mode = mode & DIRECTORY_BITS | OWNER_ACCESS;
+    let made = client.make_dir(path, Some(mode), false).await?.attr;
+    // As mkdir(2) does, the server ignores this bit.
+    if mode & !made.mode & S_ISGID != 0 {
+        let set = Box::pin(client.set_mode(path, made.mode | S_ISGID)).await;
+        set.map_err(|error| Failure::of_server(path, &error))?;
+        return Ok(Attr { mode: made.mode | S_ISGID, ..made });
+    }
+    Ok(made)
+}
+
+/// Fails if the target that the user names is a symbolic link: cp(1) would write through it.
+pub(crate) fn refuse_link(to: &TreePath, there: Option<&Entry>) -> Result<()> {
+    match there.is_some_and(|entry| entry.attr.kind == Kind::Symlink) {
+        true => Err(Failure::new(to, "is a symbolic link, which is not followed")
+            .hint("name the path that it points to, or remove the link first")),
+        false => Ok(()),
+    }
+}
+
+/// A random name that no other client uses.
+pub fn temporary_name() -> Vec<u8> {
+    format!(".dfs-tmp-{:016x}", RandomState::new().hash_one(())).into_bytes()
+}

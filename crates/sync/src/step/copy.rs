@@ -1,0 +1,311 @@
+//! Copies an entry from one side to the other: downloads and uploads.
+
+use super::{OWNER_ACCESS, Outcome};
+use crate::error::StepError;
+use crate::local::fs::{Location, Stamp, is_absent};
+use crate::sides::remote::remote_state;
+use crate::sides::{LocalEntry, Sides, content};
+use crate::state::journal::Record;
+use dfs_core::Code;
+use dfs_core::planted::{Fault, planted};
+use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
+use dfs_core::time::Timestamp;
+use dfs_paths::client::{Entry, Header, Retries};
+use dfs_paths::path::split;
+use dfs_paths::transfer::PIECES_AHEAD;
+use dfs_paths::xattrs;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use tokio::sync::mpsc;
+
+impl Sides {
+    /// Downloads the server's entry, replacing the local entry `here`.
+    pub async fn fetch(
+        &self,
+        path: &[u8],
+        here: Option<LocalEntry>,
+        there: RemoteState,
+        known: Option<&Record>,
+    ) -> Result<Outcome, StepError> {
+        let expected = here.map(|here| (here.stamp, here.state.kept));
+        let Some(location) = self.root.locate(path)? else {
+            self.create_local_ancestors(path).await?;
+            return Err(StepError::Changed);
+        };
+        location.check_writable()?;
+        let mut partial = self.downloader.temp_file_for(path, &there);
+        let stamp = expected.as_ref().map(|(stamp, _)| stamp);
+        let (RemoteState { state, version, ino }, has_xattrs) = match there.state.thing {
+            EntryContent::Directory => {
+                self.create_local_dir(path, &location, &there)?;
+                return Ok(Outcome::Again { last: true });
+            }
+            EntryContent::Link(target) => {
+                std::os::unix::fs::symlink(OsStr::from_bytes(&target), &partial.path)?;
+                let state =
+                    State { thing: EntryContent::Link(target), kept: SyncedAttrs::default() };
+                (RemoteState { state, version: 0, ino: there.ino }, false)
+            }
+            EntryContent::File { .. } => {
+                let (before, here) = (known.map(|known| known.stored.state.kept), &expected);
+                let kept = |there| match here {
+                    Some((_, here)) => SyncedAttrs::merged(before, *here, there).mode,
+                    None => there.mode,
+                };
+                Box::pin(self.downloader.receive(path, &mut partial, kept)).await?
+            }
+        };
+        // The directory may have been moved out of the tree during the download.
+        let location = self.root.locate(path)?.ok_or(StepError::Changed)?;
+        self.guard.check_local()?;
+        let is_file = matches!(state.thing, EntryContent::File { .. });
+        // Keep the local extended attributes until both sides have been compared.
+        let xattrs = match expected {
+            Some(_) if is_file => xattrs::read(&location.at())?,
+            _ => Vec::new(),
+        };
+        if !xattrs.is_empty() {
+            xattrs::write(&partial.path, &xattrs)?;
+        }
+        let new = partial.path.symlink_metadata()?;
+        let (new, new_mode) = (Stamp::of(&new), new.mode() & 0o777);
+        self.replacer.install_file(&partial.path, &location, path, stamp)?;
+        // The rename changed the ctime. If anything else changed too, the file is read again.
+        let placed = location.meta()?.map(|meta| Stamp::of(&meta));
+        let mut stamp = placed.filter(|placed| placed.is_same_content(&new)).unwrap_or(new);
+        self.flush_name(location).await?;
+        let before = known.map(|known| known.stored.state.kept);
+        let mode = before.map_or(state.kept.mode, |before| before.mode);
+        // A new local file has no extended attributes yet.
+        let agreed = before.filter(|_| expected.is_some()).map_or(0, |before| before.xattrs);
+        let has_xattrs = has_xattrs || agreed != 0 || !xattrs.is_empty();
+        if has_xattrs {
+            stamp.ctime = Timestamp::default();
+        }
+        let again = is_file && (mode != state.kept.mode || new_mode != mode || has_xattrs);
+        let state = State { kept: SyncedAttrs { mode, xattrs: agreed, ..state.kept }, ..state };
+        let record = Record { stored: RemoteState { state, version, ino }, stamp };
+        self.journal.lock().set(path, Some(record))?;
+        Ok(if again { Outcome::Again { last: false } } else { Outcome::Synchronized })
+    }
+
+    /// Makes a new name durable. If the journal recorded it first, a power loss would look like a
+    /// deletion or an edit by the user.
+    async fn flush_name(&self, location: Location) -> std::io::Result<()> {
+        if planted(Fault::SyncDownloadUnflushed) {
+            return Ok(());
+        }
+        self.host.blocking(async move { location.sync() }).await
+    }
+
+    /// Adds the server's version of a file to the kept files.
+    async fn keep_remote_version(&self, path: &[u8]) -> Result<(), StepError> {
+        let mut partial = self.downloader.temp_file();
+        Box::pin(self.downloader.receive(path, &mut partial, |kept| kept.mode)).await?;
+        let stamp = Stamp::of(&partial.path.symlink_metadata()?);
+        let id = self.replacer.retention.lock().add(&partial.path, path, "overwritten", stamp)?;
+        self.log
+            .event(path, &format!("the server's version is newer than the upload; kept as @{id}"));
+        Ok(())
+    }
+
+    /// Uploads the local entry, replacing the server's entry `there`.
+    pub async fn store(
+        &self,
+        path: &[u8],
+        here: LocalEntry,
+        there: Option<RemoteState>,
+        known: Option<&Record>,
+    ) -> Result<Outcome, StepError> {
+        let place = self.remote.place(path);
+        let made = match &here.state.thing {
+            // An unreadable subdirectory is reported under its own name.
+            EntryContent::Directory if self.has_only_ignored(path).unwrap_or(false) => {
+                return Ok(Outcome::Synchronized);
+            }
+            EntryContent::Directory => {
+                here.location.sync()?;
+                // It gets its own mode after its entries.
+                self.remote.make_dir(path, here.state.kept.mode | OWNER_ACCESS).await
+            }
+            EntryContent::Link(target) => {
+                here.location.sync()?;
+                if let Some(there) = there {
+                    self.remote.client.remove(&place, &there).await?;
+                }
+                self.remote.client.make_link(&place, target).await
+            }
+            EntryContent::File { .. } => return self.store_file(path, here, there, known).await,
+        };
+        match made {
+            Ok(made) => {
+                let made = remote_state(&made)?;
+                self.record_synchronized(path, &here, &made, made.state.kept)?;
+                let is_done = made.state.kept == here.state.kept;
+                Ok(if is_done { Outcome::Synchronized } else { Outcome::Again { last: true } })
+            }
+            Err(error) => self.create_failed(path, error).await,
+        }
+    }
+
+    async fn store_file(
+        &self,
+        path: &[u8],
+        here: LocalEntry,
+        there: Option<RemoteState>,
+        known: Option<&Record>,
+    ) -> Result<Outcome, StepError> {
+        let (kept, size) = (here.state.kept, here.stamp.size);
+        // An older time suggests a file from a backup, and the server may have the only newer copy.
+        if there.as_ref().is_some_and(|there| kept.mtime < there.state.kept.mtime) {
+            self.keep_remote_version(path).await?;
+        }
+        let (version, is_new) = (there.as_ref().map_or(0, |there| there.version), there.is_none());
+        let empty = there.filter(|there| there.version == 0).map(|there| there.ino);
+        let if_version = Some(version).filter(|_| !planted(Fault::SyncUploadUnconditional));
+        let header = Header { size, mode: kept.mode, mtime: kept.mtime, if_version, empty };
+        let (mut here, checksum, sent) = Box::pin(self.send(path, here, header)).await?;
+        let entry = match sent {
+            Ok(entry) => entry,
+            Err(error) => return self.create_failed(path, error).await,
+        };
+        if !self.has_name(path, &entry).await? {
+            return Err(StepError::Changed);
+        }
+        let made = remote_state(&entry)?;
+        here.state.thing = EntryContent::File { size, checksum: Some(checksum) };
+        // An existing file keeps its mode and extended attributes, which are then compared with the
+        // last synchronized state. A new file has no extended attributes.
+        let before = known.map(|known| known.stored.state.kept);
+        let mode = before.map_or(made.state.kept.mode, |before| before.mode);
+        let xattrs = before.filter(|_| !is_new).map_or(0, |before| before.xattrs);
+        let has_xattrs = xattrs != 0 || kept.xattrs != 0 || entry.attr.has_xattrs;
+        self.record_synchronized(
+            path,
+            &here,
+            &made,
+            SyncedAttrs { mode, xattrs, ..made.state.kept },
+        )?;
+        match mode == kept.mode && made.state.kept == kept && !has_xattrs {
+            true => Ok(Outcome::Synchronized),
+            false => Ok(Outcome::Again { last: false }),
+        }
+    }
+
+    /// Uploads a file, and resumes for as long as that makes progress. Returns the file, its
+    /// checksum and the server's reply.
+    async fn send(
+        &self,
+        path: &[u8],
+        mut here: LocalEntry,
+        header: Header,
+    ) -> Result<(LocalEntry, u128, dfs_core::Result<Entry>), StepError> {
+        let retries = Retries::default();
+        loop {
+            let (pieces, read) = mpsc::channel(PIECES_AHEAD);
+            let reading = self.host.blocking(async move {
+                (content::read(&here.location, here.expected(), Some(pieces)).await, here)
+            });
+            let sent = self
+                .remote
+                .transfers()
+                .store(&self.remote.place(path), header, read, &retries)
+                .await;
+            let sum;
+            (sum, here) = reading.await;
+            // Report a local error first: it is the cause of an incomplete upload.
+            let checksum = sum?;
+            match sent {
+                // A restored server may have reused the version that the upload is to replace.
+                Err(error) if retries.has_begun() && retries.again(&error).await => {
+                    self.guard.check_server().await?;
+                }
+                sent => return Ok((here, checksum, sent)),
+            }
+        }
+    }
+
+    /// Whether the uploaded file is still linked at `path`. If another client removed or replaced
+    /// it during the upload, the data is gone with it.
+    async fn has_name(&self, path: &[u8], stored: &Entry) -> Result<bool, StepError> {
+        let found = self.remote.lookup(path).await?;
+        let same = |found: Entry| {
+            let (found, stored) = (&found.attr, &stored.attr);
+            // It may already have a newer version.
+            found.ino == stored.ino && found.content_ver >= stored.content_ver
+        };
+        Ok(found.is_some_and(same))
+    }
+
+    /// Handles a failure to create an entry on the server, such as a missing parent directory.
+    async fn create_failed(
+        &self,
+        path: &[u8],
+        error: dfs_core::FsError,
+    ) -> Result<Outcome, StepError> {
+        match error.code {
+            Code::NotFound => {
+                self.create_remote_ancestors(path).await?;
+                Ok(Outcome::Again { last: false })
+            }
+            Code::NotDirectory => Err(StepError::Blocked),
+            _ => Err(error.into()),
+        }
+    }
+
+    /// Creates the missing local ancestors of a path, with the server's attributes.
+    pub async fn create_local_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
+        for above in above(path) {
+            let Some(location) = self.root.locate(above)? else { return Err(StepError::Changed) };
+            match location.meta()? {
+                Some(meta) if meta.is_dir() => continue,
+                Some(_) => return Err(StepError::Blocked),
+                None => {}
+            }
+            let there = self.remote.read(above).await?.ok_or(StepError::Changed)?;
+            self.create_local_dir(above, &location, &there)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a local directory that its owner can fill, and records it immediately, because a
+    /// user may rename it at any time. It gets the server's mode once it is filled.
+    fn create_local_dir(
+        &self,
+        path: &[u8],
+        location: &Location,
+        there: &RemoteState,
+    ) -> Result<(), StepError> {
+        std::fs::create_dir(location.at())?;
+        let kept =
+            SyncedAttrs { mode: there.state.kept.mode | OWNER_ACCESS, ..SyncedAttrs::default() };
+        let state = State { thing: EntryContent::Directory, kept };
+        let stored = RemoteState { state, ..*there };
+        dfs_paths::copy_access::set_copied_mode(&location.at(), kept.mode)?;
+        location.open()?.sync_all()?;
+        location.sync()?;
+        Ok(self.journal.lock().set(path, Some(Record { stored, stamp: Stamp::default() }))?)
+    }
+
+    /// Creates the missing ancestors of a path on the server. Fails with `Changed` if none is
+    /// missing.
+    pub async fn create_remote_ancestors(&self, path: &[u8]) -> Result<(), StepError> {
+        self.remote.check_is_present().await?;
+        let parent = split(path).0;
+        if parent.is_empty() || self.remote.lookup(parent).await?.is_some() {
+            return Err(StepError::Changed);
+        }
+        for above in above(path) {
+            let here = self.root.locate(above)?.map(|location| location.meta()).transpose();
+            let here =
+                here.or_else(|error| if is_absent(&error) { Ok(None) } else { Err(error) })?;
+            let mode = here.flatten().ok_or(StepError::Changed)?.mode() & 0o777;
+            match self.remote.make_dir(above, mode | OWNER_ACCESS).await {
+                Err(error) if error.code != Code::Exists => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
