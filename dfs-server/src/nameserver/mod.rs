@@ -104,12 +104,12 @@ pub struct Caller {
     /// The server keeps the session for one request of a program without a mount.
     pub is_ephemeral: bool,
     /// What the client assumed when it applied the change locally, if it says so.
-    pub precondition: Option<Precondition>,
+    pub precondition: Option<ClientBaseline>,
 }
 
 /// The state on which a client has applied a change ahead of the server.
 #[derive(Clone, Copy, Debug)]
-pub struct Precondition {
+pub struct ClientBaseline {
     /// The latest lapse of its session at that time.
     pub last_lapse: Seq,
     /// The [own version](dfs_core::attr::Attr::own_version) of the inode that it changes.
@@ -206,7 +206,7 @@ impl NameServer {
             done_below: OpId(caller.done_below),
             who,
             is_ephemeral: false,
-            precondition: (caller.expected_version != 0).then_some(Precondition {
+            precondition: (caller.expected_version != 0).then_some(ClientBaseline {
                 last_lapse: Seq(caller.last_lapse),
                 version: caller.expected_version,
             }),

@@ -1,6 +1,6 @@
 //! Operations for clients that synchronize a tree: conditional removal, and `user.*` attributes.
 
-use super::{Paths, Place, Precondition, User, not_found};
+use super::{Paths, Place, TargetCheck, User, not_found};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op::{self, Exactly, XattrMode};
 use crate::nameserver::replies::{REREADS, busy};
@@ -32,8 +32,7 @@ impl Paths {
             let session = self.session(user)?;
             let (dir, name, found) = self.entry(&session, place).await?;
             let dir = dir.ino;
-            let missing = || FsError::new(Code::NotFound, "the path does not exist");
-            let found = found.ok_or_else(missing)?;
+            let found = found.ok_or_else(not_found)?;
             let Seen { ino, version } = seen;
             if found.kind == Kind::Directory {
                 let op = op::Rmdir { dir, name: name.clone(), at: None };
@@ -68,7 +67,7 @@ impl Paths {
         user: &User,
         place: &Place,
         recursive: bool,
-        precondition: Precondition<'_>,
+        precondition: TargetCheck<'_>,
     ) -> Result<()> {
         let result = async {
             let session = self.session(user)?;

@@ -70,7 +70,7 @@ pub struct User {
 }
 
 /// Decides whether a change may proceed, given the current attributes of its target.
-pub type Precondition<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
+pub type TargetCheck<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
 
 /// The default mode of new files.
 pub const FILE_MODE: u32 = 0o644;

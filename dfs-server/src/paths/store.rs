@@ -1,11 +1,11 @@
 //! Writes a whole file: the data is uploaded first and then committed atomically.
 
-use super::{Paths, Piece, Place, Precondition, User, not_found};
+use super::{Paths, Piece, Place, TargetCheck, User, not_found};
 use crate::nameserver::data::charge::Charge;
 use crate::nameserver::data::guards::LeaseGuard;
 use crate::nameserver::data::stream::{UploadStream, Uploaded};
 use crate::nameserver::data::write::FileChange;
-use crate::nameserver::op::{Commit, MakeFile, new_mode, target_changed};
+use crate::nameserver::op::{Commit, MakeFile, Precondition, new_mode, target_changed};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use dfs_core::access::{EXEC, Privilege, WRITE};
@@ -98,7 +98,7 @@ impl Paths {
         &self,
         user: &User,
         place: &Place,
-        (how, precondition): (StoreOptions, Option<Precondition<'_>>),
+        (how, precondition): (StoreOptions, Option<TargetCheck<'_>>),
         source: &mut impl Feeder,
     ) -> Result<Attr> {
         let result = async {
@@ -189,7 +189,9 @@ impl Paths {
         };
         let found = self.reread(session, found.ino).await?;
         let (version, by_name) = (found.content_ver, matches!(place, Place::Path(_)));
-        if how.if_version.is_some_and(|wanted| wanted != version || (wanted == 0 && by_name)) {
+        let is_stale =
+            |wanted| !Precondition::Version(wanted).holds(&found) || (wanted == 0 && by_name);
+        if how.if_version.is_some_and(is_stale) {
             return wrong(format!("the file has version {version}"));
         }
         // The holder of a lock has the file open.
@@ -210,7 +212,9 @@ impl Paths {
             return Ok(None);
         }
         match self.find(session, place).await {
-            Ok(attr) if attr.ino == target.lease.grant().ino => Ok(Some(attr)),
+            Ok(attr) if Precondition::Inode(target.lease.grant().ino).holds(&attr) => {
+                Ok(Some(attr))
+            }
             Err(error) if error.code != Code::NotFound => Err(error),
             _ => Err(target_changed()),
         }
@@ -242,7 +246,7 @@ impl Paths {
             None => (&names[..], target.lease.grant().ino),
         };
         match self.look(session, path).await? {
-            Some(found) if found.ino == wanted => Ok(()),
+            Some(found) if Precondition::Inode(wanted).holds(&found) => Ok(()),
             _ => Err(target_changed()),
         }
     }

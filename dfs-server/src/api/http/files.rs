@@ -7,7 +7,7 @@ use super::url::{At, Query};
 use super::{auth, locks, sessions};
 use crate::api::log_refusal;
 use crate::nameserver::session::traffic::Counts;
-use crate::paths::{self, ANY_FILE_MODE, Fetched, Piece, Place, Precondition, StoreOptions};
+use crate::paths::{self, ANY_FILE_MODE, Fetched, Piece, Place, StoreOptions, TargetCheck};
 use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -256,7 +256,7 @@ async fn store(
     };
     let preconditions = Preconditions::of(&Method::PUT, headers);
     let check = |current: Option<&Attr>| preconditions.check(current);
-    let check = (!preconditions.is_empty()).then_some(&check as Precondition<'_>);
+    let check = (!preconditions.is_empty()).then_some(&check as TargetCheck<'_>);
     let stored = http.paths.store_if(&user, place, (how, check), source).await;
     if stored.as_ref().is_err_and(|error| error.code == Code::Exists) {
         // Another client has created the file during the upload.

@@ -2,7 +2,7 @@
 //! of another client (`docs/internals/design/delegated-directories.md`).
 
 use crate::nameserver::Caller;
-use crate::nameserver::op::Op;
+use crate::nameserver::op::{Op, Precondition};
 use crate::nameserver::state::State;
 use crate::nameserver::state::absences::is_newer;
 use dfs_core::callback::{Hold, IntentKey};
@@ -38,9 +38,10 @@ pub(super) fn check<T>(
     {
         return Ok(value);
     }
+    let unchanged = Precondition::OwnVersionAtMost(expected.version);
     for ino in targets(intents) {
-        let version = state.store.inode(ino)?.map_or(0, |row| row.attr.own_version());
-        if version > expected.version || is_leased(state, sid, ino) {
+        let has_changed = state.store.inode(ino)?.is_some_and(|row| !unchanged.holds(&row.attr));
+        if has_changed || is_leased(state, sid, ino) {
             return Err(conflict_error(op, ino));
         }
     }

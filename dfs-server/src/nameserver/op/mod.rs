@@ -4,18 +4,16 @@
 //! the intents, runs `check`, invalidates the items that `check` returns, and runs `effect` in the
 //! next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
-mod at_path;
 mod attributes;
 mod backdated;
 mod break_locks;
 mod clone;
 mod commit;
 mod compact;
+mod conditional;
 mod copy_file;
 mod create;
 mod edit;
-mod exactly;
-mod expected_inode;
 mod free_orphan;
 mod install;
 mod intents;
@@ -26,6 +24,7 @@ mod mknod;
 mod node;
 mod outcome;
 mod persistent_lock;
+mod precondition;
 pub mod recent;
 mod removexattr;
 mod rename;
@@ -45,16 +44,15 @@ mod unnamed;
 mod write;
 mod xattr;
 
-pub(crate) use at_path::{AtPath, target_changed};
 pub use backdated::Backdated;
 pub use break_locks::BreakLocks;
 pub use clone::CloneRange;
 pub use commit::{Commit, after_clock_step};
 pub use compact::Compact;
+pub use conditional::Exactly;
+pub(crate) use conditional::{AtPath, ExpectedInode, target_changed};
 pub use copy_file::{CopyFile, CopyTo};
 pub use create::Create;
-pub use exactly::Exactly;
-pub(crate) use expected_inode::ExpectedInode;
 pub use free_orphan::FreeOrphan;
 pub use link::Link;
 pub use make_file::MakeFile;
@@ -62,6 +60,7 @@ pub use mkdir::Mkdir;
 pub use mknod::Mknod;
 pub use node::root;
 pub use persistent_lock::{PERSISTENT_LOCKS_USED_KEY, SetPersistentLock, holders, lock_conflict};
+pub(crate) use precondition::Precondition;
 pub use removexattr::RemoveXattr;
 pub use rename::Rename;
 pub use repair::Repair;

@@ -1,5 +1,6 @@
 //! The preconditions of a transaction.
 
+use crate::nameserver::op::Precondition;
 use crate::nameserver::op::recent::{Key, RecentChanges};
 use crate::nameserver::resolve::{self, Context, Place};
 use crate::storage::metadata::Read;
@@ -63,11 +64,12 @@ impl Condition {
         let holds = match self.expected {
             Expected::Absent | Expected::AbsentSince(_) => return conflict("exists"),
             Expected::Present | Expected::PresentSince(_) => true,
-            Expected::Version(wanted) => attr.content_ver == wanted,
-            Expected::NotAfter(last) => attr.content_ver <= last,
+            Expected::Version(wanted) => Precondition::Version(wanted).holds(&attr),
+            Expected::NotAfter(last) => Precondition::VersionAtMost(last).holds(&attr),
             Expected::UnchangedSince(last, since) => {
                 let changed = recent.changed(Key::Inode(attr.ino), since);
-                attr.content_ver <= last && !changed.unwrap_or(attr.ctime > since)
+                Precondition::VersionAtMost(last).holds(&attr)
+                    && !changed.unwrap_or(attr.ctime > since)
             }
         };
         match holds {
