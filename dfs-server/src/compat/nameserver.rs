@@ -3,7 +3,6 @@
 use crate::nameserver::coherence::holders::Watching;
 use crate::nameserver::coherence::promises::Promised;
 use crate::nameserver::data::content::{ContentRequest, Found, HeldObjects};
-use crate::nameserver::data::snapshot::Snapshot;
 use crate::nameserver::locks::record::RecordLockRequest;
 use crate::nameserver::locks::request::LeaseRequest;
 use crate::nameserver::mutation::{Applied, Guard, Mutation};
@@ -12,6 +11,7 @@ use crate::nameserver::op::{MakeFile, Transaction};
 use crate::nameserver::resolve::{Context, Page, Xattrs};
 use crate::nameserver::session::control::StoresFor;
 use crate::nameserver::session::ephemeral::EphemeralSession;
+use crate::nameserver::snapshot::Snapshot;
 use crate::nameserver::{Caller, Message, NameServer};
 use crate::storage::metadata::MetaStore;
 use dfs_core::attr::Attr;

@@ -43,7 +43,7 @@ pub mod leases {
 #[deprecated]
 #[doc(hidden)]
 pub mod moment {
-    pub use crate::nameserver::data::snapshot::Snapshot as Moment;
+    pub use crate::nameserver::snapshot::Snapshot as Moment;
 }
 
 #[deprecated]

@@ -35,6 +35,7 @@ pub mod op;
 pub(crate) mod replies;
 pub mod resolve;
 pub(crate) mod session;
+pub(crate) mod snapshot;
 mod startup;
 mod state;
 mod statfs;
