@@ -98,7 +98,7 @@ impl NameServer {
         server.state.lock().lapses = Lapses::load(&*server.state.store, sids)?;
         server.load(recovered);
         reservations::restore(&server.state, &server.access);
-        server.coherence.restore_delegations()?;
+        server.coherence.delegations.restore()?;
         Ok(Arc::new(server))
     }
 

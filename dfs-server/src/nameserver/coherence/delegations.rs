@@ -11,7 +11,6 @@
 //! Pages of the table enter a batch only while the committer builds it, so they are written in
 //! order, and before the end of their session.
 
-use super::Coherence;
 use crate::nameserver::committer::Work;
 use crate::nameserver::op::{Flush, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve::Context;
@@ -145,10 +144,15 @@ fn work_of(op: Arc<RecordingOp>) -> Work {
     Work::Op { op, who: Credentials::root(), answer: None, rows: Batch::default() }
 }
 
-impl Coherence {
+/// Keeps the stored delegation table consistent with the callback manager.
+pub(crate) struct DelegationRecorder {
+    pub(super) state: Arc<State>,
+}
+
+impl DelegationRecorder {
     /// Restores the stored delegations. Call this after the sessions are loaded, and before any
     /// client is served. Fails as the metadata store does.
-    pub(in crate::nameserver) fn restore_delegations(&self) -> Result<()> {
+    pub(in crate::nameserver) fn restore(&self) -> Result<()> {
         let sessions: Vec<SessionId> = self.state.inspect().rows.keys().copied().collect();
         let table = DelegationTable::load(&*self.state.store, sessions)?;
         let (holders, mut machines) = (table.holders().collect(), self.state.lock());
@@ -159,7 +163,7 @@ impl Coherence {
 
     /// Restores the delegations in the file of an earlier release, if it exists. The file is
     /// removed when the store has them. Call this before serving any client.
-    pub fn remember_delegations(&self, path: &Path) -> Result<()> {
+    pub(crate) fn import_file(&self, path: &Path) -> Result<()> {
         let mut holders = match std::fs::read(path) {
             Ok(bytes) => decode_file(&bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -183,7 +187,7 @@ impl Coherence {
     }
 
     /// Wraps a change by `origin`, so that its batch records the delegations of its reply.
-    pub(crate) fn recording(
+    pub(crate) fn wrap(
         &self,
         origin: SessionId,
         op: Arc<dyn Op>,
@@ -205,7 +209,7 @@ impl Coherence {
 
     /// Records the current delegates of `inos`, and returns when a new leader would find them.
     /// After an error, no client may be told of these delegations.
-    pub(crate) async fn record_delegations(&self, inos: &[Ino]) -> Result<()> {
+    pub(crate) async fn record(&self, inos: &[Ino]) -> Result<()> {
         let (is_held, is_pending) = {
             let mut machines = self.state.lock();
             update_table(&mut machines, inos);

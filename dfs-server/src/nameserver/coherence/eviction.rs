@@ -56,7 +56,7 @@ impl Coherence {
             machines.draw(1)
         };
         let delegated: Vec<Ino> = wanted.into_iter().map(ino_of).collect();
-        self.record_delegations(&delegated).await?;
+        self.delegations.record(&delegated).await?;
         Ok((delegated, as_of))
     }
 

@@ -63,7 +63,7 @@ impl Coherence {
         for inos in inos.chunks(limits::DELEGATED_PER_REQUEST) {
             let items = inos.iter().map(|&dir| callback::Item::Undelegate { dir });
             self.invalidate(NOBODY, Vec::new(), items.collect()).await?;
-            self.record_recall(inos);
+            self.delegations.record_recall(inos);
         }
         Ok(())
     }

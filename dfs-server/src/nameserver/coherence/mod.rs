@@ -18,6 +18,7 @@ pub(crate) mod promises;
 use super::op::recent::RecentChanges;
 use super::state::State;
 use changes::{ChangedItems, Changes};
+use delegations::DelegationRecorder;
 use dfs_core::callback::Key;
 use dfs_core::time::Timestamp;
 use dfs_core::{Result, Seq, SessionId};
@@ -29,6 +30,7 @@ pub struct Coherence {
     state: Arc<State>,
     /// When names and attributes last changed.
     pub recent: Arc<RecentChanges>,
+    pub(crate) delegations: DelegationRecorder,
     changes: Changes,
     watchers: Arc<Watchers>,
 }
@@ -37,7 +39,8 @@ impl Coherence {
     /// The callback manager of a server that starts at `now` and broadcasts to `changes`.
     pub(super) fn new(state: Arc<State>, changes: Changes, now: Timestamp) -> Coherence {
         let recent = Arc::new(RecentChanges::new(now));
-        Coherence { state, recent, changes, watchers: Arc::default() }
+        let delegations = DelegationRecorder { state: state.clone() };
+        Coherence { state, recent, delegations, changes, watchers: Arc::default() }
     }
 
     /// Sends a completed change to the watchers.

@@ -307,7 +307,7 @@ impl Mutator {
         let mut applied = self.applied(caller, running, done)?;
         self.coherence.announce(changed);
         let dirs: Vec<Ino> = directories_of(&applied.outcome).collect();
-        if let Err(error) = self.coherence.record_delegations(&dirs).await {
+        if let Err(error) = self.coherence.delegations.record(&dirs).await {
             tracing::warn!(%error, "cannot record delegations, so the reply grants none");
             applied.kept.delegated.clear();
         }
@@ -335,8 +335,10 @@ impl Mutator {
         let answer = machines.is_remembered(caller.sid).then_some(answer);
         // This change may remove the only path to a file that a session has open.
         let lookups = self.access.begin_save(&machines);
-        let (op, who) =
-            (self.coherence.recording(origin, mutation.op.clone(), rule), caller.who.clone());
+        let (op, who) = (
+            self.coherence.delegations.wrap(origin, mutation.op.clone(), rule),
+            caller.who.clone(),
+        );
         let work = Work::Op { op: op.clone(), who, answer, rows: lookups.rows() };
         let (tx, rx) = oneshot::channel();
         let turn = self.state.committer.enqueue(work, move |done| {
