@@ -11,8 +11,9 @@
 use dfs_core::limits::{LOCK_WAIT_MEMORY, MESSAGE_MAX, REQUEST_MEMORY, SMALL_MESSAGE_MAX};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::Link;
+use parking_lot::Mutex;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::futures::TaskLocalFuture;
@@ -40,7 +41,12 @@ impl Default for RequestMemory {
 
 /// The share of one call. It is returned when the last clone is dropped.
 #[derive(Clone)]
-pub struct Reservation(Arc<(RequestMemory, Mutex<State>)>);
+pub struct Reservation(Arc<Share>);
+
+struct Share {
+    memory: RequestMemory,
+    state: Mutex<State>,
+}
 
 #[derive(Default)]
 struct State {
@@ -53,7 +59,7 @@ struct State {
 impl Reservation {
     /// An empty reservation.
     pub fn new(memory: RequestMemory) -> Reservation {
-        Reservation(Arc::new((memory, Mutex::default())))
+        Reservation(Arc::new(Share { memory, state: Mutex::default() }))
     }
 
     /// The reservation of the call that this task executes, if it executes one.
@@ -74,33 +80,29 @@ impl Reservation {
         if !(SMALL_MESSAGE_MAX + 1..=MESSAGE_MAX).contains(&(len as usize)) {
             return false;
         }
-        self.state().is_queued = true;
+        self.0.state.lock().is_queued = true;
         // The semaphore is never closed.
-        let permit = self.0.0.active.clone().acquire_many_owned(len).await.ok();
-        *self.state() = State { permit, is_queued: false, was_queued: true };
+        let permit = self.0.memory.active.clone().acquire_many_owned(len).await.ok();
+        *self.0.state.lock() = State { permit, is_queued: false, was_queued: true };
         true
     }
 
     /// Hands over the share of the last message, for work that continues after the next one.
     pub fn take(&self) -> Option<OwnedSemaphorePermit> {
-        self.state().permit.take()
+        self.0.state.lock().permit.take()
     }
 
     /// Whether the budget has delayed the call since this was last called.
     fn was_delayed(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         std::mem::take(&mut state.was_queued) || state.is_queued
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.1.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Must precede every wait for a lock or lease. Fails with `Busy` if too many large requests wait.
 pub fn before_lock_wait() -> Result<()> {
     let Some(reservation) = Reservation::current() else { return Ok(()) };
-    let (allowance, mut state) = (&reservation.0.0.lock_waiters, reservation.state());
+    let (allowance, mut state) = (&reservation.0.memory.lock_waiters, reservation.0.state.lock());
     if let Some(permit) = &mut state.permit
         && !Arc::ptr_eq(permit.semaphore(), allowance)
     {

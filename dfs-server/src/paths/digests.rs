@@ -7,8 +7,9 @@ use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::range::Range;
 use dfs_proto::blocks::Digest;
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The stripes whose digests are remembered: 32 GiB of data in about 17 MiB.
 const CACHED_STRIPES: NonZeroUsize = NonZeroUsize::new(8192).expect("not 0");
@@ -27,12 +28,6 @@ pub(super) struct Cache(Mutex<LruCache<Key, Vec<Digest>>>);
 impl Default for Cache {
     fn default() -> Cache {
         Cache(Mutex::new(LruCache::sparse(CACHED_STRIPES)))
-    }
-}
-
-impl Cache {
-    fn lock(&self) -> MutexGuard<'_, LruCache<Key, Vec<Digest>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -90,12 +85,12 @@ impl Digests {
         let key = key.collect::<Option<Vec<_>>>().map(|key| (self.block, key));
         let is_hole = parts.iter().all(|part| part.source == Source::Hole);
         let trusted = key.as_ref().filter(|_| is_hole || !self.is_for_reuse);
-        if let Some(digests) = trusted.and_then(|key| cache.lock().get(key).cloned()) {
+        if let Some(digests) = trusted.and_then(|key| cache.0.lock().get(key).cloned()) {
             return Ok(digests);
         }
         let digests = Box::pin(self.paths.server.objects.hash(&parts, stripe, self.block)).await?;
         if let Some(key) = key {
-            cache.lock().put(key, digests.clone());
+            cache.0.lock().put(key, digests.clone());
         }
         Ok(digests)
     }

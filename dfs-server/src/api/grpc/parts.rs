@@ -5,8 +5,9 @@ use bytes::Bytes;
 use dfs_core::limits::{CALLS_PER_CONNECTION, CHUNK};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::SendPartReq;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// A part, and where to report that its upload has taken it.
@@ -26,15 +27,11 @@ pub(super) struct Inbox {
 }
 
 impl Inboxes {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, mpsc::Sender<Part>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds an upload.
     pub(super) fn open(&self) -> Result<Inbox> {
         let secret = Bytes::copy_from_slice(&crate::auth::random::<16>()?);
         let (sender, arriving) = mpsc::channel(1);
-        self.lock().insert(secret.clone(), sender);
+        self.0.lock().insert(secret.clone(), sender);
         Ok(Inbox { all: self.clone(), secret, arriving, early: HashMap::new() })
     }
 
@@ -44,7 +41,7 @@ impl Inboxes {
             return Err(FsError::new(Code::Invalid, format!("a part exceeds {CHUNK} bytes")));
         }
         let ended = || FsError::new(Code::Stale, "the upload has ended");
-        let inbox = self.lock().get(&part.upload).cloned().ok_or_else(ended)?;
+        let inbox = self.0.lock().get(&part.upload).cloned().ok_or_else(ended)?;
         let (report, taken) = oneshot::channel();
         inbox.send((part, report)).await.map_err(|_| ended())?;
         taken.await.map_err(|_| ended())
@@ -71,7 +68,7 @@ impl Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        self.all.lock().remove(&self.secret);
+        self.all.0.lock().remove(&self.secret);
     }
 }
 
@@ -90,5 +87,5 @@ async fn parts_are_taken_in_order_and_fail_with_their_upload() {
         tokio::join!(biased; send(&upload, 3), send(&upload, 2), send(&upload, 1), take);
     assert_eq!(taken, [1, 2].map(|byte| Piece::Data(vec![byte].into(), Some(0))));
     assert_eq!((first, second, third.unwrap_err().code), (Ok(()), Ok(()), Code::Stale));
-    assert!(all.lock().is_empty());
+    assert!(all.0.lock().is_empty());
 }

@@ -13,8 +13,9 @@ use dfs_core::grant::Mode;
 use dfs_core::page::{self, Page, PageRequest};
 use dfs_core::{Ino, Result, SessionId};
 use dfs_proto::v1;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The content version of a file, or the entry version of a directory.
 fn version(attr: &Attr) -> u64 {
@@ -43,15 +44,11 @@ pub struct Watching {
 }
 
 impl Watchers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Watcher>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Forgets unlinked inodes, which can no longer be queried.
     pub(super) fn forget(&self, items: &[Item]) {
         for item in items {
             let Item::Nlink0 { ino } = item else { continue };
-            for watcher in self.lock().values_mut() {
+            for watcher in self.all.lock().values_mut() {
                 watcher.sent.remove(ino);
             }
         }
@@ -59,7 +56,7 @@ impl Watchers {
 
     /// The watchers that were sent an inode. `above` lists its ancestors, nearest first.
     fn of(&self, ino: Ino, above: &[Ino]) -> Vec<(page::Key, v1::Holder)> {
-        let watchers = self.lock();
+        let watchers = self.all.lock();
         let covers = |(_, watcher): &(&u64, &Watcher)| match watcher.recursive {
             true => above.contains(&watcher.root),
             false => above.first() == Some(&watcher.root),
@@ -78,7 +75,7 @@ impl Watchers {
 impl Watching {
     /// Records that these attributes are being sent to the watcher.
     pub fn record_sent<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
-        if let Some(watcher) = self.watchers.lock().get_mut(&self.number) {
+        if let Some(watcher) = self.watchers.all.lock().get_mut(&self.number) {
             watcher.sent.extend(attrs.map(|attr| (attr.ino, version(attr))));
         }
     }
@@ -86,7 +83,7 @@ impl Watching {
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        self.watchers.lock().remove(&self.number);
+        self.watchers.all.lock().remove(&self.number);
     }
 }
 
@@ -95,7 +92,7 @@ impl Coherence {
     pub fn watching(&self, client: String, root: Ino, recursive: bool) -> Watching {
         let number = self.state.lock().number();
         let watcher = Watcher { client, root, recursive, sent: HashMap::new() };
-        self.watchers.lock().insert(number, watcher);
+        self.watchers.all.lock().insert(number, watcher);
         Watching { watchers: self.watchers.clone(), number }
     }
 

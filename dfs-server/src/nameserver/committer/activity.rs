@@ -2,8 +2,8 @@
 
 use crate::storage::metadata::Batch;
 use dfs_core::extent::ObjectName;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -42,7 +42,7 @@ impl Activity {
             self.expect_garbage();
         }
         if !batch.counts.is_empty() {
-            let mut recounted = self.recounted();
+            let mut recounted = self.recounted.lock();
             recounted.take_if(|objects| objects.len() + batch.counts.len() > RECOUNTED_MAX);
             if let Some(objects) = &mut *recounted {
                 objects.extend(batch.counts.keys());
@@ -53,11 +53,7 @@ impl Activity {
     /// The objects whose reference counts have changed since the last call; `None` at the first
     /// call and after too many changes.
     pub fn take_recounted(&self) -> Option<Vec<ObjectName>> {
-        self.recounted().replace(Vec::new())
-    }
-
-    fn recounted(&self) -> MutexGuard<'_, Option<Vec<ObjectName>>> {
-        self.recounted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recounted.lock().replace(Vec::new())
     }
 
     /// Requests a collection.

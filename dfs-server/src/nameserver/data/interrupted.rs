@@ -10,8 +10,9 @@ use dfs_core::Ino;
 use dfs_core::extent::Extent;
 use dfs_core::time::Timestamp;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedMutexGuard, watch};
 
 /// The number of uploads whose data is kept. The oldest goes first.
@@ -79,7 +80,7 @@ impl InterruptedUploads {
     pub async fn begin(&self, destination: &Destination, client: &str) -> Attempt {
         let of = (destination.clone(), client.to_owned());
         let attempts = {
-            let mut all = lock(&self.attempts);
+            let mut all = self.attempts.lock();
             all.retain(|attempts| attempts.strong_count() > 0);
             let found = all.iter().filter_map(Weak::upgrade).find(|attempts| attempts.of == of);
             found.unwrap_or_else(|| {
@@ -96,7 +97,7 @@ impl InterruptedUploads {
 
     /// The data that is kept for a destination.
     pub fn get(&self, destination: &Destination) -> Option<Arc<Prefix>> {
-        let retained = lock(&self.retained);
+        let retained = self.retained.lock();
         retained.iter().find(|(its, _)| its == destination).map(|(_, prefix)| prefix.clone())
     }
 
@@ -105,7 +106,7 @@ impl InterruptedUploads {
         let (table, prefix) = (Arc::downgrade(self), Arc::new(prefix));
         let expiring = Arc::downgrade(&prefix);
         self.forget(&destination);
-        let mut retained = lock(&self.retained);
+        let mut retained = self.retained.lock();
         if retained.len() == RETAINED_MAX {
             retained.pop_front();
         }
@@ -113,19 +114,19 @@ impl InterruptedUploads {
         tokio::spawn(async move {
             tokio::time::sleep(timers().resume_term()).await;
             if let Some(table) = table.upgrade() {
-                lock(&table.retained).retain(|(_, its)| Arc::as_ptr(its) != expiring.as_ptr());
+                table.retained.lock().retain(|(_, its)| Arc::as_ptr(its) != expiring.as_ptr());
             }
         });
     }
 
     /// Releases the data of one destination.
     pub fn forget(&self, destination: &Destination) {
-        lock(&self.retained).retain(|(its, _)| its != destination);
+        self.retained.lock().retain(|(its, _)| its != destination);
     }
 
     /// Releases all data, to free space.
     pub fn clear(&self) {
-        lock(&self.retained).clear();
+        self.retained.lock().clear();
     }
 }
 
@@ -134,8 +135,4 @@ impl Expendable for InterruptedUploads {
         self.clear();
         Box::pin(std::future::ready(false))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

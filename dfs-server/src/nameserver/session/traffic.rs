@@ -2,10 +2,11 @@
 
 use dfs_core::SessionId;
 use dfs_proto::v1::{ClientTraffic, SessionInfo};
+use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 /// Maximum number of tracked clients. Beyond that, all counters are reset.
 const CLIENTS_MAX: usize = 4096;
@@ -84,9 +85,9 @@ impl Traffic {
     /// All counters. Those of closed sessions are discarded.
     pub fn all(&self, sessions: &[SessionInfo]) -> Vec<ClientTraffic> {
         let client = |sid: &SessionId| sessions.iter().find(|session| session.sid == sid.0);
-        let mut mounts = self.sessions.write().unwrap_or_else(PoisonError::into_inner);
+        let mut mounts = self.sessions.write();
         mounts.retain(|sid, _| client(sid).is_some());
-        let programs = self.programs.read().unwrap_or_else(PoisonError::into_inner);
+        let programs = self.programs.read();
         let mounts = mounts.iter().filter_map(|(sid, counts)| {
             Some(counts.shown(sid.0, client(sid)?.description.clone()))
         });
@@ -100,10 +101,10 @@ fn counts_of<Who: Clone + Eq + Hash>(
     who: &Who,
     totals: &Arc<Totals>,
 ) -> Arc<Counts> {
-    if let Some(counts) = table.read().unwrap_or_else(PoisonError::into_inner).get(who) {
+    if let Some(counts) = table.read().get(who) {
         return counts.clone();
     }
-    let mut table = table.write().unwrap_or_else(PoisonError::into_inner);
+    let mut table = table.write();
     if table.len() >= CLIENTS_MAX {
         table.clear();
     }
