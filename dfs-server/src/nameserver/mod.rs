@@ -369,7 +369,7 @@ impl NameServer {
     /// Moves the delegations that an earlier release recorded in this file to the metadata store.
     /// Call this before serving any client.
     pub fn remember_delegations(&self, path: &Path) -> Result<()> {
-        self.coherence.delegations.import_file(path)
+        self.coherence.remember_delegations(path)
     }
 
     /// For simulations: whether the server would wait for the session before a change (I7).

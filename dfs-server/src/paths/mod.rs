@@ -44,6 +44,8 @@ pub use watch::{Found, WatchEvent};
 pub use crate::nameserver::data::stream::Piece;
 pub use crate::nameserver::resolve::Place;
 
+#[doc(hidden)]
+pub use TargetCheck as Precondition;
 #[deprecated]
 #[doc(hidden)]
 pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};

@@ -23,6 +23,7 @@ use dfs_core::callback::Key;
 use dfs_core::time::Timestamp;
 use dfs_core::{Result, Seq, SessionId};
 use holders::Watchers;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Keeps the caches of clients coherent.
@@ -41,6 +42,12 @@ impl Coherence {
         let recent = Arc::new(RecentChanges::new(now));
         let delegations = DelegationRecorder { state: state.clone() };
         Coherence { state, recent, delegations, changes, watchers: Arc::default() }
+    }
+
+    /// Restores the delegations in the file of an earlier release. Call this before serving any
+    /// client.
+    pub fn remember_delegations(&self, path: &Path) -> Result<()> {
+        self.delegations.import_file(path)
     }
 
     /// Sends a completed change to the watchers.
