@@ -1,6 +1,6 @@
 //! Creating, renaming and removing entries.
 
-use super::{Paths, Place, User};
+use super::{Paths, Place, User, not_found};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op;
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -35,9 +35,8 @@ impl Paths {
             }
             let (dir, name, _) = self.entry(&session, place).await?;
             self.make_one(&session, dir.ino, &name, mode).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn enter_or_make(
@@ -85,9 +84,8 @@ impl Paths {
             let (dir, name, _) = self.entry(&session, place).await?;
             let symlink = op::Symlink { dir: dir.ino, name, target };
             self.change(&session, Mutation::new(symlink)).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Creates a hard link. Errors: those of link(2).
@@ -98,9 +96,8 @@ impl Paths {
             let (dir, name, _) = self.entry(&session, place).await?;
             self.change(&session, Mutation::new(op::Link { ino, dir: dir.ino, name, at: None }))
                 .await
-        }
-        .await;
-        self.explain(user, &[file, place], result).await
+        };
+        self.explain(user, &[file, place], result.await).await
     }
 
     /// Sets an extended attribute. Errors: those of setxattr(2).
@@ -115,9 +112,8 @@ impl Paths {
             let ino = self.find(&session, place).await?.ino;
             let set = op::SetXattr { ino, name, value, mode: op::XattrMode::Any };
             self.change(&session, Mutation::new(set)).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Changes permissions, owner or times. Errors: `NotFound`, `NotPermitted`, `AccessDenied`, `Invalid`
@@ -128,9 +124,8 @@ impl Paths {
             let ino = self.find(&session, place).await?.ino;
             let set = op::SetAttributes { ino, set, opened: false, at: None };
             self.change(&session, Mutation::new(set)).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Renames, replacing an existing target unless `noreplace`. Errors: those of rename(2).
@@ -161,9 +156,8 @@ impl Paths {
                 .mutate_when_unlocked(&session, Mutation::new(rename))
                 .await?;
             applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
-        }
-        .await;
-        self.explain(user, &[from, to], result).await
+        };
+        self.explain(user, &[from, to], result.await).await
     }
 
     /// Removes a file (after waiting for its writers), an empty directory, or with `recursive` a
@@ -173,8 +167,7 @@ impl Paths {
         let result = async {
             let session = self.session(user)?;
             let (dir, name, found) = self.entry(&session, place).await?;
-            let missing = || FsError::new(Code::NotFound, "the path does not exist");
-            let mut way = vec![(dir.ino, name, found.ok_or_else(missing)?)];
+            let mut way = vec![(dir.ino, name, found.ok_or_else(not_found)?)];
             let mut removed = 0;
             while let Some((dir, name, attr)) = way.last() {
                 let (dir, name, attr) = (*dir, name.clone(), attr.clone());
@@ -199,9 +192,8 @@ impl Paths {
                 way.pop();
             }
             Ok(removed)
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Removes non-directories up to the first subdirectory. Returns their count and that entry.

@@ -35,9 +35,8 @@ impl Paths {
                 }
             }
             Err(FsError::new(Code::Busy, "the target keeps being created and removed"))
-        }
-        .await;
-        self.explain(user, &[from, to], result).await
+        };
+        self.explain(user, &[from, to], result.await).await
     }
 
     async fn try_copy(

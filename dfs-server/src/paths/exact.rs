@@ -42,9 +42,8 @@ impl Paths {
             let op = op::Unlink { dir, name: name.clone(), at: None };
             let removal = Mutation::new(Exactly { op, dir, name, ino, version });
             self.unlink(&session, &found, removal).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// The identity of the file system, after a new checkpoint if one is requested, and the last
@@ -86,9 +85,8 @@ impl Paths {
                 }
             }
             Err(busy("file"))
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.
@@ -107,9 +105,8 @@ impl Paths {
             let session = self.session(user)?;
             let ino = self.find(&session, place).await?.ino;
             self.xattrs_of(&session, ino, with_acls).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn xattrs_of(
@@ -157,8 +154,7 @@ impl Paths {
                 }
             }
             Ok(attr)
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 }

@@ -96,9 +96,8 @@ impl Paths {
             let attr = self.find(&session, place).await?;
             let version = self.version(&session, attr, |_| Range::ALL).await?;
             Ok(HeldVersion::new(version, session))
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Fails with `AccessDenied` if the caller has lost the permission to read the file of a running
@@ -187,9 +186,8 @@ impl Paths {
                 self.version(&session, attr, |attr| Range::new(off.min(attr.size), attr.size));
             let Version { attr, extents, .. } = version.await?;
             Ok((attr, extents))
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     pub(super) async fn version(

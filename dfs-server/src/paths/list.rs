@@ -140,9 +140,8 @@ impl Paths {
             }
             page.next = way.into_iter().map(|level| level.step).collect();
             Ok(page)
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     async fn more(

@@ -20,9 +20,8 @@ impl Paths {
             let session = self.session(user)?;
             self.find(&session, &Place::File(ino)).await?;
             self.server.persistent_locks.lock_persistent(&session, ino, write, wait).await
-        }
-        .await;
-        self.explain(user, &[], result).await
+        };
+        self.explain(user, &[], result.await).await
     }
 
     /// Releases one lock of this user and client. Errors: `Fenced` if there is none.
@@ -37,9 +36,8 @@ impl Paths {
             let session = self.session(user)?;
             let ino = self.find(&session, place).await?.ino;
             self.server.persistent_locks.break_locks(&session, ino).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// The holders of a file's lock. Errors: `NotFound`.
@@ -48,8 +46,7 @@ impl Paths {
             let session = self.session(user)?;
             self.find(&session, &Place::File(ino)).await?;
             self.server.persistent_locks.persistent_holders(&session.caller(), ino)
-        }
-        .await;
-        self.explain(user, &[], result).await
+        };
+        self.explain(user, &[], result.await).await
     }
 }

@@ -120,9 +120,8 @@ impl Paths {
                 precondition(self.present(session, place, &target).await?.as_ref())?;
             }
             self.commit(session, target, how, uploaded).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Creates or replaces a file from objects that are already stored. Errors: those of
@@ -139,9 +138,8 @@ impl Paths {
             let target = self.target((&session, user), place, how).await?;
             let (size, extents) = content;
             self.commit(&session, target, how, Uploaded { size, extents, guard: None }).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Starts to receive the data of a file, which its quotas limit.

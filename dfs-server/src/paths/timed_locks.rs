@@ -86,9 +86,8 @@ impl Paths {
                     Err(error)
                 }
             }
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     fn keep(&self, user: &User, lease: Lease, term: Duration) -> Result<Token> {

@@ -64,9 +64,8 @@ impl Paths {
                 }
             });
             Ok(event)
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 }
 

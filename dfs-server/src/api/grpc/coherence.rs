@@ -1,6 +1,6 @@
 //! The `Coherence` service: leases, content, commits, record locks.
 
-use super::{Services, attr_of, mark, mark_of, name_of};
+use super::{Answer, Services, attr_of, mark, mark_of};
 use crate::nameserver::data::content::{ContentRequest, Found};
 use crate::nameserver::data::packed::Packer;
 use crate::nameserver::data::write::{FileChange, MountCommit, TokenCommit};
@@ -13,6 +13,7 @@ use dfs_core::attr::{NewMode, SetTime};
 use dfs_core::extent::{Extent, ObjectName};
 use dfs_core::grant::Mode;
 use dfs_core::lock::{Owner, RecordLock, range_of};
+use dfs_core::name::Name;
 use dfs_core::stores::{Right, to_create, to_create_any};
 use dfs_core::{Code, Fence, FsError, Result, SessionId, limits, range};
 use dfs_proto::call::{Reply as _, Request as _};
@@ -23,9 +24,7 @@ use dfs_proto::convert::{
 use dfs_proto::v1::coherence_server::Coherence;
 use dfs_proto::v1::*;
 use std::time::Duration;
-use tonic::{Request, Response, Status};
-
-type Answer<T> = Result<Response<T>, Status>;
+use tonic::Request;
 
 fn content_rep(found: Found) -> ContentRep {
     let ver = found.attr.content_ver;
@@ -149,7 +148,7 @@ impl Services {
                 let make = op::MakeFile {
                     who: self.caller_of(&file.who.unwrap_or_default()).who,
                     dir: ino_from(file.dir),
-                    name: name_of(&file.name)?,
+                    name: Name::new(&file.name)?,
                     mode: NewMode { mode: file.mode, umask: file.umask },
                     at: time_from(file.at)?,
                     changed_at: file.changed_at.map(|at| time_from(Some(at))).transpose()?,

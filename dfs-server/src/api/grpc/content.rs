@@ -1,7 +1,7 @@
 //! The `FileStore` service of a name server: object I/O for clients with a session, and requests of
 //! other stores and programs to the embedded store.
 
-use super::{NOBODY, Services, file_store};
+use super::{Answer, NOBODY, Services, file_store};
 use bytes::Bytes;
 use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
@@ -13,8 +13,6 @@ use dfs_proto::v1::*;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-
-type Answer<T> = Result<Response<T>, Status>;
 
 /// Chunks that may wait for the disk or for the network.
 const QUEUE: usize = 4;

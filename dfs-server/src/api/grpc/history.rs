@@ -1,7 +1,7 @@
 //! The `History` service: snapshots, versions and the trash.
 
 use super::paths::place_from;
-use super::{NOBODY, Services};
+use super::{Answer, NOBODY, Services};
 use crate::nameserver::old_paths::joined;
 use crate::nameserver::timeline::Retained;
 use crate::paths::{Listed, RestoreSource, Trashed};
@@ -11,9 +11,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::convert::{attr_to, kind_to, time_to};
 use dfs_proto::v1::history_server::History;
 use dfs_proto::v1::*;
-use tonic::{Request, Response, Status};
-
-type Answer<T> = Result<Response<T>, Status>;
+use tonic::Request;
 
 /// The paths in one reply have at most this many bytes.
 const PATH_BYTES_MAX: usize = 2 << 20;

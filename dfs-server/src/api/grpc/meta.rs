@@ -1,10 +1,11 @@
 //! The `Meta` service: the namespace and attributes.
 
-use super::{Services, attr_of, mark, mark_of, name_of};
+use super::{Answer, Services, attr_of, mark, mark_of};
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
 use dfs_core::attr::NewMode;
 use dfs_core::limits::{PATH_COMPONENTS, READDIR_PAGE};
+use dfs_core::name::Name;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, Fence, FsError, Result};
 use dfs_proto::call::{Reply, Request as _};
@@ -13,8 +14,6 @@ use dfs_proto::v1::meta_server::Meta;
 use dfs_proto::v1::*;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-
-type Answer<T> = Result<Response<T>, Status>;
 
 fn entry_rep(applied: &Applied) -> EntryRep {
     EntryRep {
@@ -52,7 +51,7 @@ fn opening(op: impl op::Op + 'static, open: Vec<u64>) -> Mutation {
 /// Restricts `op` to the inode `ino` under `name` in `dir`, unless `ino` is 0.
 fn expecting<O>(op: O, dir: u64, name: &[u8], ino: u64) -> Result<op::ExpectedInode<O>> {
     let ino = (ino != 0).then(|| ino_from(ino));
-    Ok(op::ExpectedInode { op, dir: ino_from(dir), name: name_of(name)?, ino })
+    Ok(op::ExpectedInode { op, dir: ino_from(dir), name: Name::new(name)?, ino })
 }
 
 impl Services {
@@ -81,7 +80,7 @@ impl Services {
         let mutation = if req.unnamed {
             Mutation::new(op::CreateUnnamed { dir, mode })
         } else {
-            let (name, exclusive) = (name_of(&req.name)?, req.exclusive);
+            let (name, exclusive) = (Name::new(&req.name)?, req.exclusive);
             Mutation::new(op::Create { dir, name, mode, exclusive })
         };
         let applied = self.server.mutator.mutate(caller.clone(), mutation).await?;
@@ -109,14 +108,14 @@ impl Services {
         let drawn = (req.ino != 0).then(|| (ino_from(req.ino), Fence(req.fence)));
         let made = drawn.map(|(ino, _)| time_from(req.at).map(|at| (ino, at))).transpose()?;
         let mode = NewMode { mode: req.mode, umask: req.umask };
-        let mkdir = op::Mkdir { dir: ino_from(req.dir), name: name_of(&req.name)?, mode, made };
+        let mkdir = op::Mkdir { dir: ino_from(req.dir), name: Name::new(&req.name)?, mode, made };
         let mutation = Mutation { drawn, ..Mutation::new(mkdir) };
         let applied = self.server.mutator.mutate(caller, mutation).await?;
         Ok(EntryRep { roomy: self.server.mutator.is_roomy(), ..entry_rep(&applied) })
     }
 
     async fn make_symlink(&self, req: SymlinkReq) -> Result<EntryRep> {
-        let (name, target) = (name_of(&req.name)?, req.target.to_vec());
+        let (name, target) = (Name::new(&req.name)?, req.target.to_vec());
         let link = op::Symlink { dir: ino_from(req.dir), name, target };
         let mutation = if req.ino == 0 {
             Mutation::new(link)
@@ -161,7 +160,7 @@ impl Meta for Services {
     async fn lookup(&self, req: Request<LookupReq>) -> Answer<EntryRep> {
         let req = req.into_inner();
         self.answer("lookup", req.identity(), async {
-            let name = name_of(&req.name)?;
+            let name = Name::new(&req.name)?;
             let (attr, promised) =
                 self.server.reader.lookup(&self.caller(&req), ino_from(req.dir), &name).await?;
             let (mark, attr) = (Some(mark(promised)), attr_of(&attr));
@@ -177,7 +176,7 @@ impl Meta for Services {
                 let text = format!("too many path components: {}", req.components.len());
                 return Err(FsError::new(Code::NameTooLong, text));
             }
-            let path = req.components.iter().map(|c| name_of(c)).collect::<Result<Vec<_>>>()?;
+            let path = req.components.iter().map(|c| Name::new(c)).collect::<Result<Vec<_>>>()?;
             let (caller, dir) = (self.caller(&req), ino_from(req.dir));
             let attr = self.server.reader.lookup_path(&caller, dir, &path).await?;
             Ok(EntryRep { attr: attr_of(&attr), ..EntryRep::default() })
@@ -242,7 +241,7 @@ impl Meta for Services {
         self.answer("mknod", req.identity(), async {
             let mknod = op::Mknod {
                 dir: ino_from(req.dir),
-                name: name_of(&req.name)?,
+                name: Name::new(&req.name)?,
                 mode: NewMode { mode: req.mode, umask: req.umask },
                 kind: kind_from(req.kind)?,
                 rdev: req.rdev,
@@ -262,7 +261,7 @@ impl Meta for Services {
     async fn link(&self, req: Request<LinkReq>) -> Answer<EntryRep> {
         let req = req.into_inner();
         self.answer("link", req.identity(), async {
-            let name = name_of(&req.name)?;
+            let name = Name::new(&req.name)?;
             let at = shown_at(req.at)?;
             let link = op::Link { ino: ino_from(req.ino), dir: ino_from(req.dir), name, at };
             let mutation = match req.unnamed {
@@ -278,7 +277,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("unlink", req.identity(), async {
             let at = shown_at(req.at)?;
-            let unlink = op::Unlink { dir: ino_from(req.dir), name: name_of(&req.name)?, at };
+            let unlink = op::Unlink { dir: ino_from(req.dir), name: Name::new(&req.name)?, at };
             let unlink = expecting(unlink, req.dir, &req.name, req.expected_ino)?;
             let mutation = opening(unlink, req.open.clone());
             Ok(remove_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
@@ -290,7 +289,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("rmdir", req.identity(), async {
             let at = shown_at(req.at)?;
-            let rmdir = op::Rmdir { dir: ino_from(req.dir), name: name_of(&req.name)?, at };
+            let rmdir = op::Rmdir { dir: ino_from(req.dir), name: Name::new(&req.name)?, at };
             let rmdir = expecting(rmdir, req.dir, &req.name, req.expected_ino)?;
             Ok(remove_rep(
                 &self.server.mutator.mutate(self.caller(&req), Mutation::new(rmdir)).await?,
@@ -304,9 +303,9 @@ impl Meta for Services {
         self.answer("rename", req.identity(), async {
             let rename = op::Rename {
                 from_dir: ino_from(req.from_dir),
-                from_name: name_of(&req.from_name)?,
+                from_name: Name::new(&req.from_name)?,
                 to_dir: ino_from(req.to_dir),
-                to_name: name_of(&req.to_name)?,
+                to_name: Name::new(&req.to_name)?,
                 noreplace: req.noreplace,
                 exchange: req.exchange,
                 whiteout: req.whiteout,

@@ -45,7 +45,6 @@ use bytes::Bytes;
 use dfs_core::attr::Attr;
 use dfs_core::callback::Key;
 use dfs_core::limits::{MESSAGE_MAX, UNAUTHENTICATED_MESSAGE_MAX};
-use dfs_core::name::Name;
 use dfs_core::stores::Right;
 use dfs_core::{Code, FsError, Result, SessionId};
 use dfs_proto::bulk::BypassCodec;
@@ -60,6 +59,9 @@ use tonic::service::Routes;
 use tonic::{Response, Status};
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 use tracing::Instrument;
+
+/// The result of a handler.
+type Answer<T> = Result<Response<T>, Status>;
 
 /// The session and operation ID of calls that have none.
 const NOBODY: (u64, u64) = (0, 0);
@@ -252,7 +254,7 @@ impl Services {
         verb: &'static str,
         (session, request): (u64, u64),
         work: impl Future<Output = Result<R>>,
-    ) -> Result<Response<R>, Status> {
+    ) -> Answer<R> {
         self.count(verb, session);
         let began = std::time::Instant::now();
         let span = tracing::debug_span!("rpc", op = verb, session, request);
@@ -282,10 +284,6 @@ fn reflection() -> ServerReflectionServer<impl ServerReflection> {
         .register_encoded_file_descriptor_set(v1::DESCRIPTORS)
         .build_v1();
     services.expect("the descriptors come from the same build")
-}
-
-fn name_of(bytes: &[u8]) -> Result<Name> {
-    Name::new(bytes)
 }
 
 fn attr_of(attr: &Option<Attr>) -> Option<v1::Attr> {

@@ -2,7 +2,7 @@
 
 mod transfers;
 
-use super::{NOBODY, Services, attr_of};
+use super::{Answer, NOBODY, Services, attr_of};
 use crate::auth::Peer;
 use crate::nameserver::session::traffic::Counts;
 use crate::paths::{self, ANY_DIR_MODE, ANY_FILE_MODE, Fetched, Filter, Piece};
@@ -25,7 +25,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use transfers::Replies;
 
-type Answer<T> = Result<Response<T>, Status>;
 type Sent = Result<FetchRep, Status>;
 
 /// Messages that may wait for the network.

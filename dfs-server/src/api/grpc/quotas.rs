@@ -1,15 +1,13 @@
 //! The `Quotas` service: usage and limits.
 
 use super::paths::place_from;
-use super::{NOBODY, Services};
+use super::{Answer, NOBODY, Services};
 use crate::paths::{self, ListedQuota};
 use dfs_core::quota::Account;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::quotas_server::Quotas;
 use dfs_proto::v1::*;
-use tonic::{Request, Response, Status};
-
-type Answer<T> = Result<Response<T>, Status>;
+use tonic::Request;
 
 fn count(number: i64) -> u64 {
     number.max(0).cast_unsigned()

@@ -1,6 +1,6 @@
 //! The `Session` service.
 
-use super::{NOBODY, Services};
+use super::{Answer, NOBODY, Services};
 use crate::nameserver::{Message, StoresFor};
 use dfs_core::{Code, FsError, Result, Seq, SessionId};
 use dfs_proto::call::{Reply, Request as _};
@@ -12,8 +12,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-
-type Answer<T> = Result<Response<T>, Status>;
 
 /// The timeout for the `Attach` message of a control stream.
 const ATTACH_WITHIN: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! The `Transfers` service: block digests, batches of small files, and parts of uploads.
 
 use super::paths::{node, place_from};
-use super::{NOBODY, Services, log_refusal};
+use super::{Answer, NOBODY, Services, log_refusal};
 use crate::paths::{self, Piece, StoreOptions};
 use dfs_core::attr::Attr;
 use dfs_core::limits::BATCH_FILES;
@@ -16,7 +16,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
 type Sent = Result<DigestsRep, Status>;
 
 /// Messages that may wait for the network.
