@@ -6,13 +6,13 @@
 //! are the only state that this module keeps between calls.
 
 mod batch;
+mod callbacks;
 mod change;
+mod conditional;
 mod copy;
 mod digests;
 mod errors;
-mod exact;
 mod fetch;
-mod fetched;
 mod history;
 mod list;
 mod names;
@@ -26,11 +26,11 @@ mod timed_locks;
 mod transaction;
 mod watch;
 
+pub use callbacks::{Callback, Known};
+pub use conditional::{Seen, Xattrs};
 pub use digests::Digests;
-pub use exact::{Seen, Xattrs};
 pub(crate) use fetch::RECHECK_EVERY;
 pub use fetch::{Fetched, HeldVersion};
-pub use fetched::{Callback, Known};
 pub use history::{Listed, Purged, RestoreSource, Restored, Trashed, Version};
 pub use list::{Filter, Page, Step};
 pub use names::paths_to;

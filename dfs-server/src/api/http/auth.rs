@@ -1,7 +1,7 @@
 //! HTTP authentication. A server with authentication enabled accepts the operator's token, a user's
 //! token, or a Kerberos ticket (RFC 4559).
 
-use super::answer::Refusal;
+use super::response::Refusal;
 use super::{Http, caller, cookie, page};
 use crate::auth::{self, HttpUser, Security};
 use axum::extract::Request;

@@ -1,7 +1,7 @@
 //! The identity and the privileges of the caller of a request.
 
 use super::Http;
-use super::answer::{Answer, Refusal, json_of};
+use super::response::{Answer, Refusal, json_of};
 use super::url::Query;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};

@@ -1,7 +1,7 @@
 //! The `client` parameter, which names the owner of locks and the receiver of notifications.
 
 use super::Http;
-use super::answer::{Answer, Refusal};
+use super::response::{Answer, Refusal};
 use super::url::Query;
 use crate::paths::User;
 

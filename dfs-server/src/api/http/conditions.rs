@@ -1,6 +1,6 @@
 //! Conditional and range requests (RFC 9110, 13 and 14).
 
-use super::answer::Refusal;
+use super::response::Refusal;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;

@@ -1,7 +1,7 @@
 //! Finds the token of a request, and keeps a browser's token in a cookie that scripts cannot read.
 
-use super::answer::{Answer, Refusal};
 use super::origin::Origin;
+use super::response::{Answer, Refusal};
 use super::url::Query;
 use super::{Http, PublicUrl};
 use axum::extract::State;

@@ -1,9 +1,9 @@
 //! Handlers for attributes, listings, directory creation and renames.
 
 use super::Http;
-use super::answer::{Answer, Refusal, json_of, json_with};
 use super::conditions::{Preconditions, etag};
 use super::document::document;
+use super::response::{Answer, Refusal, json_of, json_with};
 use super::url::{self, At, Query};
 use crate::paths::{ANY_DIR_MODE, Filter, Step};
 use axum::body::Body;

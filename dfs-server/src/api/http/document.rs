@@ -1,6 +1,6 @@
 //! Requests whose body is a JSON document.
 
-use super::answer::{Answer, Refusal};
+use super::response::{Answer, Refusal};
 use axum::body::Body;
 use dfs_core::{Code, FsError};
 use futures_util::StreamExt;

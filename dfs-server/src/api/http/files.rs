@@ -1,8 +1,8 @@
 //! Handlers that read, write and remove files.
 
 use super::Http;
-use super::answer::{Answer, Refusal};
 use super::conditions::{Preconditions, Validators, Verdict, part};
+use super::response::{Answer, Refusal};
 use super::url::{At, Query};
 use super::{auth, locks, sessions};
 use crate::api::log_refusal;

@@ -1,9 +1,9 @@
 //! Middleware that blocks cross-site requests and DNS rebinding, counts requests and logs errors.
 
 use super::Http;
-use super::answer::{Answer, Refusal};
 use super::auth::admit;
 use super::origin::Origin;
+use super::response::{Answer, Refusal};
 use crate::api::log_refusal;
 use axum::Router;
 use axum::extract::{Request, State};

@@ -1,7 +1,7 @@
 //! The health checks of the server, as `dfs health --json` shows them.
 
 use super::Http;
-use super::answer::{Answer, json_of};
+use super::response::{Answer, json_of};
 use super::url::Query;
 use crate::maintenance::health;
 use axum::extract::State;

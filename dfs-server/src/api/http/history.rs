@@ -1,9 +1,9 @@
 //! Handlers for versions, the trash, snapshots and restores.
 
 use super::Http;
-use super::answer::{Answer, Refusal, json_of};
 use super::directories::{DOCUMENT_MAX, node, node_with};
 use super::document::document;
+use super::response::{Answer, Refusal, json_of};
 use super::url::{self, At, Query};
 use crate::nameserver::old_paths::joined;
 use crate::paths::{Listed, RestoreSource, Trashed, Version};

@@ -1,7 +1,7 @@
 //! `GET /v1/locks`: the locks of all files.
 
 use super::Http;
-use super::answer::{Answer, json_text};
+use super::response::{Answer, json_text};
 use super::url::Query;
 use crate::api::log_refusal;
 use crate::nameserver::locks::list::LockTypes;

@@ -2,9 +2,9 @@
 //! inode number.
 
 use super::Http;
-use super::answer::{Answer, Refusal, json_of};
 use super::client_name;
 use super::guard::is_same_origin;
+use super::response::{Answer, Refusal, json_of};
 use super::url::Query;
 use crate::paths::{Fetched, Place, TimedLock, User};
 use axum::extract::State;

@@ -1,8 +1,8 @@
 //! Member administration: invitations, users' tokens and revocation.
 
 use super::Http;
-use super::answer::{Answer, Refusal, json_of, json_with};
 use super::document::document;
+use super::response::{Answer, Refusal, json_of, json_with};
 use super::url::Query;
 use crate::auth::{self, Member, Security};
 use axum::body::Body;

@@ -5,7 +5,6 @@
 //! handler, which decodes it, makes one call into `paths` and encodes the result. Requests act as
 //! one configured user unless they carry a user's token or a Kerberos ticket.
 
-mod answer;
 mod archive;
 mod auth;
 mod caller;
@@ -27,6 +26,7 @@ mod origin;
 mod page;
 mod public_url;
 mod quotas;
+mod response;
 mod serving;
 mod sessions;
 mod stores;
@@ -44,7 +44,6 @@ use crate::maintenance::availability::Monitor;
 use crate::metrics::Metrics;
 use crate::nameserver::NameServer;
 use crate::paths::{Paths, User};
-use answer::Refusal;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::middleware::{from_fn, from_fn_with_state};
@@ -52,6 +51,7 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use dfs_core::Code;
 use dfs_core::access::Credentials;
 use origin::Origin;
+use response::Refusal;
 use sessions::Sessions;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! A flat listing that maps the path of every file to its inode number.
 
 use super::Http;
-use super::answer::{Answer, json_text};
 use super::directories::below;
+use super::response::{Answer, json_text};
 use super::url::{self, At, Query};
 use crate::api::log_refusal;
 use crate::paths::{Filter, Place, Step};

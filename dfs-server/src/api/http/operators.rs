@@ -1,7 +1,7 @@
 //! Operator endpoints: sessions, leases, locks, status and metrics.
 
 use super::Http;
-use super::answer::{Answer, json_of, json_text};
+use super::response::{Answer, json_of, json_text};
 use super::url::Query;
 use axum::Router;
 use axum::body::Body;

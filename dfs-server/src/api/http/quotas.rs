@@ -1,9 +1,9 @@
 //! Handlers for usage and quotas.
 
 use super::Http;
-use super::answer::{Answer, json_of};
 use super::directories::{below, node_with};
 use super::document::document;
+use super::response::{Answer, json_of};
 use super::url::{At, Query};
 use crate::paths::{EntryUsage, ListedQuota};
 use axum::body::Body;

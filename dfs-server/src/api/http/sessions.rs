@@ -1,11 +1,11 @@
 //! Change notifications as server-sent events, and the files that named clients have fetched.
 
 use super::Http;
-use super::answer::{Answer, Refusal};
 use super::auth;
 use super::client_name::{self, named};
 use super::conditions::etag;
 use super::directories::{below, node};
+use super::response::{Answer, Refusal};
 use super::serving::over;
 use super::url::{At, Query};
 use crate::paths::{Callback, Known, Place, User, WatchEvent};

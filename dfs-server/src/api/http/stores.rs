@@ -1,7 +1,7 @@
 //! Cluster endpoints: list the file stores, locate a file, drain a store.
 
 use super::Http;
-use super::answer::{Answer, json_of};
+use super::response::{Answer, json_of};
 use super::url::{At, Query};
 use crate::cluster::Cluster;
 use axum::extract::{Path, State};

@@ -1,6 +1,6 @@
 //! Percent-encoding of paths, which may contain any byte, and query parameters.
 
-use super::answer::{Answer, Refusal};
+use super::response::{Answer, Refusal};
 use crate::paths::Place;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;

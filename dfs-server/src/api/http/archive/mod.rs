@@ -8,9 +8,9 @@ mod selections;
 
 pub use selections::{Selections, select};
 
-use super::answer::{Answer, Refusal};
 use super::directories::below;
 use super::files::ZEROS;
+use super::response::{Answer, Refusal};
 use super::serving::over;
 use super::url::{self, At, Query};
 use super::{Http, auth};

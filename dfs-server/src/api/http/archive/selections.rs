@@ -2,8 +2,8 @@
 //! the list is sent first, and the URL names it.
 
 use crate::api::http::Http;
-use crate::api::http::answer::{Answer, Refusal, json_of};
 use crate::api::http::document::document;
+use crate::api::http::response::{Answer, Refusal, json_of};
 use crate::api::http::url::{self, Query};
 use axum::body::Body;
 use axum::extract::State;

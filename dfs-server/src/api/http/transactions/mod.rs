@@ -4,9 +4,9 @@ mod reply;
 mod request;
 
 use super::Http;
-use super::answer::{Answer, json_text};
 use super::conditions::etag;
 use super::document::document;
+use super::response::{Answer, json_text};
 use super::url::{self, Query};
 use crate::nameserver::op::{Condition, Expected};
 use crate::paths::{Part, Parts, Piece, Place};

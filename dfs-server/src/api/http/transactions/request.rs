@@ -3,7 +3,7 @@
 //! Parsing takes a bounded multiple of the document's size: lists end at their limit, and no value
 //! is buffered before its type is known, as serde does for a tagged enum.
 
-use crate::api::http::answer::{Answer, Refusal};
+use crate::api::http::response::{Answer, Refusal};
 use crate::api::http::url;
 use crate::nameserver::op::{Change, Condition, Content, Expected};
 use crate::paths::{ANY_DIR_MODE, ANY_FILE_MODE, Budget, Part, Place};

@@ -5,7 +5,7 @@
 
 mod change;
 mod condition;
-mod known;
+mod footprint;
 
 pub use change::{Change, Content};
 pub use condition::{Condition, Expected};
@@ -17,7 +17,7 @@ use crate::storage::metadata::{Batch, Read};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
-use known::Known;
+use footprint::Known;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
