@@ -1,6 +1,6 @@
 //! The methods that `NameServer` had before it was split into components.
 
-use crate::nameserver::coherence::holders::Watching;
+use crate::nameserver::coherence::holders::WatchGuard;
 use crate::nameserver::coherence::promises::Promised;
 use crate::nameserver::data::content::{ContentRequest, Found, HeldObjects};
 use crate::nameserver::locks::record::RecordLockRequest;
@@ -40,13 +40,13 @@ forward! { NameServer:
     fn check_object(caller: &Caller, name: ObjectName, ino: Ino, end: u64)
         -> Result<()> = uploads.check_object;
     fn upload_done(ver: u64) -> () = uploads.end_of_any_session;
-    fn watching(client: String, root: Ino, recursive: bool) -> Watching = coherence.watching;
+    fn watching(client: String, root: Ino, recursive: bool) -> WatchGuard = coherence.watching;
     fn release(caller: &Caller, guard: Guard) -> Result<()> = leases.release;
     fn test_lock(caller: &Caller, ino: Ino, lock: &RecordLock)
         -> Result<Option<RecordLock>> = record_locks.test_lock;
     fn standing(caller: &Caller, ino: Ino) -> Result<Holders> = persistent_locks.persistent_holders;
-    fn answered(caller: &Caller) -> Result<Option<Applied>> = mutator.answered;
-    fn is_roomy() -> bool = mutator.is_roomy;
+    fn answered(caller: &Caller) -> Result<Option<Applied>> = mutator.stored_reply;
+    fn is_roomy() -> bool = mutator.has_ample_space;
     fn may_fetch(caller: &Caller, ino: Ino, name: ObjectName) -> Result<()> = access.may_fetch;
     fn confine(path: &[Name]) -> Result<Ino> = access.confine;
     fn access(caller: &Caller, ino: Ino, mask: u32) -> Result<()> = reader.access;

@@ -30,7 +30,7 @@ pub mod guests {
 #[deprecated]
 #[doc(hidden)]
 pub mod holders {
-    pub use crate::nameserver::coherence::holders::{Watchers, Watching};
+    pub use crate::nameserver::coherence::holders::{WatchGuard as Watching, Watchers};
 }
 
 #[deprecated]

@@ -162,7 +162,7 @@ pub fn is_hidden(error: &FsError) -> bool {
 pub fn snapshots_named(tables: &Tables, name: Option<&[u8]>) -> Vec<(u64, Point)> {
     let named = tables
         .snapshots()
-        .filter(|(_, _, its)| name.is_none_or(|name| its.name.as_bytes() == name));
+        .filter(|(_, _, snapshot)| name.is_none_or(|name| snapshot.name.as_bytes() == name));
     named.map(|(id, point, _)| (id, point.clone())).collect()
 }
 

@@ -28,7 +28,7 @@ use super::session::traffic::Traffic;
 use super::state::State;
 use super::state::lapses::Lapses;
 use super::timeline::Timeline;
-use super::views::Viewed;
+use super::views::StoreWithViews;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
 use crate::storage::metadata::number_names::{COUNTED_EPOCH, RECORDS_LOOKUPS};
@@ -82,7 +82,7 @@ impl NameServer {
         catalog.steady(&*clock);
         let setup = Setup {
             numbers: Numbers::load(&*store, now)?,
-            store: Arc::new(Viewed::new(store, catalog.clone())),
+            store: Arc::new(StoreWithViews::new(store, catalog.clone())),
             catalog,
             seq,
             clock,

@@ -27,7 +27,7 @@ impl NameServer {
             file_bytes_max: None,
         };
         if let Some(bytes_max) = self.catalog.file_bytes_max(&*self.store, ino)? {
-            totals.file_bytes_max = self.access.reaches(caller, ino).ok().map(|()| bytes_max);
+            totals.file_bytes_max = self.access.check_scope(caller, ino).ok().map(|()| bytes_max);
         }
         let quotas = self.quotas_over(caller, ino)?;
         let tightest = |of: fn(&Quota) -> (Option<u64>, i64)| {
@@ -51,7 +51,7 @@ impl NameServer {
         if self.catalog.tables().quotas.is_empty() {
             return Ok(Vec::new());
         }
-        let row = self.store.inode(ino)?.filter(|_| self.access.reaches(caller, ino).is_ok());
+        let row = self.store.inode(ino)?.filter(|_| self.access.check_scope(caller, ino).is_ok());
         let dir = row.map_or(caller.who.reach.root, |row| match row.attr.kind {
             Kind::Directory => ino,
             _ => row.attr.parent,

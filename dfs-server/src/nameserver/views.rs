@@ -29,7 +29,7 @@ const SET_ID: u32 = 0o6000;
 const CAPABILITY: &[u8] = b"security.capability";
 
 /// The live store with all views.
-pub struct Viewed {
+pub struct StoreWithViews {
     store: Arc<dyn MetaStore>,
     catalog: Arc<Catalog>,
     reached: Mutex<LruCache<Ino, Dentry>>,
@@ -103,13 +103,13 @@ pub fn demand_view(cx: &Context<'_>, store: &dyn Read, catalog: &Catalog, ino: I
     demand_old_dir(cx, &At { store, point: view.point }, Ino(view.root))
 }
 
-impl Viewed {
+impl StoreWithViews {
     /// Adds the views of `catalog` to a store.
-    pub fn new(store: Arc<dyn MetaStore>, catalog: Arc<Catalog>) -> Viewed {
+    pub fn new(store: Arc<dyn MetaStore>, catalog: Arc<Catalog>) -> StoreWithViews {
         // `new` would allocate the whole table.
         let mut reached = LruCache::unbounded();
         reached.resize(REACHED_MAX);
-        Viewed { store, catalog, reached: Mutex::new(reached) }
+        StoreWithViews { store, catalog, reached: Mutex::new(reached) }
     }
 
     fn reached(&self) -> MutexGuard<'_, LruCache<Ino, Dentry>> {
@@ -124,14 +124,14 @@ impl Viewed {
     ) -> Result<T> {
         let view = self.catalog.use_view(number).ok_or_else(stale)?;
         let at = At { store: &*self.store, point: view.point };
-        self.reach(&at, (number, view), ino)?;
+        self.find_path(&at, (number, view), ino)?;
         let found = read(at, view)?;
         // Rows are pruned only after their point is dropped.
         self.catalog.use_view(number).map(|_| found).ok_or_else(stale)
     }
 
     /// Finds the entries that lead to an inode, unless they are remembered.
-    fn reach(&self, at: &At<'_>, (number, view): (u64, View), mut ino: Ino) -> Result<()> {
+    fn find_path(&self, at: &At<'_>, (number, view): (u64, View), mut ino: Ino) -> Result<()> {
         let mut unknown = Vec::new();
         while ino.0 != view.root && self.reached().get(&translated(number, ino)?).is_none() {
             let parent = at.inode(ino)?.ok_or_else(stale)?.attr.parent;
@@ -186,7 +186,7 @@ impl Viewed {
     }
 }
 
-impl Read for Viewed {
+impl Read for StoreWithViews {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
         match numbered(ino) {
             Numbered::Live => self.store.inode(ino),
@@ -265,7 +265,7 @@ macro_rules! forward {
     };
 }
 
-impl MetaStore for Viewed {
+impl MetaStore for StoreWithViews {
     fn inode_before_commit(&self, ino: Ino) -> Result<Option<Inode>> {
         if is_old(ino) { self.inode(ino) } else { self.store.inode_before_commit(ino) }
     }

@@ -20,15 +20,15 @@ const QUEUE: usize = 4;
 pub type Callback = (Ino, Option<Attr>);
 
 /// The files that a client has fetched, each with the oldest version that it may have.
-pub struct Known(Mutex<LruCache<Ino, u64>>);
+pub struct FetchedVersions(Mutex<LruCache<Ino, u64>>);
 
-impl Default for Known {
-    fn default() -> Known {
-        Known(Mutex::new(LruCache::new(FILES)))
+impl Default for FetchedVersions {
+    fn default() -> FetchedVersions {
+        FetchedVersions(Mutex::new(LruCache::new(FILES)))
     }
 }
 
-impl Known {
+impl FetchedVersions {
     fn files(&self) -> MutexGuard<'_, LruCache<Ino, u64>> {
         self.0.lock().expect("no panic under this lock")
     }
@@ -39,7 +39,7 @@ impl Known {
     }
 
     /// Whether a fetched file has changed or was removed. Records the new state as notified.
-    fn learns(&self, ino: Ino, now: Option<&Attr>) -> bool {
+    fn update_version(&self, ino: Ino, now: Option<&Attr>) -> bool {
         let mut files = self.files();
         match (files.peek_mut(&ino), now) {
             (None, _) => false,
@@ -51,7 +51,7 @@ impl Known {
     }
 
     /// The fetched files that these changes affect; all of them if changes were missed.
-    fn touched(&self, changed: Option<&[ChangedItems]>) -> BTreeSet<Ino> {
+    fn affected_by(&self, changed: Option<&[ChangedItems]>) -> BTreeSet<Ino> {
         let files = self.files();
         let Some(changed) = changed else { return files.iter().map(|(ino, _)| *ino).collect() };
         let about = changed.iter().flat_map(|items| items.iter()).filter_map(|item| match item {
@@ -68,18 +68,18 @@ impl Paths {
     pub fn watch_known(
         &self,
         user: &User,
-        known: Arc<Known>,
+        known: Arc<FetchedVersions>,
     ) -> Result<mpsc::Receiver<Result<Vec<Callback>>>> {
         let session = self.session(user)?;
-        let (send, told) = mpsc::channel(QUEUE);
+        let (send, callbacks) = mpsc::channel(QUEUE);
         let paths = self.clone();
         // The task ends when the receiver is dropped.
         tokio::spawn(async move {
             // Subscribe before reading, so that concurrent changes are not missed.
             let mut changes = paths.server.changes.listen();
-            let (mut files, mut begun) = (known.touched(None), false);
+            let (mut files, mut begun) = (known.affected_by(None), false);
             loop {
-                let mut told = Vec::new();
+                let mut callbacks = Vec::new();
                 for ino in files {
                     let now = match paths.find(&session, &Place::File(ino)).await {
                         Ok(attr) => Some(attr).filter(|attr| attr.nlink > 0),
@@ -88,21 +88,21 @@ impl Paths {
                         }
                         Err(error) => return drop(send.send(Err(error)).await),
                     };
-                    if known.learns(ino, now.as_ref()) {
-                        told.push((ino, now));
+                    if known.update_version(ino, now.as_ref()) {
+                        callbacks.push((ino, now));
                     }
                 }
-                let speaks = !told.is_empty() || !std::mem::replace(&mut begun, true);
-                if speaks && send.send(Ok(told)).await.is_err() {
+                let has_news = !callbacks.is_empty() || !std::mem::replace(&mut begun, true);
+                if has_news && send.send(Ok(callbacks)).await.is_err() {
                     return;
                 }
                 let changed = tokio::select! {
                     changed = changes.next() => changed,
                     () = send.closed() => return,
                 };
-                files = known.touched(changed.as_deref());
+                files = known.affected_by(changed.as_deref());
             }
         });
-        Ok(told)
+        Ok(callbacks)
     }
 }

@@ -9,7 +9,7 @@ use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Entries listed per page during a recursive removal.
-const AT_ONCE: usize = 100;
+const REMOVAL_PAGE: usize = 100;
 
 impl Paths {
     /// Creates a directory. With `parents`, also creates its ancestors and accepts an existing
@@ -26,7 +26,7 @@ impl Paths {
             if parents && let Place::Path(path) = place {
                 let mut at = self.find(&session, &Place::Path(Vec::new())).await?;
                 for name in path {
-                    at = self.enter_or_make(&session, at.ino, name, mode).await?;
+                    at = self.find_or_create_dir(&session, at.ino, name, mode).await?;
                 }
                 return Ok(at);
             }
@@ -34,12 +34,12 @@ impl Paths {
                 return Err(FsError::new(Code::Exists, "the root directory already exists"));
             }
             let (dir, name, _) = self.entry(&session, place).await?;
-            self.make_one(&session, dir.ino, &name, mode).await
+            self.create_dir(&session, dir.ino, &name, mode).await
         };
         self.explain(user, &[place], result.await).await
     }
 
-    async fn enter_or_make(
+    async fn find_or_create_dir(
         &self,
         session: &EphemeralSession,
         dir: Ino,
@@ -51,11 +51,11 @@ impl Paths {
                 .retry(|caller| async move { self.server.reader.lookup(&caller, dir, name).await });
             found.await.map(|(found, _)| found)
         };
-        let found = match look().await? {
+        let found = match lookup_path().await? {
             Some(found) => found,
-            None => match self.make_one(session, dir, name, mode).await {
+            None => match self.create_dir(session, dir, name, mode).await {
                 // Another client created it first.
-                Err(error) if error.code == Code::Exists => look().await?.ok_or(error)?,
+                Err(error) if error.code == Code::Exists => lookup_path().await?.ok_or(error)?,
                 made => made?,
             },
         };
@@ -65,7 +65,7 @@ impl Paths {
         Err(FsError::new(Code::NotDirectory, format!("'{name}' is not a directory")))
     }
 
-    async fn make_one(
+    async fn create_dir(
         &self,
         session: &EphemeralSession,
         dir: Ino,
@@ -167,15 +167,15 @@ impl Paths {
         let result = async {
             let session = self.session(user)?;
             let (dir, name, found) = self.entry(&session, place).await?;
-            let mut way = vec![(dir.ino, name, found.ok_or_else(not_found)?)];
+            let mut stack = vec![(dir.ino, name, found.ok_or_else(not_found)?)];
             let mut removed = 0;
-            while let Some((dir, name, attr)) = way.last() {
+            while let Some((dir, name, attr)) = stack.last() {
                 let (dir, name, attr) = (*dir, name.clone(), attr.clone());
                 if attr.kind == Kind::Directory && recursive {
                     let (files, left) = self.remove_files(&session, attr.ino).await?;
                     removed += files;
                     if let Some(directory) = left {
-                        way.push(directory);
+                        stack.push(directory);
                         continue;
                     }
                 }
@@ -183,13 +183,13 @@ impl Paths {
                     // Another client created an entry in it meanwhile.
                     Err(error) if error.code == Code::NotEmpty && recursive => continue,
                     // Another client removed this descendant first.
-                    Err(error) if error.code == Code::NotFound && way.len() > 1 => {}
+                    Err(error) if error.code == Code::NotFound && stack.len() > 1 => {}
                     done => {
                         done?;
                         removed += 1;
                     }
                 }
-                way.pop();
+                stack.pop();
             }
             Ok(removed)
         };
@@ -201,11 +201,11 @@ impl Paths {
         &self,
         session: &EphemeralSession,
         dir: Ino,
-    ) -> Result<(u64, Option<Found>)> {
+    ) -> Result<(u64, Option<Entry>)> {
         let (mut removed, mut cookie) = (0, 0);
         loop {
             let page = session.retry(|caller| async move {
-                self.server.reader.list(&caller, dir, cookie, AT_ONCE, true).await
+                self.server.reader.list(&caller, dir, cookie, REMOVAL_PAGE, true).await
             });
             let (page, _) = page.await?;
             for (entry, attr) in page.entries {
@@ -276,4 +276,4 @@ impl Paths {
 }
 
 /// A directory entry: its parent, name and attributes.
-type Found = (Ino, Name, Attr);
+type Entry = (Ino, Name, Attr);

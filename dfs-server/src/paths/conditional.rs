@@ -2,7 +2,7 @@
 
 use super::{Paths, Place, TargetCheck, User, not_found};
 use crate::nameserver::mutation::Mutation;
-use crate::nameserver::op::{self, Exactly, XattrMode};
+use crate::nameserver::op::{self, ConditionalRemove, XattrMode};
 use crate::nameserver::replies::{REREADS, busy};
 use dfs_core::access::{self, EXEC, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
@@ -11,7 +11,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 
 /// The expected state of an entry. A field that is `None` matches anything.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Seen {
+pub struct ExpectedEntry {
     /// The inode.
     pub ino: Option<Ino>,
     /// The version of its content.
@@ -27,20 +27,20 @@ const USER: &[u8] = b"user.";
 impl Paths {
     /// Removes a file (after waiting for its writers), a link or an empty directory, if it still
     /// matches `seen`. Errors: `StaleVersion` if not, and those of [`Paths::remove`].
-    pub async fn remove_seen(&self, user: &User, place: &Place, seen: Seen) -> Result<()> {
+    pub async fn remove_seen(&self, user: &User, place: &Place, seen: ExpectedEntry) -> Result<()> {
         let result = async {
             let session = self.session(user)?;
             let (dir, name, found) = self.entry(&session, place).await?;
             let dir = dir.ino;
             let found = found.ok_or_else(not_found)?;
-            let Seen { ino, version } = seen;
+            let ExpectedEntry { ino, version } = seen;
             if found.kind == Kind::Directory {
                 let op = op::Rmdir { dir, name: name.clone(), at: None };
-                let removal = Exactly { op, dir, name, ino, version };
+                let removal = ConditionalRemove { op, dir, name, ino, version };
                 return self.change(&session, Mutation::new(removal)).await.map(drop);
             }
             let op = op::Unlink { dir, name: name.clone(), at: None };
-            let removal = Mutation::new(Exactly { op, dir, name, ino, version });
+            let removal = Mutation::new(ConditionalRemove { op, dir, name, ino, version });
             self.unlink(&session, &found, removal).await
         };
         self.explain(user, &[place], result.await).await
@@ -78,7 +78,7 @@ impl Paths {
                 if recursive && found.kind == Kind::Directory {
                     return self.remove(user, place, true).await.map(drop);
                 }
-                let seen = Seen { ino: Some(found.ino), version: Some(found.content_ver) };
+                let seen = ExpectedEntry { ino: Some(found.ino), version: Some(found.content_ver) };
                 match self.remove_seen(user, place, seen).await {
                     Err(error) if error.code == Code::StaleVersion => {}
                     removed => return removed,
@@ -91,11 +91,11 @@ impl Paths {
 
     /// The attributes `user.*` of a file or a directory, by name. Errors: `NotFound`, `AccessDenied`.
     pub async fn user_xattrs(&self, user: &User, place: &Place) -> Result<Xattrs> {
-        self.shown_xattrs(user, place, false).await
+        self.visible_xattrs(user, place, false).await
     }
 
     /// Like [`user_xattrs`](Paths::user_xattrs), and `with_acls` also the ACLs.
-    pub(crate) async fn shown_xattrs(
+    pub(crate) async fn visible_xattrs(
         &self,
         user: &User,
         place: &Place,

@@ -37,7 +37,7 @@ impl Filter {
         Ok(Filter { recursive, glob: matcher.map_err(broken)?, names_only })
     }
 
-    fn lets(&self, path: &[u8]) -> bool {
+    fn matches(&self, path: &[u8]) -> bool {
         let last = path.rsplit(|byte| *byte == b'/').next().unwrap_or(path);
         let held = if self.names_only { last } else { path };
         self.glob.as_ref().is_none_or(|glob| glob.is_match(OsStr::from_bytes(held)))
@@ -134,7 +134,7 @@ impl Paths {
                     let name = entry.name.as_bytes().to_vec();
                     way.push(Level::new(Step { dir: entry.ino, name, cookie: 0 }));
                 }
-                if filter.lets(&path) {
+                if filter.matches(&path) {
                     page.found.push((path, attr));
                 }
             }
@@ -175,11 +175,12 @@ mod tests {
 
     #[test]
     fn pattern_without_slash_matches_the_last_component() {
-        let lets = |glob: &str, path: &str| Filter::new(true, glob).unwrap().lets(path.as_bytes());
-        assert!(lets("", "a/b") && lets("*.rs", "a/b.rs") && lets("{a,b}", "x/b"));
-        assert!(!lets("*.rs", "a.rs/b"));
-        assert!(lets("a/*", "a/b") && !lets("a/*", "a/b/c") && lets("a/**", "a/b/c"));
-        assert!(lets("**/c", "a/b/c") && lets("**/c", "c"));
+        let matches =
+            |glob: &str, path: &str| Filter::new(true, glob).unwrap().matches(path.as_bytes());
+        assert!(matches("", "a/b") && matches("*.rs", "a/b.rs") && matches("{a,b}", "x/b"));
+        assert!(!matches("*.rs", "a.rs/b"));
+        assert!(matches("a/*", "a/b") && !matches("a/*", "a/b/c") && matches("a/**", "a/b/c"));
+        assert!(matches("**/c", "a/b/c") && matches("**/c", "c"));
         assert!(Filter::new(true, "[").is_err());
         assert!(Filter::new(true, &"*".repeat(GLOB_MAX)).is_ok());
         assert!(Filter::new(true, &"*".repeat(GLOB_MAX + 1)).is_err());

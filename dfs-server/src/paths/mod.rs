@@ -26,17 +26,17 @@ mod timed_locks;
 mod transaction;
 mod watch;
 
-pub use callbacks::{Callback, Known};
-pub use conditional::{Seen, Xattrs};
+pub use callbacks::{Callback, FetchedVersions};
+pub use conditional::{ExpectedEntry, Xattrs};
 pub use digests::Digests;
 pub(crate) use fetch::RECHECK_EVERY;
 pub use fetch::{Fetched, HeldVersion};
-pub use history::{Listed, Purged, RestoreSource, Restored, Trashed, Version};
+pub use history::{Listed, Purged, RestoreSource, Restored, TrashedName, Version};
 pub use list::{Filter, Page, Step};
 pub use names::paths_to;
 pub use quotas::{EntryUsage, ListedQuota};
-pub use resumable::{Base, ResumingFeeder};
-pub use store::{Feeder, Source, StoreOptions};
+pub use resumable::{Base, ResumableSource};
+pub use store::{Source, StoreOptions, UploadSource};
 pub use timed_locks::TimedLock;
 pub use transaction::{Budget, Part, Parts};
 pub use watch::{Found, WatchEvent};
@@ -45,7 +45,10 @@ pub use crate::nameserver::data::stream::Piece;
 pub use crate::nameserver::resolve::Place;
 
 #[doc(hidden)]
-pub use TargetCheck as Precondition;
+pub use {
+    ExpectedEntry as Seen, FetchedVersions as Known, ResumableSource as ResumingFeeder,
+    TargetCheck as Precondition, TrashedName as Trashed, UploadSource as Feeder,
+};
 #[deprecated]
 #[doc(hidden)]
 pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
@@ -140,7 +143,7 @@ impl Paths {
     /// Resolves a place that a request has supplied.
     async fn find(&self, session: &EphemeralSession, place: &Place) -> Result<Attr> {
         match place {
-            Place::Path(path) => self.look(session, path).await?.ok_or_else(not_found),
+            Place::Path(path) => self.lookup_path(session, path).await?.ok_or_else(not_found),
             Place::File(ino) => {
                 let attr = self.reread(session, *ino).await?;
                 self.server
@@ -160,7 +163,7 @@ impl Paths {
         Ok(found.await.map_err(stale_is_missing)?.0)
     }
 
-    async fn look(&self, session: &EphemeralSession, path: &[Name]) -> Result<Option<Attr>> {
+    async fn lookup_path(&self, session: &EphemeralSession, path: &[Name]) -> Result<Option<Attr>> {
         session
             .retry(|caller| async move {
                 let root = caller.who.reach.root;
@@ -176,7 +179,7 @@ impl Paths {
         place: &Place,
     ) -> Result<(Attr, Name, Option<Attr>)> {
         let (name, above) = place.split()?;
-        let dir = self.look(session, above).await?.ok_or_else(no_directory)?;
+        let dir = self.lookup_path(session, above).await?.ok_or_else(no_directory)?;
         if dir.kind != Kind::Directory {
             return Err(FsError::new(Code::NotDirectory, "the parent is not a directory"));
         }

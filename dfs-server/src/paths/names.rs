@@ -54,18 +54,17 @@ pub fn paths_to(
             dir = row.attr.parent;
         }
     }
-    let mut folders = Vec::new();
+    let mut dirs = Vec::new();
     if !above.is_empty() {
-        collect(&mut folders, &above)?;
+        collect(&mut dirs, &above)?;
     }
-    let folders: BTreeMap<Ino, Dentry> =
-        folders.into_iter().map(|entry| (entry.ino, entry)).collect();
+    let dirs: BTreeMap<Ino, Dentry> = dirs.into_iter().map(|entry| (entry.ino, entry)).collect();
     let path = |entry: &Dentry| {
         let (mut path, mut dir) = (vec![entry.name.clone()], entry.dir);
         while dir != root && path.len() < PATH_COMPONENTS {
-            let folder = folders.get(&dir)?;
-            path.push(folder.name.clone());
-            dir = folder.dir;
+            let parent = dirs.get(&dir)?;
+            path.push(parent.name.clone());
+            dir = parent.dir;
         }
         path.reverse();
         Some((entry.ino, path))

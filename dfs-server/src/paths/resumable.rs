@@ -6,9 +6,9 @@
 use super::digests::Digests;
 use super::fetch::Version;
 use super::store::Target;
-use super::{Feeder, Paths, Place, StoreOptions, User};
-use crate::nameserver::data::interrupted::{Destination, Prefix, Refused};
-use crate::nameserver::data::stream::{UploadStream, Uploaded};
+use super::{Paths, Place, StoreOptions, UploadSource, User};
+use crate::nameserver::data::interrupted::{Destination, Prefix, QuotaRefusal};
+use crate::nameserver::data::stream::{UploadStream, UploadedData};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::Attr;
 use dfs_core::extent::Extent;
@@ -28,7 +28,7 @@ pub struct Base {
 }
 
 /// The client of a resumable upload.
-pub trait ResumingFeeder: Feeder {
+pub trait ResumableSource: UploadSource {
     /// Describes the base to the client.
     fn offer(&mut self, base: Base) -> impl Future<Output = Result<()>> + Send;
 
@@ -44,7 +44,7 @@ impl Paths {
         (user, place): (&User, &Place),
         how: StoreOptions,
         (size, block): (u64, u64),
-        client: &mut impl ResumingFeeder,
+        client: &mut impl ResumableSource,
     ) -> Result<Attr> {
         let interrupted = &self.server.uploads.interrupted;
         let (uid, root) = (user.who.uid, user.who.reach.root);
@@ -83,7 +83,7 @@ impl Paths {
                     let (len, _held) = (len.max(resumed), self.hold(&extents));
                     interrupted.retain(destination, Prefix { len, extents, _held, refused: None });
                 } else if error.code == Code::QuotaExceeded {
-                    let refused = Some(Refused { file, bytes: stream.charged_bytes() });
+                    let refused = Some(QuotaRefusal { file, bytes: stream.charged_bytes() });
                     let (extents, _held) = (old.to_vec(), self.hold(old));
                     interrupted
                         .retain(destination, Prefix { len: resumed, extents, _held, refused });
@@ -123,7 +123,7 @@ impl Paths {
     /// Checks the assembled file against the client's digest.
     async fn verify(
         &self,
-        uploaded: &Uploaded<'_>,
+        uploaded: &UploadedData<'_>,
         (size, block): (u64, u64),
         wanted: &[u8],
     ) -> Result<()> {
@@ -141,7 +141,7 @@ impl Paths {
 }
 
 async fn receive(
-    client: &mut impl ResumingFeeder,
+    client: &mut impl ResumableSource,
     base: Base,
     stream: &mut UploadStream<'_>,
 ) -> Result<()> {

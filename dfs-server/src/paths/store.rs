@@ -3,7 +3,7 @@
 use super::{Paths, Piece, Place, TargetCheck, User, not_found};
 use crate::nameserver::data::charge::Charge;
 use crate::nameserver::data::guards::LeaseGuard;
-use crate::nameserver::data::stream::{UploadStream, Uploaded};
+use crate::nameserver::data::stream::{UploadStream, UploadedData};
 use crate::nameserver::data::write::FileChange;
 use crate::nameserver::op::{Commit, MakeFile, Precondition, new_mode, target_changed};
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -50,13 +50,13 @@ pub trait Source: Send {
 }
 
 /// The client of an upload, which may also write objects itself.
-pub trait Feeder: Send {
+pub trait UploadSource: Send {
     /// Applies the client's next message, and returns whether more follow. An error leaves the
     /// file unchanged.
     fn feed(&mut self, stream: &mut UploadStream<'_>) -> impl Future<Output = Result<bool>> + Send;
 }
 
-impl<S: Source> Feeder for S {
+impl<S: Source> UploadSource for S {
     async fn feed(&mut self, stream: &mut UploadStream<'_>) -> Result<bool> {
         if let Some(len) = self.expected_len().filter(|_| stream.end() == 0) {
             stream.expect(len)?;
@@ -88,7 +88,7 @@ impl Paths {
         user: &User,
         place: &Place,
         how: StoreOptions,
-        source: &mut impl Feeder,
+        source: &mut impl UploadSource,
     ) -> Result<Attr> {
         self.store_if(user, place, (how, None), source).await
     }
@@ -99,7 +99,7 @@ impl Paths {
         user: &User,
         place: &Place,
         (how, precondition): (StoreOptions, Option<TargetCheck<'_>>),
-        source: &mut impl Feeder,
+        source: &mut impl UploadSource,
     ) -> Result<Attr> {
         let result = async {
             let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
@@ -109,7 +109,7 @@ impl Paths {
                 session.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
             let target = self.target((session, user), place, how).await?;
             if let Some(precondition) = precondition {
-                precondition(self.present(session, place, &target).await?.as_ref())?;
+                precondition(self.current_attr(session, place, &target).await?.as_ref())?;
             }
             let mut stream = self.upload_to(session, &target);
             while source.feed(&mut stream).await? {
@@ -117,7 +117,7 @@ impl Paths {
             }
             let uploaded = stream.finish().await?;
             if let Some(precondition) = precondition {
-                precondition(self.present(session, place, &target).await?.as_ref())?;
+                precondition(self.current_attr(session, place, &target).await?.as_ref())?;
             }
             self.commit(session, target, how, uploaded).await
         };
@@ -137,7 +137,7 @@ impl Paths {
             let session = self.session(user)?;
             let target = self.target((&session, user), place, how).await?;
             let (size, extents) = content;
-            self.commit(&session, target, how, Uploaded { size, extents, guard: None }).await
+            self.commit(&session, target, how, UploadedData { size, extents, guard: None }).await
         };
         self.explain(user, &[place], result.await).await
     }
@@ -200,7 +200,7 @@ impl Paths {
 
     /// What a store is about to replace. Fails with `StaleVersion` if another file has taken the
     /// name since it was looked up.
-    async fn present(
+    async fn current_attr(
         &self,
         session: &EphemeralSession,
         place: &Place,
@@ -243,7 +243,7 @@ impl Paths {
             Some((dir, _)) => (place.split()?.1, *dir),
             None => (&names[..], target.lease.grant().ino),
         };
-        match self.look(session, path).await? {
+        match self.lookup_path(session, path).await? {
             Some(found) if Precondition::Inode(wanted).holds(&found) => Ok(()),
             _ => Err(target_changed()),
         }
@@ -254,7 +254,7 @@ impl Paths {
         session: &EphemeralSession,
         target: Target<'_>,
         how: StoreOptions,
-        uploaded: Uploaded<'_>,
+        uploaded: UploadedData<'_>,
     ) -> Result<Attr> {
         Box::pin(self.check_path(session, &target)).await?;
         let (Target { lease, base_ver, new, path, .. }, who) = (target, session.caller().who);

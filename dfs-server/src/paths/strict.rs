@@ -78,7 +78,7 @@ impl Paths {
     }
 
     async fn session_of(&self, caller: &Caller, ino: Ino) -> Result<EphemeralSession> {
-        self.server.access.reaches_undelegated(caller, ino).await?;
+        self.server.access.check_scope_undelegated(caller, ino).await?;
         let name = self.server.description(caller.sid);
         EphemeralSession::open_unsquashed(&self.server, caller.who.clone(), &name)
     }

@@ -15,7 +15,7 @@ pub(super) struct Table {
 
 /// An entry that was inserted into the table.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Placed {
+pub(super) struct InsertedEntry {
     /// The path relative to the root.
     pub path: Vec<u8>,
     /// It is a directory that is new to the table, so its contents are still unknown.
@@ -46,7 +46,7 @@ impl Table {
         name: &Name,
         to: Option<(Ino, bool)>,
         gone: &mut Vec<Vec<u8>>,
-    ) -> Option<Placed> {
+    ) -> Option<InsertedEntry> {
         let before = self.dirs.get(&dir)?.get(name).copied();
         if before.is_some_and(|before| to.is_none_or(|(ino, _)| ino != before)) {
             self.remove(dir, name, gone);
@@ -63,7 +63,7 @@ impl Table {
         if is_new {
             self.dirs.insert(ino, BTreeMap::new());
         }
-        Some(Placed { path: self.path(dir, name), is_new })
+        Some(InsertedEntry { path: self.path(dir, name), is_new })
     }
 
     /// Removes an entry and its subtree.

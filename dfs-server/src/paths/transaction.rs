@@ -4,7 +4,7 @@ use super::{Paths, Piece, Place, User};
 use crate::nameserver::NameServer;
 use crate::nameserver::data::charge::Charge;
 use crate::nameserver::data::guards::UploadGuard;
-use crate::nameserver::data::stream::{UploadStream, Uploaded};
+use crate::nameserver::data::stream::{UploadStream, UploadedData};
 use crate::nameserver::data::write::TransactionError;
 use crate::nameserver::old_paths::Location;
 use crate::nameserver::op::{Change, Condition, Content, Transaction};
@@ -110,13 +110,13 @@ impl Paths {
     /// keeps a lease.
     pub async fn transact(&self, user: &User, parts: &mut impl Parts) -> Result<u64> {
         let session = self.session(user)?;
-        let mut gathered = Gathered::new(self, &session).await?;
+        let mut gathered = TransactionParts::new(self, &session).await?;
         let link = parts.link();
         while let Some(part) = receive(&link, parts.next()).await?? {
             gathered.take(part).await?;
         }
         let upload = gathered.store_uploaded().await?;
-        let Gathered { conditions, changes, .. } = gathered;
+        let TransactionParts { conditions, changes, .. } = gathered;
         let places = conditions.iter().map(|condition| &condition.place);
         let number = |place: &Place| if let Place::File(ino) = place { Some(*ino) } else { None };
         let places = places.chain(changes.iter().flat_map(Change::places));
@@ -152,7 +152,7 @@ fn charge_at(server: &NameServer, who: &Credentials, place: &Place) -> Option<Ch
 }
 
 /// The parts received so far.
-struct Gathered<'a> {
+struct TransactionParts<'a> {
     server: &'a Arc<NameServer>,
     who: Credentials,
     /// Those of the files in `upload`.
@@ -161,7 +161,7 @@ struct Gathered<'a> {
     changes: Vec<Change>,
     budget: Budget,
     /// Files whose bytes are still to come.
-    due: VecDeque<Due>,
+    due: VecDeque<PendingFile>,
     /// Bytes that are stored inline in the metadata.
     inline: u64,
     /// All other file data, concatenated.
@@ -171,7 +171,7 @@ struct Gathered<'a> {
 }
 
 /// A file whose bytes are still to come.
-struct Due {
+struct PendingFile {
     /// Which change stores it.
     change: usize,
     missing: u64,
@@ -179,12 +179,12 @@ struct Due {
     small: Option<BytesMut>,
 }
 
-impl<'a> Gathered<'a> {
-    async fn new(paths: &'a Paths, session: &'a EphemeralSession) -> Result<Gathered<'a>> {
+impl<'a> TransactionParts<'a> {
+    async fn new(paths: &'a Paths, session: &'a EphemeralSession) -> Result<TransactionParts<'a>> {
         // This number only names the objects; no file ever gets it.
         let ino = paths.server.writer.lease_new_file(session).await?.keep().ino;
         let upload = paths.server.writer.upload(session, ino);
-        Ok(Gathered {
+        Ok(TransactionParts {
             server: &paths.server,
             who: session.caller().who,
             charges: Vec::new(),
@@ -214,7 +214,7 @@ impl<'a> Gathered<'a> {
                     }
                     let small = is_small.then(BytesMut::new);
                     let change = self.changes.len();
-                    self.due.push_back(Due { change, missing: size, small });
+                    self.due.push_back(PendingFile { change, missing: size, small });
                 }
                 self.changes.push(change);
             }
@@ -257,7 +257,9 @@ impl<'a> Gathered<'a> {
                 self.upload.take(Piece::Data(part, None)).await?;
             }
         }
-        if is_whole && let Some(Due { change, small: Some(small), .. }) = self.due.pop_front() {
+        if is_whole
+            && let Some(PendingFile { change, small: Some(small), .. }) = self.due.pop_front()
+        {
             let range = Range::new(0, small.len() as u64);
             self.store(change, vec![Extent { range, source: Source::Inline(small.freeze()) }]);
         }
@@ -275,7 +277,7 @@ impl<'a> Gathered<'a> {
         if !self.due.is_empty() {
             return Err(FsError::new(Code::Invalid, "fewer bytes than the changes store"));
         }
-        let Uploaded { extents: stored, guard, .. } = self.upload.finish().await?;
+        let UploadedData { extents: stored, guard, .. } = self.upload.finish().await?;
         for (change, range) in std::mem::take(&mut self.uploaded) {
             self.store(change, extent::share(&stored, range, 0, STRIPE_UNIT));
         }

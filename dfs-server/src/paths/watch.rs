@@ -3,7 +3,7 @@
 //! The name server reports which entries and inodes a change affected. Each is looked up again, so
 //! the watcher always receives the current state.
 
-use super::table::{Placed, Table};
+use super::table::{InsertedEntry, Table};
 use super::{Paths, Place, User};
 use crate::nameserver::coherence::changes::ChangedItems;
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -135,7 +135,7 @@ impl Watch<'_> {
                 end = page.end;
                 for (entry, attr) in page.entries {
                     cookie = entry.cookie;
-                    left.extend(self.learn(dir, &entry.name, attr).await?);
+                    left.extend(self.record_entry(dir, &entry.name, attr).await?);
                 }
             }
         }
@@ -170,7 +170,7 @@ impl Watch<'_> {
                 Err(error) if is_hidden(&error) => None,
                 Err(error) => return Err(error),
             };
-            if let Some(new) = self.learn(*dir, name, attr).await? {
+            if let Some(new) = self.record_entry(*dir, name, attr).await? {
                 self.list(new).await?;
             }
         }
@@ -178,7 +178,12 @@ impl Watch<'_> {
     }
 
     /// Records the target of an entry. Returns a new directory whose contents must be listed.
-    async fn learn(&mut self, dir: Ino, name: &Name, attr: Option<Attr>) -> Result<Option<Ino>> {
+    async fn record_entry(
+        &mut self,
+        dir: Ino,
+        name: &Name,
+        attr: Option<Attr>,
+    ) -> Result<Option<Ino>> {
         let mut gone = Vec::new();
         let to = attr.as_ref().map(|attr| (attr.ino, attr.kind == Kind::Directory));
         let placed = self.table.set(dir, name, to, &mut gone);
@@ -194,7 +199,9 @@ impl Watch<'_> {
             self.bytes += path.len();
             self.event.gone.push(path);
         }
-        let (Some(Placed { path, is_new }), Some(attr)) = (placed, attr) else { return Ok(None) };
+        let (Some(InsertedEntry { path, is_new }), Some(attr)) = (placed, attr) else {
+            return Ok(None);
+        };
         let new = (is_new && self.recursive).then_some(attr.ino);
         self.bytes += path.len();
         self.event.found.push((path, attr));

@@ -15,8 +15,8 @@ async fn delete(program: &mut Program, request: DeleteReq) -> Result<u64, Code> 
 #[test]
 fn delete_of_a_changed_entry_is_refused() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let server = Running::start(folder.path()).await;
+        let directory = tempfile::tempdir().unwrap();
+        let server = Running::start(directory.path()).await;
         let mut program = Program::new(&server).await;
         program.make_dir("d/e").await;
         let old = program.put("d/f", b"old").await.attr.unwrap();
@@ -54,8 +54,8 @@ fn delete_of_a_changed_entry_is_refused() {
 #[test]
 fn user_attributes_are_replaced_as_a_whole() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let server = Running::start(folder.path()).await;
+        let directory = tempfile::tempdir().unwrap();
+        let server = Running::start(directory.path()).await;
         let mut program = Program::new(&server).await;
         program.put("f", b"").await;
         let mut ask = async |replace, xattrs: &[(&str, &str)]| {
@@ -90,8 +90,8 @@ fn user_attributes_are_replaced_as_a_whole() {
 #[test]
 fn store_by_inode_replaces_a_file_that_never_had_data() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let server = Running::start(folder.path()).await;
+        let directory = tempfile::tempdir().unwrap();
+        let server = Running::start(directory.path()).await;
         let mut program = Program::new(&server).await;
         let mknod = MknodReq {
             dir: 1,

@@ -1,7 +1,7 @@
 //! Fuzzing: valid messages with mutated bytes and appended fields, for every call and the control
 //! stream. Nothing panics, and a well-behaved client is still served.
 //!
-//! Replay a failure with `DFS_SEED=N cargo test --workspace --test server -- mutated::`.
+//! Replay a failure with `DFS_SEED=N cargo test --workspace --test server -- fuzz::`.
 //! `ROUNDS=N` sets the length of the run.
 
 use crate::harness::calls::{Call, mutated};
@@ -108,7 +108,7 @@ fn words(ino: u64, grant: &Grant) -> Vec<FromClient> {
 }
 
 /// A server and a misbehaving client.
-struct Duel {
+struct Fuzzer {
     server: Running,
     rogue: Client,
     control: crate::harness::Control,
@@ -116,14 +116,14 @@ struct Duel {
     grant: Grant,
 }
 
-impl Duel {
-    async fn new(dir: &std::path::Path) -> Duel {
+impl Fuzzer {
+    async fn new(dir: &std::path::Path) -> Fuzzer {
         let server = Running::start(dir).await;
         let mut rogue = Client::connect(&server, 2).await;
         let control = rogue.attach().await;
         let made = rogue.create("rogue's").await;
         let (ino, grant) = (made.attr.unwrap().ino, made.grant.unwrap());
-        Duel { server, rogue, control, ino, grant }
+        Fuzzer { server, rogue, control, ino, grant }
     }
 
     /// Sends one round of messages, with `PATIENCE` as timeout. Reconnects if the session was lost.
@@ -175,21 +175,21 @@ fn mutated_messages_never_stop_the_server() {
     let mut rng = StdRng::seed_from_u64(seed());
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let mut duel = Duel::new(dir.path()).await;
+        let mut fuzzer = Fuzzer::new(dir.path()).await;
         for round in 0..number("ROUNDS").unwrap_or(ROUNDS) {
-            duel.round(&mut rng).await;
+            fuzzer.round(&mut rng).await;
             if round % 50 == 0 {
-                duel.honest_is_served().await;
+                fuzzer.honest_is_served().await;
             }
         }
-        duel.honest_is_served().await;
+        fuzzer.honest_is_served().await;
         // Continue in the grace period, when reclaims are trusted.
-        let rogue = duel.rogue.identity;
-        duel.server.kill().await;
+        let rogue = fuzzer.rogue.identity;
+        fuzzer.server.kill().await;
         let server = Running::start(dir.path()).await;
         let mut honest = Client::connect(&server, 1).await;
         let mut rogue = Client::connect_as(&server, rogue).await;
-        let claims = honest_claims(duel.ino, &duel.grant);
+        let claims = honest_claims(fuzzer.ino, &fuzzer.grant);
         for _ in 0..300 {
             let call = claims.mutated(&mut rng).by(rogue.caller(0));
             rogue.send(call).await.unwrap();

@@ -22,20 +22,20 @@ const MEMORY: u64 = 1 << 30;
 const DOCUMENT_MAX: usize = 64 << 20;
 
 /// A server process with capped memory.
-pub struct Capped {
+pub struct CappedServer {
     _process: Process,
     pub running: Running,
     http: SocketAddr,
     _dir: tempfile::TempDir,
 }
 
-impl Capped {
-    pub async fn start() -> Capped {
+impl CappedServer {
+    pub async fn start() -> CappedServer {
         let (dir, http) = (tempfile::tempdir().unwrap(), dfs_fixtures::free_address());
         let args = vec![format!("--http-listen={http}"), "--http-user=root".into()];
         let (process, running) = Process::start_capped(&dir.path().join("data"), MEMORY, args);
         until_it_listens(&running).await;
-        Capped { _process: process, running, http, _dir: dir }
+        CappedServer { _process: process, running, http, _dir: dir }
     }
 
     pub async fn ask(&self, request: &str, body: &str) -> Answer {
@@ -63,7 +63,7 @@ fn filled(head: &str, unit: &str, tail: &str) -> String {
 #[test]
 fn invalid_documents_of_the_largest_size_are_refused() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let deep = format!("\"{}\",", "a/".repeat(PATH_COMPONENTS));
         for (head, unit, tail) in [
             (r#"{"changes":[{"x":["#, "[[[[0]]]],", "0]}]}"),
@@ -82,7 +82,7 @@ fn invalid_documents_of_the_largest_size_are_refused() {
 #[test]
 fn largest_documents_and_reads_succeed_concurrently() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let store = filled(r#"{"changes":[{"do":"store","path":"f","text":""#, "a", "\"}]}");
         let stored = join_all((0..8).map(|_| server.transact(&store))).await;
         assert!(stored.iter().all(|answer| answer.status == 200));
@@ -98,7 +98,7 @@ fn largest_documents_and_reads_succeed_concurrently() {
 #[test]
 fn longest_transaction_path_and_pattern_are_accepted() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let document = |conditions: usize| {
             let all = vec![r#"{"path":"","exists":true}"#; conditions].join(",");
             format!(
@@ -119,7 +119,7 @@ fn longest_transaction_path_and_pattern_are_accepted() {
 #[test]
 fn endless_grpc_transaction_is_refused() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let xattr = Xattr { name: "user.a".into(), value: vec![0; XATTR_VALUE_MAX].into() };
         let change = Change { place: at(""), what: Some(change::What::SetXattr(xattr)) };
         let request =
@@ -134,7 +134,7 @@ fn endless_grpc_transaction_is_refused() {
 #[test]
 fn largest_messages_of_empty_elements_leave_the_server_running() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let wire = Wire(until_it_listens(&server.running).await);
         let mut tried = 0;
         for method in methods() {
@@ -142,10 +142,10 @@ fn largest_messages_of_empty_elements_leave_the_server_running() {
             let lists = input.fields().filter(|f| f.is_list() && f.kind().as_message().is_some());
             for field in lists.filter(|field| field.number() < 16) {
                 let request = [(field.number() as u8) << 3 | 2, 0].repeat(MESSAGE_MAX / 2);
-                let said = wire.call_within(LIMIT, &method, request).await;
+                let reply = wire.call_within(LIMIT, &method, request).await;
                 let is_lost = |code| [Code::Unavailable, Code::Unknown].contains(&code);
-                let is_alive = !matches!(&said, Said::NoCall(status) if is_lost(status.code()));
-                assert!(is_alive, "{}: {said:?}", field.full_name());
+                let is_alive = !matches!(&reply, Said::NoCall(status) if is_lost(status.code()));
+                assert!(is_alive, "{}: {reply:?}", field.full_name());
                 tried += 1;
             }
         }

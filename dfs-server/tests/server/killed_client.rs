@@ -16,9 +16,9 @@ const LAST: &[u8] = b"the-last-one";
 
 /// A proxy. After `hold`, it buffers the client's bytes until `LAST`, sends them to the server in
 /// one piece, and disconnects immediately.
-async fn dies_speaking(client: TcpListener, socket: PathBuf, hold: oneshot::Receiver<()>) {
+async fn dies_while_sending(client: TcpListener, socket: PathBuf, hold: oneshot::Receiver<()>) {
     let (client, _) = client.accept().await.unwrap();
-    let (mut said, mut to_client) = client.into_split();
+    let (mut from_client, mut to_client) = client.into_split();
     let (from_server, mut to_server) = UnixStream::connect(socket).await.unwrap().into_split();
     let answers = tokio::spawn(async move {
         let mut from_server = from_server;
@@ -26,21 +26,21 @@ async fn dies_speaking(client: TcpListener, socket: PathBuf, hold: oneshot::Rece
         let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
     });
     tokio::select! {
-        _ = tokio::io::copy(&mut said, &mut to_server) => panic!("the client went away"),
+        _ = tokio::io::copy(&mut from_client, &mut to_server) => panic!("the client went away"),
         held = hold => held.unwrap(),
     }
-    let words = last_words(&mut said).await;
+    let bytes = last_bytes(&mut from_client).await;
     answers.abort();
     let _ = answers.await;
-    to_server.write_all(&words).await.unwrap();
+    to_server.write_all(&bytes).await.unwrap();
 }
 
-async fn last_words(said: &mut OwnedReadHalf) -> Vec<u8> {
-    let mut words = Vec::new();
-    while !words.windows(LAST.len()).any(|part| part == LAST) {
-        assert_ne!(said.read_buf(&mut words).await.unwrap(), 0, "the client went away");
+async fn last_bytes(from_client: &mut OwnedReadHalf) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while !bytes.windows(LAST.len()).any(|part| part == LAST) {
+        assert_ne!(from_client.read_buf(&mut bytes).await.unwrap(), 0, "the client went away");
     }
-    words
+    bytes
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn all_requests_sent_by_a_killed_client_are_executed() {
         let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let through = Running::at(format!("http://{}", proxy.local_addr().unwrap()));
         let (hold, held) = oneshot::channel();
-        let dying = tokio::spawn(dies_speaking(proxy, socket, held));
+        let dying = tokio::spawn(dies_while_sending(proxy, socket, held));
         let mut a = Client::connect(&through, 1).await;
         let (calls, queue) = tokio::sync::mpsc::unbounded_channel();
         let queue = tokio_stream::wrappers::UnboundedReceiverStream::new(queue);

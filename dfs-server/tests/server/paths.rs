@@ -196,10 +196,10 @@ fn tree_is_listed_page_by_page_and_removed_as_a_whole() {
         let mut expected = vec!["a".to_owned(), "a/b".into(), "a/b/c".into(), "d".into()];
         a.make_dir("t/a/b/c").await;
         a.make_dir("t/d").await;
-        for folder in ["a/b", "d"] {
+        for directory in ["a/b", "d"] {
             for n in 0..7 {
-                a.put(&format!("t/{folder}/{n}.txt"), b"x").await;
-                expected.push(format!("{folder}/{n}.txt"));
+                a.put(&format!("t/{directory}/{n}.txt"), b"x").await;
+                expected.push(format!("{directory}/{n}.txt"));
             }
         }
         let mut request = ListReq {

@@ -1,5 +1,5 @@
 //! The memory use and call rate of a server with ten million persistent locks. Ignored by default:
-//! `cargo test --release --test server -- standing_many:: --ignored --nocapture`.
+//! `cargo test --release --test server -- persistent_lock_scale:: --ignored --nocapture`.
 
 use crate::harness::process::{Process, until_it_listens};
 use crate::harness::{program, run};

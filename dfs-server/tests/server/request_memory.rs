@@ -3,7 +3,7 @@
 use crate::harness::process::until_it_listens;
 use crate::harness::program::{Program, at, header, root};
 use crate::harness::{Client, run_within};
-use crate::http_limits::{Capped, LIMIT};
+use crate::http_limits::{CappedServer, LIMIT};
 use crate::secured::wire::{Said, Wire, methods};
 use bytes::Bytes;
 use dfs_core::Code;
@@ -44,7 +44,7 @@ async fn call<R: Message + Default>(
 #[test]
 fn largest_requests_of_twice_the_memory_all_succeed() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let channel = until_it_listens(&server.running).await;
         let request = largest(&StatReq { user: root(), place: at("") });
         let stat = |_| call(channel.clone(), "Paths/Stat", stream::iter([request.clone()]));
@@ -56,7 +56,7 @@ fn largest_requests_of_twice_the_memory_all_succeed() {
 #[test]
 fn large_requests_that_wait_for_a_lock_do_not_block_its_holder() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let channel = until_it_listens(&server.running).await;
         let mut holder = Program::new(&server.running).await;
         holder.put("f", b"1").await;
@@ -89,7 +89,7 @@ fn large_requests_that_wait_for_a_lock_do_not_block_its_holder() {
 #[test]
 fn full_budget_delays_neither_control_streams_nor_small_requests() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let channel = until_it_listens(&server.running).await;
         let request = largest(&StatReq { user: root(), place: at("") });
         let (mut senders, mut calls) = (Vec::new(), Vec::new());
@@ -119,20 +119,20 @@ fn full_budget_delays_neither_control_streams_nor_small_requests() {
 #[test]
 fn largest_lists_of_empty_elements_are_refused_on_every_route() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let wire = Wire(until_it_listens(&server.running).await);
         let send = async |name: &str, request| {
             let method = methods().into_iter().find(|method| method.full_name() == name).unwrap();
             wire.call_within(LIMIT, &method, request).await
         };
         let list = |field: u8| [field << 3 | 2, 0].repeat(MESSAGE_MAX / 2 - 8);
-        let said = send("dfs.v1.Meta.LookupPath", list(3)).await;
-        assert!(matches!(said, Said::NoCall(status) if status.message().contains("fields")));
+        let reply = send("dfs.v1.Meta.LookupPath", list(3)).await;
+        assert!(matches!(reply, Said::NoCall(status) if status.message().contains("fields")));
         // Call 1, a commit with empty extents. The stream ends without an answer.
         let mut commit = vec![8, 1];
         encode(23, &list(9), &mut commit);
-        let said = send("dfs.v1.Calls.Run", commit).await;
-        assert!(matches!(said, Said::Done(answer) if answer.encoded_len() == 0));
+        let reply = send("dfs.v1.Calls.Run", commit).await;
+        assert!(matches!(reply, Said::Done(answer) if answer.encoded_len() == 0));
         assert_eq!(server.ask("GET /v1/status", "").await.status, 200);
     });
 }

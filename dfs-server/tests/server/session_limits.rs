@@ -4,7 +4,7 @@ use crate::harness::calls::code;
 use crate::harness::process::until_it_listens;
 use crate::harness::program::{Program, at, root};
 use crate::harness::{Client, Control, Running, hello, run, run_within};
-use crate::http_limits::{Capped, LIMIT};
+use crate::http_limits::{CappedServer, LIMIT};
 use dfs_core::limits::{
     DESCRIPTION_MAX, GRANTS_PER_SESSION, LOCKS_PER_SESSION, MESSAGE_MAX, PROMISES_PER_SESSION,
     TXN_PARTS, UPLOADS_PER_SESSION,
@@ -50,7 +50,7 @@ async fn refusals<Q: Request, R: Reply>(
 #[test]
 fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let (mut client, mut control) = mount(&server.running).await;
         let mut files = Vec::new();
         for n in 0..256 {
@@ -98,7 +98,7 @@ fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
 #[ignore = "creates 262,145 files, which takes minutes"]
 fn largest_transaction_succeeds_and_leases_reach_their_limit() {
     run_within(LIMIT * 6, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let channel = until_it_listens(&server.running).await;
         let names: Vec<String> = (0..=GRANTS_PER_SESSION).map(|n| n.to_string()).collect();
         for names in names.chunks(TXN_PARTS) {

@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 /// Size and version of files, by path.
-type Known = BTreeMap<String, (u64, u64)>;
+type Snapshot = BTreeMap<String, (u64, u64)>;
 
 /// The state that a watcher has received.
 struct Table {
     stream: Streaming<TableRep>,
-    known: Known,
+    known: Snapshot,
     complete: bool,
 }
 
@@ -60,7 +60,7 @@ impl Table {
     }
 }
 
-async fn listed(program: &mut Program, path: &str) -> Known {
+async fn listed(program: &mut Program, path: &str) -> Snapshot {
     let mut request =
         ListReq { user: root(), place: at(path), recursive: true, ..ListReq::default() };
     let mut all = BTreeMap::new();
@@ -204,8 +204,8 @@ fn names_are_found_by_inode_number() {
         let mut a = Program::new(&server).await;
         a.make_dir("a/b").await;
         let file = a.put("a/b/f", b"x").await.attr.unwrap().ino;
-        let folder = a.stat("a/b").await.unwrap().ino;
-        let request = |user| NamesReq { user, file_ids: vec![file, folder, 1, 999] };
+        let directory = a.stat("a/b").await.unwrap().ino;
+        let request = |user| NamesReq { user, file_ids: vec![file, directory, 1, 999] };
         let found = a.paths.names(request(root())).await.unwrap().into_inner();
         let mut paths: Vec<_> =
             found.into_result().unwrap().nodes.into_iter().map(|node| node.path).collect();

@@ -41,11 +41,11 @@ struct Incoming {
     open: bool,
     running: FuturesUnordered<BoxFuture<'static, OneAnswer>>,
     /// The IDs of the calls that were read and not yet answered.
-    under_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
     /// Calls that wait for another call, by the ID of that call.
-    after: BTreeMap<u64, Vec<Received>>,
+    after: BTreeMap<u64, Vec<ReservedCall>>,
     /// Calls that wait for all earlier ones.
-    in_turn: BTreeMap<u64, Received>,
+    in_turn: BTreeMap<u64, ReservedCall>,
     /// The number of calls in `after` and `in_turn`.
     held: usize,
     /// The highest ID of a refused change.
@@ -55,7 +55,7 @@ struct Incoming {
 }
 
 /// A call with its share of the memory budget, if it is large.
-type Received = (OneCall, Option<OwnedSemaphorePermit>);
+type ReservedCall = (OneCall, Option<OwnedSemaphorePermit>);
 
 impl Incoming {
     /// Starts the calls that have arrived, up to the client's limit of calls in flight.
@@ -73,12 +73,12 @@ impl Incoming {
 
     fn take(&mut self, call: OneCall) {
         let memory = self.reservation.as_ref().and_then(Reservation::take);
-        let waits = call.after != 0 && self.under_way.contains(&call.after);
-        self.under_way.insert(call.id);
+        let waits = call.after != 0 && self.in_flight.contains(&call.after);
+        self.in_flight.insert(call.id);
         if call.after == AFTER_ALL {
             self.held += 1;
             self.in_turn.insert(call.id, (call, memory));
-            self.next_in_turn();
+            self.start_ready_calls();
         } else if waits {
             self.held += 1;
             self.after.entry(call.after).or_default().push((call, memory));
@@ -88,9 +88,9 @@ impl Incoming {
     }
 
     /// Starts the calls whose predecessors have all been answered.
-    fn next_in_turn(&mut self) {
+    fn start_ready_calls(&mut self) {
         while let Some(next) = self.in_turn.first_entry()
-            && self.under_way.first() == Some(next.key())
+            && self.in_flight.first() == Some(next.key())
         {
             let call = next.remove();
             self.held -= 1;
@@ -106,7 +106,7 @@ impl Incoming {
                 || call.request.as_ref().and_then(session_of_change).is_some_and(is_late))
     }
 
-    fn execute(&mut self, (call, memory): Received) {
+    fn execute(&mut self, (call, memory): ReservedCall) {
         if self.is_in_doubt(&call) {
             // The stream ends once the running calls are answered.
             (self.open, self.held) = (false, 0);
@@ -116,7 +116,7 @@ impl Incoming {
         let services = Arc::clone(&self.services);
         let answer = async move {
             let _memory = memory;
-            services.one(call).await
+            services.execute_one(call).await
         };
         self.running.push(answer.boxed());
     }
@@ -127,14 +127,14 @@ impl Incoming {
         match Pin::new(&mut self.running).poll_next(cx) {
             Poll::Ready(None) if self.open => Poll::Pending,
             Poll::Ready(Some(answer)) => {
-                self.under_way.remove(&answer.id);
+                self.in_flight.remove(&answer.id);
                 if answer.reply.as_ref().and_then(refusal_of_change).is_some() {
                     self.last_refused = self.last_refused.max(answer.id);
                 }
                 let next = self.after.remove(&answer.id).unwrap_or_default();
                 self.held -= next.len();
                 next.into_iter().for_each(|call| self.execute(call));
-                self.next_in_turn();
+                self.start_ready_calls();
                 Poll::Ready(Some(answer))
             }
             other => other,
@@ -169,7 +169,7 @@ impl Drop for Answers {
 
 impl Services {
     /// Executes one call. A panic fails only this call.
-    async fn one(&self, call: OneCall) -> OneAnswer {
+    async fn execute_one(&self, call: OneCall) -> OneAnswer {
         let reply = AssertUnwindSafe(self.reply(call.request)).catch_unwind().await;
         let reply = reply.unwrap_or_else(|_| Err(status::internal("the server panicked")));
         let reply = reply.unwrap_or_else(|status| Reply::Unread(status::to_unread(&status)));
@@ -258,7 +258,7 @@ impl Calls for Services {
             reservation: Reservation::current(),
             open: true,
             running: FuturesUnordered::new(),
-            under_way: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             after: BTreeMap::new(),
             in_turn: BTreeMap::new(),
             held: 0,

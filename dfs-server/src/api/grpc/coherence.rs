@@ -201,7 +201,7 @@ impl Services {
         self.server.traffic.session(caller.sid).written(data.len() as u64);
         let data = (data, req.tell);
         let applied = self.paths.write_range(caller, ino_from(req.ino), req.off, data).await?;
-        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
+        Ok(commit_rep(&applied, self.server.mutator.has_ample_space()))
     }
 
     async fn save_ranges(&self, req: CommitRangesReq) -> Result<CommitRep> {
@@ -223,7 +223,7 @@ impl Services {
             invalidate_caller: req.invalidate_caller,
         };
         let applied = self.server.writer.commit_ranges(caller, commit).await?;
-        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
+        Ok(commit_rep(&applied, self.server.mutator.has_ample_space()))
     }
 
     async fn copy(&self, req: CloneReq) -> Result<CommitRep> {
@@ -237,7 +237,7 @@ impl Services {
         };
         let guard = guard(req.dst, req.grant, req.fence);
         let applied = self.server.writer.clone_range(self.caller(&req), guard, clone).await?;
-        Ok(commit_rep(&applied, self.server.mutator.is_roomy()))
+        Ok(commit_rep(&applied, self.server.mutator.has_ample_space()))
     }
 
     async fn lock_file(&self, req: LockReq) -> Result<LockRep> {

@@ -21,7 +21,7 @@ fn invalid(text: impl Into<String>) -> FsError {
     FsError::new(Code::Invalid, text)
 }
 
-fn cut_off() -> FsError {
+fn interrupted() -> FsError {
     FsError::new(Code::Io, "the disk task was interrupted")
 }
 
@@ -58,7 +58,7 @@ impl Services {
             chunk = next(&mut stream).await?;
         }
         drop(tx);
-        disk.await.map_err(|_| cut_off())??;
+        disk.await.map_err(|_| interrupted())??;
         Ok(CreateObjectRep::default())
     }
 
@@ -121,9 +121,9 @@ impl FileStore for Services {
         self.count("object_read", session);
         let queue = self.send(req).unwrap_or_else(|error| {
             super::log_refusal("object_read", session, &error);
-            only(&error)
+            error_stream(&error)
         });
-        Ok(handed(queue))
+        Ok(bypass_reply(queue))
     }
 
     async fn delete(&self, req: Request<DeleteCopyReq>) -> Answer<DeleteCopyRep> {
@@ -181,7 +181,7 @@ impl FileStore for Services {
 }
 
 /// A reply whose body bypasses the generated code.
-fn handed(
+fn bypass_reply(
     queue: mpsc::Receiver<ReadObjectRep>,
 ) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
     let mut response = Response::new(tokio_stream::empty());
@@ -190,11 +190,11 @@ fn handed(
 }
 
 fn refused(error: &FsError) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
-    handed(only(error))
+    bypass_reply(error_stream(error))
 }
 
 /// A stream whose only message is an error.
-fn only(error: &FsError) -> mpsc::Receiver<ReadObjectRep> {
+fn error_stream(error: &FsError) -> mpsc::Receiver<ReadObjectRep> {
     let (tx, rx) = mpsc::channel(1);
     // The queue is new and holds one message.
     let _ = tx.try_send(ReadObjectRep::refuse(error));

@@ -42,13 +42,13 @@ pub struct Counter {
     /// Bytes of the current message that are still to come.
     left: u64,
     fields: usize,
-    next: Next,
+    next: NextToken,
     /// The varint that is being read, and its bits so far.
     varint: (u64, u32),
 }
 
 #[derive(Clone, Copy, Default)]
-enum Next {
+enum NextToken {
     #[default]
     Tag,
     Number,
@@ -73,10 +73,10 @@ impl Counter {
                     if self.prefix_read == 0 { 0 } else { self.left << 8 | u64::from(byte) };
                 self.prefix_read += 1;
                 announced = (self.prefix_read == PREFIX_LEN).then_some(self.left as u32);
-            } else if let Next::Bytes(len) = self.next {
+            } else if let NextToken::Bytes(len) = self.next {
                 used = len.min(self.left).min((bytes.len() - at) as u64);
                 self.left -= used;
-                self.next = if used == len { Next::Tag } else { Next::Bytes(len - used) };
+                self.next = if used == len { NextToken::Tag } else { NextToken::Bytes(len - used) };
             } else {
                 self.left -= 1;
                 self.read_varint(byte)?;
@@ -108,18 +108,18 @@ impl Counter {
             return Ok(());
         }
         self.varint = (0, 0);
-        self.fields += usize::from(matches!(self.next, Next::Tag));
+        self.fields += usize::from(matches!(self.next, NextToken::Tag));
         self.next = match (self.next, value & 7) {
-            (Next::Tag, 0) => Next::Number,
-            (Next::Tag, 1) => Next::Bytes(8),
-            (Next::Tag, 2) => Next::Length,
-            (Next::Tag, 5) => Next::Bytes(4),
-            (Next::Length, _) if self.is_in_envelope() => {
+            (NextToken::Tag, 0) => NextToken::Number,
+            (NextToken::Tag, 1) => NextToken::Bytes(8),
+            (NextToken::Tag, 2) => NextToken::Length,
+            (NextToken::Tag, 5) => NextToken::Bytes(4),
+            (NextToken::Length, _) if self.is_in_envelope() => {
                 self.wrapped_end = Some(self.left.saturating_sub(value));
-                Next::Tag
+                NextToken::Tag
             }
-            (Next::Length, _) => Next::Bytes(value),
-            _ => Next::Tag,
+            (NextToken::Length, _) => NextToken::Bytes(value),
+            _ => NextToken::Tag,
         };
         if self.fields > self.limit.max {
             let text = format!("a message has at most {} fields", self.limit.max);

@@ -3,8 +3,8 @@
 use super::paths::place_from;
 use super::{Answer, NOBODY, Services};
 use crate::nameserver::old_paths::joined;
-use crate::nameserver::timeline::Retained;
-use crate::paths::{Listed, RestoreSource, Trashed};
+use crate::nameserver::timeline::RetainedUsage;
+use crate::paths::{Listed, RestoreSource, TrashedName};
 use crate::storage::metadata::records::{self, Point, Schedule};
 use dfs_core::quota::Account;
 use dfs_core::{Code, FsError, Ino, Result};
@@ -37,11 +37,11 @@ fn schedule_info(Listed { path, record, .. }: Listed<Schedule>) -> ScheduleInfo 
     ScheduleInfo { path: path.into(), hourly, daily, weekly, monthly }
 }
 
-fn retained_by_user(Retained { uid, bytes, quota }: Retained) -> RetainedByUser {
+fn retained_by_user(RetainedUsage { uid, bytes, quota }: RetainedUsage) -> RetainedByUser {
     RetainedByUser { uid, bytes, quota_bytes: quota }
 }
 
-fn trash_entry(Trashed { entry, bytes, entries }: Trashed) -> TrashEntry {
+fn trash_entry(TrashedName { entry, bytes, entries }: TrashedName) -> TrashEntry {
     let (removal, path) = (entry.removal, joined(&entry.path).into());
     let (kind, time) = (kind_to(removal.inode_kind()).into(), time_of(removal.time));
     TrashEntry { path, kind, time, remover: removal.remover, bytes, entries }
@@ -105,7 +105,7 @@ impl Services {
             let is_admin = self.is_admin(&req.user);
             let caller = self.user(req.user).who.uid;
             let all = self.server.timeline.retained().await?.into_iter();
-            let shown = all.filter(|its| is_admin || its.uid == caller);
+            let shown = all.filter(|entry| is_admin || entry.uid == caller);
             status.retained = shown.map(retained_by_user).collect();
         }
         Ok(status)
@@ -216,10 +216,10 @@ impl History for Services {
         self.answer("history.versions", NOBODY, async {
             let found =
                 Box::pin(self.paths.versions(&self.user(user), &place_from(place)?)).await?;
-            let versions = found.into_iter().map(|its| FileVersion {
-                id: its.id,
-                attr: Some(attr_to(&its.attr)),
-                source: its.source,
+            let versions = found.into_iter().map(|entry| FileVersion {
+                id: entry.id,
+                attr: Some(attr_to(&entry.attr)),
+                source: entry.source,
             });
             Ok(VersionsRep { fail: None, versions: versions.collect() })
         })

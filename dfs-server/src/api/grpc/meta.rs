@@ -40,16 +40,16 @@ fn attr_rep(applied: &Applied) -> AttrRep {
 }
 
 /// The time of a change that the client has already applied locally.
-fn shown_at(at: Option<Timestamp>) -> Result<Option<dfs_core::time::Timestamp>> {
+fn local_time(at: Option<Timestamp>) -> Result<Option<dfs_core::time::Timestamp>> {
     at.map(|at| time_from(Some(at))).transpose()
 }
 
-fn opening(op: impl op::Op + 'static, open: Vec<u64>) -> Mutation {
+fn with_open_inodes(op: impl op::Op + 'static, open: Vec<u64>) -> Mutation {
     Mutation { open: open.into_iter().map(ino_from).collect(), ..Mutation::new(op) }
 }
 
 /// Restricts `op` to the inode `ino` under `name` in `dir`, unless `ino` is 0.
-fn expecting<O>(op: O, dir: u64, name: &[u8], ino: u64) -> Result<op::ExpectedInode<O>> {
+fn with_expected_inode<O>(op: O, dir: u64, name: &[u8], ino: u64) -> Result<op::ExpectedInode<O>> {
     let ino = (ino != 0).then(|| ino_from(ino));
     Ok(op::ExpectedInode { op, dir: ino_from(dir), name: Name::new(name)?, ino })
 }
@@ -67,7 +67,7 @@ impl Services {
             None => {
                 self.server.leases.publish_size(&caller, ino).await;
                 let mutation =
-                    Mutation::new(op::SetAttributes { ino, set, opened, at: shown_at(req.at)? });
+                    Mutation::new(op::SetAttributes { ino, set, opened, at: local_time(req.at)? });
                 self.server.mutator.mutate(caller, mutation).await?
             }
         };
@@ -111,7 +111,7 @@ impl Services {
         let mkdir = op::Mkdir { dir: ino_from(req.dir), name: Name::new(&req.name)?, mode, made };
         let mutation = Mutation { drawn, ..Mutation::new(mkdir) };
         let applied = self.server.mutator.mutate(caller, mutation).await?;
-        Ok(EntryRep { roomy: self.server.mutator.is_roomy(), ..entry_rep(&applied) })
+        Ok(EntryRep { roomy: self.server.mutator.has_ample_space(), ..entry_rep(&applied) })
     }
 
     async fn make_symlink(&self, req: SymlinkReq) -> Result<EntryRep> {
@@ -125,7 +125,7 @@ impl Services {
             Mutation { drawn, ..Mutation::new(op::MakeSymlink { link, ino, at }) }
         };
         let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
-        Ok(EntryRep { roomy: self.server.mutator.is_roomy(), ..entry_rep(&applied) })
+        Ok(EntryRep { roomy: self.server.mutator.has_ample_space(), ..entry_rep(&applied) })
     }
 
     async fn page(&self, req: &ReadDirReq, cookie: u64) -> Result<ReadDirRep> {
@@ -262,7 +262,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("link", req.identity(), async {
             let name = Name::new(&req.name)?;
-            let at = shown_at(req.at)?;
+            let at = local_time(req.at)?;
             let link = op::Link { ino: ino_from(req.ino), dir: ino_from(req.dir), name, at };
             let mutation = match req.unnamed {
                 true => Mutation::new(op::LinkUnnamed(link)),
@@ -276,10 +276,10 @@ impl Meta for Services {
     async fn unlink(&self, req: Request<UnlinkReq>) -> Answer<RemoveRep> {
         let req = req.into_inner();
         self.answer("unlink", req.identity(), async {
-            let at = shown_at(req.at)?;
+            let at = local_time(req.at)?;
             let unlink = op::Unlink { dir: ino_from(req.dir), name: Name::new(&req.name)?, at };
-            let unlink = expecting(unlink, req.dir, &req.name, req.expected_ino)?;
-            let mutation = opening(unlink, req.open.clone());
+            let unlink = with_expected_inode(unlink, req.dir, &req.name, req.expected_ino)?;
+            let mutation = with_open_inodes(unlink, req.open.clone());
             Ok(remove_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
         .await
@@ -288,9 +288,9 @@ impl Meta for Services {
     async fn rmdir(&self, req: Request<RmdirReq>) -> Answer<RemoveRep> {
         let req = req.into_inner();
         self.answer("rmdir", req.identity(), async {
-            let at = shown_at(req.at)?;
+            let at = local_time(req.at)?;
             let rmdir = op::Rmdir { dir: ino_from(req.dir), name: Name::new(&req.name)?, at };
-            let rmdir = expecting(rmdir, req.dir, &req.name, req.expected_ino)?;
+            let rmdir = with_expected_inode(rmdir, req.dir, &req.name, req.expected_ino)?;
             Ok(remove_rep(
                 &self.server.mutator.mutate(self.caller(&req), Mutation::new(rmdir)).await?,
             ))
@@ -309,10 +309,11 @@ impl Meta for Services {
                 noreplace: req.noreplace,
                 exchange: req.exchange,
                 whiteout: req.whiteout,
-                at: shown_at(req.at)?,
+                at: local_time(req.at)?,
             };
-            let rename = expecting(rename, req.from_dir, &req.from_name, req.expected_ino)?;
-            let mutation = opening(rename, req.open.clone());
+            let rename =
+                with_expected_inode(rename, req.from_dir, &req.from_name, req.expected_ino)?;
+            let mutation = with_open_inodes(rename, req.open.clone());
             let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
             Ok(RenameRep {
                 fail: None,
@@ -363,9 +364,9 @@ impl Meta for Services {
                 value: xattr.value.to_vec(),
                 mode,
             };
-            let mutation = Mutation::new(op::Backdated { op: set, at: shown_at(req.at)? });
+            let mutation = Mutation::new(op::Backdated { op: set, at: local_time(req.at)? });
             let applied = self.server.mutator.mutate(self.caller(&req), mutation).await?;
-            Ok(AttrRep { roomy: self.server.mutator.is_roomy(), ..attr_rep(&applied) })
+            Ok(AttrRep { roomy: self.server.mutator.has_ample_space(), ..attr_rep(&applied) })
         })
         .await
     }
@@ -374,7 +375,7 @@ impl Meta for Services {
         let req = req.into_inner();
         self.answer("removexattr", req.identity(), async {
             let remove = op::RemoveXattr { ino: ino_from(req.ino), name: req.name.to_vec() };
-            let mutation = Mutation::new(op::Backdated { op: remove, at: shown_at(req.at)? });
+            let mutation = Mutation::new(op::Backdated { op: remove, at: local_time(req.at)? });
             Ok(attr_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
         .await

@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use transfers::Replies;
 
-type Sent = Result<FetchRep, Status>;
+type FetchItem = Result<FetchRep, Status>;
 
 /// Messages that may wait for the network.
 const QUEUE: usize = 2;
@@ -176,7 +176,7 @@ impl Services {
         })
     }
 
-    async fn send_file(&self, req: FetchReq, to: &mpsc::Sender<Sent>) -> Result<()> {
+    async fn send_file(&self, req: FetchReq, to: &mpsc::Sender<FetchItem>) -> Result<()> {
         let (user, place) = (self.user(req.user), place_from(req.place)?);
         let may_redirect = req.prefers_download && req.range.is_none() && self.offers_stores();
         let range = range_from(req.range);
@@ -245,7 +245,7 @@ impl Paths for Services {
         self.answer("paths.list", NOBODY, self.list_page(req.into_inner())).await
     }
 
-    type FetchStream = ReceiverStream<Sent>;
+    type FetchStream = ReceiverStream<FetchItem>;
 
     async fn fetch(&self, req: Request<FetchReq>) -> Answer<Self::FetchStream> {
         self.metrics.rpc("paths.fetch");
@@ -308,9 +308,10 @@ impl Paths for Services {
         let removed = Box::pin(async {
             let req = req.into_inner();
             let (user, place) = (self.user(req.user), place_from(req.place)?);
-            let seen = paths::Seen { ino: req.if_file_id.map(ino_from), version: req.if_version };
+            let seen =
+                paths::ExpectedEntry { ino: req.if_file_id.map(ino_from), version: req.if_version };
             let removed = match (seen, req.recursive) {
-                (paths::Seen { ino: None, version: None }, recursive) => {
+                (paths::ExpectedEntry { ino: None, version: None }, recursive) => {
                     self.paths.remove(&user, &place, recursive).await?
                 }
                 (_, true) => {
@@ -418,7 +419,7 @@ impl Paths for Services {
                 let given = req.xattrs.into_iter().map(|x| (x.name.into(), x.value.into()));
                 Box::pin(self.paths.set_user_xattrs(&user, &place, given.collect())).await?;
             }
-            let found = self.paths.shown_xattrs(&user, &place, req.with_acls).await?.into_iter();
+            let found = self.paths.visible_xattrs(&user, &place, req.with_acls).await?.into_iter();
             let xattr = |(name, value): (Vec<u8>, Vec<u8>)| Xattr {
                 name: name.into(),
                 value: value.into(),

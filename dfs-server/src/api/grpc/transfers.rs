@@ -16,15 +16,15 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-type Sent = Result<DigestsRep, Status>;
+type DigestsItem = Result<DigestsRep, Status>;
 
 /// Messages that may wait for the network.
 const QUEUE: usize = 16;
 
 /// The only piece of a small file.
-struct Whole(Option<Piece>);
+struct SinglePiece(Option<Piece>);
 
-impl paths::Source for Whole {
+impl paths::Source for SinglePiece {
     async fn next(&mut self) -> Result<Option<Piece>> {
         Ok(self.0.take())
     }
@@ -54,7 +54,7 @@ fn files_rep(verb: &'static str, files: Vec<Result<(Attr, Vec<u8>)>>) -> FilesRe
 }
 
 impl Services {
-    async fn send_digests(&self, req: DigestsReq, to: &mpsc::Sender<Sent>) -> Result<()> {
+    async fn send_digests(&self, req: DigestsReq, to: &mpsc::Sender<DigestsItem>) -> Result<()> {
         let (user, place) = (self.user(req.user), place_from(req.place)?);
         let version = self.paths.hold_version(&user, &place).await?;
         let too_large = || FsError::new(Code::NotSupported, "the file has too many blocks");
@@ -96,14 +96,14 @@ impl Services {
         let SmallFile { place, mode, mtime, data, crc } = file;
         let mtime = mtime.map(|at| time_from(Some(at))).transpose()?;
         let how = StoreOptions { mode, mtime, if_version: Some(0), ..StoreOptions::default() };
-        let mut source = Whole(Some(Piece::Data(data, Some(crc))));
+        let mut source = SinglePiece(Some(Piece::Data(data, Some(crc))));
         Ok((self.paths.store(user, &place_from(place)?, how, &mut source).await?, Vec::new()))
     }
 }
 
 #[tonic::async_trait]
 impl Transfers for Services {
-    type DigestsStream = ReceiverStream<Sent>;
+    type DigestsStream = ReceiverStream<DigestsItem>;
 
     async fn digests(&self, req: Request<DigestsReq>) -> Answer<Self::DigestsStream> {
         self.metrics.rpc("transfers.digests");

@@ -1,7 +1,7 @@
 //! HTTP authentication. A server with authentication enabled accepts the operator's token, a user's
 //! token, or a Kerberos ticket (RFC 4559).
 
-use super::response::Refusal;
+use super::response::ErrorResponse;
 use super::{Http, caller, cookie, page};
 use crate::auth::{self, HttpUser, Security};
 use axum::extract::Request;
@@ -68,7 +68,7 @@ pub async fn admit(http: &Http, routes: &Router<Http>, request: Request, next: N
 }
 
 async fn user_of_token(http: &Http, token: Arc<str>) -> dfs_core::Result<HttpUser> {
-    auth::ask(http.security.as_ref(), move |its| its.user_of_token(&token)).await
+    auth::ask(http.security.as_ref(), move |security| security.user_of_token(&token)).await
 }
 
 /// Fails if the user's token of a long request is no longer valid.
@@ -84,13 +84,14 @@ async fn by_ticket(
     ticket: dfs_core::Result<Vec<u8>>,
     request: Request,
 ) -> Response {
-    let (user, proof) = match auth::ask(Some(security), |its| its.over_http(&ticket?)).await {
-        Ok(shown) => shown,
-        Err(error) => {
-            security.audit().note("refused", auth::UNAUTHENTICATED, &error.to_string());
-            return unauthorized(&request, error);
-        }
-    };
+    let (user, proof) =
+        match auth::ask(Some(security), |security| security.over_http(&ticket?)).await {
+            Ok(shown) => shown,
+            Err(error) => {
+                security.audit().note("refused", auth::UNAUTHENTICATED, &error.to_string());
+                return unauthorized(&request, error);
+            }
+        };
     let mut response = as_user(http, routes, user, request).await;
     let proof = BASE64_STANDARD.encode(proof);
     // Base64 is a valid header value.
@@ -102,18 +103,18 @@ async fn by_ticket(
 
 async fn as_user(http: &Http, routes: &Router<Http>, user: HttpUser, request: Request) -> Response {
     let path = request.uri().path();
-    if let Err(error) = may_ask(&user, request.method(), path) {
+    if let Err(error) = authorize_route(&user, request.method(), path) {
         if let Some(security) = &http.security {
             security.audit().note("refused", &user.name, path);
         }
-        return Refusal::from(error).into_response();
+        return ErrorResponse::from(error).into_response();
     }
     let answered = routes.clone().with_state(http.of(user)).oneshot(request).await;
     answered.unwrap_or_else(|never| match never {})
 }
 
 /// Restricts the operator paths to administrators. File permissions govern all other paths.
-fn may_ask(caller: &HttpUser, method: &Method, path: &str) -> dfs_core::Result<()> {
+fn authorize_route(caller: &HttpUser, method: &Method, path: &str) -> dfs_core::Result<()> {
     let why = match is_for_operators(path) {
         true if !caller.admin => "for operators only: `dfs-server invite NAME --certified --admin`",
         true if caller.who.reach.read_only && !method.is_safe() => "this operator is read-only",
@@ -153,7 +154,7 @@ fn unauthorized(request: &Request, error: FsError) -> Response {
     if is_browser && request.method() == Method::GET && request.uri().path() == "/" {
         return (StatusCode::UNAUTHORIZED, Extension(error), page::index()).into_response();
     }
-    Refusal::new(StatusCode::UNAUTHORIZED, error.code, error.message).into_response()
+    ErrorResponse::new(StatusCode::UNAUTHORIZED, error.code, error.message).into_response()
 }
 
 #[test]
@@ -174,7 +175,7 @@ fn each_route_is_public_or_restricted_to_operators() {
         let may = |admin, read_only, method| {
             let mut who = Credentials::root();
             who.reach.read_only = read_only;
-            may_ask(&HttpUser { name: String::new(), who, admin }, &method, path).is_ok()
+            authorize_route(&HttpUser { name: String::new(), who, admin }, &method, path).is_ok()
         };
         assert_eq!(may(false, false, Method::GET), for_all, "a user: {path}");
         assert_eq!(may(true, true, Method::POST), for_all, "a read-only operator: {path}");

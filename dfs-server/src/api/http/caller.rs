@@ -1,7 +1,7 @@
 //! The identity and the privileges of the caller of a request.
 
 use super::Http;
-use super::response::{Answer, Refusal, json_of};
+use super::response::{Answer, ErrorResponse, json_of};
 use super::url::Query;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -77,5 +77,5 @@ pub async fn explain_denial(http: &Http, response: Response) -> Response {
          or give that user permission on the file or directory",
         error.message
     );
-    Refusal::new(response.status(), error.code, text).into_response()
+    ErrorResponse::new(response.status(), error.code, text).into_response()
 }

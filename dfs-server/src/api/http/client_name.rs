@@ -1,7 +1,7 @@
 //! The `client` parameter, which names the owner of locks and the receiver of notifications.
 
 use super::Http;
-use super::response::{Answer, Refusal};
+use super::response::{Answer, ErrorResponse};
 use super::url::Query;
 use crate::paths::User;
 
@@ -13,7 +13,7 @@ pub fn named(query: &Query) -> Answer<Option<&str>> {
     match query.text("client")? {
         "" => Ok(None),
         name if name.len() <= NAME_MAX => Ok(Some(name)),
-        _ => Err(Refusal::invalid(format!("client is longer than {NAME_MAX} bytes"))),
+        _ => Err(ErrorResponse::invalid(format!("client is longer than {NAME_MAX} bytes"))),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Conditional and range requests (RFC 9110, 13 and 14).
 
-use super::response::Refusal;
+use super::response::ErrorResponse;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -164,7 +164,11 @@ pub async fn without_validators(request: Request, next: Next) -> Response {
             return response;
         }
     }
-    verdict.into_result().map(|()| StatusCode::NOT_MODIFIED).map_err(Refusal::from).into_response()
+    verdict
+        .into_result()
+        .map(|()| StatusCode::NOT_MODIFIED)
+        .map_err(ErrorResponse::from)
+        .into_response()
 }
 
 /// The value of a header as text.

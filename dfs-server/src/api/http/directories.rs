@@ -3,7 +3,7 @@
 use super::Http;
 use super::conditions::{Preconditions, etag};
 use super::document::document;
-use super::response::{Answer, Refusal, json_of, json_with};
+use super::response::{Answer, ErrorResponse, json_of, json_with};
 use super::url::{self, At, Query};
 use crate::paths::{ANY_DIR_MODE, Filter, Step};
 use axum::body::Body;
@@ -94,7 +94,9 @@ fn steps(token: &str) -> Answer<Vec<Step>> {
         Some(Step { dir, cookie, name: hex::decode(parts.next()?.as_bytes())? })
     };
     let steps = token.split('.').filter(|text| !text.is_empty()).map(step).collect::<Option<_>>();
-    steps.ok_or_else(|| Refusal::invalid("after must be the value of 'after' in the previous page"))
+    steps.ok_or_else(|| {
+        ErrorResponse::invalid("after must be the value of 'after' in the previous page")
+    })
 }
 
 /// Creates a directory.

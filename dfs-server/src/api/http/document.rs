@@ -1,6 +1,6 @@
 //! Requests whose body is a JSON document.
 
-use super::response::{Answer, Refusal};
+use super::response::{Answer, ErrorResponse};
 use axum::body::Body;
 use dfs_core::{Code, FsError};
 use futures_util::StreamExt;
@@ -15,7 +15,8 @@ const MESSAGE_MAX: usize = 500;
 
 /// Reads and parses a body of at most `max` bytes.
 pub async fn document<T: DeserializeOwned>(body: Body, max: usize) -> Answer<T> {
-    let cut = || Refusal::invalid(format!("the body is truncated or longer than {max} bytes"));
+    let cut =
+        || ErrorResponse::invalid(format!("the body is truncated or longer than {max} bytes"));
     let stalled = |_| FsError::new(Code::Unavailable, "the sender has stalled");
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
     while let Some(chunk) = timeout(STALLED, chunks.next()).await.map_err(stalled)? {
@@ -25,7 +26,7 @@ pub async fn document<T: DeserializeOwned>(body: Body, max: usize) -> Answer<T> 
     serde_json::from_slice(bytes.strip_prefix(dfs_core::text::UTF8_BOM).unwrap_or(&bytes)).map_err(
         |error| {
             let error: String = error.to_string().chars().take(MESSAGE_MAX).collect();
-            Refusal::invalid(format!("invalid request body: {error}"))
+            ErrorResponse::invalid(format!("invalid request body: {error}"))
         },
     )
 }

@@ -3,10 +3,10 @@
 use super::Http;
 use super::directories::{DOCUMENT_MAX, node, node_with};
 use super::document::document;
-use super::response::{Answer, Refusal, json_of};
+use super::response::{Answer, ErrorResponse, json_of};
 use super::url::{self, At, Query};
 use crate::nameserver::old_paths::joined;
-use crate::paths::{Listed, RestoreSource, Trashed, Version};
+use crate::paths::{Listed, RestoreSource, TrashedName, Version};
 use crate::storage::metadata::records::{self, Point};
 use axum::body::Body;
 use axum::extract::State;
@@ -46,7 +46,7 @@ pub async fn trash(State(http): State<Http>, At(place): At, query: Query) -> Ans
     Ok(json_of(&json!({ "entries": entries, "omitted": omitted })))
 }
 
-fn trash_entry(Trashed { entry, bytes, entries }: Trashed) -> Value {
+fn trash_entry(TrashedName { entry, bytes, entries }: TrashedName) -> Value {
     let fields = json!({
         "id": entry.id.to_string(),
         "kind": entry.removal.inode_kind().name(),
@@ -59,7 +59,7 @@ fn trash_entry(Trashed { entry, bytes, entries }: Trashed) -> Value {
 }
 
 fn entry_id(text: &str) -> Answer<u64> {
-    text.parse().map_err(|_| Refusal::invalid("'id' must be that of an entry of the trash"))
+    text.parse().map_err(|_| ErrorResponse::invalid("'id' must be that of an entry of the trash"))
 }
 
 /// Deletes the entries of the trash at and below a path, or one of them.
@@ -92,7 +92,7 @@ fn snapshot(Listed { path, is_removed, record }: Listed<Point>) -> Value {
 
 fn snapshot_name(query: Query) -> Answer<String> {
     match query.only(&["name"])?.text("name")? {
-        "" => Err(Refusal::invalid("the parameter 'name' is missing")),
+        "" => Err(ErrorResponse::invalid("the parameter 'name' is missing")),
         name => Ok(name.into()),
     }
 }
@@ -131,11 +131,17 @@ pub async fn restore(State(http): State<Http>, query: Query, body: Body) -> Answ
     let Restore { path, to, version, snapshot, trash, id } = document(body, DOCUMENT_MAX).await?;
     let entry = id.as_deref().map(entry_id).transpose()?;
     let source = match (version, snapshot, trash) {
-        (_, _, false) if entry.is_some() => return Err(Refusal::invalid("'id' needs 'trash'")),
+        (_, _, false) if entry.is_some() => {
+            return Err(ErrorResponse::invalid("'id' needs 'trash'"));
+        }
         (Some(id), None, false) => RestoreSource::Version(id),
         (None, Some(name), false) => RestoreSource::Snapshot(name),
         (None, None, true) => entry.map_or(RestoreSource::Trash, RestoreSource::TrashEntry),
-        _ => return Err(Refusal::invalid("give exactly one of 'version', 'snapshot' and 'trash'")),
+        _ => {
+            return Err(ErrorResponse::invalid(
+                "give exactly one of 'version', 'snapshot' and 'trash'",
+            ));
+        }
     };
     let places = (url::place(&path)?, to.as_deref().map(url::place).transpose()?);
     let done = http.paths.restore_to_end(http.user.clone(), places, source).await?;

@@ -4,7 +4,7 @@
 use super::Http;
 use super::client_name;
 use super::guard::is_same_origin;
-use super::response::{Answer, Refusal, json_of};
+use super::response::{Answer, ErrorResponse, json_of};
 use super::url::Query;
 use crate::paths::{Fetched, Place, TimedLock, User};
 use axum::extract::State;
@@ -48,14 +48,14 @@ pub async fn fetch(
         "" | "r" => Ok((http.paths.fetch(user, place, part).await?, None)),
         "w" if !is_same_origin(headers) => {
             let text = "cross-origin requests cannot lock a file";
-            Err(Refusal::new(StatusCode::FORBIDDEN, Code::AccessDenied, text))
+            Err(ErrorResponse::new(StatusCode::FORBIDDEN, Code::AccessDenied, text))
         }
         "w" => {
             let how = (token(headers)?, term);
             let (fetched, lock) = http.paths.fetch_to_write(user, place, how, part).await?;
             Ok((fetched, Some(lock)))
         }
-        other => Err(Refusal::invalid(format!("mode must be r or w, not '{other}'"))),
+        other => Err(ErrorResponse::invalid(format!("mode must be r or w, not '{other}'"))),
     }
 }
 
@@ -75,7 +75,7 @@ pub async fn lock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     let write = match query.text("mode")? {
         "w" => true,
         "r" => false,
-        other => return Err(Refusal::invalid(format!("mode must be r or w, not '{other}'"))),
+        other => return Err(ErrorResponse::invalid(format!("mode must be r or w, not '{other}'"))),
     };
     let wait = match query.text("wait")? {
         "" => LEASE_WAIT_MAX,
@@ -106,5 +106,8 @@ fn last(uri: &Uri) -> &str {
 }
 
 fn number(uri: &Uri) -> Answer<Ino> {
-    last(uri).parse().map(Ino).map_err(|_| Refusal::invalid("a lock needs the file's inode number"))
+    last(uri)
+        .parse()
+        .map(Ino)
+        .map_err(|_| ErrorResponse::invalid("a lock needs the file's inode number"))
 }

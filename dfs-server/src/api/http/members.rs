@@ -2,7 +2,7 @@
 
 use super::Http;
 use super::document::document;
-use super::response::{Answer, Refusal, json_of, json_with};
+use super::response::{Answer, ErrorResponse, json_of, json_with};
 use super::url::Query;
 use crate::auth::{self, Member, Security};
 use axum::body::Body;
@@ -28,7 +28,7 @@ fn member(member: &Member) -> Value {
 /// Lists members and pending invitations.
 pub async fn list(State(http): State<Http>, query: Query) -> Answer {
     query.only(&[])?;
-    let members = auth::ask(http.security.as_ref(), |its| its.members().all()).await?;
+    let members = auth::ask(http.security.as_ref(), |security| security.members().all()).await?;
     Ok(json_of(&members.iter().map(member).collect()))
 }
 
@@ -36,38 +36,41 @@ pub async fn list(State(http): State<Http>, query: Query) -> Answer {
 pub async fn add(State(http): State<Http>, query: Query, body: Body) -> Answer {
     query.only(&[])?;
     let asked: Value = document(body, DOCUMENT_MAX).await?;
-    let asked = asked.as_object().ok_or_else(|| Refusal::invalid("the body must be an object"))?;
+    let asked =
+        asked.as_object().ok_or_else(|| ErrorResponse::invalid("the body must be an object"))?;
     let mut all = json::rights(&Rights::default());
     (all["name"], all["days"], all["token"]) = ("".into(), 0.into(), false.into());
     for (key, value) in asked {
         match all.get_mut(key) {
             // It would mean "no restriction".
             Some(_) if value.as_str().is_some_and(|text| text.trim().is_empty()) => {
-                return Err(Refusal::invalid(format!("'{key}' is empty: give a value or omit it")));
+                return Err(ErrorResponse::invalid(format!(
+                    "'{key}' is empty: give a value or omit it"
+                )));
             }
             Some(known) => *known = value.clone(),
             None => {
-                return Err(Refusal::invalid(format!(
+                return Err(ErrorResponse::invalid(format!(
                     "unknown field '{key}'; the fields are {all}"
                 )));
             }
         }
     }
-    let rights = json::rights_from(&all).map_err(Refusal::invalid)?;
+    let rights = json::rights_from(&all).map_err(ErrorResponse::invalid)?;
     let name =
-        all["name"].as_str().ok_or_else(|| Refusal::invalid("name must be text"))?.to_owned();
+        all["name"].as_str().ok_or_else(|| ErrorResponse::invalid("name must be text"))?.to_owned();
     let days = all["days"].as_u64().and_then(|days| u32::try_from(days).ok());
-    let days = days.ok_or_else(|| Refusal::invalid("days must be a number"))?;
+    let days = days.ok_or_else(|| ErrorResponse::invalid("days must be a number"))?;
     let is_token =
-        all["token"].as_bool().ok_or_else(|| Refusal::invalid("token must be a boolean"))?;
+        all["token"].as_bool().ok_or_else(|| ErrorResponse::invalid("token must be a boolean"))?;
     let by = http.audit_name();
-    let invite = move |its: &Security| {
+    let invite = move |security: &Security| {
         let mut reply = if is_token {
-            json!({ "token": its.create_token(&by, &name, rights.clone(), days)? })
+            json!({ "token": security.create_token(&by, &name, rights.clone(), days)? })
         } else {
-            json!({ "invitation": its.invite(&by, &name, rights.clone(), days)?.to_string() })
+            json!({ "invitation": security.invite(&by, &name, rights.clone(), days)?.to_string() })
         };
-        if let Some(warning) = its.path_warning(&rights) {
+        if let Some(warning) = security.path_warning(&rights) {
             reply["warning"] = warning.into();
         }
         Ok(reply)
@@ -79,6 +82,6 @@ pub async fn add(State(http): State<Http>, query: Query, body: Body) -> Answer {
 pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, query: Query) -> Answer {
     query.only(&[])?;
     let by = http.audit_name();
-    auth::ask(http.security.as_ref(), move |its| its.revoke(&by, &name)).await?;
+    auth::ask(http.security.as_ref(), move |security| security.revoke(&by, &name)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

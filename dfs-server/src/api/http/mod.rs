@@ -51,7 +51,7 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use dfs_core::Code;
 use dfs_core::access::Credentials;
 use origin::Origin;
-use response::Refusal;
+use response::ErrorResponse;
 use sessions::Sessions;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -184,8 +184,8 @@ impl Http {
     }
 }
 
-fn refuse(status: StatusCode, text: &str) -> Refusal {
-    Refusal::new(status, Code::NotSupported, text)
+fn refuse(status: StatusCode, text: &str) -> ErrorResponse {
+    ErrorResponse::new(status, Code::NotSupported, text)
 }
 
 /// The API routes, as described in `openapi.json`.

@@ -7,36 +7,36 @@ use dfs_core::{Code, FsError};
 use serde_json::{Value, json};
 
 /// The result of a handler.
-pub type Answer<T = Response> = Result<T, Refusal>;
+pub type Answer<T = Response> = Result<T, ErrorResponse>;
 
 /// An error response.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct ErrorResponse {
     status: StatusCode,
     error: FsError,
 }
 
-impl Refusal {
+impl ErrorResponse {
     /// An error with an explicit status instead of its code's default.
-    pub fn new(status: StatusCode, code: Code, text: impl Into<String>) -> Refusal {
-        Refusal { status, error: FsError::new(code, text) }
+    pub fn new(status: StatusCode, code: Code, text: impl Into<String>) -> ErrorResponse {
+        ErrorResponse { status, error: FsError::new(code, text) }
     }
 
     /// A malformed request.
-    pub fn invalid(text: impl Into<String>) -> Refusal {
+    pub fn invalid(text: impl Into<String>) -> ErrorResponse {
         FsError::new(Code::Invalid, text).into()
     }
 }
 
-impl From<FsError> for Refusal {
-    fn from(error: FsError) -> Refusal {
-        Refusal { status: status_of(error.code), error }
+impl From<FsError> for ErrorResponse {
+    fn from(error: FsError) -> ErrorResponse {
+        ErrorResponse { status: status_of(error.code), error }
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
-        let Refusal { status, error } = self;
+        let ErrorResponse { status, error } = self;
         let name = format!("{:?}", error.code);
         // Strip the payload that some codes have.
         let name = name.split('(').next();

@@ -33,7 +33,7 @@ pub struct Encrypted {
 }
 
 impl Encrypted {
-    async fn talk(
+    async fn serve_connection(
         self,
         (conn, address): (TcpStream, IpAddr),
         router: Router,
@@ -43,7 +43,7 @@ impl Encrypted {
             return tracing::debug!(%address, "too many HTTP connections");
         };
         match timeout(HANDSHAKE_MAX, self.tls.accept(conn)).await {
-            Ok(Ok(conn)) => talk(conn, router, stopped).await,
+            Ok(Ok(conn)) => serve_connection(conn, router, stopped).await,
             Ok(Err(error)) => tracing::debug!(%address, %error, "HTTPS handshake failed"),
             Err(_) => tracing::debug!(%address, "HTTPS handshake timed out"),
         }
@@ -65,7 +65,7 @@ pub async fn serve(
         };
         let (conn, place) = tokio::select! {
             accepted = accepted => accepted,
-            () = over(&mut stopped) => break,
+            () = wait_stopped(&mut stopped) => break,
         };
         match conn {
             Ok((conn, address)) => {
@@ -77,8 +77,10 @@ pub async fn serve(
                 tokio::spawn(async move {
                     let address = address.ip().to_canonical();
                     match encrypted {
-                        None => talk(conn, router, stopped).await,
-                        Some(encrypted) => encrypted.talk((conn, address), router, stopped).await,
+                        None => serve_connection(conn, router, stopped).await,
+                        Some(encrypted) => {
+                            encrypted.serve_connection((conn, address), router, stopped).await
+                        }
                     }
                     drop(place);
                 });
@@ -94,12 +96,12 @@ pub async fn serve(
 }
 
 /// Waits until the server stops.
-pub(super) async fn over(stopped: &mut watch::Receiver<bool>) {
+pub(super) async fn wait_stopped(stopped: &mut watch::Receiver<bool>) {
     // The sender lives until then.
     let _ = stopped.wait_for(|stop| *stop).await;
 }
 
-async fn talk(
+async fn serve_connection(
     conn: impl AsyncRead + AsyncWrite + Unpin + 'static,
     router: Router,
     mut stopped: watch::Receiver<bool>,
@@ -110,7 +112,7 @@ async fn talk(
     let mut talk = pin!(builder.serve_connection(TokioIo::new(conn), service));
     let ended = tokio::select! {
         ended = talk.as_mut() => ended,
-        () = over(&mut stopped) => {
+        () = wait_stopped(&mut stopped) => {
             talk.as_mut().graceful_shutdown();
             talk.await
         }

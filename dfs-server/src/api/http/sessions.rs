@@ -5,10 +5,10 @@ use super::auth;
 use super::client_name::{self, named};
 use super::conditions::etag;
 use super::directories::{below, node};
-use super::response::{Answer, Refusal};
-use super::serving::over;
+use super::response::{Answer, ErrorResponse};
+use super::serving::wait_stopped;
 use super::url::{At, Query};
-use crate::paths::{Callback, Known, Place, User, WatchEvent};
+use crate::paths::{Callback, FetchedVersions, Place, User, WatchEvent};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -34,7 +34,7 @@ type ClientKey = (Option<Arc<str>>, String);
 
 /// The state of named clients and event streams.
 pub struct Sessions {
-    named: Mutex<LruCache<ClientKey, Arc<Known>>>,
+    named: Mutex<LruCache<ClientKey, Arc<FetchedVersions>>>,
     streams: Arc<Semaphore>,
 }
 
@@ -47,7 +47,7 @@ impl Default for Sessions {
 
 impl Sessions {
     /// The files that a client has fetched; empty for a new client.
-    fn of(&self, http: &Http, client: &str) -> Arc<Known> {
+    fn of(&self, http: &Http, client: &str) -> Arc<FetchedVersions> {
         let mut named = self.named.lock().expect("no panic under this lock");
         named.get_or_insert((http.name.clone(), client.into()), Arc::default).clone()
     }
@@ -71,7 +71,9 @@ pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> A
         return events(&http, update, move |update| of_table(&above, &mut live, &update));
     };
     if place != Place::Path(Vec::new()) {
-        return Err(Refusal::invalid("the parameter 'client' cannot be combined with a path"));
+        return Err(ErrorResponse::invalid(
+            "the parameter 'client' cannot be combined with a path",
+        ));
     }
     let user = client_name::user(&http, &query)?;
     let (update, mut begun) =
@@ -107,7 +109,7 @@ fn events<T: Send + 'static>(
                     event("refused", &json!({"message": error.to_string()}))
                 }
             },
-            () = over(&mut http.stopped) => return None,
+            () = wait_stopped(&mut http.stopped) => return None,
         };
         if let Err(error) = auth::recheck(&http).await {
             (text, stream) = (event("refused", &json!({"message": error.to_string()})), None);

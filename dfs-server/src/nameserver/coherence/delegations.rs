@@ -104,7 +104,7 @@ pub fn directories_of(outcome: &Outcome) -> impl Iterator<Item = Ino> + '_ {
 
 fn is_likely_delegated(machines: &Machines, session: SessionId, dir: Ino) -> bool {
     machines.is_remembered(session)
-        && machines.outboxes.understands(session, negotiate::DELEGATION)
+        && machines.outboxes.supports(session, negotiate::DELEGATION)
         && machines.hub.delegate_of(dir).is_none()
         && machines.hub.readers(session, Key::Dir(dir)).next().is_none()
 }

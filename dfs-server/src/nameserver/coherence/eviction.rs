@@ -2,7 +2,7 @@
 //! (`docs/internals/design/delegated-directories.md`).
 
 use super::Coherence;
-use super::invalidation::Running;
+use super::invalidation::RegisteredMutation;
 use crate::nameserver::replies::stopping;
 use crate::nameserver::resolve;
 use crate::nameserver::state::machines::Machines;
@@ -21,7 +21,7 @@ fn ino_of(wanted: Key) -> Ino {
 
 /// Whether an inode can be delegated once its readers are evicted.
 fn is_available(machines: &Machines, now: BootTime, session: SessionId, wanted: Key) -> bool {
-    let is_evictable = |reader| machines.outboxes.understands(reader, negotiate::EVICTION);
+    let is_evictable = |reader| machines.outboxes.supports(reader, negotiate::EVICTION);
     machines.hub.may_delegate(now, session, wanted)
         && machines.hub.readers(session, wanted).all(is_evictable)
         && machines.grants.holders(ino_of(wanted)).all(|grant| grant.session == session)
@@ -35,12 +35,12 @@ impl Coherence {
         session: SessionId,
         mut wanted: Vec<Key>,
     ) -> Result<(Vec<Ino>, Seq)> {
-        let (running, granted) = Running::begin(self.state.clone(), session, Vec::new());
+        let (running, granted) = RegisteredMutation::begin(self.state.clone(), session, Vec::new());
         granted.await.map_err(|_| stopping())?;
         let evicted = {
             let (now, mut machines) = (self.state.clock.now(), self.state.lock());
             let is_open = !machines.sessions.in_grace()
-                && machines.outboxes.understands(session, negotiate::DELEGATION);
+                && machines.outboxes.supports(session, negotiate::DELEGATION);
             wanted.retain(|key| is_open && is_available(&machines, now, session, *key));
             machines.evict(now, running.m, wanted.clone())
         };
@@ -53,7 +53,7 @@ impl Coherence {
                 is_available(&machines, now, session, *key)
                     && machines.hub.delegate_wanted(now, session, *key)
             });
-            machines.draw(1)
+            machines.allocate_seq(1)
         };
         let delegated: Vec<Ino> = wanted.into_iter().map(ino_of).collect();
         self.delegations.record(&delegated).await?;

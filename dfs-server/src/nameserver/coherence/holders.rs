@@ -38,10 +38,12 @@ struct Watcher {
 }
 
 /// The registration of a watcher; removed on drop.
-pub struct Watching {
+pub struct WatchGuard {
     watchers: Arc<Watchers>,
     number: u64,
 }
+
+pub(crate) use WatchGuard as Watching;
 
 impl Watchers {
     /// Forgets unlinked inodes, which can no longer be queried.
@@ -72,7 +74,7 @@ impl Watchers {
     }
 }
 
-impl Watching {
+impl WatchGuard {
     /// Records that these attributes are being sent to the watcher.
     pub fn record_sent<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
         if let Some(watcher) = self.watchers.all.lock().get_mut(&self.number) {
@@ -81,7 +83,7 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
         self.watchers.all.lock().remove(&self.number);
     }
@@ -89,11 +91,11 @@ impl Drop for Watching {
 
 impl Coherence {
     /// Registers a watcher of a directory, or of its subtree if `recursive`.
-    pub fn watching(&self, client: String, root: Ino, recursive: bool) -> Watching {
+    pub fn watching(&self, client: String, root: Ino, recursive: bool) -> WatchGuard {
         let number = self.state.lock().number();
         let watcher = Watcher { client, root, recursive, sent: HashMap::new() };
         self.watchers.all.lock().insert(number, watcher);
-        Watching { watchers: self.watchers.clone(), number }
+        WatchGuard { watchers: self.watchers.clone(), number }
     }
 
     /// The current version of an inode that was found in `dir`, and a page of its holders.

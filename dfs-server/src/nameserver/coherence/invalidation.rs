@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 const RECALL_ROUNDS: usize = 32;
 
 /// A mutation registered with the callback manager; aborted on drop.
-pub struct Running {
+pub struct RegisteredMutation {
     state: Arc<State>,
     /// The session that is not invalidated.
     pub origin: SessionId,
@@ -26,16 +26,16 @@ pub struct Running {
     ended: bool,
 }
 
-impl Running {
+impl RegisteredMutation {
     /// Registers a mutation. The receiver is signalled when its intents are held.
     pub fn begin(
         state: Arc<State>,
         origin: SessionId,
         intents: Vec<(IntentKey, Hold)>,
-    ) -> (Running, oneshot::Receiver<Signal>) {
+    ) -> (RegisteredMutation, oneshot::Receiver<Signal>) {
         let now = state.clock.now();
         let (m, granted) = state.lock().begin(now, origin, intents);
-        (Running { state, origin, m, ended: false }, granted)
+        (RegisteredMutation { state, origin, m, ended: false }, granted)
     }
 
     /// Ends the mutation, and returns which promises of `keep` its origin received.
@@ -48,7 +48,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RegisteredMutation {
     fn drop(&mut self) {
         if !self.ended {
             self.state.lock().abort(self.state.clock.now(), self.m);
@@ -77,7 +77,7 @@ impl Coherence {
     /// Waits for all earlier in-flight changes of an inode.
     pub async fn settled(&self, ino: Ino) -> Result<()> {
         let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
-        let (_running, granted) = Running::begin(self.state.clone(), NOBODY, intents);
+        let (_running, granted) = RegisteredMutation::begin(self.state.clone(), NOBODY, intents);
         granted.await.map(drop).map_err(|_| stopping())
     }
 
@@ -97,7 +97,7 @@ impl Coherence {
         intents: Vec<(IntentKey, Hold)>,
         items: Vec<callback::Item>,
     ) -> Result<()> {
-        let (running, granted) = Running::begin(self.state.clone(), origin, intents);
+        let (running, granted) = RegisteredMutation::begin(self.state.clone(), origin, intents);
         granted.await.map_err(|_| stopping())?;
         let acked = self.state.lock().push(self.state.clock.now(), running.m, items, Vec::new());
         acked.await.map_err(|_| stopping())?;

@@ -1,7 +1,7 @@
 //! Derives the usage of directories, users and groups from the inodes that change, and enforces
 //! quotas (`docs/internals/design/quotas.md`).
 
-use super::diff::{Changed, Diff, linked};
+use super::diff::{AttrChange, Diff, linked};
 use crate::nameserver::catalog::{Catalog, accounts_of, exceeded};
 use crate::nameserver::resolve::lineage;
 use crate::storage::metadata::records::{self, Table};
@@ -68,7 +68,7 @@ fn counted(attr: &Option<Attr>) -> Option<&Attr> {
     linked(attr).filter(|attr| attr.ino != Ino::ROOT)
 }
 
-fn changes_usage(changed: &&Changed) -> bool {
+fn changes_usage(changed: &&AttrChange) -> bool {
     let charge = |attr: &Attr| (attr.parent, attr.uid, attr.gid, attr.blocks);
     counted(&changed.old).map(charge) != counted(&changed.new).map(charge)
 }
@@ -76,7 +76,7 @@ fn changes_usage(changed: &&Changed) -> bool {
 /// The usage that moves because files lose their last name in their home.
 fn new_homes(trees: Trees<'_>, diff: &Diff) -> Result<Deltas> {
     let mut deltas = Deltas::default();
-    for Changed { old, new } in diff.inodes.values() {
+    for AttrChange { old, new } in diff.inodes.values() {
         if let Some((old, new)) = counted(old).zip(counted(new))
             && old.parent != new.parent
             && !diff.added.contains_key(&new.ino)
@@ -132,7 +132,7 @@ impl Accounts {
         diff: &Diff,
         (catalog, rule): (&Catalog, Enforcement),
     ) -> Result<()> {
-        for Changed { old, new } in diff.inodes.values() {
+        for AttrChange { old, new } in diff.inodes.values() {
             match (old, new) {
                 (None, Some(new)) if new.kind == Kind::Directory => {
                     self.committed.put(Account::Directory(new.ino), Usage::default());

@@ -1,7 +1,7 @@
 //! Saves the value that a row had at the latest point, when a batch first changes it
 //! (`docs/internals/design/history.md`).
 
-use super::counts::Replaced;
+use super::counts::ReplacedStripes;
 use super::diff::entry_at;
 use super::numbers::Numbers;
 use crate::nameserver::catalog::{Catalog, POINT_INTERVAL};
@@ -20,13 +20,13 @@ const SAVED_MAX: usize = 100_000;
 /// The rows that need not be saved again.
 #[derive(Default)]
 pub(super) struct Capture {
-    committed: Saved,
+    committed: SavedRows,
     /// What the batch that is being built adds.
-    pending: Saved,
+    pending: SavedRows,
 }
 
 #[derive(Default)]
-struct Saved {
+struct SavedRows {
     /// The point of these rows; 0 if there is none.
     point: u64,
     rows: HashSet<RowKey>,
@@ -98,7 +98,7 @@ impl Capture {
         &mut self,
         sources: &mut Sources<'_>,
         batch: &mut Batch,
-        replaced: &Replaced,
+        replaced: &ReplacedStripes,
     ) -> Result<Totals> {
         let mut totals = Totals::default();
         if batch.inodes.is_empty() || !sources.catalog.tables().is_capturing() {
@@ -155,7 +155,7 @@ impl Capture {
     /// Whether the row has no past row at the point yet, and belongs to an inode that existed.
     fn is_unsaved(&self, key: &RowKey, point: &Point) -> bool {
         let known = Some(&self.committed).filter(|saved| saved.point == self.pending.point);
-        let is_saved = |saved: &Saved| {
+        let is_saved = |saved: &SavedRows| {
             saved.rows.contains(key) && !planted(Fault::LastValueSaved)
                 || saved.created.contains(&key.ino())
         };
@@ -167,7 +167,7 @@ impl Capture {
         &mut self,
         store: &dyn Read,
         batch: &Batch,
-        replaced: &Replaced,
+        replaced: &ReplacedStripes,
         point: &Point,
     ) -> Result<Vec<(RowKey, Option<Value>)>> {
         let mut found = Vec::new();
@@ -211,7 +211,7 @@ impl Capture {
 fn save_final(
     sources: &mut Sources<'_>,
     batch: &mut Batch,
-    replaced: &Replaced,
+    replaced: &ReplacedStripes,
     ino: Ino,
 ) -> Result<()> {
     let store = sources.store;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 const GAP_MAX: u64 = 16;
 
 /// Stripes by inode and index.
-pub(super) type Replaced = BTreeMap<(Ino, u64), Stripe>;
+pub(super) type ReplacedStripes = BTreeMap<(Ino, u64), Stripe>;
 
 /// A change of reference counts that the garbage collector requests.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub enum CountEdit {
 /// Adds the counts that follow from the stripes of `batch`, and then those of `edits`.
 pub(super) fn derive<'a>(
     store: &dyn MetaStore,
-    (batch, replaced): (&mut Batch, &Replaced),
+    (batch, replaced): (&mut Batch, &ReplacedStripes),
     edits: impl Iterator<Item = &'a CountEdit>,
     now_s: i64,
 ) -> Result<()> {
@@ -71,8 +71,8 @@ fn update(
 }
 
 /// The stored stripes that a batch replaces or deletes.
-pub(super) fn replaced_stripes(store: &dyn MetaStore, batch: &Batch) -> Result<Replaced> {
-    let mut replaced = Replaced::new();
+pub(super) fn replaced_stripes(store: &dyn MetaStore, batch: &Batch) -> Result<ReplacedStripes> {
+    let mut replaced = ReplacedStripes::new();
     let keys: Vec<(Ino, u64)> = batch.stripes.keys().copied().collect();
     for run in keys.chunk_by(|a, b| a.0 == b.0 && b.1 - a.1 <= GAP_MAX) {
         let ((ino, first), (_, last)) = (run[0], run[run.len() - 1]);
@@ -85,7 +85,11 @@ pub(super) fn replaced_stripes(store: &dyn MetaStore, batch: &Batch) -> Result<R
 
 /// The references that the batch adds, minus those of the rows that it replaces. A past stripe is
 /// only ever added or deleted.
-fn stripe_changes(store: &dyn MetaStore, batch: &Batch, replaced: &Replaced) -> Result<Changes> {
+fn stripe_changes(
+    store: &dyn MetaStore,
+    batch: &Batch,
+    replaced: &ReplacedStripes,
+) -> Result<Changes> {
     let mut changes = Changes::default();
     batch.stripes.values().flatten().for_each(|stripe| changes.add_extents(stripe, 1));
     replaced.values().for_each(|old| changes.add_extents(old, -1));

@@ -8,7 +8,7 @@ use dfs_core::{Ino, Result};
 use std::collections::BTreeMap;
 
 /// The attributes of an inode before and after; `None` where it does not exist.
-pub(super) struct Changed {
+pub(super) struct AttrChange {
     pub old: Option<Attr>,
     pub new: Option<Attr>,
 }
@@ -16,7 +16,7 @@ pub(super) struct Changed {
 /// The inodes and entries that an operation changes.
 #[derive(Default)]
 pub(super) struct Diff {
-    pub inodes: BTreeMap<Ino, Changed>,
+    pub inodes: BTreeMap<Ino, AttrChange>,
     /// A new entry of each inode that has got one.
     pub added: BTreeMap<Ino, Dentry>,
     pub removed: Vec<Dentry>,
@@ -46,7 +46,7 @@ impl Diff {
             }
             let old = if ino < first_new { before.inode(ino)? } else { None };
             let new = row.as_ref().map(|row| row.attr.clone());
-            diff.inodes.insert(ino, Changed { old: old.map(|row| row.attr), new });
+            diff.inodes.insert(ino, AttrChange { old: old.map(|row| row.attr), new });
         }
         for (&(dir, cookie), new) in &rows.dentries {
             let old = if dir < first_new { entry_at(before, dir, cookie)? } else { None };

@@ -25,7 +25,7 @@ impl Homes {
     }
 
     /// Whether the latest hard link of a file is another name in the directory of this entry.
-    pub fn was_linked_beside(&self, entry: &Dentry) -> bool {
+    pub fn has_link_in_same_dir(&self, entry: &Dentry) -> bool {
         self.links.peek(&entry.ino).is_some_and(|link| link.dir == entry.dir && link != entry)
     }
 

@@ -25,6 +25,8 @@ use super::op::{Op, Outcome};
 use crate::clock::Clock;
 use crate::storage::metadata::records::{Settings, Snapshot, Totals};
 use crate::storage::metadata::{Batch, Durability, MetaStore};
+#[doc(hidden)]
+pub use QueuedCommit as Turn;
 use activity::Activity;
 use batches::Batches;
 pub use counts::CountEdit;
@@ -34,7 +36,7 @@ use dfs_core::seq::Sequencer;
 use dfs_core::{OpId, Result, SessionId};
 use dfs_threads::{Service, Threads};
 use numbers::Numbers;
-use serial::Spent;
+use serial::TotalTime;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
@@ -157,7 +159,7 @@ struct Shared {
     /// The thread waits here.
     due: Notify,
     batches: Mutex<Batches>,
-    spent: Spent,
+    spent: TotalTime,
 }
 
 #[derive(Default)]
@@ -180,10 +182,10 @@ impl Committer {
             queue: Mutex::default(),
             due: Notify::new(),
             batches: Mutex::new(Batches::new(setup)),
-            spent: Spent::default(),
+            spent: TotalTime::default(),
         });
-        let its = shared.clone();
-        let thread = threads.serve("committer", async move { its.run().await })?;
+        let worker = shared.clone();
+        let thread = threads.serve("committer", async move { worker.run().await })?;
         Ok(Committer { shared, thread: Mutex::new(Some(thread)) })
     }
 
@@ -193,14 +195,14 @@ impl Committer {
     }
 
     /// Queues a job whose submitter waits for it: it keeps its place in the queue from now on, and is
-    /// committed by [`Turn::take`].
+    /// committed by [`QueuedCommit::take`].
     pub fn enqueue(
         &self,
         work: Work,
         done: impl FnOnce(Result<Done>) + Send + 'static,
-    ) -> Turn<'_> {
+    ) -> QueuedCommit<'_> {
         self.shared.queue().jobs.push_back(Job { work, done: Box::new(done) });
-        Turn { shared: &self.shared, taken: false }
+        QueuedCommit { shared: &self.shared, taken: false }
     }
 
     /// Total time spent committing batches, which run one at a time.
@@ -221,27 +223,27 @@ impl Drop for Committer {
 }
 
 /// A queued job. The committing thread takes it if this is dropped.
-pub struct Turn<'a> {
+pub struct QueuedCommit<'a> {
     shared: &'a Shared,
     taken: bool,
 }
 
-impl Turn<'_> {
+impl QueuedCommit<'_> {
     /// Yields to all runnable tasks, then commits inline if only one job is queued; otherwise wakes
     /// the thread. Blocks for one commit, so no lock may be held that a job's `done` takes.
     pub async fn take(mut self) {
         if self.shared.queue().is_prompt() {
             tokio::task::yield_now().await;
             self.taken = true;
-            self.shared.help();
+            self.shared.commit_inline();
         }
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for QueuedCommit<'_> {
     fn drop(&mut self) {
         if !self.taken {
-            self.shared.want();
+            self.shared.wake();
         }
     }
 }
@@ -279,20 +281,20 @@ impl Shared {
     }
 
     /// Wakes the thread.
-    fn want(&self) {
+    fn wake(&self) {
         self.queue().wanted = true;
         self.due.notify_one();
     }
 
     /// Commits a single job inline. Several are left to the thread, so requests are read meanwhile.
-    fn help(&self) {
+    fn commit_inline(&self) {
         if self.queue().jobs.len() != 1 {
-            return self.want();
+            return self.wake();
         }
         let mut batches = match self.batches.try_lock() {
             Ok(batches) => batches,
             // The thread is committing, or another helper that will leave the rest to it.
-            Err(TryLockError::WouldBlock) => return self.want(),
+            Err(TryLockError::WouldBlock) => return self.wake(),
             Err(TryLockError::Poisoned(_)) => panic!("no panic under this lock"),
         };
         let group = self.queue().small_group();
@@ -304,7 +306,7 @@ impl Shared {
             unflushed && !queue.watching || !queue.jobs.is_empty()
         };
         if is_wanted {
-            self.want();
+            self.wake();
         }
     }
 

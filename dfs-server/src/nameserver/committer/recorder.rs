@@ -3,7 +3,7 @@
 
 use super::accounts::{Accounts, Trees};
 use super::capture::{self, Capture, Sources};
-use super::counts::Replaced;
+use super::counts::ReplacedStripes;
 use super::diff::{Diff, linked};
 use super::homes::Homes;
 use super::{Edit, Setup};
@@ -89,7 +89,7 @@ impl Recorder {
             let Some(old) = &changed.old else { continue };
             let is_last = linked(&changed.new).is_none();
             let is_recent = self.now.saturating_sub(records::nanos(old.ctime)) < RENAME_BY_LINK;
-            if !is_last && is_recent && self.homes.was_linked_beside(entry) {
+            if !is_last && is_recent && self.homes.has_link_in_same_dir(entry) {
                 continue;
             }
             removals.push(Removal {
@@ -138,7 +138,7 @@ impl Recorder {
         &mut self,
         setup: &mut Setup,
         batch: &mut Batch,
-        replaced: &Replaced,
+        replaced: &ReplacedStripes,
     ) -> Result<()> {
         self.accounts.write(batch);
         let mut sources = self.sources(setup);

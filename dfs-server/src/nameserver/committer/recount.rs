@@ -15,7 +15,7 @@ pub(super) struct Recount {
     pub records: Batch,
 }
 
-struct Counted {
+struct InodeUsage {
     usage: Usage,
     /// The stored parent or home.
     parent: Ino,
@@ -36,7 +36,7 @@ pub(super) fn recount(store: &dyn MetaStore) -> Result<Recount> {
             let (usage, parent) = (Usage::of(&row.attr), row.attr.parent);
             add(Account::User(row.attr.uid), usage);
             add(Account::Group(row.attr.gid), usage);
-            inodes.insert(row.attr.ino, Counted { usage, parent, found_in: None });
+            inodes.insert(row.attr.ino, InodeUsage { usage, parent, found_in: None });
         }
         Ok(Row::Name(entry)) if entry.kind != Kind::Directory => {
             if let Some(file) = inodes.get_mut(&entry.ino)

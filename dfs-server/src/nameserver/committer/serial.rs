@@ -6,9 +6,9 @@ use std::time::Duration;
 
 /// An accumulated duration.
 #[derive(Debug, Default)]
-pub struct Spent(AtomicU64);
+pub struct TotalTime(AtomicU64);
 
-impl Spent {
+impl TotalTime {
     /// Adds to the total.
     pub fn add(&self, time: Duration) {
         self.0.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);

@@ -128,12 +128,12 @@ impl MetaStore for Disk {
     }
 }
 
-struct Setting {
+struct Fixture {
     disk: Arc<Disk>,
     committer: Committer,
 }
 
-fn start(durability: Durability) -> Setting {
+fn start(durability: Durability) -> Fixture {
     let disk = Arc::new(Disk::default());
     let epoch = disk.raise_epoch().unwrap();
     let setup = Setup {
@@ -148,10 +148,10 @@ fn start(durability: Durability) -> Setting {
         durability,
         threads: Threads::Many,
     };
-    Setting { disk, committer: Committer::start(setup).unwrap() }
+    Fixture { disk, committer: Committer::start(setup).unwrap() }
 }
 
-impl Setting {
+impl Fixture {
     /// Runs the work, and returns the last call to the store at the time it completed.
     fn run(&self, work: Work) -> Result<Option<DiskCall>> {
         let (answer, answered) = sync_channel(1);
@@ -195,82 +195,82 @@ fn rows(sid: u64) -> Work {
 
 #[test]
 fn relaxed_change_is_durable_when_flush_completes() {
-    let setting = start(Durability::Relaxed);
+    let fixture = start(Durability::Relaxed);
     for round in 0..20 {
-        let before = setting.run(rows(round)).unwrap();
+        let before = fixture.run(rows(round)).unwrap();
         assert_eq!(before, Some(DiskCall::Commit(Durability::Relaxed)));
-        assert_eq!(setting.run(Work::Flush).unwrap(), Some(DiskCall::Flush));
+        assert_eq!(fixture.run(Work::Flush).unwrap(), Some(DiskCall::Flush));
     }
     // Nothing new: no flush is due.
-    let calls = setting.disk.calls.lock().unwrap().len();
-    setting.run(Work::Flush).unwrap();
-    assert_eq!(setting.disk.calls.lock().unwrap().len(), calls);
+    let calls = fixture.disk.calls.lock().unwrap().len();
+    fixture.run(Work::Flush).unwrap();
+    assert_eq!(fixture.disk.calls.lock().unwrap().len(), calls);
 }
 
 #[test]
 fn failed_relaxed_flush_is_reported_and_retried() {
-    let setting = start(Durability::Relaxed);
-    setting.run(rows(1)).unwrap();
-    setting.run(Work::Flush).unwrap();
-    setting.disk.break_with(Some(Code::Io));
-    assert_eq!(setting.run(rows(2)).unwrap_err().code, Code::Io);
-    setting.disk.break_with(None);
-    setting.run(rows(3)).unwrap();
-    setting.disk.break_with(Some(Code::Io));
+    let fixture = start(Durability::Relaxed);
+    fixture.run(rows(1)).unwrap();
+    fixture.run(Work::Flush).unwrap();
+    fixture.disk.break_with(Some(Code::Io));
+    assert_eq!(fixture.run(rows(2)).unwrap_err().code, Code::Io);
+    fixture.disk.break_with(None);
+    fixture.run(rows(3)).unwrap();
+    fixture.disk.break_with(Some(Code::Io));
     // The 10 ms background flush may have run before the disk failed.
-    let flushed = setting.disk.last() == Some(DiskCall::Flush);
-    assert!(flushed || setting.run(Work::Flush).is_err());
-    setting.disk.break_with(None);
-    setting.run(Work::Flush).unwrap();
-    assert_eq!(setting.disk.last(), Some(DiskCall::Flush));
+    let flushed = fixture.disk.last() == Some(DiskCall::Flush);
+    assert!(flushed || fixture.run(Work::Flush).is_err());
+    fixture.disk.break_with(None);
+    fixture.run(Work::Flush).unwrap();
+    assert_eq!(fixture.disk.last(), Some(DiskCall::Flush));
 }
 
 #[test]
 fn relaxed_numbers_are_durable_before_they_are_allocated() {
-    let setting = start(Durability::Relaxed);
+    let fixture = start(Durability::Relaxed);
     let strict = Some(DiskCall::Commit(Durability::Strict));
-    assert_eq!(setting.run(Work::Version).unwrap(), strict);
-    let calls = setting.disk.calls.lock().unwrap().len();
-    setting.run(Work::Version).unwrap();
-    assert_eq!(setting.disk.calls.lock().unwrap().len(), calls, "one record is for many numbers");
+    assert_eq!(fixture.run(Work::Version).unwrap(), strict);
+    let calls = fixture.disk.calls.lock().unwrap().len();
+    fixture.run(Work::Version).unwrap();
+    assert_eq!(fixture.disk.calls.lock().unwrap().len(), calls, "one record is for many numbers");
 }
 
 #[test]
 fn strict_change_is_durable_when_it_completes() {
-    let setting = start(Durability::Strict);
+    let fixture = start(Durability::Strict);
     let strict = Some(DiskCall::Commit(Durability::Strict));
-    assert_eq!(setting.run(rows(1)).unwrap(), strict);
-    assert_eq!(setting.run(Work::Flush).unwrap(), strict, "it needs no flush");
+    assert_eq!(fixture.run(rows(1)).unwrap(), strict);
+    assert_eq!(fixture.run(Work::Flush).unwrap(), strict, "it needs no flush");
 }
 
 #[test]
 fn full_disk_fails_only_the_affected_jobs() {
-    let setting = start(Durability::Strict);
-    setting.run(Work::Version).unwrap();
-    setting.disk.break_with(Some(Code::NoSpace));
-    assert_eq!(setting.run(rows(1)).unwrap_err().code, Code::NoSpace);
-    setting.disk.break_with(None);
-    setting.run(rows(2)).unwrap();
-    let sessions = setting.disk.recover().unwrap().sessions;
+    let fixture = start(Durability::Strict);
+    fixture.run(Work::Version).unwrap();
+    fixture.disk.break_with(Some(Code::NoSpace));
+    assert_eq!(fixture.run(rows(1)).unwrap_err().code, Code::NoSpace);
+    fixture.disk.break_with(None);
+    fixture.run(rows(2)).unwrap();
+    let sessions = fixture.disk.recover().unwrap().sessions;
     assert_eq!(sessions.len(), 1, "the refused job has left nothing");
 }
 
 #[test]
 fn single_job_is_committed_by_its_submitter() {
-    let setting = start(Durability::Strict);
-    assert_eq!(waited(&setting.committer, rows(9)), std::thread::current().id());
+    let fixture = start(Durability::Strict);
+    assert_eq!(waited(&fixture.committer, rows(9)), std::thread::current().id());
 }
 
 #[test]
 fn concurrent_jobs_are_committed_in_order() {
-    let setting = start(Durability::Strict);
+    let fixture = start(Durability::Strict);
     let (answer, answered) = sync_channel(5);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let turns: Vec<_> = (0..5)
             .map(|n| {
                 let answer = answer.clone();
-                setting.committer.enqueue(rows(n), move |done| {
+                fixture.committer.enqueue(rows(n), move |done| {
                     answer.send((n, done.is_ok(), std::thread::current().id())).unwrap();
                 })
             })
@@ -288,31 +288,31 @@ fn concurrent_jobs_are_committed_in_order() {
 
 #[test]
 fn job_whose_submitter_has_left_is_committed() {
-    let setting = start(Durability::Strict);
+    let fixture = start(Durability::Strict);
     let (answer, answered) = sync_channel(1);
-    drop(setting.committer.enqueue(rows(1), move |done| answer.send(done.is_ok()).unwrap()));
+    drop(fixture.committer.enqueue(rows(1), move |done| answer.send(done.is_ok()).unwrap()));
     assert_eq!(answered.recv_timeout(Duration::from_secs(60)), Ok(true));
 }
 
 #[test]
 fn slow_disk_blocks_the_submitter_only_once() {
-    let setting = start(Durability::Strict);
+    let fixture = start(Durability::Strict);
     let me = std::thread::current().id();
-    *setting.disk.pause.lock().unwrap() = SLOW + Duration::from_millis(1);
-    assert_eq!(waited(&setting.committer, rows(1)), me);
-    assert_ne!(waited(&setting.committer, rows(2)), me);
+    *fixture.disk.pause.lock().unwrap() = SLOW + Duration::from_millis(1);
+    assert_eq!(waited(&fixture.committer, rows(1)), me);
+    assert_ne!(waited(&fixture.committer, rows(2)), me);
 }
 
 #[test]
 fn inline_relaxed_commit_is_flushed_soon() {
-    let setting = start(Durability::Relaxed);
+    let fixture = start(Durability::Relaxed);
     // Right after a flush, the thread's timer may or may not be set.
     for round in 0..100 {
         for _ in 0..=round % 3 {
-            waited(&setting.committer, rows(round));
+            waited(&fixture.committer, rows(round));
         }
         let end = Instant::now() + Duration::from_secs(60);
-        while setting.disk.last() != Some(DiskCall::Flush) {
+        while fixture.disk.last() != Some(DiskCall::Flush) {
             assert!(Instant::now() < end, "no flush in round {round}");
             // Polling interval.
             std::thread::sleep(Duration::from_micros(100));
@@ -323,15 +323,15 @@ fn inline_relaxed_commit_is_flushed_soon() {
 #[test]
 fn relaxed_commit_waits_for_the_disk_only_on_sync() {
     for durability in [Durability::Strict, Durability::Relaxed] {
-        let setting = start(durability);
+        let fixture = start(durability);
         let (ino, mut file) = (Ino(7), Batch::default());
         let attr = dfs_core::new_inode::blank(ino, Kind::File, SystemClock.wall());
         file.inodes.insert(ino, Some(Inode { attr, unit: STRIPE_UNIT }));
-        setting.run(Work::Rows(file)).unwrap();
+        fixture.run(Work::Rows(file)).unwrap();
         // A block of version numbers is recorded with the first one.
-        setting.run(Work::Version).unwrap();
+        fixture.run(Work::Version).unwrap();
         for (later, want) in [(true, durability), (false, Durability::Strict)] {
-            let base_ver = setting.disk.inode(ino).unwrap().unwrap().attr.content_ver;
+            let base_ver = fixture.disk.inode(ino).unwrap().unwrap().attr.content_ver;
             let op = op::Commit {
                 ino,
                 base_ver,
@@ -349,7 +349,7 @@ fn relaxed_commit_waits_for_the_disk_only_on_sync() {
                 answer: None,
                 rows: Default::default(),
             };
-            assert_eq!(setting.run(work).unwrap(), Some(DiskCall::Commit(want)), "{later}");
+            assert_eq!(fixture.run(work).unwrap(), Some(DiskCall::Commit(want)), "{later}");
         }
     }
 }
@@ -359,17 +359,17 @@ fn strict_namespace_change_is_durable_before_the_reply() {
     let name = |name: &str| dfs_core::name::Name::new(name.as_bytes()).unwrap();
     let mode = dfs_core::attr::NewMode { mode: 0o644, umask: 0 };
     let dir = Ino::ROOT;
-    let run = |setting: &Setting, op| {
+    let run = |fixture: &Fixture, op| {
         let who = Credentials::root();
-        setting.run(Work::Op { op, who, answer: None, rows: Default::default() }).unwrap()
+        fixture.run(Work::Op { op, who, answer: None, rows: Default::default() }).unwrap()
     };
     let with_root = |durability| {
-        let (setting, mut root) = (start(durability), Batch::default());
+        let (fixture, mut root) = (start(durability), Batch::default());
         root.inodes.insert(dir, Some(op::root(Default::default(), SystemClock.wall())));
-        setting.run(Work::Rows(root)).unwrap();
-        setting
+        fixture.run(Work::Rows(root)).unwrap();
+        fixture
     };
-    let setting = with_root(Durability::Strict);
+    let fixture = with_root(Durability::Strict);
     let changes: [Arc<dyn Op>; 5] = [
         Arc::new(op::Create { dir, name: name("first"), mode, exclusive: true }),
         Arc::new(op::Create { dir, name: name("f"), mode, exclusive: true }),
@@ -379,14 +379,14 @@ fn strict_namespace_change_is_durable_before_the_reply() {
     ];
     for op in changes {
         let verb = op.verb();
-        assert_eq!(run(&setting, op), Some(DiskCall::Commit(Durability::Strict)), "{verb}");
+        assert_eq!(run(&fixture, op), Some(DiskCall::Commit(Durability::Strict)), "{verb}");
     }
     // Allocating a number forces no flush, but the 10 ms background flush may precede it.
-    let setting = with_root(Durability::Relaxed);
-    setting.run(Work::Version).unwrap();
+    let fixture = with_root(Durability::Relaxed);
+    fixture.run(Work::Version).unwrap();
     let alone = (0..100).any(|n| {
-        run(&setting, Arc::new(op::Mkdir { dir, name: name(&n.to_string()), mode, made: None }));
-        setting.run(Work::Version).unwrap() == Some(DiskCall::Commit(Durability::Relaxed))
+        run(&fixture, Arc::new(op::Mkdir { dir, name: name(&n.to_string()), mode, made: None }));
+        fixture.run(Work::Version).unwrap() == Some(DiskCall::Commit(Durability::Relaxed))
     });
     assert!(alone, "a number waited for a flush");
 }

@@ -35,24 +35,24 @@ type StripeKey = (Ino, u64);
 
 /// Stripes that were written recently.
 #[derive(Default)]
-struct Notes {
-    stripes: Mutex<BTreeMap<StripeKey, Note>>,
+struct WrittenStripes {
+    stripes: Mutex<BTreeMap<StripeKey, StripeHistory>>,
     more: Arc<Notify>,
 }
 
 /// The recent history of one stripe.
 #[derive(Clone, Copy, Default)]
-struct Note {
+struct StripeHistory {
     written: BootTime,
     /// The next check; none after a write, which is checked by the next pass.
     check_at: Option<BootTime>,
     cooldown_until: BootTime,
 }
 
-impl Notes {
+impl WrittenStripes {
     /// Records that these ranges of a file changed. Stripes inside a range were replaced as a whole,
     /// so only its first and last stripe can need compaction.
-    fn touched(&self, ino: Ino, ranges: impl IntoIterator<Item = Range>, now: BootTime) {
+    fn record_write(&self, ino: Ino, ranges: impl IntoIterator<Item = Range>, now: BootTime) {
         let mut notes = self.lock();
         for range in ranges {
             for offset in [range.start, range.end.saturating_sub(1)] {
@@ -66,7 +66,7 @@ impl Notes {
         self.more.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StripeKey, Note>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<StripeKey, StripeHistory>> {
         self.stripes.lock().expect("no panic under this lock")
     }
 
@@ -77,7 +77,7 @@ impl Notes {
     }
 
     /// Starts the check of a stripe. A write from now on resets `check_at`, and is not missed.
-    fn begin(&self, key: StripeKey, now: BootTime) -> Note {
+    fn begin(&self, key: StripeKey, now: BootTime) -> StripeHistory {
         let mut notes = self.lock();
         let note = notes.entry(key).or_default();
         note.check_at = Some(now);
@@ -85,10 +85,10 @@ impl Notes {
     }
 
     /// Ends the check of a stripe, and forgets it if nothing is left to do or to wait for.
-    fn end(&self, key: StripeKey, outcome: Checked, now: BootTime) {
+    fn end(&self, key: StripeKey, outcome: CheckOutcome, now: BootTime) {
         let mut notes = self.lock();
         let Some(note) = notes.get_mut(&key) else { return };
-        if outcome == Checked::Rewritten {
+        if outcome == CheckOutcome::Rewritten {
             note.cooldown_until = now + COOLDOWN;
         }
         if note.check_at.is_none() {
@@ -96,7 +96,7 @@ impl Notes {
         }
         if now < note.cooldown_until {
             note.check_at = Some(note.cooldown_until);
-        } else if outcome == Checked::Postponed {
+        } else if outcome == CheckOutcome::Postponed {
             note.check_at = Some(note.written + IDLE);
         } else {
             notes.remove(&key);
@@ -106,7 +106,7 @@ impl Notes {
 
 /// The result of checking one stripe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Checked {
+enum CheckOutcome {
     /// No rewrite is worthwhile.
     Done,
     /// A rewrite may be worthwhile later.
@@ -118,7 +118,7 @@ enum Checked {
 pub struct Compactor {
     state: Arc<State>,
     uploads: Arc<UploadManager>,
-    notes: Notes,
+    notes: WrittenStripes,
 }
 
 impl Compactor {
@@ -126,7 +126,11 @@ impl Compactor {
         state: &Arc<State>,
         uploads: &Arc<UploadManager>,
     ) -> Compactor {
-        Compactor { state: state.clone(), uploads: uploads.clone(), notes: Notes::default() }
+        Compactor {
+            state: state.clone(),
+            uploads: uploads.clone(),
+            notes: WrittenStripes::default(),
+        }
     }
 
     /// Compacts what was noted until the compactor is dropped.
@@ -147,7 +151,7 @@ impl Compactor {
                     if !matches!(error.code, Code::StaleVersion | Code::NotFound | Code::Stale) {
                         tracing::warn!(inode = %key.0, index = key.1, %error, "compaction failed");
                     }
-                    Checked::Done
+                    CheckOutcome::Done
                 });
                 this.notes.end(key, outcome, this.state.clock.now());
                 tokio::task::consume_budget().await;
@@ -156,9 +160,9 @@ impl Compactor {
         }
     }
 
-    async fn check_stripe(&self, key: StripeKey, note: Note) -> Result<Checked> {
+    async fn check_stripe(&self, key: StripeKey, note: StripeHistory) -> Result<CheckOutcome> {
         let Some((_, stripe)) = self.state.store.stripes(key.0, key.1, key.1)?.pop() else {
-            return Ok(Checked::Done);
+            return Ok(CheckOutcome::Done);
         };
         let now = self.state.clock.now();
         let rewrite = match now < note.cooldown_until {
@@ -166,15 +170,17 @@ impl Compactor {
             false => compaction::rewrite(&stripe, &self.usage(&stripe)?),
         };
         let outcome = match rewrite {
-            None => Checked::Done,
+            None => CheckOutcome::Done,
             Some(Compaction { reason: Reason::Fragmented, .. }) if now < note.written + IDLE => {
-                Checked::Postponed
+                CheckOutcome::Postponed
             }
-            Some(rewrite) => return self.compact(key, rewrite).await.map(|()| Checked::Rewritten),
+            Some(rewrite) => {
+                return self.compact(key, rewrite).await.map(|()| CheckOutcome::Rewritten);
+            }
         };
         let Some(pack) = compaction::pack_inline(&stripe) else { return Ok(outcome) };
         self.compact(key, pack).await?;
-        Ok(Checked::Postponed)
+        Ok(CheckOutcome::Postponed)
     }
 
     /// Describes the objects of a stripe.
@@ -223,7 +229,7 @@ impl Compactor {
 
     /// Schedules a compaction check for the parts of a file that a commit changed.
     pub fn note_written(&self, ino: Ino, ranges: impl IntoIterator<Item = Range>) {
-        self.notes.touched(ino, ranges, self.state.clock.now());
+        self.notes.record_write(ino, ranges, self.state.clock.now());
     }
 }
 

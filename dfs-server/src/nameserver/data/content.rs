@@ -104,7 +104,7 @@ impl FileReader {
     }
 
     async fn found(&self, caller: &Caller, ino: Ino, wanted: ContentRequest) -> Result<Found> {
-        self.access.reaches_undelegated(caller, ino).await?;
+        self.access.check_scope_undelegated(caller, ino).await?;
         for _ in 0..REREADS {
             let promised = self.coherence.promise_attr(caller, ino);
             if promised.delegated.is_some() {
@@ -179,7 +179,7 @@ impl FileReader {
     /// Commits of other ranges do not disturb this, and need not invalidate the caller later.
     pub fn content_under_token(&self, caller: &Caller, ino: Ino, range: Range) -> Result<Found> {
         self.state.may_read(caller)?;
-        self.access.reaches(caller, ino)?;
+        self.access.check_scope(caller, ino)?;
         let cx = self.state.context(caller);
         let content = resolve::content(&cx, &*self.state.store, ino, range, true)?;
         let (attr, promised) = (content.attr.clone(), Promised::default());

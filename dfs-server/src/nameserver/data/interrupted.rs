@@ -33,12 +33,12 @@ pub struct Prefix {
     pub extents: Vec<Extent>,
     pub _held: HeldObjects,
     /// Set if a quota has refused the upload before its end.
-    pub refused: Option<Refused>,
+    pub refused: Option<QuotaRefusal>,
 }
 
 /// An upload that exceeded a quota.
 #[derive(Clone, Copy)]
-pub struct Refused {
+pub struct QuotaRefusal {
     /// The size and the modification time, which identify the client's file.
     pub file: (u64, Option<Timestamp>),
     /// The file has at least this much data.
@@ -98,7 +98,7 @@ impl InterruptedUploads {
     /// The data that is kept for a destination.
     pub fn get(&self, destination: &Destination) -> Option<Arc<Prefix>> {
         let retained = self.retained.lock();
-        retained.iter().find(|(its, _)| its == destination).map(|(_, prefix)| prefix.clone())
+        retained.iter().find(|(other, _)| other == destination).map(|(_, prefix)| prefix.clone())
     }
 
     /// Keeps `prefix` in place of earlier data.
@@ -114,14 +114,14 @@ impl InterruptedUploads {
         tokio::spawn(async move {
             tokio::time::sleep(timers().resume_term()).await;
             if let Some(table) = table.upgrade() {
-                table.retained.lock().retain(|(_, its)| Arc::as_ptr(its) != expiring.as_ptr());
+                table.retained.lock().retain(|(_, other)| Arc::as_ptr(other) != expiring.as_ptr());
             }
         });
     }
 
     /// Releases the data of one destination.
     pub fn forget(&self, destination: &Destination) {
-        self.retained.lock().retain(|(its, _)| its != destination);
+        self.retained.lock().retain(|(other, _)| other != destination);
     }
 
     /// Releases all data, to free space.
@@ -131,7 +131,7 @@ impl InterruptedUploads {
 }
 
 impl Expendable for InterruptedUploads {
-    fn give_way(&self, _: u64) -> BoxFuture<'_, bool> {
+    fn free_space(&self, _: u64) -> BoxFuture<'_, bool> {
         self.clear();
         Box::pin(std::future::ready(false))
     }

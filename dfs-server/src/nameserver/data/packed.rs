@@ -53,7 +53,7 @@ impl Packer {
             Ok(extents) => content.extents = extents,
             // An earlier attempt may have succeeded.
             Err(error) if error.code == Code::NoSpace => {
-                return Ok((self.writer.answered(caller)?.ok_or(error)?, false));
+                return Ok((self.writer.stored_reply(caller)?.ok_or(error)?, false));
             }
             // The commit is valid as it is, and a refusal would be final for a new file.
             Err(error) => tracing::warn!(ino = %content.ino, %error, "cannot write an object"),

@@ -27,7 +27,7 @@ pub enum Piece {
 }
 
 /// The data of a complete stream, which is stored but not committed.
-pub struct Uploaded<'a> {
+pub struct UploadedData<'a> {
     pub size: u64,
     pub extents: Vec<Extent>,
     /// Protects the objects; `None` if there are none.
@@ -278,7 +278,7 @@ impl<'a> UploadStream<'a> {
     }
 
     /// Stores the rest of the data, and waits until all objects are written.
-    pub async fn finish(&mut self) -> Result<Uploaded<'a>> {
+    pub async fn finish(&mut self) -> Result<UploadedData<'a>> {
         if !self.reserved.is_empty() {
             let text = format!("{} reserved objects were not written", self.reserved.len());
             return Err(FsError::new(Code::Invalid, text));
@@ -293,6 +293,10 @@ impl<'a> UploadStream<'a> {
         self.written().await?;
         // The commit follows and is exact. Until the stream is dropped, the data would count twice.
         self.charge = None;
-        Ok(Uploaded { size, extents: std::mem::take(&mut self.extents), guard: self.guard.take() })
+        Ok(UploadedData {
+            size,
+            extents: std::mem::take(&mut self.extents),
+            guard: self.guard.take(),
+        })
     }
 }

@@ -194,7 +194,7 @@ impl UploadManager {
         // Only once: the stores report their space too late to tell when it is enough.
         let history = state.expendable.get().and_then(Weak::upgrade);
         if let Some(history) = history {
-            history.give_way(FOR_FULL_STORES).await;
+            history.free_space(FOR_FULL_STORES).await;
         }
         while state.objects.are_stores_full() {
             if began.elapsed() > STORES_WAIT {

@@ -10,7 +10,7 @@
 
 use super::compact::Compactor;
 use super::guards::{LeaseGuard, UploadGuard};
-use super::stream::{Piece, UploadStream, Uploaded};
+use super::stream::{Piece, UploadStream, UploadedData};
 use super::uploads::UploadManager;
 use crate::nameserver::Caller;
 use crate::nameserver::locks::leases::Leases;
@@ -196,12 +196,12 @@ impl Writer {
             // Fails only if the grant was revoked since the commit.
             let _ = self.leases.release(caller, grant);
         }
-        Ok((applied, self.mutator.is_roomy()))
+        Ok((applied, self.mutator.has_ample_space()))
     }
 
     /// The stored reply, if the call was executed before.
-    pub(super) fn answered(&self, caller: &Caller) -> Result<Option<Applied>> {
-        self.mutator.answered(caller)
+    pub(super) fn stored_reply(&self, caller: &Caller) -> Result<Option<Applied>> {
+        self.mutator.stored_reply(caller)
     }
 
     /// Commits ranges that a client has written under its tokens.
@@ -241,7 +241,7 @@ impl Writer {
         let check = |(name, end)| self.uploads.check_object(caller, name, ino, end);
         match object_ends(extents).into_iter().try_for_each(check) {
             Ok(()) => Ok(None),
-            Err(error) => self.mutator.answered(caller)?.ok_or(error).map(Some),
+            Err(error) => self.mutator.stored_reply(caller)?.ok_or(error).map(Some),
         }
     }
 
@@ -279,7 +279,7 @@ impl Writer {
         let session = Arc::new(session);
         let mut stream = self.upload(&session, ino);
         stream.take(Piece::Data(data, None)).await?;
-        let Uploaded { size: len, extents, guard } = stream.finish().await?;
+        let UploadedData { size: len, extents, guard } = stream.finish().await?;
         // The offset of an append is not known yet, and other writers need not wait for the upload.
         self.lease_range(&session, ino, at.map_or(Range::ALL, |at| Range::of_len(at, len))).await?;
         let write = Write { ino, at, len, stored: extents.clone() };

@@ -92,7 +92,7 @@ impl Leases {
         caller: &Caller,
         request: LeaseRequest,
     ) -> Result<Grant> {
-        self.access.reaches_undelegated(caller, request.ino).await?;
+        self.access.check_scope_undelegated(caller, request.ino).await?;
         // The delegate may have changed the permissions.
         self.coherence.recall_for(caller.sid, request.ino).await?;
         let attr = resolve::attr(&*self.state.store, request.ino)?;
@@ -170,7 +170,7 @@ impl Leases {
     /// may have moved the end of the file. A client that does not respond in time is skipped.
     pub(crate) async fn publish_size(&self, caller: &Caller, ino: Ino) {
         let is_extended = self.state.lock().grants.is_extended(caller.sid, ino);
-        if is_extended && self.access.reaches(caller, ino).is_ok() {
+        if is_extended && self.access.check_scope(caller, ino).is_ok() {
             let request = LeaseRequest { range: token::APPEND, ..LeaseRequest::for_publish(ino) };
             self.recall_briefly(caller, request).await;
         }
@@ -200,7 +200,7 @@ impl Leases {
 
     /// Releases a grant.
     pub fn release(&self, caller: &Caller, guard: Guard) -> Result<()> {
-        self.give_up(caller, guard, release_event(caller, guard))
+        self.apply_release(caller, guard, release_event(caller, guard))
     }
 
     /// Releases several grants, skipping those that are gone. Errors: `Invalid` if they are more
@@ -227,10 +227,14 @@ impl Leases {
     /// Releases a part of a token.
     pub fn release_part(&self, caller: &Caller, guard: Guard, range: Range) -> Result<()> {
         let Guard { ino, grant: id, .. } = guard;
-        self.give_up(caller, guard, grant::Event::Return { session: caller.sid, ino, id, range })
+        self.apply_release(
+            caller,
+            guard,
+            grant::Event::Return { session: caller.sid, ino, id, range },
+        )
     }
 
-    fn give_up(&self, caller: &Caller, guard: Guard, event: grant::Event) -> Result<()> {
+    fn apply_release(&self, caller: &Caller, guard: Guard, event: grant::Event) -> Result<()> {
         let now = self.state.clock.now();
         let mut machines = self.state.lock();
         machines.sessions.check_read(caller.sid, caller.epoch, now)?;
@@ -253,7 +257,7 @@ impl Leases {
     ) -> Result<Grant> {
         self.state.may_change(caller)?;
         let writable = || {
-            self.access.reaches(caller, ino)?;
+            self.access.check_scope(caller, ino)?;
             let (cx, store) = (self.state.context(caller), &*self.state.store);
             let attr = resolve::attr(store, ino)?;
             resolve::demand_open(&cx, store, &attr, WRITE, true).map(|()| attr)

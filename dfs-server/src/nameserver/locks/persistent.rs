@@ -133,7 +133,7 @@ impl PersistentLocks {
 
     /// The holders of a file's lock. Fails with `Stale`.
     pub fn persistent_holders(&self, caller: &Caller, ino: Ino) -> Result<Holders> {
-        self.access.reaches(caller, ino)?;
+        self.access.check_scope(caller, ino)?;
         op::holders(&*self.state.store, ino)
     }
 

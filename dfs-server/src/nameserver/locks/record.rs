@@ -43,7 +43,7 @@ impl RecordLocks {
     /// close(2) has returned. A non-blocking request therefore waits briefly for such a lock.
     pub async fn lock_range(&self, caller: &Caller, request: RecordLockRequest) -> Result<()> {
         let refused = match self.take_lock(caller, request).await {
-            Err(e) if e.code == Code::WouldBlock && self.may_be_over(&request) => e,
+            Err(e) if e.code == Code::WouldBlock && self.may_be_closed(&request) => e,
             answer => return answer,
         };
         let patient = self.take_lock(caller, RecordLockRequest { wait: true, ..request });
@@ -56,14 +56,14 @@ impl RecordLocks {
     }
 
     /// Whether the conflicting lock may belong to a file that was just closed.
-    fn may_be_over(&self, request: &RecordLockRequest) -> bool {
+    fn may_be_closed(&self, request: &RecordLockRequest) -> bool {
         let held = self.state.lock().locks.test(request.ino, &request.lock);
         held.is_some_and(|held| matches!(held.kind, Kind::OpenFile | Kind::Flock))
     }
 
     /// Rejects a caller that could not have opened the file.
     fn may_lock(&self, caller: &Caller, ino: Ino) -> Result<()> {
-        self.access.reaches(caller, ino)?;
+        self.access.check_scope(caller, ino)?;
         let attr = resolve::attr(&*self.state.store, ino)?;
         resolve::demand_content(&self.state.context(caller), &*self.state.store, &attr, true)
     }

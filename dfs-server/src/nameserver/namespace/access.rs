@@ -11,7 +11,7 @@
 //! The permissions of a delegated inode may have a pending change. A denial is therefore final only
 //! if the check is repeated after a recall.
 
-use super::lookups::{Lookups, Saving};
+use super::lookups::{Lookups, PendingPages};
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Mutation;
@@ -67,19 +67,19 @@ impl Access {
 
     /// Refuses an inode outside the caller's root with `Stale`, as if it was removed, and one
     /// behind a directory that the caller may not search with `AccessDenied`.
-    pub fn reaches(&self, caller: &Caller, ino: Ino) -> Result<()> {
+    pub fn check_scope(&self, caller: &Caller, ino: Ino) -> Result<()> {
         self.demand_below_root(caller, ino)?;
         self.demand_lookup(caller, ino)
     }
 
-    /// Like [`reaches`](Access::reaches), but recalls the directories above before it denies.
-    pub(crate) async fn reaches_undelegated(&self, caller: &Caller, ino: Ino) -> Result<()> {
-        let reached = self.reaches(caller, ino);
+    /// Like [`check_scope`](Access::check_scope), but recalls the directories above before it denies.
+    pub(crate) async fn check_scope_undelegated(&self, caller: &Caller, ino: Ino) -> Result<()> {
+        let reached = self.check_scope(caller, ino);
         if !is_denied(&reached) {
             return reached;
         }
         Box::pin(self.recall_above(caller, ino)).await?;
-        self.reaches(caller, ino)
+        self.check_scope(caller, ino)
     }
 
     /// Runs `check`, which depends on the permissions of `ino` and of its path. After a denial, it
@@ -94,7 +94,7 @@ impl Access {
             denied if is_denied(&denied) => {}
             checked => return checked,
         }
-        self.reaches_undelegated(caller, ino).await?;
+        self.check_scope_undelegated(caller, ino).await?;
         Box::pin(self.coherence.recall_for(caller.sid, ino)).await?;
         check()
     }
@@ -111,7 +111,7 @@ impl Access {
         self.coherence.end_delegations(&delegated).await
     }
 
-    /// Repeats [`reaches_all`](Access::reaches_all) after a denial and the recalls that it needs.
+    /// Repeats [`check_scope_of_all`](Access::check_scope_of_all) after a denial and the recalls that it needs.
     pub(crate) async fn recheck_all(
         &self,
         caller: &Caller,
@@ -119,15 +119,15 @@ impl Access {
         intents: &[(IntentKey, Hold)],
     ) -> Result<()> {
         for (key, _) in intents {
-            if is_denied(&self.reaches(caller, key.ino())) {
+            if is_denied(&self.check_scope(caller, key.ino())) {
                 self.recall_above(caller, key.ino()).await?;
             }
         }
-        self.reaches_all(caller, mutation, intents)
+        self.check_scope_of_all(caller, mutation, intents)
     }
 
-    /// Applies [`reaches`](Access::reaches) to every inode that a change touches.
-    pub(crate) fn reaches_all(
+    /// Applies [`check_scope`](Access::check_scope) to every inode that a change touches.
+    pub(crate) fn check_scope_of_all(
         &self,
         caller: &Caller,
         mutation: &Mutation,
@@ -159,7 +159,7 @@ impl Access {
         if caller.who.reach.is_whole()
             || ino == root
             || ino == NO_INODE
-            || self.is_reached(caller, root, ino)?
+            || self.is_in_scope(caller, root, ino)?
         {
             return Ok(());
         }
@@ -239,7 +239,7 @@ impl Access {
     /// Checks a number for the calling user of a client that may also act as others.
     pub async fn demand_path_of_user(self: &Arc<Self>, caller: &Caller, ino: Ino) -> Result<()> {
         match caller.who.openers {
-            // `reaches` has checked it for these users.
+            // `check_scope` has checked it for these users.
             Openers::Among(_) => Ok(()),
             _ => self.demand_path(caller, &resolve::attr(&*self.state.store, ino)?).await,
         }
@@ -309,7 +309,7 @@ impl Access {
             return Ok(());
         }
         let has_content = |ino| {
-            self.reaches(caller, ino)?;
+            self.check_scope(caller, ino)?;
             let attr = resolve::attr(&*self.state.store, ino)?;
             resolve::demand_content(&self.state.context(caller), &*self.state.store, &attr, true)
         };
@@ -361,7 +361,7 @@ impl Access {
         Ok(dir.ino)
     }
 
-    fn is_reached(&self, caller: &Caller, root: Ino, ino: Ino) -> Result<bool> {
+    fn is_in_scope(&self, caller: &Caller, root: Ino, ino: Ino) -> Result<bool> {
         // The inode does not exist; the operation itself reports that.
         let Some(row) = self.state.store.inode(ino)? else { return Ok(true) };
         if row.attr.nlink == 0 {
@@ -400,7 +400,7 @@ impl Access {
     }
 
     /// Takes the unsaved lookups for a commit that the caller queues before it unlocks `machines`.
-    pub(super) fn begin_save(&self, machines: &Machines) -> Saving {
+    pub(super) fn begin_save(&self, machines: &Machines) -> PendingPages {
         self.lookups.begin_save(machines)
     }
 }

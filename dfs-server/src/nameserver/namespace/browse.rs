@@ -74,7 +74,7 @@ pub async fn open(
     {
         return Ok(Some(found));
     }
-    Ok(show(state, caller, dir, candidates).await?.pop().map(|(_, attr)| attr))
+    Ok(view_roots(state, caller, dir, candidates).await?.pop().map(|(_, attr)| attr))
 }
 
 /// The root of a view that exists already.
@@ -101,7 +101,7 @@ pub async fn list(
 ) -> Result<Page> {
     let listed = resolve::access(&state.context(caller), &*state.store, snapshots, READ)?;
     let (candidates, mut entries) = (snapshots_named(&state.catalog.tables(), None), Vec::new());
-    for (point, attr) in show(state, caller, dir, candidates).await? {
+    for (point, attr) in view_roots(state, caller, dir, candidates).await? {
         let name = Name::new(point.snapshot.unwrap_or_default().name.as_bytes())?;
         let cookie = cookie_base(&state.cookie_key, &name);
         let entry = Dentry { dir: snapshots, cookie, name, ino: attr.ino, kind: attr.kind };
@@ -114,7 +114,7 @@ pub async fn list(
 }
 
 /// The roots of the views of `dir` at those of these points that show it to the caller.
-async fn show(
+async fn view_roots(
     state: &Arc<State>,
     caller: &Caller,
     dir: Ino,

@@ -43,7 +43,7 @@ struct Pages {
 }
 
 /// Pages that are queued for a commit.
-pub(super) struct Saving {
+pub(super) struct PendingPages {
     lookups: Lookups,
     pages: Vec<(Key, Page)>,
 }
@@ -114,7 +114,7 @@ impl Lookups {
 
     /// Takes the modified pages. The caller queues their rows before it unlocks the machines, so
     /// that they precede the end of their session.
-    pub fn begin_save(&self, machines: &Machines) -> Saving {
+    pub fn begin_save(&self, machines: &Machines) -> PendingPages {
         let (mut pages, mut saved) = (self.pages(), Vec::new());
         for key in std::mem::take(&mut pages.unqueued) {
             match machines.is_remembered(key.0) {
@@ -122,11 +122,11 @@ impl Lookups {
                 false => drop(pages.modified.remove(&key)),
             }
         }
-        Saving { lookups: self.clone(), pages: saved }
+        PendingPages { lookups: self.clone(), pages: saved }
     }
 }
 
-impl Saving {
+impl PendingPages {
     pub fn is_empty(&self) -> bool {
         self.pages.is_empty()
     }

@@ -11,8 +11,8 @@ use crate::nameserver::Caller;
 use crate::nameserver::coherence::Coherence;
 use crate::nameserver::coherence::changes::ChangedItems;
 use crate::nameserver::coherence::delegations::directories_of;
-use crate::nameserver::coherence::invalidation::Running;
-use crate::nameserver::committer::{AnswerKey, Done, Turn, Work};
+use crate::nameserver::coherence::invalidation::RegisteredMutation;
+use crate::nameserver::committer::{AnswerKey, Done, QueuedCommit, Work};
 use crate::nameserver::mutation::{Applied, GrantedPromises, Mutation, Signal};
 use crate::nameserver::op::{Op, Outcome, Verdict};
 use crate::nameserver::replies::{read_only, stopping};
@@ -43,7 +43,7 @@ pub struct Mutator {
     pub(super) coherence: Arc<Coherence>,
     pub(super) access: Arc<Access>,
     pub(super) lock_check: Arc<LockCheck>,
-    /// See [`Mutator::is_roomy`].
+    /// See [`Mutator::has_ample_space`].
     roomy: AtomicBool,
 }
 
@@ -127,7 +127,7 @@ impl Mutator {
     }
 
     /// The stored reply, if this call is a retransmission.
-    pub fn answered(&self, caller: &Caller) -> Result<Option<Applied>> {
+    pub fn stored_reply(&self, caller: &Caller) -> Result<Option<Applied>> {
         self.state.lock().sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
         let stored =
             self.state.store.answer(caller.sid, caller.op)?.filter(|_| caller.op < FIRST_PAGE);
@@ -185,7 +185,8 @@ impl Mutator {
         let _paused = RecallPause::begin(&self.state, caller.sid, grants);
         let intents = self.reached_intents(caller, mutation).await?;
         let origin = if mutation.told { NOBODY } else { caller.sid };
-        let (running, granted) = Running::begin(self.state.clone(), origin, intents.clone());
+        let (running, granted) =
+            RegisteredMutation::begin(self.state.clone(), origin, intents.clone());
         granted.await.map_err(|_| stopping())?;
         let delegated = self.delegated_under(caller.sid, &intents);
         if !delegated.is_empty() {
@@ -219,7 +220,7 @@ impl Mutator {
         let before = self.access_in_views(&items)?;
         let applied = self.apply(caller, (mutation, rule), running, items).await?;
         if !before.is_empty() {
-            Box::pin(self.hide_past(before)).await?;
+            Box::pin(self.invalidate_old_names(before)).await?;
         }
         Ok(Some(applied))
     }
@@ -237,7 +238,7 @@ impl Mutator {
     }
 
     /// Makes clients ask again for the old names of those directories whose access has changed.
-    async fn hide_past(&self, before: Vec<(Ino, DirAccess)>) -> Result<()> {
+    async fn invalidate_old_names(&self, before: Vec<(Ino, DirAccess)>) -> Result<()> {
         let has_changed = |(dir, then): &(Ino, DirAccess)| {
             !dir_access(&*self.state.store, *dir)
                 .is_ok_and(|now| now.is_none_or(|now| now == *then))
@@ -255,7 +256,7 @@ impl Mutator {
         let is_large = mutation.op.is_large();
         let planned = self.dry_run(is_large, caller, mutation, |this, caller, mutation| {
             let intents = mutation.op.intents(&this.state.context(caller), &*this.state.store)?;
-            Ok((this.access.reaches_all(caller, mutation, &intents), intents))
+            Ok((this.access.check_scope_of_all(caller, mutation, &intents), intents))
         });
         let (mut reached, intents) = planned.await?;
         let only_reads =
@@ -283,7 +284,7 @@ impl Mutator {
         &self,
         caller: &Caller,
         (mutation, rule): (&Mutation, Enforcement),
-        running: Running,
+        running: RegisteredMutation,
         items: Vec<callback::Item>,
     ) -> Result<Applied> {
         if self.check_room(&*mutation.op).is_err() {
@@ -327,7 +328,7 @@ impl Mutator {
         mutation: &Mutation,
         origin: SessionId,
         rule: Enforcement,
-    ) -> Result<(Turn<'_>, oneshot::Receiver<Result<Done>>)> {
+    ) -> Result<(QueuedCommit<'_>, oneshot::Receiver<Result<Done>>)> {
         let machines = self.state.lock();
         machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
         machines.holds(caller, mutation)?;
@@ -368,7 +369,7 @@ impl Mutator {
     }
 
     /// Whether the disk had ample free space at the last check.
-    pub fn is_roomy(&self) -> bool {
+    pub fn has_ample_space(&self) -> bool {
         self.roomy.load(Ordering::Relaxed)
     }
 
@@ -387,7 +388,7 @@ impl Mutator {
 
     /// Grants the caller promises on the result. Directories can be changed concurrently, a new one
     /// as soon as it is committed, so their attributes are reread under the promise.
-    fn applied(&self, caller: &Caller, running: Running, done: Done) -> Result<Applied> {
+    fn applied(&self, caller: &Caller, running: RegisteredMutation, done: Done) -> Result<Applied> {
         let mut outcome = done.outcome;
         self.track_unnamed(running.origin, &outcome);
         let keep = promises_for(&outcome);

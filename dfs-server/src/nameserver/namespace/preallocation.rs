@@ -34,7 +34,7 @@ impl Mutator {
             let mut machines = self.state.lock();
             // The session may have ended meanwhile; its numbers would then leak.
             machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
-            let fence = Fence(machines.draw(count).0);
+            let fence = Fence(machines.allocate_seq(count).0);
             for n in 0..u64::from(count) {
                 machines.reserved.add(caller.sid, Ino(ino.0 + n), Fence(fence.0 + n));
             }
@@ -52,7 +52,7 @@ impl Mutator {
         // The numbers that a previous run gave to a trusted client are not recorded. The inode is
         // created only if the number is unused.
         let given = caller.who.openers == Openers::Anybody
-            && self.state.was_given_before(GrantId(fence.0), fence)
+            && self.state.is_from_previous_run(GrantId(fence.0), fence)
             && ino < self.state.first_ino;
         if given || self.state.lock().reserved.take(caller.sid, ino, fence) {
             return Ok(());
@@ -73,15 +73,15 @@ impl Mutator {
         left_over: bool,
     ) -> Result<Applied> {
         if guard.ino < self.state.first_ino
-            && let Some(applied) = self.answered(caller)?
+            && let Some(applied) = self.stored_reply(caller)?
         {
             // A retransmission from before the restart must not renew the grant.
             return Ok(applied);
         }
-        let drawn = match self.grant_to_maker(caller, guard, left_over.then_some(make.dir)) {
+        let drawn = match self.grant_to_creator(caller, guard, left_over.then_some(make.dir)) {
             Ok(drawn) => drawn,
             // A retransmitted call has already used the number, and may have released the grant.
-            Err(error) => return self.answered(caller)?.ok_or(error),
+            Err(error) => return self.stored_reply(caller)?.ok_or(error),
         };
         let mutation = Mutation { guards: vec![guard], ..Mutation::new(make) };
         let made = self.mutate(caller.clone(), mutation).await;
@@ -101,7 +101,12 @@ impl Mutator {
 
     /// Ensures that the creator has the new file's grant; true if the preallocated one was
     /// activated. `left_in` is the directory in which a previous daemon created the file.
-    fn grant_to_maker(&self, caller: &Caller, guard: Guard, left_in: Option<Ino>) -> Result<bool> {
+    fn grant_to_creator(
+        &self,
+        caller: &Caller,
+        guard: Guard,
+        left_in: Option<Ino>,
+    ) -> Result<bool> {
         if guard.ino < self.state.first_ino && !self.access.could_hold(caller, guard.ino, true)? {
             return Err(not_preallocated(caller.sid, guard.ino));
         }
@@ -117,7 +122,7 @@ impl Mutator {
         }
         // `could_hold` has checked a number from a previous run. The file is created only if the
         // number is unused.
-        let given = self.state.was_given_before(guard.grant, guard.fence)
+        let given = self.state.is_from_previous_run(guard.grant, guard.fence)
             && guard.ino < self.state.first_ino;
         let is_unclaimed = match left_in {
             Some(dir) => machines.reserved.was_left(caller.sid, dir),

@@ -98,7 +98,7 @@ impl Reader {
         name: &Name,
     ) -> Result<(Option<Attr>, Promised)> {
         self.state.may_read(caller)?;
-        self.access.reaches(caller, dir)?;
+        self.access.check_scope(caller, dir)?;
         let cx = self.state.context(caller);
         for _ in 0..REREADS {
             let names = self.coherence.promise(caller, Key::Dir(dir), Some(name));
@@ -148,7 +148,7 @@ impl Reader {
         name: Option<&Name>,
     ) -> Result<(Option<(Attr, bool)>, Promised)> {
         self.state.may_read(caller)?;
-        self.access.reaches(caller, dir)?;
+        self.access.check_scope(caller, dir)?;
         let promised = Promised { delegated: self.delegated(caller, dir), ..Promised::default() };
         let (store, mut ino) = (&*self.state.store, dir);
         if let Some(name) = name {
@@ -168,7 +168,7 @@ impl Reader {
     pub async fn attributes(&self, caller: &Caller, ino: Ino) -> Result<(Attr, Promised)> {
         let read = || {
             self.state.may_read(caller)?;
-            self.access.reaches(caller, ino)?;
+            self.access.check_scope(caller, ino)?;
             let promised = self.coherence.promise_attr(caller, ino);
             Ok((resolve::attr(&*self.state.store, ino)?, promised))
         };
@@ -183,14 +183,14 @@ impl Reader {
     ) -> Result<((Attr, Xattrs), Promised)> {
         let read = || {
             self.state.may_read(caller)?;
-            self.access.reaches(caller, ino)?;
+            self.access.check_scope(caller, ino)?;
             for _ in 0..REREADS {
                 let promised = self.coherence.promise_attr(caller, ino);
                 let (before, xattrs) = resolve::xattrs(&*self.state.store, ino)?;
                 let after = resolve::attr(&*self.state.store, ino)?;
                 if before.attr_ver == after.attr_ver {
                     let all = xattrs.len();
-                    let xattrs = self.shown(caller, &after, xattrs)?;
+                    let xattrs = self.readable_xattrs(caller, &after, xattrs)?;
                     // A filtered list must not be cached: another user of the client may see all.
                     let promised =
                         Promised { attr: promised.attr && xattrs.len() == all, ..promised };
@@ -204,7 +204,7 @@ impl Reader {
 
     /// The extended attributes that the caller may read. If the client acts on behalf of its users,
     /// its kernel does the filtering.
-    fn shown(&self, caller: &Caller, attr: &Attr, mut xattrs: Xattrs) -> Result<Xattrs> {
+    fn readable_xattrs(&self, caller: &Caller, attr: &Attr, mut xattrs: Xattrs) -> Result<Xattrs> {
         let cx = self.state.context(caller);
         if !resolve::could_open(&cx, &*self.state.store, attr, READ)?
             && !resolve::permits(&cx, &*self.state.store, attr, READ)?
@@ -217,7 +217,7 @@ impl Reader {
     /// Whether the caller has a permission.
     pub fn access(&self, caller: &Caller, ino: Ino, mask: u32) -> Result<()> {
         self.state.may_read(caller)?;
-        self.access.reaches(caller, ino)?;
+        self.access.check_scope(caller, ino)?;
         if mask & WRITE != 0 {
             self.state.may_change_inode(caller, ino)?;
         }
@@ -227,7 +227,7 @@ impl Reader {
     /// Like [`access`](Reader::access), after the changes of the inode's delegate have arrived.
     pub async fn access_undelegated(&self, caller: &Caller, ino: Ino, mask: u32) -> Result<()> {
         self.state.may_read(caller)?;
-        self.access.reaches_undelegated(caller, ino).await?;
+        self.access.check_scope_undelegated(caller, ino).await?;
         self.coherence.recall_for(caller.sid, ino).await?;
         self.access(caller, ino, mask)
     }
@@ -279,7 +279,9 @@ impl Reader {
         let is_delegated = match &read {
             Ok((_, promised, _)) => promised.delegated.is_some(),
             // The delegate may have changed the permissions.
-            Err(_) => was_delegated && is_denied(&read) && self.access.reaches(caller, dir).is_ok(),
+            Err(_) => {
+                was_delegated && is_denied(&read) && self.access.check_scope(caller, dir).is_ok()
+            }
         };
         if is_delegated || is_snapshots_dir(dir) {
             return Err(FsError::new(Code::WouldBlock, format!("directory {dir} needs a wait")));
@@ -297,7 +299,7 @@ impl Reader {
         want_attrs: bool,
     ) -> Result<(Page, Promised, Vec<Ino>)> {
         self.state.may_read(caller)?;
-        self.access.reaches(caller, dir)?;
+        self.access.check_scope(caller, dir)?;
         let names = self.coherence.promise(caller, Key::Dir(dir), None);
         let mut promised = names.and(self.coherence.promise_attr(caller, dir));
         let cx = self.state.context(caller);

@@ -55,7 +55,7 @@ pub(super) fn permit(
         return refuse("set the times");
     }
     let chowned = set.uid.is_some() || set.gid.is_some();
-    if chowned && has_to_drop(cx.who, attr) {
+    if chowned && clears_set_id(cx.who, attr) {
         // The right to chown does not include clearing set-ID bits (Linux `setattr_prepare`).
         return refuse("clear the set-id bits");
     }
@@ -119,7 +119,7 @@ fn apply(who: &Credentials, attr: &mut Attr, set: &SetAttr, now: Timestamp) {
 }
 
 /// Whether a chown by `who` would clear set-ID bits.
-fn has_to_drop(who: &Credentials, attr: &Attr) -> bool {
+fn clears_set_id(who: &Credentials, attr: &Attr) -> bool {
     let mut after = attr.clone();
     drop_suid(who, &mut after);
     after.mode != attr.mode

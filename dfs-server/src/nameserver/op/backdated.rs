@@ -38,7 +38,7 @@ impl<O: Op> Op for Backdated<O> {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        txn.happened(self.at);
+        txn.set_time(self.at);
         self.op.effect(cx, txn)
     }
 }

@@ -36,7 +36,7 @@ macro_rules! delegate {
 
 /// Runs a removal only if the entry is unchanged; fails with `StaleVersion` otherwise.
 #[derive(Clone, Debug)]
-pub struct Exactly<T> {
+pub struct ConditionalRemove<T> {
     /// The removal. Its intents must cover the entry's inode.
     pub op: T,
     /// Its directory.
@@ -49,7 +49,7 @@ pub struct Exactly<T> {
     pub version: Option<u64>,
 }
 
-impl<T: Op> Op for Exactly<T> {
+impl<T: Op> Op for ConditionalRemove<T> {
     delegate!(op: verb, flush, grows, intents, displaced, effect);
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {

@@ -13,7 +13,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 
 impl Txn<'_> {
     /// Sets the transaction's time to the client's, if given, clamped near the server's clock.
-    pub(super) fn happened(&mut self, at: Option<Timestamp>) {
+    pub(super) fn set_time(&mut self, at: Option<Timestamp>) {
         self.now = at.map_or(self.now, |at| near(at, self.now));
     }
 

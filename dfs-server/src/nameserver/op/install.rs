@@ -87,12 +87,12 @@ struct Stripes {
     unit: u64,
     /// The size before the change. No stripe beyond it has a record.
     size: u64,
-    touched: BTreeMap<u64, Touched>,
+    touched: BTreeMap<u64, LoadedStripe>,
 }
 
 /// A stripe, and the blocks its record had.
 #[derive(Default)]
-struct Touched {
+struct LoadedStripe {
     old_blocks: u64,
     stripe: Stripe,
 }
@@ -106,7 +106,7 @@ impl Stripes {
         }
         for (index, stripe) in txn.view().stripes(self.ino, first, last)? {
             let old_blocks = extent::blocks(&stripe);
-            self.touched.entry(index).or_insert(Touched { old_blocks, stripe });
+            self.touched.entry(index).or_insert(LoadedStripe { old_blocks, stripe });
         }
         Ok(())
     }

@@ -48,14 +48,14 @@ impl Op for Link {
         if child.nlink == 0 {
             return Err(FsError::new(Code::NotFound, format!("inode {} was unlinked", self.ino)));
         }
-        rules::one_more_link(&child)?;
+        rules::check_link_limit(&child)?;
         let mut items = rules::names_items(self.dir, &[&self.name]);
         items.push(Item::Attr { ino: self.ino });
         Ok(Verdict::Change(items))
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        txn.happened(self.at);
+        txn.set_time(self.at);
         let object = txn.change(self.ino, |attr| attr.nlink += 1)?;
         txn.set_name(cx, self.dir, &self.name, &object)?;
         let dir = txn.names_changed(self.dir)?;

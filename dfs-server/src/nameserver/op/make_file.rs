@@ -36,7 +36,7 @@ pub struct MakeFile {
 
 impl MakeFile {
     /// The context with the creator's credentials.
-    fn maker<'a>(&'a self, cx: &Context<'a>) -> Context<'a> {
+    fn creator_context<'a>(&'a self, cx: &Context<'a>) -> Context<'a> {
         Context { who: &self.who, cookie_key: cx.cookie_key }
     }
 
@@ -63,10 +63,10 @@ impl Op for MakeFile {
     }
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
-        let dir = rules::new_name(&self.maker(cx), view, self.dir, &self.name)?;
+        let dir = rules::new_name(&self.creator_context(cx), view, self.dir, &self.name)?;
         self.changed_at.map_or(Ok(()), rules::valid_time)?;
         let ino = self.commit.ino;
-        rules::made_ahead(view, (ino, self.at))?;
+        rules::check_local_creation(view, (ino, self.at))?;
         let attr = new_inode::plain_child(ino, Kind::File, self.mode, &dir, &self.who, self.at);
         self.commit.check_on(cx, view, &Inode { attr, unit: STRIPE_UNIT })?;
         Ok(Verdict::Change(rules::names_items(self.dir, &[&self.name])))
@@ -76,7 +76,7 @@ impl Op for MakeFile {
         let at = near(self.at, txn.now);
         let made = Some((self.commit.ino, at));
         let node = NewNode { made, ..NewNode::new(Kind::File, self.mode) };
-        let made = node.make(&self.maker(cx), txn, self.dir, &self.name)?;
+        let made = node.make(&self.creator_context(cx), txn, self.dir, &self.name)?;
         if !self.commits() {
             return Ok(made);
         }

@@ -36,8 +36,8 @@ impl Op for Mkdir {
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let dir = rules::new_name(cx, view, self.dir, &self.name)?;
-        rules::one_more_link(&dir)?;
-        self.made.map_or(Ok(()), |made| rules::made_ahead(view, made))?;
+        rules::check_link_limit(&dir)?;
+        self.made.map_or(Ok(()), |made| rules::check_local_creation(view, made))?;
         Ok(Verdict::Change(rules::names_items(self.dir, &[&self.name])))
     }
 

@@ -48,7 +48,7 @@ pub use break_locks::BreakLocks;
 pub use clone::CloneRange;
 pub use commit::{Commit, after_clock_step};
 pub use compact::Compact;
-pub use conditional::Exactly;
+pub use conditional::ConditionalRemove;
 pub(crate) use conditional::{AtPath, ExpectedInode, target_changed};
 pub use copy_file::{CopyFile, CopyTo};
 pub use create::Create;
@@ -73,6 +73,8 @@ pub use truncate::Truncate;
 pub use unnamed::{CreateUnnamed, LinkUnnamed};
 pub use write::{Write, WriteExtents};
 
+#[doc(hidden)]
+pub use ConditionalRemove as Exactly;
 #[deprecated]
 #[doc(hidden)]
 pub use {

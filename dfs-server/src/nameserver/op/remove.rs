@@ -51,7 +51,7 @@ impl Op for Unlink {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        txn.happened(self.at);
+        txn.set_time(self.at);
         remove(cx, txn, self.dir, &self.name)
     }
 }
@@ -93,7 +93,7 @@ impl Op for Rmdir {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        txn.happened(self.at);
+        txn.set_time(self.at);
         remove(cx, txn, self.dir, &self.name)
     }
 }

@@ -38,7 +38,7 @@ impl Op for RemoveXattr {
         // As on Linux, any user may remove the default ACL of a non-directory, which has none.
         let no_default = self.name == ACL_DEFAULT && attr.kind != Kind::Directory;
         // The kernel removes it with the credentials of the user who writes or chowns the file.
-        let spent = self.name == CAPABILITY && xattr::may_spend(cx, view, &attr)?;
+        let spent = self.name == CAPABILITY && xattr::may_clear_capabilities(cx, view, &attr)?;
         if !no_default && !spent {
             xattr::permit_write(cx, view, &attr, &self.name)?;
         }

@@ -58,12 +58,12 @@ impl Repair {
                     resolve::entry(cx.cookie_key, view, self.found_in, &Self::name_of(*ino))?;
                 taken.is_none() && row(*ino)?.is_some_and(|a| a.nlink == *said)
             }
-            other => return Err(cannot(other)),
+            other => return Err(unrepairable(other)),
         })
     }
 }
 
-fn cannot(damage: &Inconsistency) -> FsError {
+fn unrepairable(damage: &Inconsistency) -> FsError {
     FsError::new(Code::NotSupported, format!("cannot repair automatically: {damage}"))
 }
 
@@ -151,7 +151,7 @@ impl Op for Repair {
                 txn.set_name(cx, self.found_in, &Self::name_of(*ino), &child)?;
                 txn.names_changed(self.found_in)?
             }
-            other => return Err(cannot(other)),
+            other => return Err(unrepairable(other)),
         };
         Ok(Outcome { object: Some(object), ..Outcome::default() })
     }

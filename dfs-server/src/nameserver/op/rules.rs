@@ -76,7 +76,7 @@ pub(super) fn empty(dir: &Attr) -> Result<()> {
 
 /// `TooManyLinks` at the link limit: that of ext4 for files, and `u32::MAX` for directories (one
 /// link per subdirectory).
-pub(super) fn one_more_link(attr: &Attr) -> Result<()> {
+pub(super) fn check_link_limit(attr: &Attr) -> Result<()> {
     let most = if attr.kind == Kind::Directory { u32::MAX } else { LINK_MAX };
     if attr.nlink >= most {
         let text = format!("inode {} has {} links", attr.ino, attr.nlink);
@@ -94,7 +94,7 @@ pub(super) fn valid_time(time: Timestamp) -> Result<()> {
 }
 
 /// Checks a client's local creation: `Invalid` if the inode exists or the time is malformed.
-pub(super) fn made_ahead(view: &dyn Read, (ino, at): (Ino, Timestamp)) -> Result<()> {
+pub(super) fn check_local_creation(view: &dyn Read, (ino, at): (Ino, Timestamp)) -> Result<()> {
     valid_time(at)?;
     match view.inode(ino)? {
         None => Ok(()),

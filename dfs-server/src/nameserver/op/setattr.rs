@@ -58,7 +58,7 @@ impl Op for SetAttributes {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        txn.happened(self.at);
+        txn.set_time(self.at);
         let mut row = txn.inode(self.ino)?;
         attributes::change(cx, txn, &mut row, &self.set, false)?;
         let object = txn.put_changed(row);

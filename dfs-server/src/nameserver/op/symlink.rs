@@ -83,7 +83,7 @@ impl Op for MakeSymlink {
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let verdict = self.link.check(cx, view)?;
-        rules::made_ahead(view, (self.ino, self.at)).map(|()| verdict)
+        rules::check_local_creation(view, (self.ino, self.at)).map(|()| verdict)
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {

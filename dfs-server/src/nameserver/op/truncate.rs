@@ -25,7 +25,7 @@ pub struct Truncate {
 
 impl Truncate {
     /// The attribute changes including the size, so that write permission is checked.
-    fn whole(&self) -> SetAttr {
+    fn with_size(&self) -> SetAttr {
         SetAttr { size: Some(self.size), ..self.set }
     }
 
@@ -56,7 +56,7 @@ impl Op for Truncate {
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let row = resolve::inode(view, self.ino)?;
         resolve::demand_file(&row.attr)?;
-        attributes::permit(cx, view, &row.attr, &self.whole(), self.opened)?;
+        attributes::permit(cx, view, &row.attr, &self.with_size(), self.opened)?;
         demand_size(self.size)?;
         let item = match self.content(&row) {
             Some(content) => content.item(&row),

@@ -52,7 +52,11 @@ pub(super) fn permit_write(
 }
 
 /// Whether the caller may make a change that clears the file capabilities.
-pub(super) fn may_spend(cx: &Context<'_>, view: &dyn Read, attr: &Attr) -> Result<bool> {
+pub(super) fn may_clear_capabilities(
+    cx: &Context<'_>,
+    view: &dyn Read,
+    attr: &Attr,
+) -> Result<bool> {
     Ok(cx.who.uid == attr.uid || resolve::permits(cx, view, attr, WRITE)?)
 }
 

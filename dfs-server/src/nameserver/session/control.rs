@@ -175,7 +175,7 @@ impl Sessions {
                         };
                         machines.outboxes.send(sid, from_server::Kind::RenewAck(ack));
                         // A renewal follows all earlier messages of the client.
-                        machines.heard(now);
+                        machines.after_contact(now);
                         Ok(())
                     }
                     Some(Effect::Refused(error)) => Err(error),

@@ -20,7 +20,7 @@ use std::time::Duration;
 impl Sessions {
     /// Restores what a session held before the restart (S12).
     pub fn reclaim(&self, caller: &Caller, req: v1::ReclaimReq) -> Result<v1::ReclaimRep> {
-        self.check_meant(req.leader_epoch)?;
+        self.check_epoch(req.leader_epoch)?;
         self.state.lock().sessions.check_reclaim(caller.sid, caller.epoch)?;
         let open: BTreeSet<Ino> = req.open.into_iter().map(ino_from).collect();
         let open = open.into_iter().take(limits::OPEN_HOLDS_PER_SESSION);
@@ -101,7 +101,7 @@ impl Sessions {
     ) -> Result<(), LostItem> {
         let (ino, id, fence) = (ino_from(claim.ino), GrantId(claim.grant), Fence(claim.fence));
         let item = lost_grant(claim);
-        let given = self.state.was_given_before(id, fence);
+        let given = self.state.is_from_previous_run(id, fence);
         let room = machines.grants.count(sid) < limits::GRANTS_PER_SESSION;
         if given && room && machines.sessions.may_reclaim(sid, item) {
             let mode = if claim.write { Mode::Write } else { Mode::Read };
@@ -123,7 +123,7 @@ impl Sessions {
     }
 
     /// Rejects a reclaim that was addressed to another leader epoch.
-    fn check_meant(&self, leader_epoch: u32) -> Result<()> {
+    fn check_epoch(&self, leader_epoch: u32) -> Result<()> {
         if leader_epoch == 0 || leader_epoch == u32::from(self.state.leader_epoch) {
             return Ok(());
         }
@@ -133,7 +133,7 @@ impl Sessions {
 
     /// Marks a session's reclaim as complete (S13).
     pub fn reclaim_done(&self, caller: &Caller, leader_epoch: u32) -> Result<()> {
-        self.check_meant(leader_epoch)?;
+        self.check_epoch(leader_epoch)?;
         let mut machines = self.state.lock();
         machines.sessions.check_reclaim(caller.sid, caller.epoch)?;
         match machines.session(self.state.clock.now(), Event::ReclaimDone { sid: caller.sid }) {

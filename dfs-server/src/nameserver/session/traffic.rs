@@ -45,7 +45,7 @@ impl Counts {
         self.totals.written.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn shown(&self, sid: u64, client: String) -> ClientTraffic {
+    fn to_wire(&self, sid: u64, client: String) -> ClientTraffic {
         ClientTraffic {
             sid,
             client,
@@ -89,9 +89,9 @@ impl Traffic {
         mounts.retain(|sid, _| client(sid).is_some());
         let programs = self.programs.read();
         let mounts = mounts.iter().filter_map(|(sid, counts)| {
-            Some(counts.shown(sid.0, client(sid)?.description.clone()))
+            Some(counts.to_wire(sid.0, client(sid)?.description.clone()))
         });
-        let programs = programs.iter().map(|(client, counts)| counts.shown(0, client.clone()));
+        let programs = programs.iter().map(|(client, counts)| counts.to_wire(0, client.clone()));
         mounts.chain(programs).collect()
     }
 }

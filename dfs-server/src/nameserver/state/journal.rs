@@ -62,7 +62,7 @@ pub enum Continuation {
 #[derive(Default)]
 pub struct Journal {
     waiting: VecDeque<Record>,
-    under_way: bool,
+    in_flight: bool,
     not_before: BootTime,
 }
 
@@ -75,10 +75,10 @@ impl Journal {
     /// Takes all waiting records as one batch. `None` while a batch is in flight, or before the
     /// retry of a failed one is due.
     pub fn take(&mut self, now: BootTime) -> Option<Vec<Record>> {
-        if self.under_way || self.waiting.is_empty() || now < self.not_before {
+        if self.in_flight || self.waiting.is_empty() || now < self.not_before {
             return None;
         }
-        self.under_way = true;
+        self.in_flight = true;
         Some(self.waiting.drain(..).collect())
     }
 
@@ -89,13 +89,13 @@ impl Journal {
 
     /// Marks the in-flight batch as durable.
     pub fn committed(&mut self) {
-        self.under_way = false;
+        self.in_flight = false;
     }
 
     /// Requeues the failed in-flight batch ahead of newer records.
     pub fn failed(&mut self, now: BootTime, records: Vec<Record>) {
         records.into_iter().rev().for_each(|record| self.waiting.push_front(record));
-        (self.under_way, self.not_before) = (false, now + RETRY);
+        (self.in_flight, self.not_before) = (false, now + RETRY);
     }
 }
 

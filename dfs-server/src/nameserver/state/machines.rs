@@ -13,7 +13,7 @@ use super::delegation_table::DelegationTable;
 use super::journal::{Continuation, Entry, Record};
 use super::lapses::Lapses;
 use super::outbox::Outboxes;
-use super::preallocated::Reserved;
+use super::preallocated::PreallocatedInodes;
 use super::replay::Replay;
 use super::uploads::Uploads;
 use crate::nameserver::Caller;
@@ -43,7 +43,7 @@ pub struct Machines {
     /// Uploads of objects that are not committed yet.
     pub uploads: Uploads,
     /// Inode numbers preallocated to clients.
-    pub reserved: Reserved,
+    pub reserved: PreallocatedInodes,
     /// The delegations that the next leader restores.
     pub delegations: DelegationTable,
     /// The sessions that have returned after a lapse.
@@ -95,7 +95,7 @@ impl Machines {
             }),
             locks: LockTable::new(lock::Config::default()),
             uploads: Uploads::default(),
-            reserved: Reserved::default(),
+            reserved: PreallocatedInodes::default(),
             delegations: DelegationTable::default(),
             absences: Absences::default(),
             lapses: Lapses::default(),
@@ -171,7 +171,7 @@ impl Machines {
     }
 
     /// After contact with a session, frees the orphans that no client can still have open.
-    pub fn heard(&mut self, now: BootTime) {
+    pub fn after_contact(&mut self, now: BootTime) {
         if self.hub.has_orphans()
             && let Some(until) = self.sessions.heard_until(now)
         {
@@ -228,7 +228,7 @@ impl Machines {
         origin: SessionId,
         (keep, may_delegate): (Vec<Key>, bool),
     ) -> GrantedPromises {
-        let delegate = may_delegate && self.outboxes.understands(origin, negotiate::DELEGATION);
+        let delegate = may_delegate && self.outboxes.supports(origin, negotiate::DELEGATION);
         self.hub(now, callback::Event::Committed { m, keep, delegate });
         self.kept.remove(&m).unwrap_or_default()
     }
@@ -255,7 +255,7 @@ impl Machines {
     }
 
     /// Allocates `count` consecutive sequence numbers and returns the first.
-    pub fn draw(&mut self, count: u32) -> Seq {
+    pub fn allocate_seq(&mut self, count: u32) -> Seq {
         self.with_seq(|_, seq| {
             let first = seq.next();
             for _ in 1..count {
@@ -369,7 +369,7 @@ impl Machines {
                 self.outboxes.revoked(session, ino, id, fence);
             }
             grant::Effect::JournalLost { session, ino, id, fence } => {
-                self.lose(now, session, LostItem::Grant { ino, fence }, queue);
+                self.record_revocation(now, session, LostItem::Grant { ino, fence }, queue);
                 self.record(Entry::Nothing, Continuation::Grant { ino, id });
             }
             // The caller of the release or reclaim reads the table itself.
@@ -385,7 +385,7 @@ impl Machines {
                 self.answer_lock(req, Err(FsError::from(denial.code())));
             }
             lock::Effect::JournalLost { session, ino } => {
-                self.lose(now, session, LostItem::Locks { ino }, queue);
+                self.record_revocation(now, session, LostItem::Locks { ino }, queue);
                 self.record(Entry::Nothing, Continuation::Locks { ino, session });
             }
         }

@@ -23,7 +23,7 @@ pub(crate) mod uploads;
 
 use super::catalog::Catalog;
 use super::committer::activity::Activity;
-use super::committer::serial::Spent;
+use super::committer::serial::TotalTime;
 use super::committer::{Committer, Done, Edit, Setup, Work};
 use super::op::FreeOrphan;
 use super::replies::read_only;
@@ -64,7 +64,7 @@ pub const NOBODY: SessionId = SessionId(0);
 /// Data that gives way on a full disk.
 pub trait Expendable: Send + Sync {
     /// Gives up about this many bytes. Returns false if nothing was left.
-    fn give_way(&self, bytes: u64) -> BoxFuture<'_, bool>;
+    fn free_space(&self, bytes: u64) -> BoxFuture<'_, bool>;
 }
 
 /// The state machines, and the stores and settings that every component uses.
@@ -95,7 +95,7 @@ pub struct State {
     postponed: Arc<Mutex<Vec<Ino>>>,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
-    locked_time: Spent,
+    locked_time: TotalTime,
     journal: Mutex<Journal>,
     /// Wakes the timer task.
     rest: Arc<IdleSignal>,
@@ -129,7 +129,7 @@ impl State {
             resumable: OnceLock::new(),
             postponed: Arc::default(),
             machines,
-            locked_time: Spent::default(),
+            locked_time: TotalTime::default(),
             journal: Mutex::default(),
             rest: Arc::default(),
             me: me.clone(),
@@ -143,9 +143,9 @@ impl State {
 
     /// Locks the state machines. Their records are queued for the journal before the lock is
     /// released, so the journal has them in decision order.
-    pub fn lock(&self) -> Locked<'_> {
+    pub fn lock(&self) -> MachinesGuard<'_> {
         let machines = self.machines.lock().expect("no panic under this lock");
-        Locked { machines, state: self, since: Instant::now() }
+        MachinesGuard { machines, state: self, since: Instant::now() }
     }
 
     /// Runs work that blocks on a disk off the request threads. Call it within their runtime.
@@ -238,7 +238,7 @@ impl State {
     }
 
     /// Whether a grant is from a previous run. Its ID and fence are the same sequence number.
-    pub fn was_given_before(&self, id: GrantId, fence: Fence) -> bool {
+    pub fn is_from_previous_run(&self, id: GrantId, fence: Fence) -> bool {
         id.0 == fence.0 && Seq(fence.0).epoch() < self.leader_epoch
     }
 
@@ -293,7 +293,7 @@ impl State {
             if let Some(history) = self.expendable.get().and_then(Weak::upgrade)
                 && !has_room()
                 && step < GIVE_WAY_MAX
-                && history.give_way(step).await
+                && history.free_space(step).await
             {
                 step *= 2;
                 continue;
@@ -308,7 +308,7 @@ impl State {
     /// Frees the space that no file and no history needs.
     pub(super) async fn reclaim_unused(&self) {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
-            uploads.give_way(u64::MAX).await;
+            uploads.free_space(u64::MAX).await;
         }
         self.free_postponed();
         // Orphans that were settled before are in the committer's queue.
@@ -380,26 +380,26 @@ impl State {
 }
 
 /// The lock guard of the state machines. Dropping it dispatches their pending output.
-pub struct Locked<'a> {
+pub struct MachinesGuard<'a> {
     machines: MutexGuard<'a, Machines>,
     state: &'a State,
     since: Instant,
 }
 
-impl Deref for Locked<'_> {
+impl Deref for MachinesGuard<'_> {
     type Target = Machines;
     fn deref(&self) -> &Machines {
         &self.machines
     }
 }
 
-impl DerefMut for Locked<'_> {
+impl DerefMut for MachinesGuard<'_> {
     fn deref_mut(&mut self) -> &mut Machines {
         &mut self.machines
     }
 }
 
-impl Drop for Locked<'_> {
+impl Drop for MachinesGuard<'_> {
     fn drop(&mut self) {
         self.state.rest.wake();
         self.state.journal(std::mem::take(&mut self.machines.records));

@@ -66,7 +66,7 @@ impl Outboxes {
     }
 
     /// Whether a session has a stream, to a client with this feature.
-    pub fn understands(&self, sid: SessionId, feature: &str) -> bool {
+    pub fn supports(&self, sid: SessionId, feature: &str) -> bool {
         self.open.get(&sid).is_some_and(|outbox| outbox.features.contains(&feature))
     }
 

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Unused preallocated inode numbers, each with the fence of its first write grant.
 #[derive(Debug, Default)]
-pub struct Reserved {
-    of: HashMap<SessionId, Own>,
+pub struct PreallocatedInodes {
+    of: HashMap<SessionId, SessionNumbers>,
     /// The state of a mount whose daemon restarted, from the end of its old session to the start of
     /// the new one.
-    left: Option<(Mount, Own)>,
+    left: Option<(Mount, SessionNumbers)>,
 }
 
 /// The preallocation state of one session.
 #[derive(Debug, Default)]
-struct Own {
+struct SessionNumbers {
     numbers: BTreeMap<Ino, Fence>,
     /// Directories that stayed delegated to this mount's previous session until it ended, so no
     /// other client has observed that its unsent creations are missing.
@@ -24,7 +24,7 @@ struct Own {
 /// Identity of a mount.
 type Mount = [u8; 16];
 
-impl Reserved {
+impl PreallocatedInodes {
     /// Assigns a number to a session. Beyond the limit, the oldest is dropped.
     pub fn add(&mut self, sid: SessionId, ino: Ino, fence: Fence) {
         let own = &mut self.of.entry(sid).or_default().numbers;
@@ -36,7 +36,7 @@ impl Reserved {
 
     /// Consumes a number. Returns whether the session had it with this fence.
     pub fn take(&mut self, sid: SessionId, ino: Ino, fence: Fence) -> bool {
-        let Some(Own { numbers, .. }) = self.of.get_mut(&sid) else { return false };
+        let Some(SessionNumbers { numbers, .. }) = self.of.get_mut(&sid) else { return false };
         let had = numbers.get(&ino) == Some(&fence);
         if had {
             numbers.remove(&ino);
@@ -65,7 +65,8 @@ impl Reserved {
     /// one's creations, particularly in `dirs`, which were delegated until the end.
     pub fn leave(&mut self, sid: SessionId, mount: Mount, dirs: impl IntoIterator<Item = Ino>) {
         let numbers = self.of.remove(&sid).unwrap_or_default().numbers;
-        self.left = Some((mount, Own { numbers, left_dirs: dirs.into_iter().collect() }));
+        self.left =
+            Some((mount, SessionNumbers { numbers, left_dirs: dirs.into_iter().collect() }));
     }
 
     /// Whether this directory was delegated to the session's mount until its daemon restarted.
@@ -89,7 +90,7 @@ mod tests {
 
     #[test]
     fn reserved_number_is_taken_once_and_by_its_session() {
-        let (a, b, mut reserved) = (SessionId(1), SessionId(2), Reserved::default());
+        let (a, b, mut reserved) = (SessionId(1), SessionId(2), PreallocatedInodes::default());
         reserved.add(a, Ino(7), Fence(70));
         assert!(!reserved.take(b, Ino(7), Fence(70)) && !reserved.take(a, Ino(7), Fence(71)));
         assert!(reserved.take(a, Ino(7), Fence(70)) && !reserved.take(a, Ino(7), Fence(70)));

@@ -24,9 +24,9 @@ impl State {
             if checked.elapsed() >= ORPHAN_CHECK {
                 // Renewals do the same, but a server without mounts receives none.
                 checked = Instant::now();
-                this.lock().heard(this.clock.now());
+                this.lock().after_contact(this.clock.now());
             }
-            let pause = this.pass_time();
+            let pause = this.fire_timers();
             drop(this);
             match timeout(pause.max(TICK), rest.woken()).await {
                 Ok(()) => sleep(TICK).await,
@@ -36,7 +36,7 @@ impl State {
     }
 
     /// Fires the expired timers. Returns the time until the next, assuming no new activity.
-    fn pass_time(&self) -> Duration {
+    fn fire_timers(&self) -> Duration {
         self.tick();
         let now = self.clock.now();
         let (next, longest) = {

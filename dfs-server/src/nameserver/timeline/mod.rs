@@ -9,7 +9,7 @@ pub(crate) mod trash;
 mod trash_index;
 
 pub use prune::{Keep, each_stripe_of_snapshots};
-pub(crate) use retained::Retained;
+pub(crate) use retained::RetainedUsage;
 pub use snapshots::SnapshotKind;
 
 use super::coherence::Coherence;
@@ -160,7 +160,7 @@ impl Timeline {
 }
 
 impl Expendable for Timeline {
-    fn give_way(&self, bytes: u64) -> BoxFuture<'_, bool> {
+    fn free_space(&self, bytes: u64) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let freed = self.free(bytes, true).await;
             freed

@@ -41,8 +41,9 @@ fn is_directory(row: &PastRow) -> bool {
 pub fn each_stripe_of_snapshots(store: &dyn Read, mut each: impl FnMut(Ino, Stripe)) -> Result<()> {
     let catalog = Catalog::load(store, Timestamp::default())?;
     Plan::each_past_row((store, &catalog), is_stripe, |plan, row, after| {
-        let is_retained = plan.points.get(&row.point).is_some_and(|its| plan.needs_rows(its))
-            || plan.target(&row)?.is_some_and(|id| id > after);
+        let is_retained =
+            plan.points.get(&row.point).is_some_and(|candidate| plan.needs_rows(candidate))
+                || plan.target(&row)?.is_some_and(|id| id > after);
         if let (true, Some(Value::Stripe(extents))) = (is_retained, row.value) {
             each(row.key.ino(), extents);
         }
@@ -202,7 +203,8 @@ impl<'a> Plan<'a> {
 
     /// The latest snapshot that retains a file.
     fn latest_snapshot_of(&mut self, ino: Ino) -> Result<Option<u64>> {
-        let snapshots = self.points.iter().rev().filter(|(_, its)| self.needs_rows(its));
+        let snapshots =
+            self.points.iter().rev().filter(|(_, candidate)| self.needs_rows(candidate));
         for id in Vec::from_iter(snapshots.map(|(id, _)| *id)) {
             if self.has_file(id, ino)? {
                 return Ok(Some(id));
@@ -286,7 +288,7 @@ impl<'a> Plan<'a> {
     fn target(&mut self, row: &PastRow) -> Result<Option<u64>> {
         let (ino, mut below) = (row.key.ino(), row.point);
         while let Some((&id, point)) =
-            self.points.range(..below).rfind(|(_, its)| self.needs_rows(its))
+            self.points.range(..below).rfind(|(_, candidate)| self.needs_rows(candidate))
         {
             if ino.0 >= point.next_ino {
                 break;

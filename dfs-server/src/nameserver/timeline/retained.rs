@@ -23,7 +23,7 @@ const PAUSE_FACTOR: u32 = 20;
 
 /// What the snapshots of one user retain.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Retained {
+pub(crate) struct RetainedUsage {
     pub uid: u32,
     /// The bytes that the live files no longer have.
     pub bytes: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Retained {
     pub quota: Option<u64>,
 }
 
-impl Retained {
+impl RetainedUsage {
     pub(crate) fn exceeds_quota(&self) -> bool {
         self.quota.is_some_and(|quota| self.bytes > quota)
     }
@@ -63,7 +63,7 @@ struct Basis {
 impl Basis {
     fn of(tables: &Tables) -> Basis {
         let named = tables.snapshots().filter(|(_, point, _)| is_named(point));
-        let creators = named.map(|(id, _, its)| (id, its.creator)).collect();
+        let creators = named.map(|(id, _, record)| (id, record.creator)).collect();
         Basis { past_changes: tables.past_changes, creators }
     }
 }
@@ -98,7 +98,7 @@ fn count(state: &State) -> Result<Count> {
     let basis = Basis::of(&catalog.tables());
     let (creators, mut users) = (&basis.creators, BTreeMap::<u32, Share>::new());
     for (&point, creator) in creators {
-        let Some(scope) = catalog.tables().points.get(&point).map(|its| its.scope()) else {
+        let Some(scope) = catalog.tables().points.get(&point).map(|record| record.scope()) else {
             continue;
         };
         users.entry(*creator).or_default().places.insert(lineage(&At { store, point }, scope)?);
@@ -144,9 +144,9 @@ impl Timeline {
     }
 
     /// The result of the last count, for each user who has snapshots.
-    pub(crate) fn last_retained(&self) -> Vec<Retained> {
+    pub(crate) fn last_retained(&self) -> Vec<RetainedUsage> {
         let (count, tables) = (self.count(), self.state.catalog.tables());
-        let of = |(&uid, share): (&u32, &Share)| Retained {
+        let of = |(&uid, share): (&u32, &Share)| RetainedUsage {
             uid,
             bytes: share.bytes,
             quota: share.quota(uid, &tables),
@@ -155,7 +155,7 @@ impl Timeline {
     }
 
     /// Like [`last_retained`](Self::last_retained), after a new count if anything has changed.
-    pub(crate) async fn retained(&self) -> Result<Vec<Retained>> {
+    pub(crate) async fn retained(&self) -> Result<Vec<RetainedUsage>> {
         let basis = Basis::of(&self.state.catalog.tables());
         if self.count().basis != basis {
             let new = self.state.read(count).await?;
@@ -184,7 +184,7 @@ impl Timeline {
     /// Fails with `QuotaExceeded` if snapshots are limited, and those of a user retained too much at
     /// the last count.
     pub(super) fn check_retained(&self, user: u32) -> Result<()> {
-        let is_over = |its: &Retained| its.uid == user && its.exceeds_quota();
+        let is_over = |record: &RetainedUsage| record.uid == user && record.exceeds_quota();
         if self.state.catalog.settings()?.limits_snapshots
             && self.last_retained().iter().any(is_over)
         {

@@ -49,7 +49,7 @@ impl Timeline {
             let tables = self.state.catalog.tables();
             let expires = tables.automatic().nth(1).is_some()
                 || tables.totals.trash != 0
-                || tables.snapshots().any(|(.., its)| its.expires != 0);
+                || tables.snapshots().any(|(.., snapshot)| snapshot.expires != 0);
             expires && now - tables.eras.reached(tables.last_change) >= PROGRESS_EVERY
         };
         let mut batch = Batch::default();
@@ -228,19 +228,19 @@ impl Timeline {
             self.prune().await?;
         }
         self.state.shrink_metadata(METADATA_SLACK).await;
-        if self.lacking()? == 0 || self.expendable() <= 0 {
+        if self.headroom_deficit()? == 0 || self.expendable() <= 0 {
             return Ok(());
         }
         // That may already cover what is lacking.
         self.state.reclaim_unused().await;
-        if self.free(self.lacking()?, false).await? {
+        if self.free(self.headroom_deficit()?, false).await? {
             self.state.reclaim_unused().await;
         }
         Ok(())
     }
 
     /// The bytes by which the space for writes is below the headroom.
-    fn lacking(&self) -> Result<u64> {
+    fn headroom_deficit(&self) -> Result<u64> {
         let space = self.state.objects.space()?;
         let usable = space.available.saturating_sub(self.state.settings.reserve_bytes);
         Ok(retention::headroom(space.total).saturating_sub(usable))
@@ -265,7 +265,9 @@ impl Timeline {
             self.seal().await?;
         }
         let (began, undo) = (self.now() + TOLERANCE, |tables: &Tables| {
-            Vec::from_iter(tables.snapshots().find(|(.., its)| its.expires != 0).map(|(id, ..)| id))
+            Vec::from_iter(
+                tables.snapshots().find(|(.., snapshot)| snapshot.expires != 0).map(|(id, ..)| id),
+            )
         });
         while self.expendable() > target
             && (self.drop_oldest(began).await?

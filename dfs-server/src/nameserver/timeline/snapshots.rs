@@ -34,11 +34,15 @@ pub enum SnapshotKind {
 
 /// Fails with `QuotaExceeded` unless a user may have `more` snapshots.
 fn check_count(tables: &Tables, user: u32, more: i64) -> Result<()> {
-    let is_counted = |its: &Snapshot| its.creator == user && its.expires == 0 && !its.protected;
-    let taken = tables.snapshots().filter(|(.., its)| is_counted(its) && !its.scheduled).count();
-    let schedules = tables.schedules.values().filter(|its| its.creator == user && !its.protected);
+    let is_counted =
+        |record: &Snapshot| record.creator == user && record.expires == 0 && !record.protected;
+    let taken =
+        tables.snapshots().filter(|(.., record)| is_counted(record) && !record.scheduled).count();
+    let schedules =
+        tables.schedules.values().filter(|record| record.creator == user && !record.protected);
     let scheduled: i64 = schedules.map(planned).sum();
-    let left_over = tables.snapshots().filter(|(.., its)| is_counted(its) && its.scheduled).count();
+    let left_over =
+        tables.snapshots().filter(|(.., record)| is_counted(record) && record.scheduled).count();
     if more <= 0 || taken as i64 + scheduled.max(left_over as i64) + more <= PER_USER_MAX as i64 {
         return Ok(());
     }
@@ -55,8 +59,9 @@ fn due_schedules(tables: &Tables, now: Timestamp) -> Vec<Schedule> {
     let names = Period::ALL.map(|period| period.snapshot_name(now));
     // For each directory and period: whether the current snapshot exists, and how many there are.
     let mut found = HashMap::<u64, [(bool, u32); 4]>::new();
-    for (.., snapshot) in tables.snapshots().filter(|(.., its)| its.scheduled) {
-        if let Some(at) = Period::ALL.iter().position(|its| snapshot.name.starts_with(its.label()))
+    for (.., snapshot) in tables.snapshots().filter(|(.., record)| record.scheduled) {
+        if let Some(at) =
+            Period::ALL.iter().position(|period| snapshot.name.starts_with(period.label()))
         {
             let (is_current, count) = &mut found.entry(snapshot.anchor.dir).or_default()[at];
             (*is_current, *count) = (*is_current || snapshot.name == names[at], *count + 1);
@@ -76,9 +81,10 @@ impl Timeline {
         let (dir, path) = (location.dir().map(|dir| dir.ino.0), joined(&location.names));
         let candidates: Vec<_> = {
             let tables = self.state.catalog.tables();
-            let is_here = |its: &Snapshot| Some(its.anchor.dir) == dir || its.anchor.path == path;
-            let here = tables.snapshots().filter(|(.., its)| is_here(its));
-            here.map(|(id, _, its)| (id, its.clone())).collect()
+            let is_here =
+                |record: &Snapshot| Some(record.anchor.dir) == dir || record.anchor.path == path;
+            let here = tables.snapshots().filter(|(.., record)| is_here(record));
+            here.map(|(id, _, record)| (id, record.clone())).collect()
         };
         let mut own = Vec::new();
         for (id, snapshot) in candidates {
@@ -137,7 +143,7 @@ impl Timeline {
             let own = tables
                 .snapshots()
                 .rev()
-                .filter(|(.., its)| its.expires != 0 && its.creator == creator);
+                .filter(|(.., record)| record.expires != 0 && record.creator == creator);
             own.skip(UNDO_MAX).map(|(id, ..)| id).collect()
         })
         .await
@@ -226,8 +232,9 @@ impl Timeline {
                 }
             }
             let own = self.snapshots_of(&location)?.into_iter().rev();
-            let own = own.filter(|(_, its)| its.scheduled && (protected || !its.protected));
-            let own = own.filter(|(_, its)| its.name.starts_with(period.label()));
+            let own =
+                own.filter(|(_, record)| record.scheduled && (protected || !record.protected));
+            let own = own.filter(|(_, record)| record.name.starts_with(period.label()));
             let replaced: Vec<u64> = own.skip(count as usize).map(|(id, _)| id).collect();
             self.drop_where(|_| replaced).await?;
         }

@@ -89,7 +89,7 @@ impl<'a> Trees<'a> {
         }
         let other = old.filter(|old| old.ino != live.ino);
         Ok(resolve::permits(self.cx, self.live, live, READ | EXEC)?
-            && other.map_or(Ok(true), |old| self.admits_no_more(old, live))?)
+            && other.map_or(Ok(true), |old| self.grants_no_more_access(old, live))?)
     }
 
     /// Whether the caller may add a name to a live directory, or remove that of `entry` and still
@@ -122,7 +122,7 @@ impl<'a> Trees<'a> {
 
     /// Whether no further user can search a live directory, or read a live file, who could not do so
     /// with the old one. The caller does not count.
-    pub fn admits_no_more(&self, old: &Attr, live: &Attr) -> Result<bool> {
+    pub fn grants_no_more_access(&self, old: &Attr, live: &Attr) -> Result<bool> {
         let others = if is_dir(old) { 0o011 } else { 0o044 };
         let acl = resolve::acl(&self.old, old)?;
         if old.mode & others == others && acl.is_none() {
@@ -136,7 +136,7 @@ impl<'a> Trees<'a> {
 
     /// Whether the directories on `path` hide as much as `old_dir` and its ancestors did. A missing
     /// one is about to be restored.
-    pub fn hides_as_much(&self, old_dir: Ino, path: &[Name]) -> Result<bool> {
+    pub fn is_as_restricted(&self, old_dir: Ino, path: &[Name]) -> Result<bool> {
         for (old, depth) in
             resolve::lineage(&self.old, old_dir)?.into_iter().zip((0..=path.len()).rev())
         {
@@ -144,7 +144,7 @@ impl<'a> Trees<'a> {
             if live.ino == old {
                 break;
             }
-            if !self.admits_no_more(&resolve::attr(&self.old, old)?, &live)? {
+            if !self.grants_no_more_access(&resolve::attr(&self.old, old)?, &live)? {
                 return Ok(false);
             }
         }

@@ -78,7 +78,7 @@ pub(super) fn choose(
     let paths = BTreeSet::from_iter(missing.iter().map(|entry| entry.path.clone()));
     // With its copies, a repeated restore chooses the same deletion as the interrupted one.
     let (start, deletion) = Some(latest_deletion(all, path))
-        .filter(|(_, its)| its.iter().any(|entry| !copies.contains_key(&entry.id)))
+        .filter(|(_, entries)| entries.iter().any(|entry| !copies.contains_key(&entry.id)))
         .unwrap_or_else(|| latest_deletion(missing, path));
     let chosen = without_temporary_files(store, deletion)?;
     // In a live directory, a name that is taken has usually been replaced on purpose.

@@ -12,7 +12,7 @@ mod versions;
 
 pub use restore::{Restored, Source as RestoreSource};
 pub use snapshots::Listed;
-pub use trash::{Purged, Trashed};
+pub use trash::{Purged, TrashedName};
 pub use versions::Version;
 
 use super::{Paths, Place, User};
@@ -58,7 +58,7 @@ impl Paths {
         self.server.store.check_available()?;
         self.server.catalog.settings()?;
         let (session, path) = (self.session(user)?, names_of(place)?.to_vec());
-        if let Err(error) = self.look(&session, &path).await
+        if let Err(error) = self.lookup_path(&session, &path).await
             && error.code != Code::NotDirectory
         {
             return Err(error);
@@ -70,7 +70,7 @@ impl Paths {
         let snapshots = Name::new(SNAPSHOTS_DIR.as_bytes())?;
         if let Some(at) = path.iter().position(|name| *name == snapshots)
             && self
-                .look(&session, &path[..=at])
+                .lookup_path(&session, &path[..=at])
                 .await
                 .is_ok_and(|dir| dir.is_some_and(|dir| is_old(dir.ino)))
         {
@@ -96,7 +96,7 @@ impl Paths {
     }
 
     /// Has the acknowledged changes at and below the path of a request arrive.
-    async fn settle(&self, request: &Request) -> Result<()> {
+    async fn recall_changes(&self, request: &Request) -> Result<()> {
         let Some(dir) = request.location.dir() else { return Ok(()) };
         request.session.retry(|_| self.server.coherence.recall_below(dir.ino)).await
     }

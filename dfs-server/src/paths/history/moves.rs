@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 
 /// A live entry that belongs elsewhere.
-pub(super) struct Misplaced {
+pub(super) struct MisplacedEntry {
     pub ino: Ino,
     pub dir: Ino,
     /// Its path from the restored directory.
@@ -22,7 +22,7 @@ pub(super) struct Misplaced {
 #[derive(Default)]
 pub(super) struct Moves {
     /// Deepest first, so that moving one leaves the paths of the rest intact.
-    pub misplaced: Vec<Misplaced>,
+    pub misplaced: Vec<MisplacedEntry>,
     /// Inodes whose old name the caller cannot restore. They keep their present one.
     pub spared: HashSet<Ino>,
 }
@@ -80,7 +80,7 @@ pub(super) fn find(trees: Trees<'_>, old: &Attr, live: &Attr) -> Result<Moves> {
 
 impl Survey<'_> {
     /// The only name of an inode, if that is below the restored directory and the caller may move it.
-    fn locate(&mut self, old: &Attr, now: &Attr) -> Result<Option<Misplaced>> {
+    fn locate(&mut self, old: &Attr, now: &Attr) -> Result<Option<MisplacedEntry>> {
         let Trees { cx, live, .. } = self.trees;
         if now.ino == self.root || !is_dir(now) && (old.nlink, now.nlink) != (1, 1) {
             return Ok(None);
@@ -92,7 +92,7 @@ impl Survey<'_> {
         let may_move = resolve::permits(cx, live, &dir, WRITE)?
             && access::may_remove_entry(cx.who, &dir, now)
             && (!is_dir(now) || resolve::permits(cx, live, now, WRITE)?);
-        Ok(may_move.then_some(Misplaced { ino: now.ino, dir: dir.ino, path }))
+        Ok(may_move.then_some(MisplacedEntry { ino: now.ino, dir: dir.ino, path }))
     }
 
     fn listing(&mut self, dir: Ino) -> Result<Option<&Listing>> {

@@ -104,7 +104,7 @@ impl Paths {
                     let versions = self.versions_of(&request).await?;
                     let missing = || not_found(format!("no version '{id}': see `dfs versions`"));
                     let version =
-                        versions.into_iter().rfind(|its| its.id == id).ok_or_else(missing)?;
+                        versions.into_iter().rfind(|other| other.id == id).ok_or_else(missing)?;
                     self.mirror(&request, (version.point, version.attr.ino), to, true).await
                 }
             }
@@ -140,7 +140,7 @@ impl Paths {
         to: Option<&[Name]>,
         is_version: bool,
     ) -> Result<Restored> {
-        self.settle(request).await?;
+        self.recall_changes(request).await?;
         let live = match to {
             Some(_) => None,
             None if request.path.is_empty() => request.location.dir().cloned(),
@@ -214,7 +214,7 @@ impl Paths {
             });
         }
         for (path, limits) in plan.quotas {
-            let Some(dir) = self.look(&request.session, &path).await? else { continue };
+            let Some(dir) = self.lookup_path(&request.session, &path).await? else { continue };
             let account = Account::Directory(dir.ino);
             if dir.kind == Kind::Directory
                 && !self.server.catalog.tables().quotas.contains_key(&account)
@@ -264,7 +264,7 @@ impl Paths {
         let _held = self.server.files.hold_objects(objects.iter().copied().collect());
         let holds = self.server.references.holds(objects.into_iter().collect()).await?;
         let is_stored =
-            !self.server.references.is_counted() || holds.iter().all(|its| its.is_referenced());
+            !self.server.references.is_counted() || holds.iter().all(|hold| hold.is_referenced());
         if !is_stored || point != FINAL && self.server.catalog.use_point(point).is_none() {
             return Err(not_found("the state to restore is no longer retained"));
         }
@@ -298,7 +298,7 @@ impl Paths {
         id: Option<u64>,
     ) -> Result<Restored> {
         let is_related =
-            |its: &[Name], path: &[Name]| its.starts_with(path) || path.starts_with(its);
+            |other: &[Name], path: &[Name]| other.starts_with(path) || path.starts_with(other);
         let (mut entries, path) =
             (self.trash_where(request, is_related).await?, request.path.clone());
         id.map_or(Ok(()), |id| select(&mut entries, &path, id))?;

@@ -82,7 +82,8 @@ impl Paths {
             let request = self.request(user, place).await?;
             request.may_change()?;
             let own = self.server.timeline.snapshots_of(&request.location)?;
-            let Some((id, snapshot)) = own.into_iter().rfind(|(_, its)| its.name == name) else {
+            let Some((id, snapshot)) = own.into_iter().rfind(|(_, record)| record.name == name)
+            else {
                 let text =
                     format!("this directory has no snapshot '{name}': see `dfs snapshot list`");
                 return Err(FsError::new(Code::NotFound, text));
@@ -131,15 +132,20 @@ impl Paths {
                 };
                 let mut found = (Vec::new(), Vec::new());
                 for (_, point) in points {
-                    let Some(its) = point.snapshot.clone() else { continue };
-                    found.0.extend(listed((cx, server), scope, (&its.anchor, its.creator), point)?);
+                    let Some(record) = point.snapshot.clone() else { continue };
+                    found.0.extend(listed(
+                        (cx, server),
+                        scope,
+                        (&record.anchor, record.creator),
+                        point,
+                    )?);
                 }
-                for its in schedules.into_values() {
+                for record in schedules.into_values() {
                     found.1.extend(listed(
                         (cx, server),
                         scope,
-                        (&its.anchor, its.creator),
-                        its.clone(),
+                        (&record.anchor, record.creator),
+                        record.clone(),
                     )?);
                 }
                 Ok(found)

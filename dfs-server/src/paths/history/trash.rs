@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashMap};
 
 /// A removed name, which may stand for a whole tree.
 #[derive(Clone, Debug)]
-pub struct Trashed {
+pub struct TrashedName {
     /// The entry.
     pub entry: Entry,
     /// The bytes of all entries that it stands for.
@@ -31,8 +31,8 @@ pub struct Purged {
 }
 
 /// Counts each entry towards the outermost removed directory around it, unless `recursive`.
-fn summarize(entries: Vec<Entry>, recursive: bool) -> Vec<Trashed> {
-    let (mut shown, mut tops) = (Vec::<Trashed>::new(), HashMap::new());
+fn summarize(entries: Vec<Entry>, recursive: bool) -> Vec<TrashedName> {
+    let (mut shown, mut tops) = (Vec::<TrashedName>::new(), HashMap::new());
     // A directory is removed after its contents.
     for entry in entries.into_iter().rev() {
         let top = tops.get(&entry.removal.dir).copied().unwrap_or(shown.len());
@@ -44,7 +44,7 @@ fn summarize(entries: Vec<Entry>, recursive: bool) -> Vec<Trashed> {
             Some(top) => {
                 (top.bytes, top.entries) = (top.bytes.saturating_add(bytes), top.entries + 1)
             }
-            None => shown.push(Trashed { entry, bytes, entries: 1 }),
+            None => shown.push(TrashedName { entry, bytes, entries: 1 }),
         }
     }
     shown.reverse();
@@ -75,16 +75,21 @@ impl Paths {
         request: &Request,
         is_wanted: fn(&[Name], &[Name]) -> bool,
     ) -> Result<Vec<Entry>> {
-        self.settle(request).await?;
+        self.recall_changes(request).await?;
         let path = request.path.clone();
         self.read_as(&request.who, move |cx, server| {
-            trash::entries(cx, &*server.store, &path, |its| is_wanted(its, &path))
+            trash::entries(cx, &*server.store, &path, |other| is_wanted(other, &path))
         })
         .await
     }
 
     /// What was removed at or below a path, oldest first.
-    pub async fn trash(&self, user: &User, place: &Place, recursive: bool) -> Result<Vec<Trashed>> {
+    pub async fn trash(
+        &self,
+        user: &User,
+        place: &Place,
+        recursive: bool,
+    ) -> Result<Vec<TrashedName>> {
         let result = async {
             let request = self.request(user, place).await?;
             Ok(summarize(self.trash_where(&request, <[Name]>::starts_with).await?, recursive))
@@ -140,7 +145,7 @@ impl Paths {
                 return Err(FsError::new(Code::Exists, "the file still exists: remove it first"));
             }
             let files =
-                Vec::from_iter(BTreeSet::from_iter(versions.iter().map(|its| its.attr.ino)));
+                Vec::from_iter(BTreeSet::from_iter(versions.iter().map(|other| other.attr.ino)));
             let rows = self.server.store.inode_batch(&files)?;
             let still_linked =
                 rows.iter().flatten().filter(|row| row.attr.nlink > 0).count() as u64;

@@ -48,13 +48,13 @@ pub(super) fn versions(
         let source = point
             .snapshot
             .as_ref()
-            .map_or("history".into(), |its| format!("snapshot {}", its.name));
+            .map_or("history".into(), |taken| format!("snapshot {}", taken.name));
         match location.find(cx, &At { store, point: id }, &point) {
             Err(error) if is_hidden(&error) => {}
             old => add(old?, id, &source),
         }
     }
-    for entry in trash::entries(cx, store, path, |its| its == path)? {
+    for entry in trash::entries(cx, store, path, |other| other == path)? {
         let last = At { store, point: FINAL }.inode(Ino(entry.removal.ino))?;
         // A file that has another name may have changed since.
         add(last.map(|row| row.attr).filter(|attr| attr.nlink == 0), FINAL, "trash");

@@ -56,8 +56,9 @@ impl Process {
 
     /// The bytes that the process has written so far, to any descriptor.
     pub fn written(&self) -> u64 {
-        let said = std::fs::read_to_string(format!("/proc/{}/io", self.0.id())).unwrap_or_default();
-        let line = said.lines().find_map(|line| line.strip_prefix("wchar: "));
+        let counters =
+            std::fs::read_to_string(format!("/proc/{}/io", self.0.id())).unwrap_or_default();
+        let line = counters.lines().find_map(|line| line.strip_prefix("wchar: "));
         line.map_or(0, |bytes| bytes.parse().unwrap())
     }
 

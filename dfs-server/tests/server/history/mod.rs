@@ -19,7 +19,7 @@ fn records(site: &Site) -> usize {
 }
 
 fn snapshot_names(site: &Site) -> Vec<String> {
-    site.server().catalog.tables().snapshots().map(|(.., its)| its.name.clone()).collect()
+    site.server().catalog.tables().snapshots().map(|(.., snapshot)| snapshot.name.clone()).collect()
 }
 
 #[test]
@@ -121,7 +121,9 @@ fn budget_drops_the_oldest_history_but_not_that_of_the_last_hour() {
         for _ in 0..2 {
             site.maintain().await;
             let entries = site.paths.trash(&user(0), &place(""), false).await.unwrap();
-            left.push(Vec::from_iter(entries.into_iter().flat_map(|its| its.entry.removal.name)));
+            left.push(Vec::from_iter(
+                entries.into_iter().flat_map(|snapshot| snapshot.entry.removal.name),
+            ));
             site.wait(2 * HOUR);
         }
         assert_eq!(left, [&b"abcd"[..], b"cd"]);

@@ -81,7 +81,8 @@ impl Model {
     /// The path of a snapshot's directory, and whether it has been removed.
     async fn anchor(&self, name: &str) -> (String, bool) {
         let (all, _) = self.site.paths.snapshots((&user(0), true), &place("")).await.unwrap();
-        let found = all.into_iter().find(|its| its.record.snapshot.as_ref().unwrap().name == name);
+        let found =
+            all.into_iter().find(|listed| listed.record.snapshot.as_ref().unwrap().name == name);
         let found = found.unwrap_or_else(|| panic!("{name} is not listed"));
         (String::from_utf8(found.path).unwrap(), found.is_removed)
     }

@@ -26,14 +26,14 @@ pub const DAY: u64 = 24 * HOUR;
 const START: i64 = 1_799_020_800;
 
 #[derive(Default)]
-struct Manual {
+struct ManualClock {
     /// Seconds since [`START`].
     elapsed: AtomicU64,
     /// Seconds by which the wall clock is wrong.
     error: AtomicI64,
 }
 
-impl Clock for Manual {
+impl Clock for ManualClock {
     fn now(&self) -> BootTime {
         BootTime(Duration::from_secs(self.elapsed.load(Ordering::Relaxed)))
     }
@@ -70,7 +70,7 @@ pub type Tree = BTreeMap<String, Node>;
 /// The server and a client.
 pub struct Site {
     dir: TempDir,
-    clock: Arc<Manual>,
+    clock: Arc<ManualClock>,
     running: Running,
     pub program: Program,
     pub paths: Paths,
@@ -94,7 +94,7 @@ impl Site {
         site
     }
 
-    async fn open(dir: TempDir, clock: Arc<Manual>) -> Site {
+    async fn open(dir: TempDir, clock: Arc<ManualClock>) -> Site {
         let running = Running::start_at(dir.path(), clock.clone(), |settings| settings).await;
         let (program, paths) = (Program::new(&running).await, running.paths.clone().unwrap());
         Site { dir, clock, running, program, paths }

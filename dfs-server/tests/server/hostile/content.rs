@@ -1,6 +1,6 @@
 //! Invalid commits, clones and objects.
 
-use super::{MAX, Scene};
+use super::{Fixture, MAX};
 use crate::harness::calls::{Call, code};
 use crate::harness::run;
 use bytes::Bytes;
@@ -21,30 +21,30 @@ fn object(name: ObjectName, len: u64, object_off: u64) -> Extent {
 #[test]
 fn hostile_commits_and_clones_are_refused() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
-        let ino = scene.attr.ino;
+        let mut fixture = Box::pin(Fixture::new()).await;
+        let ino = fixture.attr.ino;
         let name = ObjectName { ino, born: 1, n: 0 };
-        let extents = |list: Vec<Extent>| scene.commit(|c| c.extents = list);
+        let extents = |list: Vec<Extent>| fixture.commit(|c| c.extents = list);
         let clone = |src_off, dst_off, len| CloneReq {
             src: ino,
             src_off,
             len,
             dst: ino,
             dst_off,
-            grant: scene.grant.id,
-            fence: scene.grant.fence,
+            grant: fixture.grant.id,
+            fence: fixture.grant.fence,
             ..Default::default()
         };
         let set_size = Some(SetAttr { size: Some(3), ..SetAttr::default() });
         let many = || (0..80).map(|i| inline(i * 16_384, 16_384, 16_384)).collect();
         let mut cases: Vec<(Call, Option<Code>)> = vec![
-            (scene.commit(|c| c.grant += 1), Some(Fenced)),
-            (scene.commit(|c| c.fence = MAX), Some(Fenced)),
-            (scene.commit(|c| c.ino = 1), Some(IsDirectory)),
-            (scene.commit(|c| c.base_ver = MAX), Some(StaleVersion)),
-            (scene.commit(|c| c.size = MAX), Some(FileTooBig)),
-            (scene.commit(|c| c.min_size = 11), Some(Invalid)),
-            (scene.commit(|c| c.set = set_size), Some(Invalid)),
+            (fixture.commit(|c| c.grant += 1), Some(Fenced)),
+            (fixture.commit(|c| c.fence = MAX), Some(Fenced)),
+            (fixture.commit(|c| c.ino = 1), Some(IsDirectory)),
+            (fixture.commit(|c| c.base_ver = MAX), Some(StaleVersion)),
+            (fixture.commit(|c| c.size = MAX), Some(FileTooBig)),
+            (fixture.commit(|c| c.min_size = 11), Some(Invalid)),
+            (fixture.commit(|c| c.set = set_size), Some(Invalid)),
             (extents(vec![inline(0, 0, 0)]), Some(Invalid)),
             (extents(vec![inline(0, 5, 4)]), Some(Invalid)),
             (extents(vec![inline(6, 5, 5)]), Some(Invalid)),
@@ -56,15 +56,15 @@ fn hostile_commits_and_clones_are_refused() {
             (extents(vec![object(ObjectName { ino: MAX, ..name }, 5, MAX)]), Some(Invalid)),
             (extents(vec![object(name, 5, MAX)]), Some(Invalid)),
         ];
-        let big = scene.commit(|c| {
+        let big = fixture.commit(|c| {
             (c.size, c.extents) =
                 (1 << 22, vec![inline(0, INLINE_MAX + 1, INLINE_MAX as usize + 1)])
         });
         let crossing = inline((1 << 22) - 1, 2, 2);
-        let crossing = scene.commit(|c| (c.size, c.extents) = (1 << 23, vec![crossing]));
-        let much = scene.commit(|c| (c.size, c.extents) = (1 << 23, many()));
+        let crossing = fixture.commit(|c| (c.size, c.extents) = (1 << 23, vec![crossing]));
+        let much = fixture.commit(|c| (c.size, c.extents) = (1 << 23, many()));
         cases.extend([big, crossing, much].map(|call| (call, Some(Invalid))));
-        cases.push((scene.commit(|c| c.extents = vec![inline(0, 10, 10)]), None));
+        cases.push((fixture.commit(|c| c.extents = vec![inline(0, 10, 10)]), None));
         cases.push((clone(0, MAX, 5).into(), Some(FileTooBig)));
         cases.push((clone(0, i64::MAX as u64, 5).into(), Some(FileTooBig)));
         cases.push((clone(MAX, MAX, MAX).into(), Some(FileTooBig)));
@@ -72,13 +72,13 @@ fn hostile_commits_and_clones_are_refused() {
         cases.push((clone(100, 0, MAX).into(), None));
         let hint = |size_hint_bytes| NewUploadReq {
             ino,
-            grant: scene.grant.id,
-            fence: scene.grant.fence,
+            grant: fixture.grant.id,
+            fence: fixture.grant.fence,
             size_hint_bytes,
             ..Default::default()
         };
         cases.push((hint(MAX).into(), Some(NoSpace)));
-        scene.refused(cases).await;
+        fixture.refused(cases).await;
     });
 }
 
@@ -86,7 +86,7 @@ fn hostile_commits_and_clones_are_refused() {
 #[test]
 fn hostile_creating_commits_are_refused() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
+        let mut fixture = Box::pin(Fixture::new()).await;
         let again = || {
             let name = b"again".to_vec().into();
             Some(Box::new(NewFile { dir: 1, name, mode: 0o644, ..NewFile::default() }))
@@ -94,27 +94,27 @@ fn hostile_creating_commits_are_refused() {
         // The server does not trust the client's `left_over` flag.
         let left_over = || again().map(|file| Box::new(NewFile { left_over: true, ..*file }));
         let cases = vec![
-            (scene.commit(|c| c.create = again()), Some(Invalid)),
-            (scene.commit(|c| c.create = again()), Some(Invalid)),
-            (scene.commit(|c| (c.create, c.ino) = (again(), 77)), Some(Fenced)),
-            (scene.commit(|c| (c.create, c.ino) = (left_over(), 77)), Some(Fenced)),
+            (fixture.commit(|c| c.create = again()), Some(Invalid)),
+            (fixture.commit(|c| c.create = again()), Some(Invalid)),
+            (fixture.commit(|c| (c.create, c.ino) = (again(), 77)), Some(Fenced)),
+            (fixture.commit(|c| (c.create, c.ino) = (left_over(), 77)), Some(Fenced)),
         ];
-        scene.refused(cases).await;
+        fixture.refused(cases).await;
     });
 }
 
 #[test]
 fn hostile_objects_and_extents_beyond_an_object_are_refused() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
-        let ino = scene.attr.ino;
-        let mut objects = scene.client.objects();
-        let (grant, fence) = (scene.grant.id, scene.grant.fence);
+        let mut fixture = Box::pin(Fixture::new()).await;
+        let ino = fixture.attr.ino;
+        let mut objects = fixture.client.objects();
+        let (grant, fence) = (fixture.grant.id, fixture.grant.fence);
         let new = NewUploadReq { ino, grant, fence, ..Default::default() };
-        let ask = scene.client.ask(new);
-        let born = scene.client.coherence.new_upload(ask).await.unwrap().into_inner().ver;
+        let ask = fixture.client.ask(new);
+        let born = fixture.client.coherence.new_upload(ask).await.unwrap().into_inner().ver;
         let good = ObjectName { ino, born, n: 0 };
-        let caller = Some(scene.client.caller(0));
+        let caller = Some(fixture.client.caller(0));
         let header = |name, len| {
             Some(ObjectHeader { name, len, caller: caller.clone(), ..Default::default() })
         };
@@ -161,13 +161,14 @@ fn hostile_objects_and_extents_beyond_an_object_are_refused() {
             }
             assert_eq!(found, expected, "{name:?} {off} {len}");
         }
-        let named =
-            |len, off| scene.commit(|c| (c.size, c.extents) = (300, vec![object(good, len, off)]));
+        let named = |len, off| {
+            fixture.commit(|c| (c.size, c.extents) = (300, vec![object(good, len, off)]))
+        };
         let cases = vec![
             (named(201, 0), Some(Invalid)),
             (named(1, 200), Some(Invalid)),
             (named(100, 100), None),
         ];
-        scene.refused(cases).await;
+        fixture.refused(cases).await;
     });
 }

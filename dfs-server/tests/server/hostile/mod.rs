@@ -15,7 +15,7 @@ const MAX: u64 = u64::MAX;
 const NO_INODES: [u64; 5] = [0, 999_999, i64::MAX as u64, 1 << 63, MAX];
 
 /// A server, a client with a file under a write grant, and a directory.
-struct Scene {
+struct Fixture {
     _dir: tempfile::TempDir,
     server: Running,
     client: Client,
@@ -23,8 +23,8 @@ struct Scene {
     grant: Grant,
 }
 
-impl Scene {
-    async fn new() -> Scene {
+impl Fixture {
+    async fn new() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let server = Running::start(dir.path()).await;
         let mut client = Client::connect(&server, 1).await;
@@ -32,7 +32,7 @@ impl Scene {
         let (attr, grant) = (made.attr.unwrap(), made.grant.unwrap());
         let mkdir = MkdirReq { dir: 1, name: "d".into(), mode: 0o755, ..Default::default() };
         assert_eq!(client.ask_code(mkdir).await, None);
-        Scene { _dir: dir, server, client, attr, grant }
+        Fixture { _dir: dir, server, client, attr, grant }
     }
 
     /// Checks the reply to each call, and that a valid call still works afterwards.
@@ -66,7 +66,7 @@ impl Scene {
 #[test]
 fn hostile_names_are_refused_in_every_call_that_takes_one() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
+        let mut fixture = Box::pin(Fixture::new()).await;
         let long = [b'x'; 256];
         let bad: [(&[u8], Code); 6] = [
             (b"", Invalid),
@@ -78,7 +78,8 @@ fn hostile_names_are_refused_in_every_call_that_takes_one() {
         ];
         let mut cases: Vec<(Call, Option<Code>)> = Vec::new();
         for (bad, code) in bad {
-            let (name, good, ino) = (Bytes::copy_from_slice(bad), Bytes::from("f"), scene.attr.ino);
+            let (name, good, ino) =
+                (Bytes::copy_from_slice(bad), Bytes::from("f"), fixture.attr.ino);
             let dir = 1;
             let kind = Kind::Fifo.into();
             let rename = |from_name, to_name| RenameReq {
@@ -124,14 +125,14 @@ fn hostile_names_are_refused_in_every_call_that_takes_one() {
             let mknod = MknodReq { dir: 1, name: "n".into(), kind, ..Default::default() };
             cases.push((mknod.into(), Some(Invalid)));
         }
-        scene.refused(cases).await;
+        fixture.refused(cases).await;
     });
 }
 
 #[test]
 fn hostile_inode_numbers_are_refused() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
+        let mut fixture = Box::pin(Fixture::new()).await;
         let mut cases: Vec<(Call, Option<Code>)> = Vec::new();
         for ino in NO_INODES {
             let (dir, name) = (ino, Bytes::from("x"));
@@ -163,7 +164,7 @@ fn hostile_inode_numbers_are_refused() {
             let fenced: [Call; 3] = [
                 ReleaseReq { ino, grant: MAX, fence: MAX, ..Default::default() }.into(),
                 NewUploadReq { ino, grant: ino, fence: ino, ..Default::default() }.into(),
-                CloneReq { src: scene.attr.ino, dst: ino, len: 1, ..Default::default() }.into(),
+                CloneReq { src: fixture.attr.ino, dst: ino, len: 1, ..Default::default() }.into(),
             ];
             let last = [Stale, Fenced];
             for call in fenced {
@@ -173,16 +174,16 @@ fn hostile_inode_numbers_are_refused() {
             cases.push((TestLockReq { ino, end: 5, ..Default::default() }.into(), None));
             cases.push((UnlockReq { ino, end: 5, ..Default::default() }.into(), None));
         }
-        scene.refused(cases).await;
+        fixture.refused(cases).await;
     });
 }
 
 #[test]
 fn hostile_session_ids_are_refused() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
-        let (sid, epoch) = (scene.client.rep.sid, scene.client.rep.epoch);
-        let ino = scene.attr.ino;
+        let mut fixture = Box::pin(Fixture::new()).await;
+        let (sid, epoch) = (fixture.client.rep.sid, fixture.client.rep.epoch);
+        let ino = fixture.attr.ino;
         for (sid, epoch) in [(0, 0), (MAX, MAX), (sid, 0), (sid, epoch + 1), (sid + 1, epoch)] {
             let caller = Caller { sid, epoch, op_id: 99, ..Caller::default() };
             let calls: [Call; 12] = [
@@ -194,38 +195,38 @@ fn hostile_session_ids_are_refused() {
                 ReleaseReq { ino, ..Default::default() }.into(),
                 NewUploadReq { ino, ..Default::default() }.into(),
                 LockReq { ino, ..Default::default() }.into(),
-                scene.commit(|_| {}),
+                fixture.commit(|_| {}),
                 ReclaimReq::default().into(),
                 ReclaimDoneReq::default().into(),
                 CloseReq::default().into(),
             ];
             for call in calls {
-                let found = scene.client.send(call.clone().by(caller.clone())).await.unwrap();
+                let found = fixture.client.send(call.clone().by(caller.clone())).await.unwrap();
                 assert_eq!(found, Some(SessionExpired), "{call:?}");
             }
         }
         // A change needs an operation ID, and reclaims are refused outside the grace period.
         let mkdir = MkdirReq { dir: 1, name: "x".into(), ..Default::default() };
-        let zero = Call::from(mkdir).by(scene.client.caller(0));
-        assert_eq!(scene.client.send(zero).await.unwrap(), Some(Invalid));
-        scene.refused(vec![(ReclaimReq::default().into(), Some(SessionExpired))]).await;
+        let zero = Call::from(mkdir).by(fixture.client.caller(0));
+        assert_eq!(fixture.client.send(zero).await.unwrap(), Some(Invalid));
+        fixture.refused(vec![(ReclaimReq::default().into(), Some(SessionExpired))]).await;
         for (uuid, verifier) in [(0, 16), (15, 16), (16, 17), (16, 0)] {
             let (uuid, verifier) = (vec![1; uuid].into(), vec![1; verifier].into());
             let description = "x".repeat(1 << 20);
             let hello =
                 EstablishReq { uuid, verifier, max_protocol: 1, description, ..Default::default() };
-            let refused = scene.client.session.establish(hello).await.unwrap().into_inner();
+            let refused = fixture.client.session.establish(hello).await.unwrap().into_inner();
             assert_eq!(code(&refused), Some(Invalid));
         }
-        scene.goes_on().await;
+        fixture.goes_on().await;
     });
 }
 
 #[test]
 fn hostile_sizes_times_and_attributes_are_refused() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
-        let ino = scene.attr.ino;
+        let mut fixture = Box::pin(Fixture::new()).await;
+        let ino = fixture.attr.ino;
         let set = |set| SetAttrReq { ino, set: Some(set), ..Default::default() };
         let size = |size| set(SetAttr { size: Some(size), ..SetAttr::default() });
         let nanos =
@@ -267,11 +268,11 @@ fn hostile_sizes_times_and_attributes_are_refused() {
             let read = GetContentReq { ino, range, data_max_bytes, ..Default::default() };
             cases.push((read.into(), None));
         }
-        scene.refused(cases).await;
+        fixture.refused(cases).await;
         for cookie in [1, 12_345, i64::MAX as u64, 1 << 63, MAX] {
-            let caller = Some(scene.client.next_caller());
+            let caller = Some(fixture.client.next_caller());
             let list = ReadDirReq { caller, dir: 1, cookie, want_attrs: true, prefetch: false };
-            let mut pages = scene.client.meta.read_dir(list).await.unwrap().into_inner();
+            let mut pages = fixture.client.meta.read_dir(list).await.unwrap().into_inner();
             let page = pages.next().await.unwrap().unwrap();
             assert!(page.fail.is_none() && page.end && page.entries.len() <= 2, "{page:?}");
         }
@@ -281,8 +282,8 @@ fn hostile_sizes_times_and_attributes_are_refused() {
 #[test]
 fn hostile_control_messages_do_no_harm() {
     run(async {
-        let mut scene = Box::pin(Scene::new()).await;
-        let mut other = Client::connect(&scene.server, 2).await;
+        let mut fixture = Box::pin(Fixture::new()).await;
+        let mut other = Client::connect(&fixture.server, 2).await;
         let numbers = vec![0, 1, 1 << 63, MAX];
         let versions = vec![Version { ino: MAX, ver: MAX }, Version { ino: 1, ver: 0 }];
         let control = other.attach().await;
@@ -292,7 +293,7 @@ fn hostile_control_messages_do_no_harm() {
                 open: numbers.clone(),
                 keep: versions.clone(),
             }),
-            from_client::Kind::Progress(Progress { grant: scene.grant.id, bytes: MAX }),
+            from_client::Kind::Progress(Progress { grant: fixture.grant.id, bytes: MAX }),
             from_client::Kind::Forget(Forget { attrs: numbers.clone(), dirs: numbers.clone() }),
             from_client::Kind::OpenHold(OpenHold { inos: numbers.clone() }),
             from_client::Kind::Unpin(Unpin { versions }),
@@ -310,7 +311,7 @@ fn hostile_control_messages_do_no_harm() {
         other.rep.epoch += 1;
         let (_, refused) = other.try_attach().await;
         assert_eq!(code(&refused), Some(SessionExpired));
-        scene.goes_on().await;
+        fixture.goes_on().await;
     });
 }
 

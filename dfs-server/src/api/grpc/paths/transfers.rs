@@ -9,7 +9,7 @@ use crate::api::grpc::parts::Inbox;
 use crate::api::grpc::{NOBODY, Services, log_refusal};
 use crate::nameserver::data::stream::UploadStream;
 use crate::nameserver::session::traffic::Counts;
-use crate::paths::{Base, Feeder, HeldVersion, Piece, ResumingFeeder};
+use crate::paths::{Base, HeldVersion, Piece, ResumableSource, UploadSource};
 use crate::request_memory::{Reservation, receive};
 use crate::storage::objects::ObjectStore;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ struct Uploader<'a> {
     file_digest: Bytes,
 }
 
-impl ResumingFeeder for Uploader<'_> {
+impl ResumableSource for Uploader<'_> {
     async fn offer(&mut self, Base { len, resumed, mut digests }: Base) -> Result<()> {
         self.is_accepted = true;
         self.is_resuming.store(true, Ordering::Relaxed);
@@ -77,7 +77,7 @@ impl ResumingFeeder for Uploader<'_> {
     }
 }
 
-impl Feeder for Uploader<'_> {
+impl UploadSource for Uploader<'_> {
     async fn feed(&mut self, stream: &mut UploadStream<'_>) -> Result<bool> {
         if !std::mem::replace(&mut self.is_accepted, true) {
             // The first reply tells the client that it has the lease.

@@ -10,8 +10,8 @@ pub use selections::{Selections, select};
 
 use super::directories::below;
 use super::files::ZEROS;
-use super::response::{Answer, Refusal};
-use super::serving::over;
+use super::response::{Answer, ErrorResponse};
+use super::serving::wait_stopped;
 use super::url::{self, At, Query};
 use super::{Http, auth};
 use crate::api::log_refusal;
@@ -60,7 +60,9 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
     let mut names = BTreeSet::new();
     for name in query.all("name") {
         if matches!(name, b"" | b"." | b"..") || Name::new(name).is_err() {
-            return Err(Refusal::invalid("name must be the name of an entry of the directory"));
+            return Err(ErrorResponse::invalid(
+                "name must be the name of an entry of the directory",
+            ));
         }
         names.insert(name.to_vec());
     }
@@ -98,7 +100,7 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
         let written = tokio::select! {
             written = Box::pin(archive.write(selected)) => written,
             () = chunks.closed() => Ok(()),
-            () = over(&mut stopped) => Err(FsError::new(Code::Unavailable, "the server is stopping")),
+            () = wait_stopped(&mut stopped) => Err(FsError::new(Code::Unavailable, "the server is stopping")),
         };
         drop(slot);
         if let Err(error) = written {

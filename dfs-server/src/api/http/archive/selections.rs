@@ -3,7 +3,7 @@
 
 use crate::api::http::Http;
 use crate::api::http::document::document;
-use crate::api::http::response::{Answer, Refusal, json_of};
+use crate::api::http::response::{Answer, ErrorResponse, json_of};
 use crate::api::http::url::{self, Query};
 use axum::body::Body;
 use axum::extract::State;
@@ -19,14 +19,14 @@ const DOCUMENT_MAX: usize = 4 << 20;
 const KEPT: usize = 16;
 
 /// An ID, and paths that are separated by zero bytes.
-type Kept = (String, Vec<u8>);
+type StoredSelection = (String, Vec<u8>);
 
 /// The selections, oldest first.
 #[derive(Clone, Default)]
-pub struct Selections(Arc<Mutex<VecDeque<Kept>>>);
+pub struct Selections(Arc<Mutex<VecDeque<StoredSelection>>>);
 
 impl Selections {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Kept>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<StoredSelection>> {
         self.0.lock().expect("no panic under this lock")
     }
 
@@ -53,7 +53,7 @@ pub async fn select(State(http): State<Http>, query: Query, body: Body) -> Answe
     let paths =
         paths.iter().map(|path| Ok(url::place(path)?.path())).collect::<Answer<Vec<_>>>()?;
     if paths.is_empty() || paths.iter().any(Vec::is_empty) {
-        return Err(Refusal::invalid("'paths' must name entries below the directory"));
+        return Err(ErrorResponse::invalid("'paths' must name entries below the directory"));
     }
     let (id, mut all) = (hex::encode(&rand::random::<[u8; 16]>()), http.selections.lock());
     if all.len() == KEPT {

@@ -3,7 +3,7 @@
 //! Parsing takes a bounded multiple of the document's size: lists end at their limit, and no value
 //! is buffered before its type is known, as serde does for a tagged enum.
 
-use crate::api::http::response::{Answer, Refusal};
+use crate::api::http::response::{Answer, ErrorResponse};
 use crate::api::http::url;
 use crate::nameserver::op::{Change, Condition, Content, Expected};
 use crate::paths::{ANY_DIR_MODE, ANY_FILE_MODE, Budget, Part, Place};
@@ -22,7 +22,7 @@ use std::marker::PhantomData;
 #[serde(deny_unknown_fields)]
 pub struct Document {
     #[serde(default, deserialize_with = "bounded")]
-    conditions: Vec<Demand>,
+    conditions: Vec<ConditionDocument>,
     #[serde(default, deserialize_with = "bounded")]
     reads: Vec<String>,
     #[serde(default, deserialize_with = "bounded")]
@@ -42,7 +42,7 @@ pub struct Request {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Demand {
+struct ConditionDocument {
     path: String,
     exists: Option<bool>,
     etag: Option<String>,
@@ -78,9 +78,9 @@ struct Action {
 
 /// Parses a list of at most [`TXN_PARTS`] elements.
 fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Vec<T>, D::Error> {
-    struct Bounded<T>(PhantomData<T>);
+    struct BoundedList<T>(PhantomData<T>);
 
-    impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<T> {
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
         type Value = Vec<T>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,7 +101,7 @@ fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Ve
         }
     }
 
-    list.deserialize_seq(Bounded(PhantomData))
+    list.deserialize_seq(BoundedList(PhantomData))
 }
 
 impl Document {
@@ -129,13 +129,13 @@ impl Document {
     }
 }
 
-impl Demand {
+impl ConditionDocument {
     fn condition(&self) -> Answer<Condition> {
         let expected = match (self.exists, &self.etag) {
             (Some(true), None) => Expected::Present,
             (Some(false), None) => Expected::Absent,
             (None, Some(etag)) => Expected::Version(version(etag)?),
-            _ => return Err(Refusal::invalid("a condition needs either exists or etag")),
+            _ => return Err(ErrorResponse::invalid("a condition needs either exists or etag")),
         };
         Ok(Condition { place: url::place(&self.path)?, expected })
     }
@@ -145,17 +145,19 @@ impl Demand {
 fn version(etag: &str) -> Answer<u64> {
     let version =
         etag.trim_matches('"').split_once('-').and_then(|(_, version)| version.parse().ok());
-    version.ok_or_else(|| Refusal::invalid("etag must be an ETag returned by the server"))
+    version.ok_or_else(|| ErrorResponse::invalid("etag must be an ETag returned by the server"))
 }
 
 fn mode_of(text: &str) -> Answer<u32> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
-    mode.ok_or_else(|| Refusal::invalid(format!("mode must be octal like 0644, not '{text:.20}'")))
+    mode.ok_or_else(|| {
+        ErrorResponse::invalid(format!("mode must be octal like 0644, not '{text:.20}'"))
+    })
 }
 
 /// Takes a field that the verb needs.
 fn required(field: &mut Option<String>, name: &str) -> Answer<String> {
-    field.take().ok_or_else(|| Refusal::invalid(format!("a change lacks the field '{name}'")))
+    field.take().ok_or_else(|| ErrorResponse::invalid(format!("a change lacks the field '{name}'")))
 }
 
 fn place(field: &mut Option<String>, name: &str) -> Answer<Place> {
@@ -199,7 +201,9 @@ impl Action {
             Verb::Remove => Change::Remove { place: place(&mut self.path, "path")? },
         };
         match self.unused_field() {
-            Some(name) => Err(Refusal::invalid(format!("unknown field '{name}' for this change"))),
+            Some(name) => {
+                Err(ErrorResponse::invalid(format!("unknown field '{name}' for this change")))
+            }
             None => Ok((change, data)),
         }
     }
@@ -209,11 +213,11 @@ impl Action {
     }
 
     fn take_data(&mut self, place: &Place) -> Answer<Bytes> {
-        let invalid = |_| Refusal::invalid(format!("the base64 of {place} is invalid"));
+        let invalid = |_| ErrorResponse::invalid(format!("the base64 of {place} is invalid"));
         match (self.text.take(), self.base64.take()) {
             (Some(text), None) => Ok(text.into()),
             (None, Some(text)) => Ok(BASE64_STANDARD.decode(text).map_err(invalid)?.into()),
-            _ => Err(Refusal::invalid("a store needs either text or base64")),
+            _ => Err(ErrorResponse::invalid("a store needs either text or base64")),
         }
     }
 

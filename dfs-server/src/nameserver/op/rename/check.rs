@@ -10,7 +10,7 @@ use dfs_core::attr::{Attr, Kind};
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// The directories and inodes at the source and the target.
-pub(super) struct Ends {
+pub(super) struct Endpoints {
     pub from_dir: Attr,
     pub to_dir: Attr,
     pub moved: Attr,
@@ -19,7 +19,7 @@ pub(super) struct Ends {
 
 impl Rename {
     /// Reads the source and target, and checks them against the flags.
-    pub(super) fn ends(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Ends> {
+    pub(super) fn ends(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Endpoints> {
         if self.exchange && (self.noreplace || self.whiteout) {
             return Err(FsError::new(Code::Invalid, "exchanging names excludes the other flags"));
         }
@@ -39,12 +39,12 @@ impl Rename {
             let text = format!("directory {} was removed", self.to_dir);
             return Err(FsError::new(Code::NotFound, text));
         }
-        Ok(Ends { from_dir, to_dir, moved, target })
+        Ok(Endpoints { from_dir, to_dir, moved, target })
     }
 
     /// Fails with `Invalid` if a directory would move into itself, or with `NotEmpty` if the target
     /// contains the source (Linux `lock_rename` and its callers).
-    pub(super) fn check_loop(&self, view: &dyn Read, ends: &Ends) -> Result<()> {
+    pub(super) fn check_loop(&self, view: &dyn Read, ends: &Endpoints) -> Result<()> {
         if !self.crosses() {
             return Ok(());
         }
@@ -66,9 +66,9 @@ impl Rename {
         &self,
         cx: &Context<'_>,
         view: &dyn Read,
-        ends: &Ends,
+        ends: &Endpoints,
     ) -> Result<()> {
-        let Ends { from_dir, to_dir, moved, target } = ends;
+        let Endpoints { from_dir, to_dir, moved, target } = ends;
         let is_dir = moved.kind == Kind::Directory;
         rules::removable(cx, view, from_dir, moved)?;
         match target {
@@ -90,19 +90,19 @@ impl Rename {
     }
 
     /// A directory that changes parents has its `..` rewritten and counts as a link of the new one.
-    fn check_new_parents(&self, cx: &Context<'_>, view: &dyn Read, ends: &Ends) -> Result<()> {
+    fn check_new_parents(&self, cx: &Context<'_>, view: &dyn Read, ends: &Endpoints) -> Result<()> {
         let moved_dir = ends.moved.kind == Kind::Directory;
         let target = ends.target.as_ref().filter(|target| target.kind == Kind::Directory);
         if moved_dir {
             resolve::demand(cx, view, &ends.moved, WRITE)?;
             if target.is_none() {
-                rules::one_more_link(&ends.to_dir)?;
+                rules::check_link_limit(&ends.to_dir)?;
             }
         }
         if let Some(target) = target.filter(|_| self.exchange) {
             resolve::demand(cx, view, target, WRITE)?;
             if !moved_dir {
-                rules::one_more_link(&ends.from_dir)?;
+                rules::check_link_limit(&ends.from_dir)?;
             }
         }
         Ok(())

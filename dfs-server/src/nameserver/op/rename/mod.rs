@@ -117,7 +117,7 @@ impl Op for Rename {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        txn.happened(self.at);
+        txn.set_time(self.at);
         let moved = txn.known_entry(cx, self.from_dir, &self.from_name)?.ino;
         let target = txn.entry(cx, self.to_dir, &self.to_name)?.map(|entry| entry.ino);
         let object = move_to(txn, moved, self.to_dir)?;

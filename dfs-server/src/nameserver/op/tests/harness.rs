@@ -101,7 +101,7 @@ impl World {
         let numbers = &mut self.numbers;
         let mut txn = Txn { store: &self.store, batch: &mut batch, numbers, now };
         let outcome = op.effect(&cx, &mut txn).expect("an effect after its check");
-        Covered { store: &self.store, intents: &intents, items: &self.items, now }
+        CoverageCheck { store: &self.store, intents: &intents, items: &self.items, now }
             .check(op, &batch);
         self.commit(&batch);
         assert_eq!(Outcome::decode(&outcome.encode()).unwrap(), outcome);
@@ -165,14 +165,14 @@ impl World {
 }
 
 /// Checks that the intents and invalidations of an operation cover its batch.
-struct Covered<'a> {
+struct CoverageCheck<'a> {
     store: &'a MemoryStore,
     intents: &'a [(IntentKey, Hold)],
     items: &'a [Item],
     now: Timestamp,
 }
 
-impl Covered<'_> {
+impl CoverageCheck<'_> {
     fn held(&self, key: IntentKey) -> Option<Hold> {
         self.intents.iter().find(|(held, _)| *held == key).map(|(_, hold)| *hold)
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Collected while the changes execute. New inodes are omitted: no other client knows them.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct Footprint {
     intents: Intents,
     names: BTreeMap<Ino, BTreeSet<Name>>,
     /// Invalidations by inode and by whether they concern its content.
@@ -30,9 +30,9 @@ fn is_new(ino: Ino) -> bool {
     ino.0 >= DRY_RUN_BASE
 }
 
-impl Known {
+impl Footprint {
     /// Adds shared intents on a place and on every component of its path.
-    pub fn relies_on(&mut self, cx: &Context<'_>, view: &dyn Read, place: &Place) {
+    pub fn add_path_intents(&mut self, cx: &Context<'_>, view: &dyn Read, place: &Place) {
         let mut intents = Intents::default();
         let mut at = match place {
             Place::Path(_) => cx.who.reach.root,
@@ -44,15 +44,15 @@ impl Known {
                 match resolve::entry(cx.cookie_key, view, at, name) {
                     Ok(Some(entry)) => at = entry.ino,
                     // Executing the change reports the error.
-                    _ => return self.touches(intents.done()),
+                    _ => return self.add_intents(intents.done()),
                 }
             }
         }
-        self.touches(intents.attr_shared(at).done());
+        self.add_intents(intents.attr_shared(at).done());
     }
 
     /// Adds the intents of one operation.
-    pub fn touches(&mut self, keys: Vec<(IntentKey, Hold)>) {
+    pub fn add_intents(&mut self, keys: Vec<(IntentKey, Hold)>) {
         self.intents = std::mem::take(&mut self.intents).also(keys, is_new);
     }
 
@@ -63,8 +63,8 @@ impl Known {
                 Item::DirNames { dir, names } => self.names.entry(dir).or_default().extend(names),
                 item => {
                     let key = (item.ino(), matches!(item, Item::Data { .. }));
-                    let told = self.inodes.remove(&key);
-                    let both = told.map_or(item.clone(), |told| together(told, item));
+                    let earlier = self.inodes.remove(&key);
+                    let both = earlier.map_or(item.clone(), |earlier| merge(earlier, item));
                     self.inodes.insert(key, both);
                 }
             }
@@ -77,8 +77,8 @@ impl Known {
 
     /// All invalidations, without duplicates.
     pub fn items(mut self) -> Vec<Item> {
-        let told = self.inodes.keys().filter(|(_, is_content)| *is_content);
-        let contents: BTreeSet<Ino> = told.map(|(ino, _)| *ino).collect();
+        let earlier = self.inodes.keys().filter(|(_, is_content)| *is_content);
+        let contents: BTreeSet<Ino> = earlier.map(|(ino, _)| *ino).collect();
         // A content invalidation also covers the attributes.
         self.inodes.retain(|(ino, _), item| {
             !(matches!(item, Item::Attr { .. }) && contents.contains(ino))
@@ -91,7 +91,7 @@ impl Known {
 }
 
 /// Merges two invalidations. Other clients know only the first one's content version.
-fn together(first: Item, then: Item) -> Item {
+fn merge(first: Item, then: Item) -> Item {
     match (first, then) {
         (
             Item::Data { ino, old_ver, unchanged_below: one },

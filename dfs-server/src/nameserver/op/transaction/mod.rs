@@ -17,7 +17,7 @@ use crate::storage::metadata::{Batch, Read};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Ino, Result};
-use footprint::Known;
+use footprint::Footprint;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -52,8 +52,8 @@ impl Transaction {
                 return (found == *error).then_some(n);
             }
         }
-        let (known, played) = self.dry_run(cx, view);
-        (played.err()? == *error).then_some((self.conditions.len() + known.completed) as u32)
+        let (footprint, played) = self.dry_run(cx, view);
+        (played.err()? == *error).then_some((self.conditions.len() + footprint.completed) as u32)
     }
 
     /// The places of a part, by its index in the conditions followed by the changes.
@@ -64,25 +64,30 @@ impl Transaction {
         }
     }
 
-    fn dry_run(&self, cx: &Context<'_>, view: &dyn Read) -> (Known, Result<()>) {
-        let (mut batch, mut numbers, mut known) =
-            (Batch::default(), DryRunNumbers::default(), Known::default());
+    fn dry_run(&self, cx: &Context<'_>, view: &dyn Read) -> (Footprint, Result<()>) {
+        let (mut batch, mut numbers, mut footprint) =
+            (Batch::default(), DryRunNumbers::default(), Footprint::default());
         for condition in &*self.conditions {
-            known.relies_on(cx, view, &condition.place);
+            footprint.add_path_intents(cx, view, &condition.place);
         }
         let now = Timestamp::default();
         let mut txn = Txn { store: view, batch: &mut batch, numbers: &mut numbers, now };
-        let played = self.play(cx, &mut txn, &mut known);
-        (known, played)
+        let played = self.run_changes(cx, &mut txn, &mut footprint);
+        (footprint, played)
     }
 
     /// Executes the changes and records what they touch, including the one that fails.
-    fn play(&self, cx: &Context<'_>, txn: &mut Txn<'_>, known: &mut Known) -> Result<()> {
+    fn run_changes(
+        &self,
+        cx: &Context<'_>,
+        txn: &mut Txn<'_>,
+        footprint: &mut Footprint,
+    ) -> Result<()> {
         let mut made = BTreeSet::new();
         for change in &*self.changes {
-            let done = self.step(change, cx, txn, known, &mut made);
+            let done = self.step(change, cx, txn, footprint, &mut made);
             done.map_err(|e| FsError::new(e.code, format!("{}: {}", change.name(), e.message)))?;
-            known.completed += 1;
+            footprint.completed += 1;
         }
         // Inodes created and removed within the transaction were never visible.
         for ino in made {
@@ -98,13 +103,13 @@ impl Transaction {
         change: &Change,
         cx: &Context<'_>,
         txn: &mut Txn<'_>,
-        known: &mut Known,
+        footprint: &mut Footprint,
         made: &mut BTreeSet<Ino>,
     ) -> Result<()> {
         for place in change.places() {
-            known.relies_on(cx, &txn.view(), place);
+            footprint.add_path_intents(cx, &txn.view(), place);
         }
-        let outcome = execute(&*change.op(cx, &txn.view())?, cx, txn, known)?;
+        let outcome = execute(&*change.op(cx, &txn.view())?, cx, txn, footprint)?;
         let Some(object) = outcome.object else { return Ok(()) };
         if outcome.created {
             made.insert(object.ino);
@@ -112,10 +117,10 @@ impl Transaction {
         match change {
             Change::Store { content, .. } if outcome.created => {
                 let commit = content.commit(cx, &object, true);
-                execute(&commit, cx, txn, known).map(drop)
+                execute(&commit, cx, txn, footprint).map(drop)
             }
             Change::Store { .. } if !made.contains(&object.ino) => {
-                known.written.insert(object.ino);
+                footprint.written.insert(object.ino);
                 Ok(())
             }
             _ => Ok(()),
@@ -123,15 +128,20 @@ impl Transaction {
     }
 }
 
-fn execute(op: &dyn Op, cx: &Context<'_>, txn: &mut Txn<'_>, known: &mut Known) -> Result<Outcome> {
-    known.touches(op.intents(cx, &txn.view())?);
+fn execute(
+    op: &dyn Op,
+    cx: &Context<'_>,
+    txn: &mut Txn<'_>,
+    footprint: &mut Footprint,
+) -> Result<Outcome> {
+    footprint.add_intents(op.intents(cx, &txn.view())?);
     match op.check(cx, &txn.view())? {
         Verdict::Done(outcome) => Ok(outcome),
         Verdict::Change(items) => {
-            known.add_items(items);
-            known.displaced.extend(op.displaced(cx, &txn.view())?);
+            footprint.add_items(items);
+            footprint.displaced.extend(op.displaced(cx, &txn.view())?);
             let outcome = op.effect(cx, txn)?;
-            known.moved_from.extend(&outcome.moved_from);
+            footprint.moved_from.extend(&outcome.moved_from);
             Ok(outcome)
         }
     }
@@ -162,12 +172,12 @@ impl Op for Transaction {
         for (n, condition) in self.conditions.iter().enumerate() {
             condition.check(cx, view, &self.recent, n as u32)?;
         }
-        let (known, played) = self.dry_run(cx, view);
+        let (footprint, played) = self.dry_run(cx, view);
         played?;
-        if known.written.iter().any(|ino| !self.leased.contains(ino)) {
+        if footprint.written.iter().any(|ino| !self.leased.contains(ino)) {
             return Err(FsError::new(Code::Fenced, "a file is written without its lease"));
         }
-        let items = known.items();
+        let items = footprint.items();
         Ok(match items.is_empty() {
             true => Verdict::Done(Outcome::default()),
             false => Verdict::Change(items),
@@ -175,9 +185,9 @@ impl Op for Transaction {
     }
 
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
-        let mut known = Known::default();
-        self.play(cx, txn, &mut known)?;
-        Ok(Outcome { moved_from: known.moved_from, ..Outcome::default() })
+        let mut footprint = Footprint::default();
+        self.run_changes(cx, txn, &mut footprint)?;
+        Ok(Outcome { moved_from: footprint.moved_from, ..Outcome::default() })
     }
 }
 

@@ -112,7 +112,7 @@ impl Machines {
 
     /// Reports a revocation to the session table. Its journal entries are queued before this
     /// returns, so they precede the caller's next record.
-    pub(super) fn lose(
+    pub(super) fn record_revocation(
         &mut self,
         now: BootTime,
         sid: SessionId,
@@ -129,7 +129,7 @@ impl Machines {
     /// Makes the changes that a session has acknowledged so far late, also for the next leader.
     fn record_lapse(&mut self, sid: SessionId) {
         if self.is_remembered(sid) {
-            let lapse = self.draw(1);
+            let lapse = self.allocate_seq(1);
             self.lapses.set(sid, lapse);
             self.record(Entry::Lapsed(sid, lapse), Continuation::Nothing);
         }

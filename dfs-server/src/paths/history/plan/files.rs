@@ -31,7 +31,7 @@ impl Step<'_> {
             // An earlier restore has made it.
             false => {
                 let is_alike = is_equal && !attributes.differ && live.nlink <= old.nlink.max(1);
-                is_alike && self.trees.admits_no_more(old, live)?
+                is_alike && self.trees.grants_no_more_access(old, live)?
             }
         };
         if !has_same_names || !stays {
@@ -43,7 +43,7 @@ impl Step<'_> {
             self.changes.push(Change::Remove { place: Place::Path(path.clone()) });
             return self.create(&path, old);
         }
-        if !is_equal && !is_owned && !self.trees.admits_no_more(old, live)? {
+        if !is_equal && !is_owned && !self.trees.grants_no_more_access(old, live)? {
             return self.skip(path);
         }
         // By number, in case another file takes the name before the commit.

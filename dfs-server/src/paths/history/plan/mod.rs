@@ -9,7 +9,7 @@ mod files;
 
 use super::attributes::Attributes;
 use super::compare::{Trees, is_dir};
-use super::moves::{self, Misplaced};
+use super::moves::{self, MisplacedEntry};
 use crate::nameserver::op::Change;
 use crate::nameserver::resolve::{self, Context, Place};
 use crate::storage::metadata::{Read, records};
@@ -77,7 +77,7 @@ pub(super) struct Plan {
     /// By live directory, the names that are in the store but count as gone.
     vacated: HashMap<Ino, HashSet<Name>>,
     spared: HashSet<Ino>,
-    /// The results of [`Trees::hides_as_much`].
+    /// The results of [`Trees::is_as_restricted`].
     hidden: HashMap<Ino, bool>,
     /// The live directory that is restored in place.
     top: Option<Ino>,
@@ -226,7 +226,7 @@ impl Step<'_> {
             return Ok(true);
         };
         if !self.plan.hidden.contains_key(&old_dir) {
-            self.plan.hidden.insert(old_dir, self.trees.hides_as_much(old_dir, dir)?);
+            self.plan.hidden.insert(old_dir, self.trees.is_as_restricted(old_dir, dir)?);
         }
         Ok(self.plan.hidden[&old_dir])
     }
@@ -255,14 +255,14 @@ impl Step<'_> {
         let name = Name::new(format!(".dfs-restore-{}", live.attr_ver).as_bytes())?;
         self.plan.holding = below(&path, name.clone());
         self.plan.vacated.entry(live.ino).or_default().insert(name);
-        for Misplaced { ino, dir, path } in &misplaced {
+        for MisplacedEntry { ino, dir, path } in &misplaced {
             self.plan.held.insert(*ino);
             self.plan.vacated.entry(*dir).or_default().extend(path.last().cloned());
         }
         let holding = self.plan.holding.clone();
         self.enter(path.clone(), &old, Some(&live), Some((holding.clone(), Task::EndHolding)))?;
         self.changes.push(Change::MakeDir { place: Place::Path(holding), mode: OWNER_ALL });
-        let hold = |it: Misplaced| ([&path[..], &it.path].concat(), Task::Hold(it.ino));
+        let hold = |it: MisplacedEntry| ([&path[..], &it.path].concat(), Task::Hold(it.ino));
         self.plan.tasks.extend(misplaced.into_iter().rev().map(hold));
         Ok(())
     }
