@@ -238,7 +238,7 @@ impl Catalog {
     pub(super) fn time_of_change(&self, clock: &dyn Clock) -> (i64, Option<Era>) {
         let (now, tables) = ((self.steady(clock), records::nanos(clock.wall())), self.tables());
         let oldest = tables.points.values().next().map_or(i64::MIN, |point| point.since);
-        tables.eras.time_of_change(now, (oldest, tables.last_change))
+        tables.eras.time_of_change(now, oldest, tables.last_change)
     }
 
     /// The settings. Fails with `NotSupported` until history is enabled.

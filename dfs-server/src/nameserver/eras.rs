@@ -50,7 +50,8 @@ impl Eras {
     pub(super) fn time_of_change(
         &self,
         (steady, wall): (i64, i64),
-        (oldest, last_change): (i64, i64),
+        oldest: i64,
+        last_change: i64,
     ) -> (i64, Option<Era>) {
         let expected = steady.saturating_sub(self.steady(u64::MAX, 0));
         let is_stepped = wall.abs_diff(expected) > TOLERANCE.unsigned_abs();
@@ -82,7 +83,7 @@ mod tests {
         let mut times = Vec::new();
         for (id, wall) in (1..).zip(walls) {
             let (steady, last) = (START + id * 10 * SECOND, times.last().copied().unwrap_or(START));
-            let (now, era) = eras.time_of_change((steady, *wall), (START, last));
+            let (now, era) = eras.time_of_change((steady, *wall), START, last);
             eras.0.extend(era.map(|era| (id as u64, era)));
             times.push(now);
         }

@@ -221,7 +221,7 @@ fn first_commit(
     let counted = is_new || store.number(COUNTED_EPOCH)? == Some(u64::from(epoch) - 1);
     batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
     batch.numbers.insert(RECORDS_LOOKUPS.into(), 1);
-    super::takeover::record(store, (epoch, is_new), &mut batch)?;
+    super::takeover::record(store, epoch, is_new, &mut batch)?;
     let first = seq.lock().expect("no panic under this lock").next();
     let position = history::begin((now.as_nanos() as u64).max(1), first, &mut batch);
     store.commit(epoch, first, &batch, Durability::Strict)?;

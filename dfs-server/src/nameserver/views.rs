@@ -124,14 +124,14 @@ impl StoreWithViews {
     ) -> Result<T> {
         let view = self.catalog.use_view(number).ok_or_else(stale)?;
         let at = At { store: &*self.store, point: view.point };
-        self.find_path(&at, (number, view), ino)?;
+        self.find_path(&at, number, view, ino)?;
         let found = read(at, view)?;
         // Rows are pruned only after their point is dropped.
         self.catalog.use_view(number).map(|_| found).ok_or_else(stale)
     }
 
     /// Finds the entries that lead to an inode, unless they are remembered.
-    fn find_path(&self, at: &At<'_>, (number, view): (u64, View), mut ino: Ino) -> Result<()> {
+    fn find_path(&self, at: &At<'_>, number: u64, view: View, mut ino: Ino) -> Result<()> {
         let mut unknown = Vec::new();
         while ino.0 != view.root && self.reached().get(&translated(number, ino)?).is_none() {
             let parent = at.inode(ino)?.ok_or_else(stale)?.attr.parent;

@@ -56,7 +56,7 @@ impl Paths {
         let result = Box::pin(async {
             let session = self.session(user)?;
             let target = tokio::select! {
-                target = self.target((&session, user), place, how) => target?,
+                target = self.target( &session, user, place, how) => target?,
                 () = attempt.superseded() => return Err(superseded()),
             };
             current = self.current_version(&session, &target).await;
@@ -93,7 +93,7 @@ impl Paths {
             interrupted.forget(&destination);
             let uploaded = stream.finish().await?;
             if stream.has_kept() {
-                self.verify(&uploaded, (size, block), client.file_digest()).await?;
+                self.verify(&uploaded, size, block, client.file_digest()).await?;
             }
             let (len, extents) = (uploaded.size, uploaded.extents.clone());
             let whole = Prefix { len, _held: self.hold(&extents), extents, refused: None };
@@ -124,7 +124,8 @@ impl Paths {
     async fn verify(
         &self,
         uploaded: &UploadedData<'_>,
-        (size, block): (u64, u64),
+        size: u64,
+        block: u64,
         wanted: &[u8],
     ) -> Result<()> {
         let mut digests = Digests::new(self, uploaded.extents[..].into(), size, block);

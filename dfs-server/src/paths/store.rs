@@ -107,7 +107,7 @@ impl Paths {
             let session = lease.as_ref().map(|lease| &lease.session).or(own.as_ref());
             let session =
                 session.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
-            let target = self.target((session, user), place, how).await?;
+            let target = self.target(session, user, place, how).await?;
             if let Some(precondition) = precondition {
                 precondition(self.current_attr(session, place, &target).await?.as_ref())?;
             }
@@ -135,7 +135,7 @@ impl Paths {
     ) -> Result<Attr> {
         let result = async {
             let session = self.session(user)?;
-            let target = self.target((&session, user), place, how).await?;
+            let target = self.target(&session, user, place, how).await?;
             let (size, extents) = content;
             self.commit(&session, target, how, UploadedData { size, extents, guard: None }).await
         };
@@ -156,7 +156,8 @@ impl Paths {
 
     pub(super) async fn target<'a>(
         &'a self,
-        (session, user): (&'a EphemeralSession, &User),
+        session: &'a EphemeralSession,
+        user: &User,
         place: &Place,
         how: StoreOptions,
     ) -> Result<Target<'a>> {
@@ -176,7 +177,7 @@ impl Paths {
                 return Err(FsError::new(Code::Invalid, "the lock belongs to another file"));
             }
             let (dir, name) = dir.ok_or_else(not_found)?;
-            return self.new_file(session, (&dir, name), place, how).await;
+            return self.new_file(session, &dir, name, place, how).await;
         };
         let writer = &self.server.writer;
         let lease = match how.lock {
@@ -221,7 +222,8 @@ impl Paths {
     async fn new_file<'a>(
         &'a self,
         session: &'a EphemeralSession,
-        (dir, name): (&Attr, Name),
+        dir: &Attr,
+        name: Name,
         place: &Place,
         how: StoreOptions,
     ) -> Result<Target<'a>> {

@@ -33,7 +33,8 @@ async fn mount(server: &Running) -> (Client, Control) {
 
 /// Sends the requests in batches and renews the session between them. Returns the refusals.
 async fn refusals<Q: Request, R: Reply>(
-    (client, control): (&mut Client, &mut Control),
+    client: &mut Client,
+    control: &mut Control,
     requests: impl Iterator<Item = Q>,
     send: impl AsyncFn(CoherenceClient<Channel>, Q) -> Result<Response<R>, Status>,
 ) -> Vec<Code> {
@@ -64,8 +65,8 @@ fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
         let uploads = std::iter::repeat_n(upload, UPLOADS_PER_SESSION);
         let send = async |mut c: CoherenceClient<Channel>, q| c.new_upload(q).await;
         let one_more = uploads.clone().take(1);
-        assert_eq!(refusals((&mut client, &mut control), uploads, send).await, []);
-        assert_eq!(refusals((&mut client, &mut control), one_more, send).await, [Code::Busy]);
+        assert_eq!(refusals(&mut client, &mut control, uploads, send).await, []);
+        assert_eq!(refusals(&mut client, &mut control, one_more, send).await, [Code::Busy]);
 
         // A new lock may split another one, so it needs room for two.
         let held = LOCKS_PER_SESSION - 1;
@@ -74,7 +75,7 @@ fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
             LockReq { ino, start, end: start, exclusive: true, ..LockReq::default() }
         });
         let send = async |mut c: CoherenceClient<Channel>, q| c.lock(q).await;
-        assert_eq!(refusals((&mut client, &mut control), locks, send).await, [Code::NoLocks]);
+        assert_eq!(refusals(&mut client, &mut control, locks, send).await, [Code::NoLocks]);
 
         let mut admin = Program::new(&server.running).await.admin;
         let (mut starts, mut page) = (Vec::new(), Some(Cursor::default()));
@@ -121,7 +122,7 @@ fn largest_transaction_succeeds_and_leases_reach_their_limit() {
         let (mut client, mut control) = mount(&server.running).await;
         let leases = inos.iter().map(|&ino| AcquireReq { ino, ..AcquireReq::default() });
         let send = async |mut c: CoherenceClient<Channel>, q| c.acquire(q).await;
-        assert_eq!(refusals((&mut client, &mut control), leases, send).await, [Code::NoLocks]);
+        assert_eq!(refusals(&mut client, &mut control, leases, send).await, [Code::NoLocks]);
         let listed = program.admin.sessions(SessionsReq::default()).await;
         let sessions = listed.unwrap().into_inner().sessions;
         assert!(sessions.iter().all(|session| session.promises <= PROMISES_PER_SESSION as u64));

@@ -35,7 +35,8 @@ pub struct Encrypted {
 impl Encrypted {
     async fn serve_connection(
         self,
-        (conn, address): (TcpStream, IpAddr),
+        conn: TcpStream,
+        address: IpAddr,
         router: Router,
         stopped: watch::Receiver<bool>,
     ) {
@@ -79,7 +80,7 @@ pub async fn serve(
                     match encrypted {
                         None => serve_connection(conn, router, stopped).await,
                         Some(encrypted) => {
-                            encrypted.serve_connection((conn, address), router, stopped).await
+                            encrypted.serve_connection(conn, address, router, stopped).await
                         }
                     }
                     drop(place);

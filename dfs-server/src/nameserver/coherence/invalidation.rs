@@ -43,7 +43,7 @@ impl RegisteredMutation {
         self.ended = true;
         let mut machines = self.state.lock();
         let kept =
-            machines.committed(self.state.clock.now(), self.m, self.origin, (keep, may_delegate));
+            machines.committed(self.state.clock.now(), self.m, self.origin, keep, may_delegate);
         (kept, machines.as_of())
     }
 }
@@ -109,7 +109,8 @@ impl Coherence {
     /// are `affected`. Nothing else ever changes an old tree.
     pub(crate) async fn invalidate_in_views(
         &self,
-        (dirs, files): (&[Ino], &[Ino]),
+        dirs: &[Ino],
+        files: &[Ino],
         is_affected: impl Fn(&Point) -> bool,
     ) -> Result<()> {
         let (mut intents, mut items) = (Vec::new(), Vec::new());

@@ -49,7 +49,8 @@ impl Deltas {
     /// Adds to `dir` and its ancestors, up to the first one that is `detached` from its parent.
     fn add_above(
         &mut self,
-        (view, dir): (&dyn Read, Ino),
+        view: &dyn Read,
+        dir: Ino,
         detached: &BTreeSet<Ino>,
         usage: Usage,
     ) -> Result<()> {
@@ -82,11 +83,12 @@ fn new_homes(trees: Trees<'_>, diff: &Diff) -> Result<Deltas> {
             && !diff.added.contains_key(&new.ino)
         {
             deltas.add_above(
-                (trees.before, old.parent),
+                trees.before,
+                old.parent,
                 &BTreeSet::new(),
                 Usage::of(old).negated(),
             )?;
-            deltas.add_above((trees.after, new.parent), &BTreeSet::new(), Usage::of(old))?;
+            deltas.add_above(trees.after, new.parent, &BTreeSet::new(), Usage::of(old))?;
         }
     }
     Ok(deltas)
@@ -130,7 +132,8 @@ impl Accounts {
         &mut self,
         trees: Trees<'_>,
         diff: &Diff,
-        (catalog, rule): (&Catalog, Enforcement),
+        catalog: &Catalog,
+        rule: Enforcement,
     ) -> Result<()> {
         for AttrChange { old, new } in diff.inodes.values() {
             match (old, new) {
@@ -178,12 +181,12 @@ impl Accounts {
         };
         for (old, _) in moved.clone() {
             let usage = contents(&deltas, old.ino)?;
-            deltas.add_above((trees.before, old.parent), &detached, usage.negated())?;
+            deltas.add_above(trees.before, old.parent, &detached, usage.negated())?;
             detached.insert(old.ino);
         }
         for (_, new) in moved {
             let usage = contents(&deltas, new.ino)?;
-            deltas.add_above((trees.after, new.parent), &detached, usage)?;
+            deltas.add_above(trees.after, new.parent, &detached, usage)?;
             detached.remove(&new.ino);
         }
         for new in changed().filter_map(|changed| counted(&changed.new)) {

@@ -120,7 +120,7 @@ impl Batches {
             _ => None,
         });
         let now_s = self.setup.clock.wall().seconds;
-        counts::derive(&*self.setup.store, (batch, &replaced), edits, now_s)?;
+        counts::derive(&*self.setup.store, batch, &replaced, edits, now_s)?;
         Ok(results)
     }
 

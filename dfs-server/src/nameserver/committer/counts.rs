@@ -28,7 +28,8 @@ pub enum CountEdit {
 /// Adds the counts that follow from the stripes of `batch`, and then those of `edits`.
 pub(super) fn derive<'a>(
     store: &dyn MetaStore,
-    (batch, replaced): (&mut Batch, &ReplacedStripes),
+    batch: &mut Batch,
+    replaced: &ReplacedStripes,
     edits: impl Iterator<Item = &'a CountEdit>,
     now_s: i64,
 ) -> Result<()> {
@@ -128,7 +129,7 @@ mod tests {
             batch.stripes.insert((Ino(*ino), *index), (!stripe.is_empty()).then_some(stripe));
         }
         let replaced = replaced_stripes(store, &batch).unwrap();
-        derive(store, (&mut batch, &replaced), edits.iter(), 77).unwrap();
+        derive(store, &mut batch, &replaced, edits.iter(), 77).unwrap();
         store.commit(0, Seq(1), &batch, Durability::Strict).unwrap();
     }
 

@@ -32,7 +32,8 @@ impl Homes {
     /// Sets the homes in the `rows` of an operation, and in their `diff`.
     pub fn assign(
         &mut self,
-        (store, before): (&dyn MetaStore, &dyn Read),
+        store: &dyn MetaStore,
+        before: &dyn Read,
         rows: &mut Batch,
         diff: &mut Diff,
     ) -> Result<()> {

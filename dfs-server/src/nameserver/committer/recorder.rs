@@ -57,10 +57,10 @@ impl Recorder {
         let store = setup.store.clone();
         let before = &Overlay { store: &*store, batch };
         let mut diff = Diff::new(before, rows, first_new)?;
-        self.homes.assign((&*store, before), rows, &mut diff)?;
+        self.homes.assign(&*store, before, rows, &mut diff)?;
         let trees =
             Trees { store: &*store, before, after: &Overlay { store: before, batch: rows } };
-        self.accounts.count(trees, &diff, (&setup.catalog, rule))?;
+        self.accounts.count(trees, &diff, &setup.catalog, rule)?;
         let is_capturing = setup.catalog.tables().is_capturing();
         for entry in diff.removed.iter().filter(|entry| !diff.added.contains_key(&entry.ino)) {
             let account = Account::Directory(entry.ino);

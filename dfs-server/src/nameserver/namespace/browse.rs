@@ -61,7 +61,8 @@ pub async fn point_at(state: &State, text: &[u8]) -> Result<(u64, Point)> {
 pub async fn open(
     state: &Arc<State>,
     caller: &Caller,
-    (snapshots, dir): (Ino, Ino),
+    snapshots: Ino,
+    dir: Ino,
     name: &Name,
 ) -> Result<Option<Attr>> {
     resolve::search(&state.context(caller), &*state.store, snapshots)?;
@@ -96,8 +97,10 @@ fn known_root(state: &State, caller: &Caller, point: u64, dir: Ino) -> Result<Op
 pub async fn list(
     state: &Arc<State>,
     caller: &Caller,
-    (snapshots, dir): (Ino, Ino),
-    (after, limit): (u64, usize),
+    snapshots: Ino,
+    dir: Ino,
+    after: u64,
+    limit: usize,
 ) -> Result<Page> {
     let listed = resolve::access(&state.context(caller), &*state.store, snapshots, READ)?;
     let (candidates, mut entries) = (snapshots_named(&state.catalog.tables(), None), Vec::new());

@@ -218,7 +218,7 @@ impl Mutator {
         late_changes::record(state, sid, &intents, mutation.drawn.map(|(ino, _)| ino));
         let rule = self.quota_rule(caller, mutation, &intents)?;
         let before = self.access_in_views(&items)?;
-        let applied = self.apply(caller, (mutation, rule), running, items).await?;
+        let applied = self.apply(caller, mutation, rule, running, items).await?;
         if !before.is_empty() {
             Box::pin(self.invalidate_old_names(before)).await?;
         }
@@ -244,7 +244,7 @@ impl Mutator {
                 .is_ok_and(|now| now.is_none_or(|now| now == *then))
         };
         let dirs = Vec::from_iter(before.into_iter().filter(has_changed).map(|(dir, _)| dir));
-        self.coherence.invalidate_in_views((&dirs, &[]), |_| true).await
+        self.coherence.invalidate_in_views(&dirs, &[], |_| true).await
     }
 
     /// The intents of a mutation, if the caller may use all of their inodes.
@@ -283,7 +283,8 @@ impl Mutator {
     async fn apply(
         &self,
         caller: &Caller,
-        (mutation, rule): (&Mutation, Enforcement),
+        mutation: &Mutation,
+        rule: Enforcement,
         running: RegisteredMutation,
         items: Vec<callback::Item>,
     ) -> Result<Applied> {

@@ -69,7 +69,7 @@ impl Reader {
         let found = match numbered(dir) {
             Numbered::Snapshots(live) => {
                 self.attributes(caller, dir).await?;
-                Box::pin(browse::open(&self.state, caller, (dir, live), name)).await?
+                Box::pin(browse::open(&self.state, caller, dir, live, name)).await?
             }
             _ => {
                 let read =
@@ -244,7 +244,7 @@ impl Reader {
     ) -> Result<(Page, Promised)> {
         if let Numbered::Snapshots(live) = numbered(dir) {
             self.attributes(caller, dir).await?;
-            let page = Box::pin(browse::list(&self.state, caller, (dir, live), (cookie, limit)));
+            let page = Box::pin(browse::list(&self.state, caller, dir, live, cookie, limit));
             let page = page.await?;
             page.entries
                 .iter()

@@ -226,7 +226,8 @@ impl Machines {
         now: BootTime,
         m: MutationId,
         origin: SessionId,
-        (keep, may_delegate): (Vec<Key>, bool),
+        keep: Vec<Key>,
+        may_delegate: bool,
     ) -> GrantedPromises {
         let delegate = may_delegate && self.outboxes.supports(origin, negotiate::DELEGATION);
         self.hub(now, callback::Event::Committed { m, keep, delegate });

@@ -41,10 +41,10 @@ impl Uploads {
     /// A session writes objects under this version number, as long as the grant with this fence
     /// lasts; without one, until it is committed or the session ends.
     pub fn begin(&mut self, ver: u64, sid: SessionId, fence: Option<Fence>) {
-        self.insert((ver, None), sid, fence);
+        self.insert(ver, None, sid, fence);
     }
 
-    fn insert(&mut self, (ver, file): (u64, Option<Ino>), sid: SessionId, fence: Option<Fence>) {
+    fn insert(&mut self, ver: u64, file: Option<Ino>, sid: SessionId, fence: Option<Fence>) {
         self.live.insert((ver, file), (sid, fence));
         self.next = if self.next == u64::MAX { ver + 1 } else { self.next.max(ver + 1) };
     }
@@ -52,7 +52,7 @@ impl Uploads {
     /// Reclaims an upload from before the restart, unless another session has already done so.
     pub fn reclaim(&mut self, ver: u64, file: Option<Ino>, sid: SessionId) {
         if !self.live.contains_key(&(ver, file)) {
-            self.insert((ver, file), sid, None);
+            self.insert(ver, file, sid, None);
         }
     }
 

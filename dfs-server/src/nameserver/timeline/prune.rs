@@ -220,7 +220,7 @@ impl<'a> Plan<'a> {
         self.load_attrs(ino)?;
         let attr = self.attrs.1.range(id..).next().and_then(|(_, attr)| attr.clone());
         let Some(attr) = attr.filter(|attr| attr.nlink > 0) else { return Ok(false) };
-        self.is_retained_by((id, scope), &attr, &RowKey::Inode(ino))
+        self.is_retained_by(id, scope, &attr, &RowKey::Inode(ino))
     }
 
     fn needs_rows(&self, point: &Point) -> bool {
@@ -305,7 +305,7 @@ impl<'a> Plan<'a> {
                 break;
             };
             if attr.nlink > 0
-                && (is_automatic || self.is_retained_by((id, scope), &attr, &row.key)?)
+                && (is_automatic || self.is_retained_by(id, scope, &attr, &row.key)?)
             {
                 return Ok(Some(id));
             }
@@ -315,19 +315,14 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether a snapshot retains a row of an inode that had these attributes.
-    fn is_retained_by(
-        &mut self,
-        (id, scope): (u64, Ino),
-        attr: &Attr,
-        key: &RowKey,
-    ) -> Result<bool> {
+    fn is_retained_by(&mut self, id: u64, scope: Ino, attr: &Attr, key: &RowKey) -> Result<bool> {
         if attr.ino == scope {
             return Ok(true);
         }
         if attr.kind != Kind::Directory && attr.nlink > 1 {
             // Finding its other names takes a scan, which only a purge is worth.
             let is_sure = scope == Ino::ROOT || !self.purged.contains(&attr.ino);
-            return Ok(is_sure || self.members((id, scope))?.contains(&attr.ino));
+            return Ok(is_sure || self.members(id, scope)?.contains(&attr.ino));
         }
         // The permissions of the ancestors decide who may read the snapshot.
         let is_above =
@@ -335,7 +330,7 @@ impl<'a> Plan<'a> {
         Ok(is_above || self.lineage(id, attr.parent)?.contains(&scope))
     }
 
-    fn members(&mut self, (point, scope): (u64, Ino)) -> Result<&BTreeSet<Ino>> {
+    fn members(&mut self, point: u64, scope: Ino) -> Result<&BTreeSet<Ino>> {
         if !self.members.contains_key(&point) {
             let (mut dirs, mut found) = (vec![scope], BTreeSet::new());
             while let Some(dir) = dirs.pop() {

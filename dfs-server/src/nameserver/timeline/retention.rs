@@ -160,7 +160,7 @@ impl Timeline {
                 break;
             }
             bytes -= removal.cost();
-            trash::forget(id, &removal, (&mut batch, &mut totals));
+            trash::forget(id, &removal, &mut batch, &mut totals);
         }
         let is_any = !Batch::is_empty(&batch);
         self.write(batch, totals).await.map(|()| is_any)

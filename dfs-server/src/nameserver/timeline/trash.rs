@@ -177,7 +177,7 @@ fn past_entries(
 }
 
 /// Adds the removal of an entry to a batch.
-pub(super) fn forget(id: u64, removal: &Removal, (batch, totals): (&mut Batch, &mut Totals)) {
+pub(super) fn forget(id: u64, removal: &Removal, batch: &mut Batch, totals: &mut Totals) {
     batch.records.insert(Table::Removal.key(&[id]), None);
     batch.records.extend(removal.index_keys(id).map(|key| (key, None)));
     batch.records.insert(Table::Released.key(&[removal.ino, id]), Some(Vec::new()));
@@ -185,14 +185,10 @@ pub(super) fn forget(id: u64, removal: &Removal, (batch, totals): (&mut Batch, &
 }
 
 /// Adds the removal of those of these entries that still exist.
-fn forget_all(
-    store: &dyn Read,
-    ids: &[u64],
-    (batch, totals): (&mut Batch, &mut Totals),
-) -> Result<()> {
+fn forget_all(store: &dyn Read, ids: &[u64], batch: &mut Batch, totals: &mut Totals) -> Result<()> {
     for &id in ids {
         if let Some(removal) = removal(store, id)? {
-            forget(id, &removal, (batch, totals));
+            forget(id, &removal, batch, totals);
         }
     }
     Ok(())
@@ -221,7 +217,7 @@ impl Timeline {
             let _editing = self.state.catalog.editing.lock().await;
             let planned = self.state.read(move |state| {
                 let (mut batch, mut totals) = Default::default();
-                forget_all(&*state.store, &ids, (&mut batch, &mut totals)).map(|()| (batch, totals))
+                forget_all(&*state.store, &ids, &mut batch, &mut totals).map(|()| (batch, totals))
             });
             let (batch, totals) = planned.await?;
             self.write(batch, totals).await?;
@@ -260,7 +256,7 @@ impl Timeline {
                     }
                 }
                 let ids: Vec<u64> = ids.into_iter().collect::<Result<_>>()?;
-                forget_all(store, &ids, (&mut plan.batch, &mut plan.totals))?;
+                forget_all(store, &ids, &mut plan.batch, &mut plan.totals)?;
                 Ok((plan.batch, plan.totals, Vec::from_iter(dirs), counts))
             });
             let (batch, totals, dirs, counts) = planned.await?;
@@ -268,7 +264,7 @@ impl Timeline {
             self.write(batch, totals).await?;
             drop(editing);
             let is_affected = |point: &Point| keep == Keep::Nothing || !is_named(point);
-            self.coherence.invalidate_in_views((&dirs, &files), is_affected).await?;
+            self.coherence.invalidate_in_views(&dirs, &files, is_affected).await?;
         }
         Ok((erased, spared))
     }

@@ -125,7 +125,7 @@ fn entries_that_an_earlier_release_has_written_are_found() {
         let (epoch, mut batch) = (store.raise_epoch().unwrap(), Batch::default());
         let removal = Removal { dir: 5, name: b"f".into(), ..Removal::default() };
         if !is_earlier_release {
-            crate::nameserver::takeover::record(&store, (epoch, false), &mut batch).unwrap();
+            crate::nameserver::takeover::record(&store, epoch, false, &mut batch).unwrap();
             batch.records.extend(removal.index_keys(id).map(|key| (key, Some(Vec::new()))));
         }
         batch.records.insert(Table::Removal.key(&[id]), Some(removal.to_bytes()));

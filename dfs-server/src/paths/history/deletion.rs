@@ -39,7 +39,8 @@ fn seconds(entry: &Entry) -> i64 {
 /// Chooses from the entries at, below and above `path`. With `is_moved`, they are restored
 /// elsewhere. Fails with `NotFound` or `Exists`.
 pub(super) fn choose(
-    (cx, store): (&Context<'_>, &dyn Read),
+    cx: &Context<'_>,
+    store: &dyn Read,
     entries: Vec<Entry>,
     path: &[Name],
     is_moved: bool,

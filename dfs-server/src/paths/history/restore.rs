@@ -204,8 +204,7 @@ impl Paths {
                 undo = Some(self.take_undo_snapshot(request).await?);
             }
             let saved = undo.as_deref().and_then(|name| self.id_of_snapshot(name));
-            let Err(error) = self.commit_restored(request, (plan.point, saved), changes).await
-            else {
+            let Err(error) = self.commit_restored(request, plan.point, saved, changes).await else {
                 continue;
             };
             return Err(match undo {
@@ -249,7 +248,8 @@ impl Paths {
     async fn commit_restored(
         &self,
         request: &Request,
-        (point, saved): (u64, Option<u64>),
+        point: u64,
+        saved: Option<u64>,
         changes: Vec<Change>,
     ) -> Result<()> {
         let stored = changes.iter().filter_map(|change| match change {
@@ -308,7 +308,7 @@ impl Paths {
                 // A step of the clock must neither join nor split deletions.
                 removal.time = server.catalog.tables().steady(*id, removal.time);
             }
-            choose((cx, &*server.store), entries, &path, is_moved)
+            choose(cx, &*server.store, entries, &path, is_moved)
         });
         let Choice { entries: chosen, copies, taken, left } = chosen.await?;
         let target = |path: &[Name]| {

@@ -39,7 +39,8 @@ impl Request {
 fn listed<T>(
     (cx, server): (&Context<'_>, &NameServer),
     (location, root_depth, is_admin): (&Location, usize, bool),
-    (anchor, creator): (&Anchor, u32),
+    anchor: &Anchor,
+    creator: u32,
     record: T,
 ) -> Result<Option<Listed<T>>> {
     let store = &*server.store;
@@ -136,7 +137,8 @@ impl Paths {
                     found.0.extend(listed(
                         (cx, server),
                         scope,
-                        (&record.anchor, record.creator),
+                        &record.anchor,
+                        record.creator,
                         point,
                     )?);
                 }
@@ -144,7 +146,8 @@ impl Paths {
                     found.1.extend(listed(
                         (cx, server),
                         scope,
-                        (&record.anchor, record.creator),
+                        &record.anchor,
+                        record.creator,
                         record.clone(),
                     )?);
                 }

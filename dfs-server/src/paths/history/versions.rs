@@ -29,7 +29,8 @@ pub struct Version {
 
 /// All retained versions of a location, which has `path` for the caller, oldest first.
 pub(super) fn versions(
-    (cx, server): (&Context<'_>, &NameServer),
+    cx: &Context<'_>,
+    server: &NameServer,
     location: &Location,
     path: &[Name],
 ) -> Result<Vec<Version>> {
@@ -79,7 +80,7 @@ impl Paths {
     pub(super) async fn versions_of(&self, request: &Request) -> Result<Vec<Version>> {
         let (location, path) = (request.location.clone(), request.path.clone());
         let read =
-            self.read_as(&request.who, move |cx, server| versions((cx, server), &location, &path));
+            self.read_as(&request.who, move |cx, server| versions(cx, server, &location, &path));
         match (read.await?, request.location.dir()) {
             (found, _) if !found.is_empty() => Ok(found),
             (_, Some(_)) => {

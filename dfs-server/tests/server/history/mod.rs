@@ -96,9 +96,9 @@ fn trash_expires_and_snapshots_do_not() {
             site.wait(3 * DAY - HOUR);
             site.maintain().await;
         }
-        let expired = site.restore(("kept", None), RestoreSource::Trash).await;
+        let expired = site.restore("kept", None, RestoreSource::Trash).await;
         assert_eq!(expired.unwrap_err().code, Code::NotFound);
-        site.restore(("early", None), RestoreSource::Trash).await.unwrap();
+        site.restore("early", None, RestoreSource::Trash).await.unwrap();
         assert_eq!(site.program.get("early", None).await.unwrap(), b"early");
         site.wait(400 * DAY);
         site.maintain().await;
@@ -202,7 +202,7 @@ fn steps_of_the_clock_neither_expire_nor_misdate_history() {
                 data
             );
         }
-        site.restore(("removed", None), RestoreSource::Trash).await.unwrap();
+        site.restore("removed", None, RestoreSource::Trash).await.unwrap();
         site.set_clock_error(400 * DAY as i64);
         site.program.delete("f", false).await.unwrap();
         site.set_clock_error(0);
@@ -252,7 +252,7 @@ fn removed_directory_returns_with_its_quota_until_history_ends() {
             Account::Directory(site.paths.make_dir(&root, &dir, 0o755, false).await.unwrap().ino);
         site.paths.set_quota(&root, account, |it| it.inodes = Some(7)).await.unwrap();
         site.paths.remove(&root, &dir, false).await.unwrap();
-        site.restore(("d", None), RestoreSource::Trash).await.unwrap();
+        site.restore("d", None, RestoreSource::Trash).await.unwrap();
         let [(_, path, quota)] = &site.paths.quotas(&root, true).await.unwrap()[..] else {
             panic!()
         };
@@ -292,7 +292,7 @@ fn regression_latest_deletion_is_not_that_with_the_latest_date() {
             site.paths.remove(&user(0), &place("f"), false).await.unwrap();
             site.wait(8);
         }
-        site.restore(("f", None), RestoreSource::Trash).await.unwrap();
+        site.restore("f", None, RestoreSource::Trash).await.unwrap();
         assert_eq!(site.read(0, &place("f")).await.unwrap(), b"new");
     });
 }

@@ -69,7 +69,7 @@ impl Model {
                 let (uid, mode) = (Some(u32::from(n % 3)), Some(0o700 | u32::from(n % 64)));
                 paths.set(&root, &from, SetAttr { uid, mode, ..SetAttr::default() }).await.map(drop)
             }
-            _ => self.site.restore((&new, None), RestoreSource::Trash).await.map(drop),
+            _ => self.site.restore(&new, None, RestoreSource::Trash).await.map(drop),
         };
         println!("change {verb} of {old} and {new}: {done:?}");
         use Code::*;
@@ -95,7 +95,7 @@ impl Model {
             return assert_same(&shown, &self.snapshots[name]);
         }
         let source = RestoreSource::Snapshot(name.into());
-        self.site.restore((&dir, Some("copy")), source).await.unwrap();
+        self.site.restore(&dir, Some("copy"), source).await.unwrap();
         assert_same(&self.site.copy("copy").await.unwrap(), &self.snapshots[name]);
         self.record().await;
         self.site.paths.remove(&user(0), &place("copy"), true).await.unwrap();
@@ -106,7 +106,7 @@ impl Model {
         let (dir, false) = self.anchor(name).await else { return };
         println!("restore {name} of {dir}");
         let before = self.site.copy(&dir).await.unwrap();
-        let done = self.site.restore((&dir, None), RestoreSource::Snapshot(name.into())).await;
+        let done = self.site.restore(&dir, None, RestoreSource::Snapshot(name.into())).await;
         let Restored { undo_snapshot: undo, skipped, .. } = done.unwrap();
         if skipped == [dir.as_bytes()] {
             // Its successor is in a directory that admits more users than the old one did.
@@ -115,7 +115,7 @@ impl Model {
         assert_same(&self.site.copy(&dir).await.unwrap(), &self.snapshots[name]);
         if let Some(undo) = undo.filter(|_| self.random.random()) {
             self.record().await;
-            self.site.restore((&dir, None), RestoreSource::Snapshot(undo)).await.unwrap();
+            self.site.restore(&dir, None, RestoreSource::Snapshot(undo)).await.unwrap();
             assert_same(&self.site.copy(&dir).await.unwrap(), &before);
         }
     }

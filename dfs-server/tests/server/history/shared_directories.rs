@@ -84,8 +84,8 @@ fn regression_undo_keeps_a_hard_link_to_a_file_outside() {
         site.snapshot("d", "s").await.unwrap();
         let file = site.write(0, "outside", b"text").await.unwrap().ino;
         site.link("outside", "d/g").await;
-        let done = site.restore(("d", None), RestoreSource::Snapshot("s".into())).await.unwrap();
-        site.restore(("d", None), RestoreSource::Snapshot(done.undo_snapshot.unwrap()))
+        let done = site.restore("d", None, RestoreSource::Snapshot("s".into())).await.unwrap();
+        site.restore("d", None, RestoreSource::Snapshot(done.undo_snapshot.unwrap()))
             .await
             .unwrap();
         assert_eq!(site.list("d").await.unwrap()["g"].ino, file);
@@ -113,7 +113,7 @@ fn regression_earlier_version_of_a_private_file_stays_private() {
         site.write(1, "d/f", b"new").await.unwrap();
         site.chmod("d/f", 0o600).await;
         let oldest = site.paths.versions(&user(0), &place("d/f")).await.unwrap().remove(0).id;
-        site.restore(("d/f", None), RestoreSource::Version(oldest)).await.unwrap();
+        site.restore("d/f", None, RestoreSource::Version(oldest)).await.unwrap();
         assert_eq!(site.read(1, &place("d/f")).await.unwrap(), b"old");
         assert_eq!(site.list("d").await.unwrap()["f"].mode, 0o600);
     });

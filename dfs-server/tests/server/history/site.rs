@@ -146,7 +146,8 @@ impl Site {
 
     pub async fn restore(
         &self,
-        (path, to): (&str, Option<&str>),
+        path: &str,
+        to: Option<&str>,
         source: RestoreSource,
     ) -> Result<Restored> {
         self.paths.restore(&user(0), (&place(path), to.map(place).as_ref()), source).await

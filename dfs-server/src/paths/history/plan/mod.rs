@@ -175,7 +175,7 @@ impl Step<'_> {
                 let old = old.map(|ino| resolve::attr(&trees.old, ino)).transpose()?;
                 self.mirror(path, old, live_attr(live)?)
             }
-            Task::Create { old, dir, copy } => self.undelete(path, (old, dir), live_attr(copy)?),
+            Task::Create { old, dir, copy } => self.undelete(path, old, dir, live_attr(copy)?),
             Task::Finish => {
                 let planned = self.plan.planned();
                 let Some(dir) = self.plan.open.pop_if(|dir| dir.path == path) else {
@@ -267,12 +267,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    fn undelete(
-        &mut self,
-        path: Vec<Name>,
-        (old, dir): (Ino, Ino),
-        copy: Option<Attr>,
-    ) -> Result<()> {
+    fn undelete(&mut self, path: Vec<Name>, old: Ino, dir: Ino, copy: Option<Attr>) -> Result<()> {
         let old = self.trees.old.inode(old)?.map(|row| row.attr);
         let Some(old) = old else { return self.skip(path) };
         match copy {
