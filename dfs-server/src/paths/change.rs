@@ -46,16 +46,12 @@ impl Paths {
         name: &Name,
         mode: u32,
     ) -> Result<Attr> {
-        let look = async || {
-            let found = session
-                .retry(|caller| async move { self.server.reader.lookup(&caller, dir, name).await });
-            found.await.map(|(found, _)| found)
-        };
-        let found = match lookup_path().await? {
+        let lookup = || self.lookup(session, dir, name);
+        let found = match lookup().await? {
             Some(found) => found,
             None => match self.create_dir(session, dir, name, mode).await {
                 // Another client created it first.
-                Err(error) if error.code == Code::Exists => lookup_path().await?.ok_or(error)?,
+                Err(error) if error.code == Code::Exists => lookup().await?.ok_or(error)?,
                 made => made?,
             },
         };
@@ -204,10 +200,7 @@ impl Paths {
     ) -> Result<(u64, Option<Entry>)> {
         let (mut removed, mut cookie) = (0, 0);
         loop {
-            let page = session.retry(|caller| async move {
-                self.server.reader.list(&caller, dir, cookie, REMOVAL_PAGE, true).await
-            });
-            let (page, _) = page.await?;
+            let page = self.read_dir(session, dir, cookie, REMOVAL_PAGE).await?;
             for (entry, attr) in page.entries {
                 cookie = entry.cookie;
                 let Some(attr) = attr else {

@@ -154,10 +154,7 @@ impl Paths {
         if std::mem::take(&mut level.is_supplied) {
             self.find(session, &Place::File(dir)).await?;
         }
-        let read = session.retry(|caller| async move {
-            self.server.reader.list(&caller, dir, cookie, limit, true).await
-        });
-        let (read, _) = read.await?;
+        let read = self.read_dir(session, dir, cookie, limit).await?;
         (level.entries, level.end) = (read.entries.into(), read.end);
         Ok(())
     }

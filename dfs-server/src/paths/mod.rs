@@ -5,7 +5,6 @@
 //! operations, so it obeys the same permissions, leases and invalidations as a mount. Timed locks
 //! are the only state that this module keeps between calls.
 
-mod batch;
 mod callbacks;
 mod change;
 mod conditional;
@@ -55,7 +54,7 @@ pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
 
 use crate::nameserver::NameServer;
 use crate::nameserver::op::UMASKED;
-use crate::nameserver::resolve::no_directory;
+use crate::nameserver::resolve::{self, no_directory};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
@@ -183,10 +182,31 @@ impl Paths {
         if dir.kind != Kind::Directory {
             return Err(FsError::new(Code::NotDirectory, "the parent is not a directory"));
         }
-        let found = session
-            .retry(|caller| async move { self.server.reader.lookup(&caller, dir.ino, name).await });
-        let (found, _) = found.await?;
+        let found = self.lookup(session, dir.ino, name).await?;
         Ok((dir, name.clone(), found))
+    }
+
+    async fn lookup(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+        name: &Name,
+    ) -> Result<Option<Attr>> {
+        let reader = &self.server.reader;
+        Ok(session.retry(|caller| async move { reader.lookup(&caller, dir, name).await }).await?.0)
+    }
+
+    /// A page of a directory, with attributes.
+    async fn read_dir(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+        cookie: u64,
+        limit: usize,
+    ) -> Result<resolve::Page> {
+        let reader = &self.server.reader;
+        let list = |caller| async move { reader.list(&caller, dir, cookie, limit, true).await };
+        Ok(session.retry(list).await?.0)
     }
 }
 

@@ -55,10 +55,8 @@ impl Paths {
                 self.server.reader.access_undelegated(&session.caller(), dir, READ | EXEC).await?;
                 session.retry(|_| self.server.coherence.recall_below(dir)).await?;
             }
-            let page = session.retry(|caller| async move {
-                self.server.reader.list(&caller, dir, cookie, READDIR_PAGE, true).await
-            });
-            let (page, who) = (page.await?.0, session.caller().who);
+            let page = self.read_dir(&session, dir, cookie, READDIR_PAGE).await?;
+            let who = session.caller().who;
             let next = page.entries.last().filter(|_| !page.end).map(|(entry, _)| entry.cookie);
             let entries = self.server.blocking(move |server| {
                 let (cx, store) =

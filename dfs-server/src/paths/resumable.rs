@@ -56,7 +56,7 @@ impl Paths {
         let result = Box::pin(async {
             let session = self.session(user)?;
             let target = tokio::select! {
-                target = self.target( &session, user, place, how) => target?,
+                target = self.target(&session, user, place, how) => target?,
                 () = attempt.superseded() => return Err(superseded()),
             };
             current = self.current_version(&session, &target).await;

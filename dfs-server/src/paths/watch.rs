@@ -116,15 +116,12 @@ impl Watch<'_> {
 
     /// Reports the contents of a new directory, recursively if requested.
     async fn list(&mut self, dir: Ino) -> Result<()> {
-        let (server, session, mut left) = (&self.paths.server, self.session, vec![dir]);
+        let (paths, session, mut left) = (self.paths, self.session, vec![dir]);
         while let Some(dir) = left.pop() {
             let (mut cookie, mut end) = (0, false);
             while !end {
-                let page = session.retry(|caller| async move {
-                    server.reader.list(&caller, dir, cookie, READDIR_PAGE, true).await
-                });
-                let page = match page.await {
-                    Ok((page, _)) => page,
+                let page = match paths.read_dir(session, dir, cookie, READDIR_PAGE).await {
+                    Ok(page) => page,
                     // Otherwise the watcher would never receive anything.
                     Err(error) if error.code == Code::AccessDenied && dir == self.root => {
                         return Err(error);
@@ -161,12 +158,10 @@ impl Watch<'_> {
                 Item::DirNames { .. } | Item::DirAll { .. } | Item::Undelegate { .. } => {}
             }
         }
-        let (server, session) = (&self.paths.server, self.session);
+        let (paths, session) = (self.paths, self.session);
         for (dir, name) in &names {
-            let look = session
-                .retry(|caller| async move { server.reader.lookup(&caller, *dir, name).await });
-            let attr = match look.await {
-                Ok((attr, _)) => attr,
+            let attr = match paths.lookup(session, *dir, name).await {
+                Ok(attr) => attr,
                 Err(error) if is_hidden(&error) => None,
                 Err(error) => return Err(error),
             };

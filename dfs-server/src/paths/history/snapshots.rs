@@ -1,11 +1,11 @@
 //! Creates, deletes, lists and schedules snapshots.
 
 use super::Request;
-use crate::nameserver::NameServer;
 use crate::nameserver::old_paths::{Location, joined, snapshots_named};
 use crate::nameserver::resolve::Context;
 use crate::nameserver::timeline::SnapshotKind;
 use crate::paths::{Paths, Place, User};
+use crate::storage::metadata::Read;
 use crate::storage::metadata::records::{Anchor, Point, Schedule};
 use dfs_core::history::check_snapshot_name;
 use dfs_core::{Code, FsError, Result};
@@ -35,22 +35,27 @@ impl Request {
     }
 }
 
-/// Describes an anchor that is on the path to `location`, or below it and the caller's business.
-fn listed<T>(
-    (cx, server): (&Context<'_>, &NameServer),
-    (location, root_depth, is_admin): (&Location, usize, bool),
-    anchor: &Anchor,
-    creator: u32,
-    record: T,
-) -> Result<Option<Listed<T>>> {
-    let store = &*server.store;
-    let found = Location::of_anchor(store, cx.cookie_key, anchor)?;
-    let is_own = is_admin || [creator, anchor.owner].contains(&cx.who.uid);
-    let is_shown = location.depth_of(store, anchor)?.is_some()
-        || is_own && found.names.starts_with(&location.names);
-    let path = joined(found.names.get(root_depth..).unwrap_or_default());
-    let is_removed = found.dir().is_none() || !found.has(store, anchor)?;
-    Ok(is_shown.then_some(Listed { path, is_removed, record }))
+/// The position from which a caller lists snapshots and schedules.
+struct Listing<'a> {
+    cx: &'a Context<'a>,
+    store: &'a dyn Read,
+    location: &'a Location,
+    root_depth: usize,
+    is_admin: bool,
+}
+
+impl Listing<'_> {
+    /// Describes an anchor that is on the path to `location`, or below it and the caller's own.
+    fn entry<T>(&self, anchor: &Anchor, creator: u32, record: T) -> Result<Option<Listed<T>>> {
+        let Listing { cx, store, location, root_depth, is_admin } = *self;
+        let found = Location::of_anchor(store, cx.cookie_key, anchor)?;
+        let is_own = is_admin || [creator, anchor.owner].contains(&cx.who.uid);
+        let is_shown = location.depth_of(store, anchor)?.is_some()
+            || is_own && found.names.starts_with(&location.names);
+        let path = joined(found.names.get(root_depth..).unwrap_or_default());
+        let is_removed = found.dir().is_none() || !found.has(store, anchor)?;
+        Ok(is_shown.then_some(Listed { path, is_removed, record }))
+    }
 }
 
 impl Paths {
@@ -126,7 +131,8 @@ impl Paths {
         let result = async {
             let Request { who, path, location, .. } = self.request(user, place).await?;
             self.read_as(&who, move |cx, server| {
-                let scope = (&location, location.names.len() - path.len(), is_admin);
+                let (store, root_depth) = (&*server.store, location.names.len() - path.len());
+                let listing = Listing { cx, store, location: &location, root_depth, is_admin };
                 let (points, schedules) = {
                     let tables = server.catalog.tables();
                     (snapshots_named(&tables, None), tables.schedules.clone())
@@ -134,18 +140,10 @@ impl Paths {
                 let mut found = (Vec::new(), Vec::new());
                 for (_, point) in points {
                     let Some(record) = point.snapshot.clone() else { continue };
-                    found.0.extend(listed(
-                        (cx, server),
-                        scope,
-                        &record.anchor,
-                        record.creator,
-                        point,
-                    )?);
+                    found.0.extend(listing.entry(&record.anchor, record.creator, point)?);
                 }
                 for record in schedules.into_values() {
-                    found.1.extend(listed(
-                        (cx, server),
-                        scope,
+                    found.1.extend(listing.entry(
                         &record.anchor,
                         record.creator,
                         record.clone(),

@@ -122,7 +122,7 @@ fn budget_drops_the_oldest_history_but_not_that_of_the_last_hour() {
             site.maintain().await;
             let entries = site.paths.trash(&user(0), &place(""), false).await.unwrap();
             left.push(Vec::from_iter(
-                entries.into_iter().flat_map(|snapshot| snapshot.entry.removal.name),
+                entries.into_iter().flat_map(|trashed| trashed.entry.removal.name),
             ));
             site.wait(2 * HOUR);
         }
