@@ -246,9 +246,8 @@ impl Meta for Services {
                 kind: kind_from(req.kind)?,
                 rdev: req.rdev,
             };
-            Ok(entry_rep(
-                &self.server.mutator.mutate(self.caller(&req), Mutation::new(mknod)).await?,
-            ))
+            let mutation = Mutation::new(mknod);
+            Ok(entry_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
         .await
     }
@@ -291,9 +290,8 @@ impl Meta for Services {
             let at = local_time(req.at)?;
             let rmdir = op::Rmdir { dir: ino_from(req.dir), name: Name::new(&req.name)?, at };
             let rmdir = with_expected_inode(rmdir, req.dir, &req.name, req.expected_ino)?;
-            Ok(remove_rep(
-                &self.server.mutator.mutate(self.caller(&req), Mutation::new(rmdir)).await?,
-            ))
+            let mutation = Mutation::new(rmdir);
+            Ok(remove_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
         })
         .await
     }

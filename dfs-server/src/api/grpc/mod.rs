@@ -7,7 +7,6 @@
 mod admin;
 mod auth;
 mod bounded;
-mod break_locks;
 mod calls;
 mod care;
 mod cluster;

@@ -1,7 +1,7 @@
 //! HTTP authentication. A server with authentication enabled accepts the operator's token, a user's
 //! token, or a Kerberos ticket (RFC 4559).
 
-use super::response::ErrorResponse;
+use super::response::HttpError;
 use super::{Http, caller, cookie, page};
 use crate::auth::{self, HttpUser, Security};
 use axum::extract::Request;
@@ -107,7 +107,7 @@ async fn as_user(http: &Http, routes: &Router<Http>, user: HttpUser, request: Re
         if let Some(security) = &http.security {
             security.audit().note("refused", &user.name, path);
         }
-        return ErrorResponse::from(error).into_response();
+        return HttpError::from(error).into_response();
     }
     let answered = routes.clone().with_state(http.of(user)).oneshot(request).await;
     answered.unwrap_or_else(|never| match never {})
@@ -154,7 +154,7 @@ fn unauthorized(request: &Request, error: FsError) -> Response {
     if is_browser && request.method() == Method::GET && request.uri().path() == "/" {
         return (StatusCode::UNAUTHORIZED, Extension(error), page::index()).into_response();
     }
-    ErrorResponse::new(StatusCode::UNAUTHORIZED, error.code, error.message).into_response()
+    HttpError::new(StatusCode::UNAUTHORIZED, error.code, error.message).into_response()
 }
 
 #[test]

@@ -1,8 +1,9 @@
-//! The identity and the privileges of the caller of a request.
+//! The identity, client name and privileges of the caller of a request.
 
 use super::Http;
-use super::response::{Answer, ErrorResponse, json_of};
+use super::response::{Answer, HttpError, json_of};
 use super::url::Query;
+use crate::paths::User;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use dfs_core::{Code, FsError, Result};
@@ -77,5 +78,24 @@ pub async fn explain_denial(http: &Http, response: Response) -> Response {
          or give that user permission on the file or directory",
         error.message
     );
-    ErrorResponse::new(response.status(), error.code, text).into_response()
+    HttpError::new(response.status(), error.code, text).into_response()
+}
+
+/// Longest name of a client in bytes.
+const NAME_MAX: usize = 100;
+
+/// The `client` parameter, which names the owner of locks and the receiver of notifications.
+pub fn client_name(query: &Query) -> Answer<Option<&str>> {
+    match query.text("client")? {
+        "" => Ok(None),
+        name if name.len() <= NAME_MAX => Ok(Some(name)),
+        _ => Err(HttpError::invalid(format!("client is longer than {NAME_MAX} bytes"))),
+    }
+}
+
+/// The request's user, with the client name from the query.
+pub fn user(http: &Http, query: &Query) -> Answer<User> {
+    let named = client_name(query)?.map(|client| format!("HTTP {client}"));
+    let user = http.user.clone();
+    Ok(User { client: named.unwrap_or(user.client), ..user })
 }

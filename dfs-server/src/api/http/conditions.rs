@@ -1,6 +1,6 @@
 //! Conditional and range requests (RFC 9110, 13 and 14).
 
-use super::response::ErrorResponse;
+use super::response::HttpError;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -167,7 +167,7 @@ pub async fn without_validators(request: Request, next: Next) -> Response {
     verdict
         .into_result()
         .map(|()| StatusCode::NOT_MODIFIED)
-        .map_err(ErrorResponse::from)
+        .map_err(HttpError::from)
         .into_response()
 }
 

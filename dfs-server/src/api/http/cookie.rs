@@ -1,7 +1,7 @@
 //! Finds the token of a request, and keeps a browser's token in a cookie that scripts cannot read.
 
 use super::origin::Origin;
-use super::response::{Answer, ErrorResponse};
+use super::response::{Answer, HttpError};
 use super::url::Query;
 use super::{Http, PublicUrl};
 use axum::extract::State;
@@ -45,7 +45,7 @@ pub async fn sign_in(State(http): State<Http>, query: Query, headers: HeaderMap)
         let text = "cannot sign in: authentication is disabled";
         return Err(FsError::new(Code::NotSupported, text).into());
     }
-    let missing = || ErrorResponse::invalid("send the token as 'Authorization: Bearer TOKEN'");
+    let missing = || HttpError::invalid("send the token as 'Authorization: Bearer TOKEN'");
     let token = bearer(&headers).ok_or_else(missing)?;
     let cookie = format!("{token}; {}", attributes(&http, &headers));
     Ok(with_cookie(StatusCode::NO_CONTENT.into_response(), &cookie))

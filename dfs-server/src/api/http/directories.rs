@@ -3,7 +3,7 @@
 use super::Http;
 use super::conditions::{Preconditions, etag};
 use super::document::document;
-use super::response::{Answer, ErrorResponse, json_of, json_with};
+use super::response::{Answer, HttpError, json_of, json_with};
 use super::url::{self, At, Query};
 use crate::paths::{ANY_DIR_MODE, Filter, Step};
 use axum::body::Body;
@@ -95,7 +95,7 @@ fn steps(token: &str) -> Answer<Vec<Step>> {
     };
     let steps = token.split('.').filter(|text| !text.is_empty()).map(step).collect::<Option<_>>();
     steps.ok_or_else(|| {
-        ErrorResponse::invalid("after must be the value of 'after' in the previous page")
+        HttpError::invalid("after must be the value of 'after' in the previous page")
     })
 }
 
@@ -130,7 +130,7 @@ struct Move {
 
 /// Renames a file or directory.
 pub async fn rename(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    let user = super::client_name::user(&http, &query.only(&["client"])?)?;
+    let user = super::caller::user(&http, &query.only(&["client"])?)?;
     let Move { from, to, noreplace } = document(body, DOCUMENT_MAX).await?;
     let (from, to) = (url::place(&from)?, url::place(&to)?);
     let moved = Box::pin(http.paths.rename(&user, &from, &to, noreplace)).await?;

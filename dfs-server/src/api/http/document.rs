@@ -1,6 +1,6 @@
 //! Requests whose body is a JSON document.
 
-use super::response::{Answer, ErrorResponse};
+use super::response::{Answer, HttpError};
 use axum::body::Body;
 use dfs_core::{Code, FsError};
 use futures_util::StreamExt;
@@ -15,8 +15,7 @@ const MESSAGE_MAX: usize = 500;
 
 /// Reads and parses a body of at most `max` bytes.
 pub async fn document<T: DeserializeOwned>(body: Body, max: usize) -> Answer<T> {
-    let cut =
-        || ErrorResponse::invalid(format!("the body is truncated or longer than {max} bytes"));
+    let cut = || HttpError::invalid(format!("the body is truncated or longer than {max} bytes"));
     let stalled = |_| FsError::new(Code::Unavailable, "the sender has stalled");
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
     while let Some(chunk) = timeout(STALLED, chunks.next()).await.map_err(stalled)? {
@@ -26,7 +25,7 @@ pub async fn document<T: DeserializeOwned>(body: Body, max: usize) -> Answer<T> 
     serde_json::from_slice(bytes.strip_prefix(dfs_core::text::UTF8_BOM).unwrap_or(&bytes)).map_err(
         |error| {
             let error: String = error.to_string().chars().take(MESSAGE_MAX).collect();
-            ErrorResponse::invalid(format!("invalid request body: {error}"))
+            HttpError::invalid(format!("invalid request body: {error}"))
         },
     )
 }

@@ -2,7 +2,7 @@
 
 use super::Http;
 use super::conditions::{Preconditions, Validators, Verdict, part};
-use super::response::{Answer, ErrorResponse};
+use super::response::{Answer, HttpError};
 use super::url::{At, Query};
 use super::{auth, locks, sessions};
 use crate::api::log_refusal;
@@ -77,7 +77,7 @@ pub async fn read(
         StatusCode::NOT_MODIFIED => (status.into_response(), None),
         StatusCode::RANGE_NOT_SATISFIABLE => {
             let text = format!("the file has {} bytes", attr.size);
-            let refusal = ErrorResponse::new(status, Code::OutOfRange, text);
+            let refusal = HttpError::new(status, Code::OutOfRange, text);
             (refusal.into_response(), Some(format!("bytes */{}", attr.size)))
         }
         _ => {
@@ -242,10 +242,10 @@ async fn store(
     headers: &HeaderMap,
     source: &mut Incoming,
 ) -> Answer {
-    let user = super::client_name::user(http, &query.only(&["client"])?)?;
+    let user = super::caller::user(http, &query.only(&["client"])?)?;
     source.counts = http.server.traffic.program(&user.client);
     if headers.contains_key(header::CONTENT_RANGE) {
-        return Err(ErrorResponse::invalid("Content-Range is not supported: send the whole file"));
+        return Err(HttpError::invalid("Content-Range is not supported: send the whole file"));
     }
     let is_new = matches!(place, Place::Path(_))
         && http.paths.stat(&http.user, place).await.is_err_and(|e| e.code == Code::NotFound);

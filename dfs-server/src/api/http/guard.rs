@@ -3,7 +3,7 @@
 use super::Http;
 use super::auth::admit;
 use super::origin::Origin;
-use super::response::{Answer, ErrorResponse};
+use super::response::{Answer, HttpError};
 use crate::api::log_refusal;
 use axum::Router;
 use axum::extract::{Request, State};
@@ -64,7 +64,7 @@ pub async fn watch(State(guard): State<Guard>, request: Request, next: Next) -> 
 fn check(http: &Http, request: &Request) -> Answer<()> {
     let (origin, public_url) = (http.origin, http.public_url.as_deref());
     let is_public = |host| public_url.is_some_and(|url| url.is_at(host));
-    let refuse = |status, text| Err(ErrorResponse::new(status, Code::AccessDenied, text));
+    let refuse = |status, text| Err(HttpError::new(status, Code::AccessDenied, text));
     let headers = request.headers();
     let mut hosts = headers.get_all(header::HOST).iter();
     // DNS rebinding can point a foreign name here, but it cannot forge the `Host` header.
@@ -78,11 +78,7 @@ fn check(http: &Http, request: &Request) -> Answer<()> {
                 ),
                 Origin::Encrypted => "the request has no valid Host header".into(),
             };
-            return Err(ErrorResponse::new(
-                StatusCode::MISDIRECTED_REQUEST,
-                Code::AccessDenied,
-                text,
-            ));
+            return Err(HttpError::new(StatusCode::MISDIRECTED_REQUEST, Code::AccessDenied, text));
         }
     };
     let says = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);

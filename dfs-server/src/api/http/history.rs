@@ -3,7 +3,7 @@
 use super::Http;
 use super::directories::{DOCUMENT_MAX, node, node_with};
 use super::document::document;
-use super::response::{Answer, ErrorResponse, json_of};
+use super::response::{Answer, HttpError, json_of};
 use super::url::{self, At, Query};
 use crate::nameserver::old_paths::joined;
 use crate::paths::{Listed, RestoreSource, TrashedName, Version};
@@ -59,7 +59,7 @@ fn trash_entry(TrashedName { entry, bytes, entries }: TrashedName) -> Value {
 }
 
 fn entry_id(text: &str) -> Answer<u64> {
-    text.parse().map_err(|_| ErrorResponse::invalid("'id' must be that of an entry of the trash"))
+    text.parse().map_err(|_| HttpError::invalid("'id' must be that of an entry of the trash"))
 }
 
 /// Deletes the entries of the trash at and below a path, or one of them.
@@ -92,7 +92,7 @@ fn snapshot(Listed { path, is_removed, record }: Listed<Point>) -> Value {
 
 fn snapshot_name(query: Query) -> Answer<String> {
     match query.only(&["name"])?.text("name")? {
-        "" => Err(ErrorResponse::invalid("the parameter 'name' is missing")),
+        "" => Err(HttpError::invalid("the parameter 'name' is missing")),
         name => Ok(name.into()),
     }
 }
@@ -132,13 +132,13 @@ pub async fn restore(State(http): State<Http>, query: Query, body: Body) -> Answ
     let entry = id.as_deref().map(entry_id).transpose()?;
     let source = match (version, snapshot, trash) {
         (_, _, false) if entry.is_some() => {
-            return Err(ErrorResponse::invalid("'id' needs 'trash'"));
+            return Err(HttpError::invalid("'id' needs 'trash'"));
         }
         (Some(id), None, false) => RestoreSource::Version(id),
         (None, Some(name), false) => RestoreSource::Snapshot(name),
         (None, None, true) => entry.map_or(RestoreSource::Trash, RestoreSource::TrashEntry),
         _ => {
-            return Err(ErrorResponse::invalid(
+            return Err(HttpError::invalid(
                 "give exactly one of 'version', 'snapshot' and 'trash'",
             ));
         }

@@ -2,9 +2,9 @@
 //! inode number.
 
 use super::Http;
-use super::client_name;
+use super::caller;
 use super::guard::is_same_origin;
-use super::response::{Answer, ErrorResponse, json_of};
+use super::response::{Answer, HttpError, json_of};
 use super::url::Query;
 use crate::paths::{Fetched, Place, TimedLock, User};
 use axum::extract::State;
@@ -48,14 +48,14 @@ pub async fn fetch(
         "" | "r" => Ok((http.paths.fetch(user, place, part).await?, None)),
         "w" if !is_same_origin(headers) => {
             let text = "cross-origin requests cannot lock a file";
-            Err(ErrorResponse::new(StatusCode::FORBIDDEN, Code::AccessDenied, text))
+            Err(HttpError::new(StatusCode::FORBIDDEN, Code::AccessDenied, text))
         }
         "w" => {
             let how = (token(headers)?, term);
             let (fetched, lock) = http.paths.fetch_to_write(user, place, how, part).await?;
             Ok((fetched, Some(lock)))
         }
-        other => Err(ErrorResponse::invalid(format!("mode must be r or w, not '{other}'"))),
+        other => Err(HttpError::invalid(format!("mode must be r or w, not '{other}'"))),
     }
 }
 
@@ -63,7 +63,7 @@ pub async fn fetch(
 pub async fn unlock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     let query = query.only(&["client"])?;
     match number(&uri) {
-        Ok(ino) => http.paths.unlock_persistent(&client_name::user(&http, &query)?, ino).await?,
+        Ok(ino) => http.paths.unlock_persistent(&caller::user(&http, &query)?, ino).await?,
         Err(_) => http.paths.unlock(&http.user, last(&uri).parse()?)?,
     }
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -75,13 +75,13 @@ pub async fn lock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
     let write = match query.text("mode")? {
         "w" => true,
         "r" => false,
-        other => return Err(ErrorResponse::invalid(format!("mode must be r or w, not '{other}'"))),
+        other => return Err(HttpError::invalid(format!("mode must be r or w, not '{other}'"))),
     };
     let wait = match query.text("wait")? {
         "" => LEASE_WAIT_MAX,
         _ => Duration::from_secs(query.number("wait")? as u64),
     };
-    let user = client_name::user(&http, &query)?;
+    let user = caller::user(&http, &query)?;
     Box::pin(http.paths.lock_persistent(&user, number(&uri)?, write, wait)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -109,5 +109,5 @@ fn number(uri: &Uri) -> Answer<Ino> {
     last(uri)
         .parse()
         .map(Ino)
-        .map_err(|_| ErrorResponse::invalid("a lock needs the file's inode number"))
+        .map_err(|_| HttpError::invalid("a lock needs the file's inode number"))
 }

@@ -2,7 +2,7 @@
 
 use super::Http;
 use super::document::document;
-use super::response::{Answer, ErrorResponse, json_of, json_with};
+use super::response::{Answer, HttpError, json_of, json_with};
 use super::url::Query;
 use crate::auth::{self, Member, Security};
 use axum::body::Body;
@@ -37,32 +37,32 @@ pub async fn add(State(http): State<Http>, query: Query, body: Body) -> Answer {
     query.only(&[])?;
     let asked: Value = document(body, DOCUMENT_MAX).await?;
     let asked =
-        asked.as_object().ok_or_else(|| ErrorResponse::invalid("the body must be an object"))?;
+        asked.as_object().ok_or_else(|| HttpError::invalid("the body must be an object"))?;
     let mut all = json::rights(&Rights::default());
     (all["name"], all["days"], all["token"]) = ("".into(), 0.into(), false.into());
     for (key, value) in asked {
         match all.get_mut(key) {
             // It would mean "no restriction".
             Some(_) if value.as_str().is_some_and(|text| text.trim().is_empty()) => {
-                return Err(ErrorResponse::invalid(format!(
+                return Err(HttpError::invalid(format!(
                     "'{key}' is empty: give a value or omit it"
                 )));
             }
             Some(known) => *known = value.clone(),
             None => {
-                return Err(ErrorResponse::invalid(format!(
+                return Err(HttpError::invalid(format!(
                     "unknown field '{key}'; the fields are {all}"
                 )));
             }
         }
     }
-    let rights = json::rights_from(&all).map_err(ErrorResponse::invalid)?;
+    let rights = json::rights_from(&all).map_err(HttpError::invalid)?;
     let name =
-        all["name"].as_str().ok_or_else(|| ErrorResponse::invalid("name must be text"))?.to_owned();
+        all["name"].as_str().ok_or_else(|| HttpError::invalid("name must be text"))?.to_owned();
     let days = all["days"].as_u64().and_then(|days| u32::try_from(days).ok());
-    let days = days.ok_or_else(|| ErrorResponse::invalid("days must be a number"))?;
+    let days = days.ok_or_else(|| HttpError::invalid("days must be a number"))?;
     let is_token =
-        all["token"].as_bool().ok_or_else(|| ErrorResponse::invalid("token must be a boolean"))?;
+        all["token"].as_bool().ok_or_else(|| HttpError::invalid("token must be a boolean"))?;
     let by = http.audit_name();
     let invite = move |security: &Security| {
         let mut reply = if is_token {

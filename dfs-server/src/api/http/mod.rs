@@ -8,14 +8,12 @@
 mod archive;
 mod auth;
 mod caller;
-mod client_name;
 mod conditions;
 mod cookie;
 mod directories;
 mod document;
 mod files;
 mod guard;
-mod health;
 mod history;
 mod lock_list;
 mod locks;
@@ -51,7 +49,7 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use dfs_core::Code;
 use dfs_core::access::Credentials;
 use origin::Origin;
-use response::ErrorResponse;
+use response::HttpError;
 use sessions::Sessions;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -184,8 +182,8 @@ impl Http {
     }
 }
 
-fn refuse(status: StatusCode, text: &str) -> ErrorResponse {
-    ErrorResponse::new(status, Code::NotSupported, text)
+fn refuse(status: StatusCode, text: &str) -> HttpError {
+    HttpError::new(status, Code::NotSupported, text)
 }
 
 /// The API routes, as described in `openapi.json`.
@@ -194,7 +192,7 @@ pub fn all_routes() -> impl Iterator<Item = (&'static str, MethodRouter<Http>)> 
         get(history::snapshots).post(history::create_snapshot).delete(history::delete_snapshot);
     routes().into_iter().chain([
         ("/v1/auth/session", post(cookie::sign_in).delete(cookie::sign_out)),
-        ("/v1/health", get(health::checks)),
+        ("/v1/health", get(operators::health_checks)),
         ("/v1/versions/{*path}", get(history::versions)),
         ("/v1/trash/{*path}", get(history::trash).delete(history::purge)),
         ("/v1/snapshots/{*path}", snapshots),

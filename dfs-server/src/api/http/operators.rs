@@ -1,8 +1,9 @@
-//! Operator endpoints: sessions, leases, locks, status and metrics.
+//! Operator endpoints: sessions, leases, locks, status, health and metrics.
 
 use super::Http;
 use super::response::{Answer, json_of, json_text};
 use super::url::Query;
+use crate::maintenance::health;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -11,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dfs_core::SessionId;
 use dfs_core::page::{Key, Page, PageRequest};
+use dfs_proto::health::of_status;
 use dfs_proto::json;
 use dfs_proto::v1::{GrantInfo, StatusRep};
 use futures_util::stream;
@@ -81,4 +83,22 @@ where
 
 fn prometheus(text: String) -> Response {
     ([(header::CONTENT_TYPE, dfs_metrics::CONTENT_TYPE)], text).into_response()
+}
+
+/// Runs the checks of `dfs health`. Only an administrator sees the paths of affected files.
+pub async fn health_checks(State(http): State<Http>, query: Query) -> Answer {
+    query.only(&[])?;
+    let mut checks = Vec::new();
+    // Otherwise there is no status, and the check `metadata` reports why.
+    if http.server.store.check_available().is_ok() {
+        let status = StatusRep { secured: http.security.is_some(), ..http.server.status()? };
+        checks.extend(of_status(&status));
+    }
+    let cluster = http.cluster.as_ref().filter(|cluster| cluster.is_shared());
+    let polled = health::poll(&http.server, cluster, &http.monitor, http.collector.as_deref());
+    checks.extend(Box::pin(polled).await);
+    if !http.is_admin() {
+        checks.iter_mut().for_each(|check| check.paths.clear());
+    }
+    Ok(json_of(&checks.iter().map(json::health_check).collect()))
 }

@@ -7,36 +7,36 @@ use dfs_core::{Code, FsError};
 use serde_json::{Value, json};
 
 /// The result of a handler.
-pub type Answer<T = Response> = Result<T, ErrorResponse>;
+pub type Answer<T = Response> = Result<T, HttpError>;
 
 /// An error response.
 #[derive(Debug)]
-pub struct ErrorResponse {
+pub struct HttpError {
     status: StatusCode,
     error: FsError,
 }
 
-impl ErrorResponse {
+impl HttpError {
     /// An error with an explicit status instead of its code's default.
-    pub fn new(status: StatusCode, code: Code, text: impl Into<String>) -> ErrorResponse {
-        ErrorResponse { status, error: FsError::new(code, text) }
+    pub fn new(status: StatusCode, code: Code, text: impl Into<String>) -> HttpError {
+        HttpError { status, error: FsError::new(code, text) }
     }
 
     /// A malformed request.
-    pub fn invalid(text: impl Into<String>) -> ErrorResponse {
+    pub fn invalid(text: impl Into<String>) -> HttpError {
         FsError::new(Code::Invalid, text).into()
     }
 }
 
-impl From<FsError> for ErrorResponse {
-    fn from(error: FsError) -> ErrorResponse {
-        ErrorResponse { status: status_of(error.code), error }
+impl From<FsError> for HttpError {
+    fn from(error: FsError) -> HttpError {
+        HttpError { status: status_of(error.code), error }
     }
 }
 
-impl IntoResponse for ErrorResponse {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        let ErrorResponse { status, error } = self;
+        let HttpError { status, error } = self;
         let name = format!("{:?}", error.code);
         // Strip the payload that some codes have.
         let name = name.split('(').next();

@@ -2,10 +2,10 @@
 
 use super::Http;
 use super::auth;
-use super::client_name::{self, named};
+use super::caller::{self, client_name};
 use super::conditions::etag;
 use super::directories::{below, node};
-use super::response::{Answer, ErrorResponse};
+use super::response::{Answer, HttpError};
 use super::serving::wait_stopped;
 use super::url::{At, Query};
 use crate::paths::{Callback, FetchedVersions, Place, User, WatchEvent};
@@ -55,27 +55,25 @@ impl Sessions {
 
 /// The user for a fetch. A named client is also subscribed to changes of the file.
 pub async fn user(http: &Http, place: &Place, query: &Query) -> Answer<User> {
-    let Some(client) = named(query)? else { return Ok(http.user.clone()) };
+    let Some(client) = client_name(query)? else { return Ok(http.user.clone()) };
     // Subscribe before reading, so that a concurrent change is at worst reported needlessly.
     http.sessions.of(http, client).note(&http.paths.stat(&http.user, place).await?);
-    client_name::user(http, query)
+    caller::user(http, query)
 }
 
 /// Streams changes below a directory, or of the files that a named client has fetched.
 pub async fn changes(State(http): State<Http>, At(place): At, query: Query) -> Answer {
     let query = query.only(&["client", "recursive"])?;
     let recursive = query.text("recursive")?.is_empty() || query.flag("recursive")?;
-    let Some(client) = named(&query)? else {
+    let Some(client) = client_name(&query)? else {
         let update = http.paths.watch(&http.user, &place, recursive).await?;
         let (above, mut live) = (place.path(), false);
         return events(&http, update, move |update| of_table(&above, &mut live, &update));
     };
     if place != Place::Path(Vec::new()) {
-        return Err(ErrorResponse::invalid(
-            "the parameter 'client' cannot be combined with a path",
-        ));
+        return Err(HttpError::invalid("the parameter 'client' cannot be combined with a path"));
     }
-    let user = client_name::user(&http, &query)?;
+    let user = caller::user(&http, &query)?;
     let (update, mut begun) =
         (http.paths.watch_known(&user, http.sessions.of(&http, client))?, false);
     events(&http, update, move |update: Vec<Callback>| {

@@ -1,6 +1,6 @@
 //! Percent-encoding of paths, which may contain any byte, and query parameters.
 
-use super::response::{Answer, ErrorResponse};
+use super::response::{Answer, HttpError};
 use crate::paths::Place;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 pub fn decode(text: &str) -> Answer<Vec<u8>> {
     let is_escape = |rest: &str| rest.as_bytes().get(..2).and_then(hex::decode).is_some();
     if !text.split('%').skip(1).all(is_escape) {
-        return Err(ErrorResponse::invalid("write a literal '%' as %25"));
+        return Err(HttpError::invalid("write a literal '%' as %25"));
     }
     Ok(percent_decode_str(text).collect())
 }
@@ -36,13 +36,13 @@ pub fn place(path: &str) -> Answer<Place> {
 pub struct At(pub Place);
 
 impl<S: Sync> FromRequestParts<S> for At {
-    type Rejection = ErrorResponse;
+    type Rejection = HttpError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Answer<At> {
         let rest = parts.uri.path().strip_prefix("/v1/").and_then(|path| path.split_once('/'));
         Ok(At(match rest {
             Some(("ids" | "fetch" | "store", id)) => {
-                let id = id.parse().map_err(|_| ErrorResponse::invalid("id must be a number"))?;
+                let id = id.parse().map_err(|_| HttpError::invalid("id must be a number"))?;
                 Place::File(Ino(id))
             }
             _ => place(rest.map_or("", |(_, path)| path))?,
@@ -54,7 +54,7 @@ impl<S: Sync> FromRequestParts<S> for At {
 pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl<S: Sync> FromRequestParts<S> for Query {
-    type Rejection = ErrorResponse;
+    type Rejection = HttpError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Answer<Query> {
         let text = parts.uri.query().unwrap_or_default().replace('+', " ");
@@ -74,7 +74,7 @@ impl Query {
             Some((key, _)) => {
                 let key = String::from_utf8_lossy(key);
                 let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-                Err(ErrorResponse::invalid(format!("unknown parameter '{key}'; accepted: {known}")))
+                Err(HttpError::invalid(format!("unknown parameter '{key}'; accepted: {known}")))
             }
         }
     }
@@ -83,7 +83,7 @@ impl Query {
     pub fn text(&self, key: &str) -> Answer<&str> {
         let found = self.0.iter().find(|(found, _)| found == key.as_bytes());
         let text = str::from_utf8(found.map_or(b"", |(_, value)| value));
-        text.map_err(|_| ErrorResponse::invalid(format!("{key} is not valid UTF-8")))
+        text.map_err(|_| HttpError::invalid(format!("{key} is not valid UTF-8")))
     }
 
     /// All values of a parameter that may be repeated.
@@ -97,9 +97,7 @@ impl Query {
         match self.text(key)? {
             "true" => Ok(true),
             "false" | "" => Ok(false),
-            other => {
-                Err(ErrorResponse::invalid(format!("{key} must be true or false, not '{other}'")))
-            }
+            other => Err(HttpError::invalid(format!("{key} must be true or false, not '{other}'"))),
         }
     }
 
@@ -107,9 +105,9 @@ impl Query {
     pub fn number(&self, key: &str) -> Answer<usize> {
         match self.text(key)? {
             "" => Ok(0),
-            text => text.parse().map_err(|_| {
-                ErrorResponse::invalid(format!("{key} must be a number, not '{text}'"))
-            }),
+            text => text
+                .parse()
+                .map_err(|_| HttpError::invalid(format!("{key} must be a number, not '{text}'"))),
         }
     }
 }

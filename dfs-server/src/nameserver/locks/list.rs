@@ -4,6 +4,8 @@
 //! there may be millions, so a page reads a bounded number of them. Timed locks and range tokens
 //! are leases.
 
+use super::leases::grant_to;
+use super::record::held_to;
 use crate::nameserver::namespace::lock_check::LockCheck;
 use crate::nameserver::op;
 use crate::nameserver::replies::wire_size;
@@ -13,7 +15,7 @@ use crate::storage::metadata::codec;
 use dfs_core::page::{Key, Page, PageRequest};
 use dfs_core::persistent_lock::{Holder, Holders};
 use dfs_core::{Code, FsError, Ino, Result, SessionId};
-use dfs_proto::v1::{LockHolder, LockInfo};
+use dfs_proto::v1::{GrantInfo, LockHolder, LockInfo};
 use std::sync::Arc;
 
 /// The most files with persistent locks on one page.
@@ -112,6 +114,39 @@ impl LockList {
             ..LockInfo::default()
         });
         Page { entries: entries.collect(), next: next.map(|(ino, _)| (ino, 0)) }
+    }
+
+    /// A page of the grants, by inode and number.
+    pub fn grant_page(&self, page: PageRequest) -> Page<GrantInfo> {
+        let (now, machines) = (self.state.clock.now(), self.state.lock());
+        let grants = machines.grants.grants_from(Ino(page.start.0)).map(|g| {
+            let info = GrantInfo {
+                ino: g.grant.ino.0,
+                sid: g.grant.session.0,
+                grant: Some(grant_to(&g.grant, now)),
+                state: g.state.name().into(),
+                waiters: g.waiters as u32,
+            };
+            ((info.ino, g.grant.id.0), info)
+        });
+        page.select(grants, wire_size)
+    }
+
+    /// A page of the record locks, by inode. The holders and waiters of an inode share a page;
+    /// `LOCKS_PER_INODE` of them with the longest descriptions take 9 MiB.
+    pub fn lock_page(&self, page: PageRequest) -> Page<LockInfo> {
+        let (now, machines) = (self.state.clock.now(), self.state.lock());
+        let locks = machines.locks.locks_from(Ino(page.start.0)).map(|(ino, lock, since)| {
+            let info = LockInfo {
+                ino: ino.0,
+                lock: Some(held_to(&lock)),
+                client: machines.sessions.description(lock.owner.session).unwrap_or("").into(),
+                waiting_ms: since.map(|since| now.since(since).as_millis() as u64),
+                ..LockInfo::default()
+            };
+            ((ino.0, 0), info)
+        });
+        page.select(locks, wire_size)
     }
 }
 

@@ -10,7 +10,6 @@
 
 pub(crate) mod leases;
 pub(crate) mod list;
-pub(crate) mod pages;
 pub(crate) mod persistent;
 pub(crate) mod record;
 pub(crate) mod request;

@@ -94,7 +94,7 @@ impl Op for CloneRange {
         self.permit(cx, view, &src, &dst)?;
         let (from, to) = (self.source_range(&src), self.target_range(&src)?);
         if from.is_empty() {
-            return Ok(Verdict::Done(Outcome { object: Some(dst.attr), ..Outcome::default() }));
+            return Ok(Verdict::Done(Outcome::of(dst.attr)));
         }
         if self.src == self.dst && from.overlaps(to) {
             let text = format!("{from:?} and {to:?} of inode {} overlap", self.src);
@@ -110,7 +110,6 @@ impl Op for CloneRange {
         dst.attr.mtime = txn.now;
         let set = SetAttr { drop_suid: !cx.who.may(Privilege::SetId), ..SetAttr::default() };
         attributes::change(cx, txn, &mut dst, &set, true)?;
-        let object = txn.put_changed(dst);
-        Ok(Outcome { object: Some(object), ..Outcome::default() })
+        Ok(Outcome::of(txn.put_changed(dst)))
     }
 }

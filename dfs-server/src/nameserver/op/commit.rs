@@ -178,7 +178,7 @@ impl Op for Commit {
             return Ok(Verdict::Change(vec![self.content().item(&row)]));
         }
         if self.set.is_empty() {
-            return Ok(Verdict::Done(Outcome { object: Some(row.attr), ..Outcome::default() }));
+            return Ok(Verdict::Done(Outcome::of(row.attr)));
         }
         Ok(Verdict::Change(vec![Item::Attr { ino: self.ino }]))
     }
@@ -193,8 +193,7 @@ impl Op for Commit {
             row.attr.mtime = written_at(cx, &row.attr, self.set.mtime, txn.now);
         }
         attributes::change(cx, txn, &mut row, &set, !self.attrs_only)?;
-        let object = txn.put_changed(row);
-        Ok(Outcome { object: Some(object), ..Outcome::default() })
+        Ok(Outcome::of(txn.put_changed(row)))
     }
 }
 

@@ -5,12 +5,9 @@
 //! next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
 mod attributes;
-mod backdated;
-mod break_locks;
 mod clone;
 mod commit;
 mod compact;
-mod conditional;
 mod copy_file;
 mod create;
 mod edit;
@@ -27,7 +24,6 @@ mod persistent_lock;
 mod precondition;
 pub mod recent;
 mod remove;
-mod removexattr;
 mod rename;
 mod repair;
 mod rules;
@@ -40,16 +36,13 @@ pub(in crate::nameserver) mod tests;
 mod transaction;
 mod truncate;
 mod unnamed;
+mod wrappers;
 mod write;
 mod xattr;
 
-pub use backdated::Backdated;
-pub use break_locks::BreakLocks;
 pub use clone::CloneRange;
 pub use commit::{Commit, after_clock_step};
 pub use compact::Compact;
-pub use conditional::ConditionalRemove;
-pub(crate) use conditional::{AtPath, ExpectedInode, target_changed};
 pub use copy_file::{CopyFile, CopyTo};
 pub use create::Create;
 pub use free_orphan::FreeOrphan;
@@ -58,19 +51,22 @@ pub use make_file::MakeFile;
 pub use mkdir::Mkdir;
 pub use mknod::Mknod;
 pub use node::root;
-pub use persistent_lock::{PERSISTENT_LOCKS_USED_KEY, SetPersistentLock, holders, lock_conflict};
+pub use persistent_lock::{
+    BreakLocks, PERSISTENT_LOCKS_USED_KEY, SetPersistentLock, holders, lock_conflict,
+};
 pub(crate) use precondition::Precondition;
 pub use remove::{Rmdir, Unlink};
-pub use removexattr::RemoveXattr;
 pub use rename::Rename;
 pub use repair::Repair;
 pub use session::{close_session, keep_answer, open_session, record_loss};
 pub use setattr::SetAttributes;
-pub use setxattr::{SetXattr, XattrMode};
+pub use setxattr::{RemoveXattr, SetXattr, XattrMode};
 pub use symlink::{MakeSymlink, Symlink};
 pub use transaction::{Change, Condition, Content, Expected, Transaction};
 pub use truncate::Truncate;
 pub use unnamed::{CreateUnnamed, LinkUnnamed};
+pub(crate) use wrappers::{AtPath, ExpectedInode, target_changed};
+pub use wrappers::{Backdated, ConditionalRemove};
 pub use write::{Write, WriteExtents};
 
 #[doc(hidden)]
@@ -117,6 +113,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// The outcome of an operation that concerns one existing inode and no name.
+    fn of(object: Attr) -> Outcome {
+        Outcome { object: Some(object), ..Outcome::default() }
+    }
+
     /// The directory that was created, if any.
     pub fn made_directory(&self) -> Option<&Attr> {
         self.object.as_ref().filter(|attr| self.created && attr.kind == Kind::Directory)

@@ -1,8 +1,8 @@
-//! Takes and releases persistent locks. The holders are stored in the file's xattr table, under a
-//! name that users cannot set.
+//! Takes, releases and breaks persistent locks. The holders are stored in the file's xattr table,
+//! under a name that users cannot set.
 
 use super::intents::Intents;
-use super::{Context, Op, Outcome, Txn, Verdict};
+use super::{Context, Flush, Op, Outcome, Txn, Verdict};
 use crate::nameserver::resolve::{self, PERSISTENT_LOCK_XATTR};
 pub use crate::storage::metadata::number_names::PERSISTENT_LOCKS_USED_KEY;
 use crate::storage::metadata::{Read, codec};
@@ -88,6 +88,45 @@ impl Op for SetPersistentLock {
         if txn.view().number(PERSISTENT_LOCKS_USED_KEY)?.is_none() {
             txn.batch.numbers.insert(PERSISTENT_LOCKS_USED_KEY.into(), 1);
         }
+        Ok(Outcome::default())
+    }
+}
+
+/// Removes all persistent locks of a file, whatever their owners and hold counts. Fails with
+/// `Invalid` if it has none. It checks no permissions: the API admits only administrators.
+#[derive(Clone, Debug)]
+pub struct BreakLocks {
+    /// The file.
+    pub ino: Ino,
+}
+
+impl Op for BreakLocks {
+    fn verb(&self) -> &'static str {
+        "break_locks"
+    }
+
+    fn flush(&self) -> Flush {
+        Flush::Always
+    }
+
+    fn grows(&self) -> bool {
+        false
+    }
+
+    fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
+        Ok(Intents::of_attr(self.ino).done())
+    }
+
+    fn check(&self, _: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
+        if holders(view, self.ino)?.0.is_empty() {
+            let text = format!("inode {} has no persistent lock", self.ino);
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        Ok(Verdict::Change(Vec::new()))
+    }
+
+    fn effect(&self, _: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
+        txn.batch.xattrs.insert((self.ino, PERSISTENT_LOCK_XATTR.to_vec()), None);
         Ok(Outcome::default())
     }
 }

@@ -153,6 +153,6 @@ impl Op for Repair {
             }
             other => return Err(unrepairable(other)),
         };
-        Ok(Outcome { object: Some(object), ..Outcome::default() })
+        Ok(Outcome::of(object))
     }
 }

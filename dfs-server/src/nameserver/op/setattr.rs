@@ -51,7 +51,7 @@ impl Op for SetAttributes {
             return Err(FsError::new(Code::Invalid, "use truncate to change the size"));
         }
         if self.set.is_empty() {
-            return Ok(Verdict::Done(Outcome { object: Some(attr), ..Outcome::default() }));
+            return Ok(Verdict::Done(Outcome::of(attr)));
         }
         attributes::permit(cx, view, &attr, &self.set, self.opened)?;
         Ok(Verdict::Change(vec![Item::Attr { ino: self.ino }]))
@@ -61,7 +61,6 @@ impl Op for SetAttributes {
         txn.set_time(self.at);
         let mut row = txn.inode(self.ino)?;
         attributes::change(cx, txn, &mut row, &self.set, false)?;
-        let object = txn.put_changed(row);
-        Ok(Outcome { object: Some(object), ..Outcome::default() })
+        Ok(Outcome::of(txn.put_changed(row)))
     }
 }

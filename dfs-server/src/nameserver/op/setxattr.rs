@@ -1,11 +1,14 @@
-//! Sets one extended attribute (setxattr(2)).
+//! Sets or removes one extended attribute (setxattr(2), removexattr(2)).
 
 use super::intents::Intents;
 use super::{Context, Op, Outcome, Txn, Verdict, xattr};
 use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
+use dfs_core::access::{ACL_DEFAULT, is_acl};
+use dfs_core::attr::Kind;
 use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::limits::{XATTR_LIST_MAX, XATTR_TOTAL_MAX, XATTR_VALUE_MAX};
+use dfs_core::xattr::CAPABILITY;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// When to set it.
@@ -87,7 +90,56 @@ impl Op for SetXattr {
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
         let mut row = txn.inode(self.ino)?;
         xattr::set(cx, txn, &mut row.attr, &self.name, &self.value)?;
-        let object = txn.put_changed(row);
-        Ok(Outcome { object: Some(object), ..Outcome::default() })
+        Ok(Outcome::of(txn.put_changed(row)))
+    }
+}
+
+/// Removes an extended attribute.
+#[derive(Clone, Debug)]
+pub struct RemoveXattr {
+    /// Inode.
+    pub ino: Ino,
+    /// The name with its namespace. A missing attribute fails with `NoData`, but removing a missing
+    /// ACL succeeds (Linux `ext4_set_acl`).
+    pub name: Vec<u8>,
+}
+
+impl Op for RemoveXattr {
+    fn verb(&self) -> &'static str {
+        "removexattr"
+    }
+
+    fn grows(&self) -> bool {
+        false
+    }
+
+    fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
+        Ok(Intents::of_attr(self.ino).done())
+    }
+
+    fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
+        let attr = resolve::attr(view, self.ino)?;
+        // As on Linux, any user may remove the default ACL of a non-directory, which has none.
+        let no_default = self.name == ACL_DEFAULT && attr.kind != Kind::Directory;
+        // The kernel removes it with the credentials of the user who writes or chowns the file.
+        let spent = self.name == CAPABILITY && xattr::may_clear_capabilities(cx, view, &attr)?;
+        if !no_default && !spent {
+            xattr::permit_write(cx, view, &attr, &self.name)?;
+        }
+        let is_list = is_acl(&self.name);
+        if !view.xattrs(self.ino)?.iter().any(|(name, _)| *name == self.name) {
+            if is_list {
+                return Ok(Verdict::Done(Outcome::of(attr)));
+            }
+            let text = format!("no {} on inode {}", self.name.escape_ascii(), self.ino);
+            return Err(FsError::new(Code::NoData, text));
+        }
+        Ok(Verdict::Change(vec![Item::Attr { ino: self.ino }]))
+    }
+
+    fn effect(&self, _: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
+        let mut row = txn.inode(self.ino)?;
+        xattr::put(txn, &mut row.attr, &self.name, None)?;
+        Ok(Outcome::of(txn.put_changed(row)))
     }
 }

@@ -73,7 +73,6 @@ impl Op for Truncate {
         row.attr.mtime = txn.now;
         let drop_suid = self.set.drop_suid || !cx.who.may_to(Privilege::SetId, &row.attr);
         attributes::change(cx, txn, &mut row, &SetAttr { drop_suid, ..self.set }, true)?;
-        let object = txn.put_changed(row);
-        Ok(Outcome { object: Some(object), ..Outcome::default() })
+        Ok(Outcome::of(txn.put_changed(row)))
     }
 }

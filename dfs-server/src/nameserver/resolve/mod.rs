@@ -5,7 +5,6 @@
 
 mod content;
 mod entry;
-mod lineage;
 mod list;
 mod number;
 mod place;
@@ -14,8 +13,7 @@ mod tests;
 
 pub use content::{Content, content};
 pub(crate) use content::{blocks_of, demand_all_stripes, demand_file, objects_of};
-pub use entry::{entry, free_cookie};
-pub use lineage::{all_entries, find_entry, lineage};
+pub use entry::{all_entries, entry, find_entry, free_cookie, lineage};
 pub use list::{Page, list};
 pub(super) use number::ancestors;
 pub use number::{demand_path, demand_session_path, searches_all};

@@ -10,7 +10,7 @@ pub use selections::{Selections, select};
 
 use super::directories::below;
 use super::files::ZEROS;
-use super::response::{Answer, ErrorResponse};
+use super::response::{Answer, HttpError};
 use super::serving::wait_stopped;
 use super::url::{self, At, Query};
 use super::{Http, auth};
@@ -60,9 +60,7 @@ pub async fn download(State(http): State<Http>, At(place): At, query: Query) -> 
     let mut names = BTreeSet::new();
     for name in query.all("name") {
         if matches!(name, b"" | b"." | b"..") || Name::new(name).is_err() {
-            return Err(ErrorResponse::invalid(
-                "name must be the name of an entry of the directory",
-            ));
+            return Err(HttpError::invalid("name must be the name of an entry of the directory"));
         }
         names.insert(name.to_vec());
     }

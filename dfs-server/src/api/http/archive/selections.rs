@@ -3,7 +3,7 @@
 
 use crate::api::http::Http;
 use crate::api::http::document::document;
-use crate::api::http::response::{Answer, ErrorResponse, json_of};
+use crate::api::http::response::{Answer, HttpError, json_of};
 use crate::api::http::url::{self, Query};
 use axum::body::Body;
 use axum::extract::State;
@@ -53,7 +53,7 @@ pub async fn select(State(http): State<Http>, query: Query, body: Body) -> Answe
     let paths =
         paths.iter().map(|path| Ok(url::place(path)?.path())).collect::<Answer<Vec<_>>>()?;
     if paths.is_empty() || paths.iter().any(Vec::is_empty) {
-        return Err(ErrorResponse::invalid("'paths' must name entries below the directory"));
+        return Err(HttpError::invalid("'paths' must name entries below the directory"));
     }
     let (id, mut all) = (hex::encode(&rand::random::<[u8; 16]>()), http.selections.lock());
     if all.len() == KEPT {

@@ -3,7 +3,7 @@
 //! Parsing takes a bounded multiple of the document's size: lists end at their limit, and no value
 //! is buffered before its type is known, as serde does for a tagged enum.
 
-use crate::api::http::response::{Answer, ErrorResponse};
+use crate::api::http::response::{Answer, HttpError};
 use crate::api::http::url;
 use crate::nameserver::op::{Change, Condition, Content, Expected};
 use crate::paths::{ANY_DIR_MODE, ANY_FILE_MODE, Budget, Part, Place};
@@ -135,7 +135,7 @@ impl ConditionDocument {
             (Some(true), None) => Expected::Present,
             (Some(false), None) => Expected::Absent,
             (None, Some(etag)) => Expected::Version(version(etag)?),
-            _ => return Err(ErrorResponse::invalid("a condition needs either exists or etag")),
+            _ => return Err(HttpError::invalid("a condition needs either exists or etag")),
         };
         Ok(Condition { place: url::place(&self.path)?, expected })
     }
@@ -145,19 +145,19 @@ impl ConditionDocument {
 fn version(etag: &str) -> Answer<u64> {
     let version =
         etag.trim_matches('"').split_once('-').and_then(|(_, version)| version.parse().ok());
-    version.ok_or_else(|| ErrorResponse::invalid("etag must be an ETag returned by the server"))
+    version.ok_or_else(|| HttpError::invalid("etag must be an ETag returned by the server"))
 }
 
 fn mode_of(text: &str) -> Answer<u32> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
     mode.ok_or_else(|| {
-        ErrorResponse::invalid(format!("mode must be octal like 0644, not '{text:.20}'"))
+        HttpError::invalid(format!("mode must be octal like 0644, not '{text:.20}'"))
     })
 }
 
 /// Takes a field that the verb needs.
 fn required(field: &mut Option<String>, name: &str) -> Answer<String> {
-    field.take().ok_or_else(|| ErrorResponse::invalid(format!("a change lacks the field '{name}'")))
+    field.take().ok_or_else(|| HttpError::invalid(format!("a change lacks the field '{name}'")))
 }
 
 fn place(field: &mut Option<String>, name: &str) -> Answer<Place> {
@@ -202,7 +202,7 @@ impl Action {
         };
         match self.unused_field() {
             Some(name) => {
-                Err(ErrorResponse::invalid(format!("unknown field '{name}' for this change")))
+                Err(HttpError::invalid(format!("unknown field '{name}' for this change")))
             }
             None => Ok((change, data)),
         }
@@ -213,11 +213,11 @@ impl Action {
     }
 
     fn take_data(&mut self, place: &Place) -> Answer<Bytes> {
-        let invalid = |_| ErrorResponse::invalid(format!("the base64 of {place} is invalid"));
+        let invalid = |_| HttpError::invalid(format!("the base64 of {place} is invalid"));
         match (self.text.take(), self.base64.take()) {
             (Some(text), None) => Ok(text.into()),
             (None, Some(text)) => Ok(BASE64_STANDARD.decode(text).map_err(invalid)?.into()),
-            _ => Err(ErrorResponse::invalid("a store needs either text or base64")),
+            _ => Err(HttpError::invalid("a store needs either text or base64")),
         }
     }
 

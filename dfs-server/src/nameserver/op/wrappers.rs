@@ -1,4 +1,4 @@
-//! Operations that run another operation only if a [`Precondition`] holds.
+//! Operations that wrap another operation, to add a [`Precondition`] or the client's time.
 
 use super::{Commit, Context, Flush, Op, Outcome, Precondition, Txn, Verdict, rules};
 use crate::nameserver::resolve::{self, Place};
@@ -23,6 +23,9 @@ macro_rules! delegate {
     };
     ($op:ident.displaced) => {
         delegate!($op.displaced(cx: &Context<'_>, view: &dyn Read) -> Result<Vec<Ino>>);
+    };
+    ($op:ident.check) => {
+        delegate!($op.check(cx: &Context<'_>, view: &dyn Read) -> Result<Verdict>);
     };
     ($op:ident.effect) => {
         delegate!($op.effect(cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome>);
@@ -110,5 +113,28 @@ impl Op for AtPath {
         let found = self.place.find(cx, view)?.filter(|found| required.holds(found));
         resolve::demand(cx, view, &found.ok_or_else(target_changed)?, WRITE)?;
         self.commit.check(cx, view)
+    }
+}
+
+/// A change of extended attributes with the time that programs were shown
+/// (`docs/internals/design/delegated-directories.md`).
+#[derive(Clone, Debug)]
+pub struct Backdated<O> {
+    /// The change.
+    pub op: O,
+    /// Its time, if the client has applied it; clamped near the server's clock.
+    pub at: Option<Timestamp>,
+}
+
+impl<O: Op> Op for Backdated<O> {
+    delegate!(op: verb, grows, intents, check);
+
+    fn acknowledged_at(&self) -> Option<Timestamp> {
+        self.at
+    }
+
+    fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
+        txn.set_time(self.at);
+        self.op.effect(cx, txn)
     }
 }
