@@ -30,7 +30,7 @@ pub mod guests {
 #[deprecated]
 #[doc(hidden)]
 pub mod holders {
-    pub use crate::nameserver::coherence::holders::{Watchers, Watching};
+    pub use crate::nameserver::coherence::holders::{WatchGuard as Watching, Watchers};
 }
 
 #[deprecated]
@@ -43,7 +43,7 @@ pub mod leases {
 #[deprecated]
 #[doc(hidden)]
 pub mod moment {
-    pub use crate::nameserver::data::snapshot::Snapshot as Moment;
+    pub use crate::nameserver::snapshot::Snapshot as Moment;
 }
 
 #[deprecated]

@@ -35,6 +35,7 @@ pub mod op;
 pub(crate) mod replies;
 pub mod resolve;
 pub(crate) mod session;
+pub(crate) mod snapshot;
 mod startup;
 mod state;
 mod statfs;
@@ -77,6 +78,7 @@ use namespace::reads::Reader;
 use session::Sessions;
 pub use session::control::StoresFor;
 use session::traffic::Traffic;
+pub(crate) use snapshot::Snapshot;
 use state::State;
 pub use state::outbox::Message;
 use std::path::Path;
@@ -104,12 +106,12 @@ pub struct Caller {
     /// The server keeps the session for one request of a program without a mount.
     pub is_ephemeral: bool,
     /// What the client assumed when it applied the change locally, if it says so.
-    pub precondition: Option<Precondition>,
+    pub precondition: Option<ClientBaseline>,
 }
 
 /// The state on which a client has applied a change ahead of the server.
 #[derive(Clone, Copy, Debug)]
-pub struct Precondition {
+pub struct ClientBaseline {
     /// The latest lapse of its session at that time.
     pub last_lapse: Seq,
     /// The [own version](dfs_core::attr::Attr::own_version) of the inode that it changes.
@@ -206,7 +208,7 @@ impl NameServer {
             done_below: OpId(caller.done_below),
             who,
             is_ephemeral: false,
-            precondition: (caller.expected_version != 0).then_some(Precondition {
+            precondition: (caller.expected_version != 0).then_some(ClientBaseline {
                 last_lapse: Seq(caller.last_lapse),
                 version: caller.expected_version,
             }),

@@ -28,7 +28,7 @@ use super::session::traffic::Traffic;
 use super::state::State;
 use super::state::lapses::Lapses;
 use super::timeline::Timeline;
-use super::views::Viewed;
+use super::views::StoreWithViews;
 use super::{NameServer, RootDir, Settings};
 use crate::clock::Clock;
 use crate::storage::metadata::number_names::{COUNTED_EPOCH, RECORDS_LOOKUPS};
@@ -82,7 +82,7 @@ impl NameServer {
         catalog.steady(&*clock);
         let setup = Setup {
             numbers: Numbers::load(&*store, now)?,
-            store: Arc::new(Viewed::new(store, catalog.clone())),
+            store: Arc::new(StoreWithViews::new(store, catalog.clone())),
             catalog,
             seq,
             clock,
@@ -98,7 +98,7 @@ impl NameServer {
         server.state.lock().lapses = Lapses::load(&*server.state.store, sids)?;
         server.load(recovered);
         reservations::restore(&server.state, &server.access);
-        server.coherence.restore_delegations()?;
+        server.coherence.delegations.restore()?;
         Ok(Arc::new(server))
     }
 
@@ -221,7 +221,7 @@ fn first_commit(
     let counted = is_new || store.number(COUNTED_EPOCH)? == Some(u64::from(epoch) - 1);
     batch.numbers.insert(COUNTED_EPOCH.into(), if counted { epoch.into() } else { u64::MAX });
     batch.numbers.insert(RECORDS_LOOKUPS.into(), 1);
-    super::takeover::record(store, (epoch, is_new), &mut batch)?;
+    super::takeover::record(store, epoch, is_new, &mut batch)?;
     let first = seq.lock().expect("no panic under this lock").next();
     let position = history::begin((now.as_nanos() as u64).max(1), first, &mut batch);
     store.commit(epoch, first, &batch, Durability::Strict)?;

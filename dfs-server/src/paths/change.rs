@@ -1,6 +1,6 @@
 //! Creating, renaming and removing entries.
 
-use super::{Paths, Place, User};
+use super::{Paths, Place, User, not_found};
 use crate::nameserver::mutation::Mutation;
 use crate::nameserver::op;
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -9,7 +9,7 @@ use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Ino, Result};
 
 /// Entries listed per page during a recursive removal.
-const AT_ONCE: usize = 100;
+const REMOVAL_PAGE: usize = 100;
 
 impl Paths {
     /// Creates a directory. With `parents`, also creates its ancestors and accepts an existing
@@ -26,7 +26,7 @@ impl Paths {
             if parents && let Place::Path(path) = place {
                 let mut at = self.find(&session, &Place::Path(Vec::new())).await?;
                 for name in path {
-                    at = self.enter_or_make(&session, at.ino, name, mode).await?;
+                    at = self.find_or_create_dir(&session, at.ino, name, mode).await?;
                 }
                 return Ok(at);
             }
@@ -34,29 +34,24 @@ impl Paths {
                 return Err(FsError::new(Code::Exists, "the root directory already exists"));
             }
             let (dir, name, _) = self.entry(&session, place).await?;
-            self.make_one(&session, dir.ino, &name, mode).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+            self.create_dir(&session, dir.ino, &name, mode).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
-    async fn enter_or_make(
+    async fn find_or_create_dir(
         &self,
         session: &EphemeralSession,
         dir: Ino,
         name: &Name,
         mode: u32,
     ) -> Result<Attr> {
-        let look = async || {
-            let found = session
-                .retry(|caller| async move { self.server.reader.lookup(&caller, dir, name).await });
-            found.await.map(|(found, _)| found)
-        };
-        let found = match look().await? {
+        let lookup = || self.lookup(session, dir, name);
+        let found = match lookup().await? {
             Some(found) => found,
-            None => match self.make_one(session, dir, name, mode).await {
+            None => match self.create_dir(session, dir, name, mode).await {
                 // Another client created it first.
-                Err(error) if error.code == Code::Exists => look().await?.ok_or(error)?,
+                Err(error) if error.code == Code::Exists => lookup().await?.ok_or(error)?,
                 made => made?,
             },
         };
@@ -66,7 +61,7 @@ impl Paths {
         Err(FsError::new(Code::NotDirectory, format!("'{name}' is not a directory")))
     }
 
-    async fn make_one(
+    async fn create_dir(
         &self,
         session: &EphemeralSession,
         dir: Ino,
@@ -85,9 +80,8 @@ impl Paths {
             let (dir, name, _) = self.entry(&session, place).await?;
             let symlink = op::Symlink { dir: dir.ino, name, target };
             self.change(&session, Mutation::new(symlink)).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Creates a hard link. Errors: those of link(2).
@@ -98,9 +92,8 @@ impl Paths {
             let (dir, name, _) = self.entry(&session, place).await?;
             self.change(&session, Mutation::new(op::Link { ino, dir: dir.ino, name, at: None }))
                 .await
-        }
-        .await;
-        self.explain(user, &[file, place], result).await
+        };
+        self.explain(user, &[file, place], result.await).await
     }
 
     /// Sets an extended attribute. Errors: those of setxattr(2).
@@ -115,9 +108,8 @@ impl Paths {
             let ino = self.find(&session, place).await?.ino;
             let set = op::SetXattr { ino, name, value, mode: op::XattrMode::Any };
             self.change(&session, Mutation::new(set)).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Changes permissions, owner or times. Errors: `NotFound`, `NotPermitted`, `AccessDenied`, `Invalid`
@@ -128,9 +120,8 @@ impl Paths {
             let ino = self.find(&session, place).await?.ino;
             let set = op::SetAttributes { ino, set, opened: false, at: None };
             self.change(&session, Mutation::new(set)).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Renames, replacing an existing target unless `noreplace`. Errors: those of rename(2).
@@ -161,9 +152,8 @@ impl Paths {
                 .mutate_when_unlocked(&session, Mutation::new(rename))
                 .await?;
             applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
-        }
-        .await;
-        self.explain(user, &[from, to], result).await
+        };
+        self.explain(user, &[from, to], result.await).await
     }
 
     /// Removes a file (after waiting for its writers), an empty directory, or with `recursive` a
@@ -173,16 +163,15 @@ impl Paths {
         let result = async {
             let session = self.session(user)?;
             let (dir, name, found) = self.entry(&session, place).await?;
-            let missing = || FsError::new(Code::NotFound, "the path does not exist");
-            let mut way = vec![(dir.ino, name, found.ok_or_else(missing)?)];
+            let mut stack = vec![(dir.ino, name, found.ok_or_else(not_found)?)];
             let mut removed = 0;
-            while let Some((dir, name, attr)) = way.last() {
+            while let Some((dir, name, attr)) = stack.last() {
                 let (dir, name, attr) = (*dir, name.clone(), attr.clone());
                 if attr.kind == Kind::Directory && recursive {
                     let (files, left) = self.remove_files(&session, attr.ino).await?;
                     removed += files;
                     if let Some(directory) = left {
-                        way.push(directory);
+                        stack.push(directory);
                         continue;
                     }
                 }
@@ -190,18 +179,17 @@ impl Paths {
                     // Another client created an entry in it meanwhile.
                     Err(error) if error.code == Code::NotEmpty && recursive => continue,
                     // Another client removed this descendant first.
-                    Err(error) if error.code == Code::NotFound && way.len() > 1 => {}
+                    Err(error) if error.code == Code::NotFound && stack.len() > 1 => {}
                     done => {
                         done?;
                         removed += 1;
                     }
                 }
-                way.pop();
+                stack.pop();
             }
             Ok(removed)
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Removes non-directories up to the first subdirectory. Returns their count and that entry.
@@ -209,13 +197,10 @@ impl Paths {
         &self,
         session: &EphemeralSession,
         dir: Ino,
-    ) -> Result<(u64, Option<Found>)> {
+    ) -> Result<(u64, Option<Entry>)> {
         let (mut removed, mut cookie) = (0, 0);
         loop {
-            let page = session.retry(|caller| async move {
-                self.server.reader.list(&caller, dir, cookie, AT_ONCE, true).await
-            });
-            let (page, _) = page.await?;
+            let page = self.read_dir(session, dir, cookie, REMOVAL_PAGE).await?;
             for (entry, attr) in page.entries {
                 cookie = entry.cookie;
                 let Some(attr) = attr else {
@@ -284,4 +269,4 @@ impl Paths {
 }
 
 /// A directory entry: its parent, name and attributes.
-type Found = (Ino, Name, Attr);
+type Entry = (Ino, Name, Attr);

@@ -5,14 +5,13 @@
 //! operations, so it obeys the same permissions, leases and invalidations as a mount. Timed locks
 //! are the only state that this module keeps between calls.
 
-mod batch;
+mod callbacks;
 mod change;
+mod conditional;
 mod copy;
 mod digests;
 mod errors;
-mod exact;
 mod fetch;
-mod fetched;
 mod history;
 mod list;
 mod names;
@@ -26,17 +25,17 @@ mod timed_locks;
 mod transaction;
 mod watch;
 
+pub use callbacks::{Callback, FetchedVersions};
+pub use conditional::{ExpectedEntry, Xattrs};
 pub use digests::Digests;
-pub use exact::{Seen, Xattrs};
 pub(crate) use fetch::RECHECK_EVERY;
 pub use fetch::{Fetched, HeldVersion};
-pub use fetched::{Callback, Known};
-pub use history::{Listed, Purged, RestoreSource, Restored, Trashed, Version};
+pub use history::{Listed, Purged, RestoreSource, Restored, TrashedName, Version};
 pub use list::{Filter, Page, Step};
 pub use names::paths_to;
 pub use quotas::{EntryUsage, ListedQuota};
-pub use resumable::{Base, ResumingFeeder};
-pub use store::{Feeder, Source, StoreOptions};
+pub use resumable::{Base, ResumableSource};
+pub use store::{Source, StoreOptions, UploadSource};
 pub use timed_locks::TimedLock;
 pub use transaction::{Budget, Part, Parts};
 pub use watch::{Found, WatchEvent};
@@ -44,13 +43,18 @@ pub use watch::{Found, WatchEvent};
 pub use crate::nameserver::data::stream::Piece;
 pub use crate::nameserver::resolve::Place;
 
+#[doc(hidden)]
+pub use {
+    ExpectedEntry as Seen, FetchedVersions as Known, ResumableSource as ResumingFeeder,
+    TargetCheck as Precondition, TrashedName as Trashed, UploadSource as Feeder,
+};
 #[deprecated]
 #[doc(hidden)]
 pub use {StoreOptions as Storing, TimedLock as Kept, WatchEvent as Told};
 
 use crate::nameserver::NameServer;
 use crate::nameserver::op::UMASKED;
-use crate::nameserver::resolve::no_directory;
+use crate::nameserver::resolve::{self, no_directory};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{Attr, Kind};
@@ -70,7 +74,7 @@ pub struct User {
 }
 
 /// Decides whether a change may proceed, given the current attributes of its target.
-pub type Precondition<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
+pub type TargetCheck<'a> = &'a (dyn Fn(Option<&Attr>) -> Result<()> + Sync);
 
 /// The default mode of new files.
 pub const FILE_MODE: u32 = 0o644;
@@ -138,7 +142,7 @@ impl Paths {
     /// Resolves a place that a request has supplied.
     async fn find(&self, session: &EphemeralSession, place: &Place) -> Result<Attr> {
         match place {
-            Place::Path(path) => self.look(session, path).await?.ok_or_else(not_found),
+            Place::Path(path) => self.lookup_path(session, path).await?.ok_or_else(not_found),
             Place::File(ino) => {
                 let attr = self.reread(session, *ino).await?;
                 self.server
@@ -158,7 +162,7 @@ impl Paths {
         Ok(found.await.map_err(stale_is_missing)?.0)
     }
 
-    async fn look(&self, session: &EphemeralSession, path: &[Name]) -> Result<Option<Attr>> {
+    async fn lookup_path(&self, session: &EphemeralSession, path: &[Name]) -> Result<Option<Attr>> {
         session
             .retry(|caller| async move {
                 let root = caller.who.reach.root;
@@ -174,14 +178,35 @@ impl Paths {
         place: &Place,
     ) -> Result<(Attr, Name, Option<Attr>)> {
         let (name, above) = place.split()?;
-        let dir = self.look(session, above).await?.ok_or_else(no_directory)?;
+        let dir = self.lookup_path(session, above).await?.ok_or_else(no_directory)?;
         if dir.kind != Kind::Directory {
             return Err(FsError::new(Code::NotDirectory, "the parent is not a directory"));
         }
-        let found = session
-            .retry(|caller| async move { self.server.reader.lookup(&caller, dir.ino, name).await });
-        let (found, _) = found.await?;
+        let found = self.lookup(session, dir.ino, name).await?;
         Ok((dir, name.clone(), found))
+    }
+
+    async fn lookup(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+        name: &Name,
+    ) -> Result<Option<Attr>> {
+        let reader = &self.server.reader;
+        Ok(session.retry(|caller| async move { reader.lookup(&caller, dir, name).await }).await?.0)
+    }
+
+    /// A page of a directory, with attributes.
+    async fn read_dir(
+        &self,
+        session: &EphemeralSession,
+        dir: Ino,
+        cookie: u64,
+        limit: usize,
+    ) -> Result<resolve::Page> {
+        let reader = &self.server.reader;
+        let list = |caller| async move { reader.list(&caller, dir, cookie, limit, true).await };
+        Ok(session.retry(list).await?.0)
     }
 }
 

@@ -1,11 +1,11 @@
 //! Writes a whole file: the data is uploaded first and then committed atomically.
 
-use super::{Paths, Piece, Place, Precondition, User, not_found};
+use super::{Paths, Piece, Place, TargetCheck, User, not_found};
 use crate::nameserver::data::charge::Charge;
 use crate::nameserver::data::guards::LeaseGuard;
-use crate::nameserver::data::stream::{UploadStream, Uploaded};
+use crate::nameserver::data::stream::{UploadStream, UploadedData};
 use crate::nameserver::data::write::FileChange;
-use crate::nameserver::op::{Commit, MakeFile, new_mode, target_changed};
+use crate::nameserver::op::{Commit, MakeFile, Precondition, new_mode, target_changed};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::request_memory::receive;
 use dfs_core::access::{EXEC, Privilege, WRITE};
@@ -50,13 +50,13 @@ pub trait Source: Send {
 }
 
 /// The client of an upload, which may also write objects itself.
-pub trait Feeder: Send {
+pub trait UploadSource: Send {
     /// Applies the client's next message, and returns whether more follow. An error leaves the
     /// file unchanged.
     fn feed(&mut self, stream: &mut UploadStream<'_>) -> impl Future<Output = Result<bool>> + Send;
 }
 
-impl<S: Source> Feeder for S {
+impl<S: Source> UploadSource for S {
     async fn feed(&mut self, stream: &mut UploadStream<'_>) -> Result<bool> {
         if let Some(len) = self.expected_len().filter(|_| stream.end() == 0) {
             stream.expect(len)?;
@@ -88,7 +88,7 @@ impl Paths {
         user: &User,
         place: &Place,
         how: StoreOptions,
-        source: &mut impl Feeder,
+        source: &mut impl UploadSource,
     ) -> Result<Attr> {
         self.store_if(user, place, (how, None), source).await
     }
@@ -98,8 +98,8 @@ impl Paths {
         &self,
         user: &User,
         place: &Place,
-        (how, precondition): (StoreOptions, Option<Precondition<'_>>),
-        source: &mut impl Feeder,
+        (how, precondition): (StoreOptions, Option<TargetCheck<'_>>),
+        source: &mut impl UploadSource,
     ) -> Result<Attr> {
         let result = async {
             let lease = how.lock.map(|lock| self.lease_of(lock, user, None)).transpose()?;
@@ -107,9 +107,9 @@ impl Paths {
             let session = lease.as_ref().map(|lease| &lease.session).or(own.as_ref());
             let session =
                 session.ok_or_else(|| FsError::new(Code::Io, "the upload has no session"))?;
-            let target = self.target((session, user), place, how).await?;
+            let target = self.target(session, user, place, how).await?;
             if let Some(precondition) = precondition {
-                precondition(self.present(session, place, &target).await?.as_ref())?;
+                precondition(self.current_attr(session, place, &target).await?.as_ref())?;
             }
             let mut stream = self.upload_to(session, &target);
             while source.feed(&mut stream).await? {
@@ -117,12 +117,11 @@ impl Paths {
             }
             let uploaded = stream.finish().await?;
             if let Some(precondition) = precondition {
-                precondition(self.present(session, place, &target).await?.as_ref())?;
+                precondition(self.current_attr(session, place, &target).await?.as_ref())?;
             }
             self.commit(session, target, how, uploaded).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Creates or replaces a file from objects that are already stored. Errors: those of
@@ -136,12 +135,11 @@ impl Paths {
     ) -> Result<Attr> {
         let result = async {
             let session = self.session(user)?;
-            let target = self.target((&session, user), place, how).await?;
+            let target = self.target(&session, user, place, how).await?;
             let (size, extents) = content;
-            self.commit(&session, target, how, Uploaded { size, extents, guard: None }).await
-        }
-        .await;
-        self.explain(user, &[place], result).await
+            self.commit(&session, target, how, UploadedData { size, extents, guard: None }).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 
     /// Starts to receive the data of a file, which its quotas limit.
@@ -158,7 +156,8 @@ impl Paths {
 
     pub(super) async fn target<'a>(
         &'a self,
-        (session, user): (&'a EphemeralSession, &User),
+        session: &'a EphemeralSession,
+        user: &User,
         place: &Place,
         how: StoreOptions,
     ) -> Result<Target<'a>> {
@@ -178,7 +177,7 @@ impl Paths {
                 return Err(FsError::new(Code::Invalid, "the lock belongs to another file"));
             }
             let (dir, name) = dir.ok_or_else(not_found)?;
-            return self.new_file(session, (&dir, name), place, how).await;
+            return self.new_file(session, &dir, name, place, how).await;
         };
         let writer = &self.server.writer;
         let lease = match how.lock {
@@ -189,7 +188,9 @@ impl Paths {
         };
         let found = self.reread(session, found.ino).await?;
         let (version, by_name) = (found.content_ver, matches!(place, Place::Path(_)));
-        if how.if_version.is_some_and(|wanted| wanted != version || (wanted == 0 && by_name)) {
+        let is_stale =
+            |wanted| !Precondition::Version(wanted).holds(&found) || (wanted == 0 && by_name);
+        if how.if_version.is_some_and(is_stale) {
             return wrong(format!("the file has version {version}"));
         }
         // The holder of a lock has the file open.
@@ -200,7 +201,7 @@ impl Paths {
 
     /// What a store is about to replace. Fails with `StaleVersion` if another file has taken the
     /// name since it was looked up.
-    async fn present(
+    async fn current_attr(
         &self,
         session: &EphemeralSession,
         place: &Place,
@@ -210,7 +211,9 @@ impl Paths {
             return Ok(None);
         }
         match self.find(session, place).await {
-            Ok(attr) if attr.ino == target.lease.grant().ino => Ok(Some(attr)),
+            Ok(attr) if Precondition::Inode(target.lease.grant().ino).holds(&attr) => {
+                Ok(Some(attr))
+            }
             Err(error) if error.code != Code::NotFound => Err(error),
             _ => Err(target_changed()),
         }
@@ -219,7 +222,8 @@ impl Paths {
     async fn new_file<'a>(
         &'a self,
         session: &'a EphemeralSession,
-        (dir, name): (&Attr, Name),
+        dir: &Attr,
+        name: Name,
         place: &Place,
         how: StoreOptions,
     ) -> Result<Target<'a>> {
@@ -241,8 +245,8 @@ impl Paths {
             Some((dir, _)) => (place.split()?.1, *dir),
             None => (&names[..], target.lease.grant().ino),
         };
-        match self.look(session, path).await? {
-            Some(found) if found.ino == wanted => Ok(()),
+        match self.lookup_path(session, path).await? {
+            Some(found) if Precondition::Inode(wanted).holds(&found) => Ok(()),
             _ => Err(target_changed()),
         }
     }
@@ -252,7 +256,7 @@ impl Paths {
         session: &EphemeralSession,
         target: Target<'_>,
         how: StoreOptions,
-        uploaded: Uploaded<'_>,
+        uploaded: UploadedData<'_>,
     ) -> Result<Attr> {
         Box::pin(self.check_path(session, &target)).await?;
         let (Target { lease, base_ver, new, path, .. }, who) = (target, session.caller().who);

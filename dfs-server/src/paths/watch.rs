@@ -3,7 +3,7 @@
 //! The name server reports which entries and inodes a change affected. Each is looked up again, so
 //! the watcher always receives the current state.
 
-use super::table::{Placed, Table};
+use super::table::{InsertedEntry, Table};
 use super::{Paths, Place, User};
 use crate::nameserver::coherence::changes::ChangedItems;
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -64,9 +64,8 @@ impl Paths {
                 }
             });
             Ok(event)
-        }
-        .await;
-        self.explain(user, &[place], result).await
+        };
+        self.explain(user, &[place], result.await).await
     }
 }
 
@@ -117,15 +116,12 @@ impl Watch<'_> {
 
     /// Reports the contents of a new directory, recursively if requested.
     async fn list(&mut self, dir: Ino) -> Result<()> {
-        let (server, session, mut left) = (&self.paths.server, self.session, vec![dir]);
+        let (paths, session, mut left) = (self.paths, self.session, vec![dir]);
         while let Some(dir) = left.pop() {
             let (mut cookie, mut end) = (0, false);
             while !end {
-                let page = session.retry(|caller| async move {
-                    server.reader.list(&caller, dir, cookie, READDIR_PAGE, true).await
-                });
-                let page = match page.await {
-                    Ok((page, _)) => page,
+                let page = match paths.read_dir(session, dir, cookie, READDIR_PAGE).await {
+                    Ok(page) => page,
                     // Otherwise the watcher would never receive anything.
                     Err(error) if error.code == Code::AccessDenied && dir == self.root => {
                         return Err(error);
@@ -136,7 +132,7 @@ impl Watch<'_> {
                 end = page.end;
                 for (entry, attr) in page.entries {
                     cookie = entry.cookie;
-                    left.extend(self.learn(dir, &entry.name, attr).await?);
+                    left.extend(self.record_entry(dir, &entry.name, attr).await?);
                 }
             }
         }
@@ -162,16 +158,14 @@ impl Watch<'_> {
                 Item::DirNames { .. } | Item::DirAll { .. } | Item::Undelegate { .. } => {}
             }
         }
-        let (server, session) = (&self.paths.server, self.session);
+        let (paths, session) = (self.paths, self.session);
         for (dir, name) in &names {
-            let look = session
-                .retry(|caller| async move { server.reader.lookup(&caller, *dir, name).await });
-            let attr = match look.await {
-                Ok((attr, _)) => attr,
+            let attr = match paths.lookup(session, *dir, name).await {
+                Ok(attr) => attr,
                 Err(error) if is_hidden(&error) => None,
                 Err(error) => return Err(error),
             };
-            if let Some(new) = self.learn(*dir, name, attr).await? {
+            if let Some(new) = self.record_entry(*dir, name, attr).await? {
                 self.list(new).await?;
             }
         }
@@ -179,7 +173,12 @@ impl Watch<'_> {
     }
 
     /// Records the target of an entry. Returns a new directory whose contents must be listed.
-    async fn learn(&mut self, dir: Ino, name: &Name, attr: Option<Attr>) -> Result<Option<Ino>> {
+    async fn record_entry(
+        &mut self,
+        dir: Ino,
+        name: &Name,
+        attr: Option<Attr>,
+    ) -> Result<Option<Ino>> {
         let mut gone = Vec::new();
         let to = attr.as_ref().map(|attr| (attr.ino, attr.kind == Kind::Directory));
         let placed = self.table.set(dir, name, to, &mut gone);
@@ -195,7 +194,9 @@ impl Watch<'_> {
             self.bytes += path.len();
             self.event.gone.push(path);
         }
-        let (Some(Placed { path, is_new }), Some(attr)) = (placed, attr) else { return Ok(None) };
+        let (Some(InsertedEntry { path, is_new }), Some(attr)) = (placed, attr) else {
+            return Ok(None);
+        };
         let new = (is_new && self.recursive).then_some(attr.ino);
         self.bytes += path.len();
         self.event.found.push((path, attr));

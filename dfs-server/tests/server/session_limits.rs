@@ -4,7 +4,7 @@ use crate::harness::calls::code;
 use crate::harness::process::until_it_listens;
 use crate::harness::program::{Program, at, root};
 use crate::harness::{Client, Control, Running, hello, run, run_within};
-use crate::http_limits::{Capped, LIMIT};
+use crate::http_limits::{CappedServer, LIMIT};
 use dfs_core::limits::{
     DESCRIPTION_MAX, GRANTS_PER_SESSION, LOCKS_PER_SESSION, MESSAGE_MAX, PROMISES_PER_SESSION,
     TXN_PARTS, UPLOADS_PER_SESSION,
@@ -33,7 +33,8 @@ async fn mount(server: &Running) -> (Client, Control) {
 
 /// Sends the requests in batches and renews the session between them. Returns the refusals.
 async fn refusals<Q: Request, R: Reply>(
-    (client, control): (&mut Client, &mut Control),
+    client: &mut Client,
+    control: &mut Control,
     requests: impl Iterator<Item = Q>,
     send: impl AsyncFn(CoherenceClient<Channel>, Q) -> Result<Response<R>, Status>,
 ) -> Vec<Code> {
@@ -50,7 +51,7 @@ async fn refusals<Q: Request, R: Reply>(
 #[test]
 fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
     run_within(LIMIT, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let (mut client, mut control) = mount(&server.running).await;
         let mut files = Vec::new();
         for n in 0..256 {
@@ -64,8 +65,8 @@ fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
         let uploads = std::iter::repeat_n(upload, UPLOADS_PER_SESSION);
         let send = async |mut c: CoherenceClient<Channel>, q| c.new_upload(q).await;
         let one_more = uploads.clone().take(1);
-        assert_eq!(refusals((&mut client, &mut control), uploads, send).await, []);
-        assert_eq!(refusals((&mut client, &mut control), one_more, send).await, [Code::Busy]);
+        assert_eq!(refusals(&mut client, &mut control, uploads, send).await, []);
+        assert_eq!(refusals(&mut client, &mut control, one_more, send).await, [Code::Busy]);
 
         // A new lock may split another one, so it needs room for two.
         let held = LOCKS_PER_SESSION - 1;
@@ -74,7 +75,7 @@ fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
             LockReq { ino, start, end: start, exclusive: true, ..LockReq::default() }
         });
         let send = async |mut c: CoherenceClient<Channel>, q| c.lock(q).await;
-        assert_eq!(refusals((&mut client, &mut control), locks, send).await, [Code::NoLocks]);
+        assert_eq!(refusals(&mut client, &mut control, locks, send).await, [Code::NoLocks]);
 
         let mut admin = Program::new(&server.running).await.admin;
         let (mut starts, mut page) = (Vec::new(), Some(Cursor::default()));
@@ -98,7 +99,7 @@ fn uploads_and_locks_reach_their_limits_and_all_locks_are_listed() {
 #[ignore = "creates 262,145 files, which takes minutes"]
 fn largest_transaction_succeeds_and_leases_reach_their_limit() {
     run_within(LIMIT * 6, async {
-        let server = Capped::start().await;
+        let server = CappedServer::start().await;
         let channel = until_it_listens(&server.running).await;
         let names: Vec<String> = (0..=GRANTS_PER_SESSION).map(|n| n.to_string()).collect();
         for names in names.chunks(TXN_PARTS) {
@@ -121,7 +122,7 @@ fn largest_transaction_succeeds_and_leases_reach_their_limit() {
         let (mut client, mut control) = mount(&server.running).await;
         let leases = inos.iter().map(|&ino| AcquireReq { ino, ..AcquireReq::default() });
         let send = async |mut c: CoherenceClient<Channel>, q| c.acquire(q).await;
-        assert_eq!(refusals((&mut client, &mut control), leases, send).await, [Code::NoLocks]);
+        assert_eq!(refusals(&mut client, &mut control, leases, send).await, [Code::NoLocks]);
         let listed = program.admin.sessions(SessionsReq::default()).await;
         let sessions = listed.unwrap().into_inner().sessions;
         assert!(sessions.iter().all(|session| session.promises <= PROMISES_PER_SESSION as u64));

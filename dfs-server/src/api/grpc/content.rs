@@ -1,7 +1,7 @@
 //! The `FileStore` service of a name server: object I/O for clients with a session, and requests of
 //! other stores and programs to the embedded store.
 
-use super::{NOBODY, Services, file_store};
+use super::{Answer, NOBODY, Services, file_store};
 use bytes::Bytes;
 use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
@@ -14,8 +14,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-type Answer<T> = Result<Response<T>, Status>;
-
 /// Chunks that may wait for the disk or for the network.
 const QUEUE: usize = 4;
 
@@ -23,7 +21,7 @@ fn invalid(text: impl Into<String>) -> FsError {
     FsError::new(Code::Invalid, text)
 }
 
-fn cut_off() -> FsError {
+fn interrupted() -> FsError {
     FsError::new(Code::Io, "the disk task was interrupted")
 }
 
@@ -60,7 +58,7 @@ impl Services {
             chunk = next(&mut stream).await?;
         }
         drop(tx);
-        disk.await.map_err(|_| cut_off())??;
+        disk.await.map_err(|_| interrupted())??;
         Ok(CreateObjectRep::default())
     }
 
@@ -123,9 +121,9 @@ impl FileStore for Services {
         self.count("object_read", session);
         let queue = self.send(req).unwrap_or_else(|error| {
             super::log_refusal("object_read", session, &error);
-            only(&error)
+            error_stream(&error)
         });
-        Ok(handed(queue))
+        Ok(bypass_reply(queue))
     }
 
     async fn delete(&self, req: Request<DeleteCopyReq>) -> Answer<DeleteCopyRep> {
@@ -183,7 +181,7 @@ impl FileStore for Services {
 }
 
 /// A reply whose body bypasses the generated code.
-fn handed(
+fn bypass_reply(
     queue: mpsc::Receiver<ReadObjectRep>,
 ) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
     let mut response = Response::new(tokio_stream::empty());
@@ -192,11 +190,11 @@ fn handed(
 }
 
 fn refused(error: &FsError) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
-    handed(only(error))
+    bypass_reply(error_stream(error))
 }
 
 /// A stream whose only message is an error.
-fn only(error: &FsError) -> mpsc::Receiver<ReadObjectRep> {
+fn error_stream(error: &FsError) -> mpsc::Receiver<ReadObjectRep> {
     let (tx, rx) = mpsc::channel(1);
     // The queue is new and holds one message.
     let _ = tx.try_send(ReadObjectRep::refuse(error));

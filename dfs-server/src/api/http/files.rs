@@ -1,13 +1,13 @@
 //! Handlers that read, write and remove files.
 
 use super::Http;
-use super::answer::{Answer, Refusal};
 use super::conditions::{Preconditions, Validators, Verdict, part};
+use super::response::{Answer, HttpError};
 use super::url::{At, Query};
 use super::{auth, locks, sessions};
 use crate::api::log_refusal;
 use crate::nameserver::session::traffic::Counts;
-use crate::paths::{self, ANY_FILE_MODE, Fetched, Piece, Place, Precondition, StoreOptions};
+use crate::paths::{self, ANY_FILE_MODE, Fetched, Piece, Place, StoreOptions, TargetCheck};
 use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -77,7 +77,7 @@ pub async fn read(
         StatusCode::NOT_MODIFIED => (status.into_response(), None),
         StatusCode::RANGE_NOT_SATISFIABLE => {
             let text = format!("the file has {} bytes", attr.size);
-            let refusal = Refusal::new(status, Code::OutOfRange, text);
+            let refusal = HttpError::new(status, Code::OutOfRange, text);
             (refusal.into_response(), Some(format!("bytes */{}", attr.size)))
         }
         _ => {
@@ -242,10 +242,10 @@ async fn store(
     headers: &HeaderMap,
     source: &mut Incoming,
 ) -> Answer {
-    let user = super::client_name::user(http, &query.only(&["client"])?)?;
+    let user = super::caller::user(http, &query.only(&["client"])?)?;
     source.counts = http.server.traffic.program(&user.client);
     if headers.contains_key(header::CONTENT_RANGE) {
-        return Err(Refusal::invalid("Content-Range is not supported: send the whole file"));
+        return Err(HttpError::invalid("Content-Range is not supported: send the whole file"));
     }
     let is_new = matches!(place, Place::Path(_))
         && http.paths.stat(&http.user, place).await.is_err_and(|e| e.code == Code::NotFound);
@@ -256,7 +256,7 @@ async fn store(
     };
     let preconditions = Preconditions::of(&Method::PUT, headers);
     let check = |current: Option<&Attr>| preconditions.check(current);
-    let check = (!preconditions.is_empty()).then_some(&check as Precondition<'_>);
+    let check = (!preconditions.is_empty()).then_some(&check as TargetCheck<'_>);
     let stored = http.paths.store_if(&user, place, (how, check), source).await;
     if stored.as_ref().is_err_and(|error| error.code == Code::Exists) {
         // Another client has created the file during the upload.

@@ -5,18 +5,15 @@
 //! handler, which decodes it, makes one call into `paths` and encodes the result. Requests act as
 //! one configured user unless they carry a user's token or a Kerberos ticket.
 
-mod answer;
 mod archive;
 mod auth;
 mod caller;
-mod client_name;
 mod conditions;
 mod cookie;
 mod directories;
 mod document;
 mod files;
 mod guard;
-mod health;
 mod history;
 mod lock_list;
 mod locks;
@@ -27,6 +24,7 @@ mod origin;
 mod page;
 mod public_url;
 mod quotas;
+mod response;
 mod serving;
 mod sessions;
 mod stores;
@@ -44,7 +42,6 @@ use crate::maintenance::availability::Monitor;
 use crate::metrics::Metrics;
 use crate::nameserver::NameServer;
 use crate::paths::{Paths, User};
-use answer::Refusal;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::middleware::{from_fn, from_fn_with_state};
@@ -52,6 +49,7 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use dfs_core::Code;
 use dfs_core::access::Credentials;
 use origin::Origin;
+use response::HttpError;
 use sessions::Sessions;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -184,8 +182,8 @@ impl Http {
     }
 }
 
-fn refuse(status: StatusCode, text: &str) -> Refusal {
-    Refusal::new(status, Code::NotSupported, text)
+fn refuse(status: StatusCode, text: &str) -> HttpError {
+    HttpError::new(status, Code::NotSupported, text)
 }
 
 /// The API routes, as described in `openapi.json`.
@@ -194,7 +192,7 @@ pub fn all_routes() -> impl Iterator<Item = (&'static str, MethodRouter<Http>)> 
         get(history::snapshots).post(history::create_snapshot).delete(history::delete_snapshot);
     routes().into_iter().chain([
         ("/v1/auth/session", post(cookie::sign_in).delete(cookie::sign_out)),
-        ("/v1/health", get(health::checks)),
+        ("/v1/health", get(operators::health_checks)),
         ("/v1/versions/{*path}", get(history::versions)),
         ("/v1/trash/{*path}", get(history::trash).delete(history::purge)),
         ("/v1/snapshots/{*path}", snapshots),

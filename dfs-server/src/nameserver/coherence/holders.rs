@@ -13,8 +13,9 @@ use dfs_core::grant::Mode;
 use dfs_core::page::{self, Page, PageRequest};
 use dfs_core::{Ino, Result, SessionId};
 use dfs_proto::v1;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The content version of a file, or the entry version of a directory.
 fn version(attr: &Attr) -> u64 {
@@ -37,21 +38,19 @@ struct Watcher {
 }
 
 /// The registration of a watcher; removed on drop.
-pub struct Watching {
+pub struct WatchGuard {
     watchers: Arc<Watchers>,
     number: u64,
 }
 
-impl Watchers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Watcher>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+pub(crate) use WatchGuard as Watching;
 
+impl Watchers {
     /// Forgets unlinked inodes, which can no longer be queried.
     pub(super) fn forget(&self, items: &[Item]) {
         for item in items {
             let Item::Nlink0 { ino } = item else { continue };
-            for watcher in self.lock().values_mut() {
+            for watcher in self.all.lock().values_mut() {
                 watcher.sent.remove(ino);
             }
         }
@@ -59,7 +58,7 @@ impl Watchers {
 
     /// The watchers that were sent an inode. `above` lists its ancestors, nearest first.
     fn of(&self, ino: Ino, above: &[Ino]) -> Vec<(page::Key, v1::Holder)> {
-        let watchers = self.lock();
+        let watchers = self.all.lock();
         let covers = |(_, watcher): &(&u64, &Watcher)| match watcher.recursive {
             true => above.contains(&watcher.root),
             false => above.first() == Some(&watcher.root),
@@ -75,28 +74,28 @@ impl Watchers {
     }
 }
 
-impl Watching {
+impl WatchGuard {
     /// Records that these attributes are being sent to the watcher.
     pub fn record_sent<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
-        if let Some(watcher) = self.watchers.lock().get_mut(&self.number) {
+        if let Some(watcher) = self.watchers.all.lock().get_mut(&self.number) {
             watcher.sent.extend(attrs.map(|attr| (attr.ino, version(attr))));
         }
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
-        self.watchers.lock().remove(&self.number);
+        self.watchers.all.lock().remove(&self.number);
     }
 }
 
 impl Coherence {
     /// Registers a watcher of a directory, or of its subtree if `recursive`.
-    pub fn watching(&self, client: String, root: Ino, recursive: bool) -> Watching {
+    pub fn watching(&self, client: String, root: Ino, recursive: bool) -> WatchGuard {
         let number = self.state.lock().number();
         let watcher = Watcher { client, root, recursive, sent: HashMap::new() };
-        self.watchers.lock().insert(number, watcher);
-        Watching { watchers: self.watchers.clone(), number }
+        self.watchers.all.lock().insert(number, watcher);
+        WatchGuard { watchers: self.watchers.clone(), number }
     }
 
     /// The current version of an inode that was found in `dir`, and a page of its holders.

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 const RECALL_ROUNDS: usize = 32;
 
 /// A mutation registered with the callback manager; aborted on drop.
-pub struct Running {
+pub struct RegisteredMutation {
     state: Arc<State>,
     /// The session that is not invalidated.
     pub origin: SessionId,
@@ -26,16 +26,16 @@ pub struct Running {
     ended: bool,
 }
 
-impl Running {
+impl RegisteredMutation {
     /// Registers a mutation. The receiver is signalled when its intents are held.
     pub fn begin(
         state: Arc<State>,
         origin: SessionId,
         intents: Vec<(IntentKey, Hold)>,
-    ) -> (Running, oneshot::Receiver<Signal>) {
+    ) -> (RegisteredMutation, oneshot::Receiver<Signal>) {
         let now = state.clock.now();
         let (m, granted) = state.lock().begin(now, origin, intents);
-        (Running { state, origin, m, ended: false }, granted)
+        (RegisteredMutation { state, origin, m, ended: false }, granted)
     }
 
     /// Ends the mutation, and returns which promises of `keep` its origin received.
@@ -43,12 +43,12 @@ impl Running {
         self.ended = true;
         let mut machines = self.state.lock();
         let kept =
-            machines.committed(self.state.clock.now(), self.m, self.origin, (keep, may_delegate));
+            machines.committed(self.state.clock.now(), self.m, self.origin, keep, may_delegate);
         (kept, machines.as_of())
     }
 }
 
-impl Drop for Running {
+impl Drop for RegisteredMutation {
     fn drop(&mut self) {
         if !self.ended {
             self.state.lock().abort(self.state.clock.now(), self.m);
@@ -63,7 +63,7 @@ impl Coherence {
         for inos in inos.chunks(limits::DELEGATED_PER_REQUEST) {
             let items = inos.iter().map(|&dir| callback::Item::Undelegate { dir });
             self.invalidate(NOBODY, Vec::new(), items.collect()).await?;
-            self.record_recall(inos);
+            self.delegations.record_recall(inos);
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Coherence {
     /// Waits for all earlier in-flight changes of an inode.
     pub async fn settled(&self, ino: Ino) -> Result<()> {
         let intents = vec![(IntentKey::Attr(ino), Hold::Exclusive)];
-        let (_running, granted) = Running::begin(self.state.clone(), NOBODY, intents);
+        let (_running, granted) = RegisteredMutation::begin(self.state.clone(), NOBODY, intents);
         granted.await.map(drop).map_err(|_| stopping())
     }
 
@@ -97,7 +97,7 @@ impl Coherence {
         intents: Vec<(IntentKey, Hold)>,
         items: Vec<callback::Item>,
     ) -> Result<()> {
-        let (running, granted) = Running::begin(self.state.clone(), origin, intents);
+        let (running, granted) = RegisteredMutation::begin(self.state.clone(), origin, intents);
         granted.await.map_err(|_| stopping())?;
         let acked = self.state.lock().push(self.state.clock.now(), running.m, items, Vec::new());
         acked.await.map_err(|_| stopping())?;
@@ -109,7 +109,8 @@ impl Coherence {
     /// are `affected`. Nothing else ever changes an old tree.
     pub(crate) async fn invalidate_in_views(
         &self,
-        (dirs, files): (&[Ino], &[Ino]),
+        dirs: &[Ino],
+        files: &[Ino],
         is_affected: impl Fn(&Point) -> bool,
     ) -> Result<()> {
         let (mut intents, mut items) = (Vec::new(), Vec::new());

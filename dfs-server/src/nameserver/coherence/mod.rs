@@ -18,10 +18,12 @@ pub(crate) mod promises;
 use super::op::recent::RecentChanges;
 use super::state::State;
 use changes::{ChangedItems, Changes};
+use delegations::DelegationRecorder;
 use dfs_core::callback::Key;
 use dfs_core::time::Timestamp;
 use dfs_core::{Result, Seq, SessionId};
 use holders::Watchers;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Keeps the caches of clients coherent.
@@ -29,6 +31,7 @@ pub struct Coherence {
     state: Arc<State>,
     /// When names and attributes last changed.
     pub recent: Arc<RecentChanges>,
+    pub(crate) delegations: DelegationRecorder,
     changes: Changes,
     watchers: Arc<Watchers>,
 }
@@ -37,7 +40,14 @@ impl Coherence {
     /// The callback manager of a server that starts at `now` and broadcasts to `changes`.
     pub(super) fn new(state: Arc<State>, changes: Changes, now: Timestamp) -> Coherence {
         let recent = Arc::new(RecentChanges::new(now));
-        Coherence { state, recent, changes, watchers: Arc::default() }
+        let delegations = DelegationRecorder { state: state.clone() };
+        Coherence { state, recent, delegations, changes, watchers: Arc::default() }
+    }
+
+    /// Restores the delegations in the file of an earlier release. Call this before serving any
+    /// client.
+    pub fn remember_delegations(&self, path: &Path) -> Result<()> {
+        self.delegations.import_file(path)
     }
 
     /// Sends a completed change to the watchers.

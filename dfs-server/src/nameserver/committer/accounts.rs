@@ -1,7 +1,7 @@
 //! Derives the usage of directories, users and groups from the inodes that change, and enforces
 //! quotas (`docs/internals/design/quotas.md`).
 
-use super::diff::{Changed, Diff, linked};
+use super::diff::{AttrChange, Diff, linked};
 use crate::nameserver::catalog::{Catalog, accounts_of, exceeded};
 use crate::nameserver::resolve::lineage;
 use crate::storage::metadata::records::{self, Table};
@@ -49,7 +49,8 @@ impl Deltas {
     /// Adds to `dir` and its ancestors, up to the first one that is `detached` from its parent.
     fn add_above(
         &mut self,
-        (view, dir): (&dyn Read, Ino),
+        view: &dyn Read,
+        dir: Ino,
         detached: &BTreeSet<Ino>,
         usage: Usage,
     ) -> Result<()> {
@@ -68,7 +69,7 @@ fn counted(attr: &Option<Attr>) -> Option<&Attr> {
     linked(attr).filter(|attr| attr.ino != Ino::ROOT)
 }
 
-fn changes_usage(changed: &&Changed) -> bool {
+fn changes_usage(changed: &&AttrChange) -> bool {
     let charge = |attr: &Attr| (attr.parent, attr.uid, attr.gid, attr.blocks);
     counted(&changed.old).map(charge) != counted(&changed.new).map(charge)
 }
@@ -76,17 +77,18 @@ fn changes_usage(changed: &&Changed) -> bool {
 /// The usage that moves because files lose their last name in their home.
 fn new_homes(trees: Trees<'_>, diff: &Diff) -> Result<Deltas> {
     let mut deltas = Deltas::default();
-    for Changed { old, new } in diff.inodes.values() {
+    for AttrChange { old, new } in diff.inodes.values() {
         if let Some((old, new)) = counted(old).zip(counted(new))
             && old.parent != new.parent
             && !diff.added.contains_key(&new.ino)
         {
             deltas.add_above(
-                (trees.before, old.parent),
+                trees.before,
+                old.parent,
                 &BTreeSet::new(),
                 Usage::of(old).negated(),
             )?;
-            deltas.add_above((trees.after, new.parent), &BTreeSet::new(), Usage::of(old))?;
+            deltas.add_above(trees.after, new.parent, &BTreeSet::new(), Usage::of(old))?;
         }
     }
     Ok(deltas)
@@ -130,9 +132,10 @@ impl Accounts {
         &mut self,
         trees: Trees<'_>,
         diff: &Diff,
-        (catalog, rule): (&Catalog, Enforcement),
+        catalog: &Catalog,
+        rule: Enforcement,
     ) -> Result<()> {
-        for Changed { old, new } in diff.inodes.values() {
+        for AttrChange { old, new } in diff.inodes.values() {
             match (old, new) {
                 (None, Some(new)) if new.kind == Kind::Directory => {
                     self.committed.put(Account::Directory(new.ino), Usage::default());
@@ -178,12 +181,12 @@ impl Accounts {
         };
         for (old, _) in moved.clone() {
             let usage = contents(&deltas, old.ino)?;
-            deltas.add_above((trees.before, old.parent), &detached, usage.negated())?;
+            deltas.add_above(trees.before, old.parent, &detached, usage.negated())?;
             detached.insert(old.ino);
         }
         for (_, new) in moved {
             let usage = contents(&deltas, new.ino)?;
-            deltas.add_above((trees.after, new.parent), &detached, usage)?;
+            deltas.add_above(trees.after, new.parent, &detached, usage)?;
             detached.remove(&new.ino);
         }
         for new in changed().filter_map(|changed| counted(&changed.new)) {

@@ -25,14 +25,15 @@ impl Homes {
     }
 
     /// Whether the latest hard link of a file is another name in the directory of this entry.
-    pub fn was_linked_beside(&self, entry: &Dentry) -> bool {
+    pub fn has_link_in_same_dir(&self, entry: &Dentry) -> bool {
         self.links.peek(&entry.ino).is_some_and(|link| link.dir == entry.dir && link != entry)
     }
 
     /// Sets the homes in the `rows` of an operation, and in their `diff`.
     pub fn assign(
         &mut self,
-        (store, before): (&dyn MetaStore, &dyn Read),
+        store: &dyn MetaStore,
+        before: &dyn Read,
         rows: &mut Batch,
         diff: &mut Diff,
     ) -> Result<()> {

@@ -10,8 +10,9 @@ use dfs_core::Ino;
 use dfs_core::extent::Extent;
 use dfs_core::time::Timestamp;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedMutexGuard, watch};
 
 /// The number of uploads whose data is kept. The oldest goes first.
@@ -32,12 +33,12 @@ pub struct Prefix {
     pub extents: Vec<Extent>,
     pub _held: HeldObjects,
     /// Set if a quota has refused the upload before its end.
-    pub refused: Option<Refused>,
+    pub refused: Option<QuotaRefusal>,
 }
 
 /// An upload that exceeded a quota.
 #[derive(Clone, Copy)]
-pub struct Refused {
+pub struct QuotaRefusal {
     /// The size and the modification time, which identify the client's file.
     pub file: (u64, Option<Timestamp>),
     /// The file has at least this much data.
@@ -79,7 +80,7 @@ impl InterruptedUploads {
     pub async fn begin(&self, destination: &Destination, client: &str) -> Attempt {
         let of = (destination.clone(), client.to_owned());
         let attempts = {
-            let mut all = lock(&self.attempts);
+            let mut all = self.attempts.lock();
             all.retain(|attempts| attempts.strong_count() > 0);
             let found = all.iter().filter_map(Weak::upgrade).find(|attempts| attempts.of == of);
             found.unwrap_or_else(|| {
@@ -96,8 +97,8 @@ impl InterruptedUploads {
 
     /// The data that is kept for a destination.
     pub fn get(&self, destination: &Destination) -> Option<Arc<Prefix>> {
-        let retained = lock(&self.retained);
-        retained.iter().find(|(its, _)| its == destination).map(|(_, prefix)| prefix.clone())
+        let retained = self.retained.lock();
+        retained.iter().find(|(other, _)| other == destination).map(|(_, prefix)| prefix.clone())
     }
 
     /// Keeps `prefix` in place of earlier data.
@@ -105,7 +106,7 @@ impl InterruptedUploads {
         let (table, prefix) = (Arc::downgrade(self), Arc::new(prefix));
         let expiring = Arc::downgrade(&prefix);
         self.forget(&destination);
-        let mut retained = lock(&self.retained);
+        let mut retained = self.retained.lock();
         if retained.len() == RETAINED_MAX {
             retained.pop_front();
         }
@@ -113,29 +114,25 @@ impl InterruptedUploads {
         tokio::spawn(async move {
             tokio::time::sleep(timers().resume_term()).await;
             if let Some(table) = table.upgrade() {
-                lock(&table.retained).retain(|(_, its)| Arc::as_ptr(its) != expiring.as_ptr());
+                table.retained.lock().retain(|(_, other)| Arc::as_ptr(other) != expiring.as_ptr());
             }
         });
     }
 
     /// Releases the data of one destination.
     pub fn forget(&self, destination: &Destination) {
-        lock(&self.retained).retain(|(its, _)| its != destination);
+        self.retained.lock().retain(|(other, _)| other != destination);
     }
 
     /// Releases all data, to free space.
     pub fn clear(&self) {
-        lock(&self.retained).clear();
+        self.retained.lock().clear();
     }
 }
 
 impl Expendable for InterruptedUploads {
-    fn give_way(&self, _: u64) -> BoxFuture<'_, bool> {
+    fn free_space(&self, _: u64) -> BoxFuture<'_, bool> {
         self.clear();
         Box::pin(std::future::ready(false))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

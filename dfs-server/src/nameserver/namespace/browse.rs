@@ -61,7 +61,8 @@ pub async fn point_at(state: &State, text: &[u8]) -> Result<(u64, Point)> {
 pub async fn open(
     state: &Arc<State>,
     caller: &Caller,
-    (snapshots, dir): (Ino, Ino),
+    snapshots: Ino,
+    dir: Ino,
     name: &Name,
 ) -> Result<Option<Attr>> {
     resolve::search(&state.context(caller), &*state.store, snapshots)?;
@@ -74,7 +75,7 @@ pub async fn open(
     {
         return Ok(Some(found));
     }
-    Ok(show(state, caller, dir, candidates).await?.pop().map(|(_, attr)| attr))
+    Ok(view_roots(state, caller, dir, candidates).await?.pop().map(|(_, attr)| attr))
 }
 
 /// The root of a view that exists already.
@@ -96,12 +97,14 @@ fn known_root(state: &State, caller: &Caller, point: u64, dir: Ino) -> Result<Op
 pub async fn list(
     state: &Arc<State>,
     caller: &Caller,
-    (snapshots, dir): (Ino, Ino),
-    (after, limit): (u64, usize),
+    snapshots: Ino,
+    dir: Ino,
+    after: u64,
+    limit: usize,
 ) -> Result<Page> {
     let listed = resolve::access(&state.context(caller), &*state.store, snapshots, READ)?;
     let (candidates, mut entries) = (snapshots_named(&state.catalog.tables(), None), Vec::new());
-    for (point, attr) in show(state, caller, dir, candidates).await? {
+    for (point, attr) in view_roots(state, caller, dir, candidates).await? {
         let name = Name::new(point.snapshot.unwrap_or_default().name.as_bytes())?;
         let cookie = cookie_base(&state.cookie_key, &name);
         let entry = Dentry { dir: snapshots, cookie, name, ino: attr.ino, kind: attr.kind };
@@ -114,7 +117,7 @@ pub async fn list(
 }
 
 /// The roots of the views of `dir` at those of these points that show it to the caller.
-async fn show(
+async fn view_roots(
     state: &Arc<State>,
     caller: &Caller,
     dir: Ino,

@@ -4,18 +4,13 @@
 //! the intents, runs `check`, invalidates the items that `check` returns, and runs `effect` in the
 //! next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
-mod at_path;
 mod attributes;
-mod backdated;
-mod break_locks;
 mod clone;
 mod commit;
 mod compact;
 mod copy_file;
 mod create;
 mod edit;
-mod exactly;
-mod expected_inode;
 mod free_orphan;
 mod install;
 mod intents;
@@ -26,11 +21,11 @@ mod mknod;
 mod node;
 mod outcome;
 mod persistent_lock;
+mod precondition;
 pub mod recent;
-mod removexattr;
+mod remove;
 mod rename;
 mod repair;
-mod rmdir;
 mod rules;
 mod session;
 mod setattr;
@@ -40,42 +35,42 @@ mod symlink;
 pub(in crate::nameserver) mod tests;
 mod transaction;
 mod truncate;
-mod unlink;
 mod unnamed;
+mod wrappers;
 mod write;
 mod xattr;
 
-pub(crate) use at_path::{AtPath, target_changed};
-pub use backdated::Backdated;
-pub use break_locks::BreakLocks;
 pub use clone::CloneRange;
 pub use commit::{Commit, after_clock_step};
 pub use compact::Compact;
 pub use copy_file::{CopyFile, CopyTo};
 pub use create::Create;
-pub use exactly::Exactly;
-pub(crate) use expected_inode::ExpectedInode;
 pub use free_orphan::FreeOrphan;
 pub use link::Link;
 pub use make_file::MakeFile;
 pub use mkdir::Mkdir;
 pub use mknod::Mknod;
 pub use node::root;
-pub use persistent_lock::{PERSISTENT_LOCKS_USED_KEY, SetPersistentLock, holders, lock_conflict};
-pub use removexattr::RemoveXattr;
+pub use persistent_lock::{
+    BreakLocks, PERSISTENT_LOCKS_USED_KEY, SetPersistentLock, holders, lock_conflict,
+};
+pub(crate) use precondition::Precondition;
+pub use remove::{Rmdir, Unlink};
 pub use rename::Rename;
 pub use repair::Repair;
-pub use rmdir::Rmdir;
 pub use session::{close_session, keep_answer, open_session, record_loss};
 pub use setattr::SetAttributes;
-pub use setxattr::{SetXattr, XattrMode};
+pub use setxattr::{RemoveXattr, SetXattr, XattrMode};
 pub use symlink::{MakeSymlink, Symlink};
 pub use transaction::{Change, Condition, Content, Expected, Transaction};
 pub use truncate::Truncate;
-pub use unlink::Unlink;
 pub use unnamed::{CreateUnnamed, LinkUnnamed};
+pub(crate) use wrappers::{AtPath, ExpectedInode, target_changed};
+pub use wrappers::{Backdated, ConditionalRemove};
 pub use write::{Write, WriteExtents};
 
+#[doc(hidden)]
+pub use ConditionalRemove as Exactly;
 #[deprecated]
 #[doc(hidden)]
 pub use {
@@ -118,6 +113,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// The outcome of an operation that concerns one existing inode and no name.
+    fn of(object: Attr) -> Outcome {
+        Outcome { object: Some(object), ..Outcome::default() }
+    }
+
     /// The directory that was created, if any.
     pub fn made_directory(&self) -> Option<&Attr> {
         self.object.as_ref().filter(|attr| self.created && attr.kind == Kind::Directory)

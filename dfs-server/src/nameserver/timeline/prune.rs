@@ -41,8 +41,9 @@ fn is_directory(row: &PastRow) -> bool {
 pub fn each_stripe_of_snapshots(store: &dyn Read, mut each: impl FnMut(Ino, Stripe)) -> Result<()> {
     let catalog = Catalog::load(store, Timestamp::default())?;
     Plan::each_past_row((store, &catalog), is_stripe, |plan, row, after| {
-        let is_retained = plan.points.get(&row.point).is_some_and(|its| plan.needs_rows(its))
-            || plan.target(&row)?.is_some_and(|id| id > after);
+        let is_retained =
+            plan.points.get(&row.point).is_some_and(|candidate| plan.needs_rows(candidate))
+                || plan.target(&row)?.is_some_and(|id| id > after);
         if let (true, Some(Value::Stripe(extents))) = (is_retained, row.value) {
             each(row.key.ino(), extents);
         }
@@ -202,7 +203,8 @@ impl<'a> Plan<'a> {
 
     /// The latest snapshot that retains a file.
     fn latest_snapshot_of(&mut self, ino: Ino) -> Result<Option<u64>> {
-        let snapshots = self.points.iter().rev().filter(|(_, its)| self.needs_rows(its));
+        let snapshots =
+            self.points.iter().rev().filter(|(_, candidate)| self.needs_rows(candidate));
         for id in Vec::from_iter(snapshots.map(|(id, _)| *id)) {
             if self.has_file(id, ino)? {
                 return Ok(Some(id));
@@ -218,7 +220,7 @@ impl<'a> Plan<'a> {
         self.load_attrs(ino)?;
         let attr = self.attrs.1.range(id..).next().and_then(|(_, attr)| attr.clone());
         let Some(attr) = attr.filter(|attr| attr.nlink > 0) else { return Ok(false) };
-        self.is_retained_by((id, scope), &attr, &RowKey::Inode(ino))
+        self.is_retained_by(id, scope, &attr, &RowKey::Inode(ino))
     }
 
     fn needs_rows(&self, point: &Point) -> bool {
@@ -286,7 +288,7 @@ impl<'a> Plan<'a> {
     fn target(&mut self, row: &PastRow) -> Result<Option<u64>> {
         let (ino, mut below) = (row.key.ino(), row.point);
         while let Some((&id, point)) =
-            self.points.range(..below).rfind(|(_, its)| self.needs_rows(its))
+            self.points.range(..below).rfind(|(_, candidate)| self.needs_rows(candidate))
         {
             if ino.0 >= point.next_ino {
                 break;
@@ -303,7 +305,7 @@ impl<'a> Plan<'a> {
                 break;
             };
             if attr.nlink > 0
-                && (is_automatic || self.is_retained_by((id, scope), &attr, &row.key)?)
+                && (is_automatic || self.is_retained_by(id, scope, &attr, &row.key)?)
             {
                 return Ok(Some(id));
             }
@@ -313,19 +315,14 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether a snapshot retains a row of an inode that had these attributes.
-    fn is_retained_by(
-        &mut self,
-        (id, scope): (u64, Ino),
-        attr: &Attr,
-        key: &RowKey,
-    ) -> Result<bool> {
+    fn is_retained_by(&mut self, id: u64, scope: Ino, attr: &Attr, key: &RowKey) -> Result<bool> {
         if attr.ino == scope {
             return Ok(true);
         }
         if attr.kind != Kind::Directory && attr.nlink > 1 {
             // Finding its other names takes a scan, which only a purge is worth.
             let is_sure = scope == Ino::ROOT || !self.purged.contains(&attr.ino);
-            return Ok(is_sure || self.members((id, scope))?.contains(&attr.ino));
+            return Ok(is_sure || self.members(id, scope)?.contains(&attr.ino));
         }
         // The permissions of the ancestors decide who may read the snapshot.
         let is_above =
@@ -333,7 +330,7 @@ impl<'a> Plan<'a> {
         Ok(is_above || self.lineage(id, attr.parent)?.contains(&scope))
     }
 
-    fn members(&mut self, (point, scope): (u64, Ino)) -> Result<&BTreeSet<Ino>> {
+    fn members(&mut self, point: u64, scope: Ino) -> Result<&BTreeSet<Ino>> {
         if !self.members.contains_key(&point) {
             let (mut dirs, mut found) = (vec![scope], BTreeSet::new());
             while let Some(dir) = dirs.pop() {

@@ -29,7 +29,8 @@ pub struct Version {
 
 /// All retained versions of a location, which has `path` for the caller, oldest first.
 pub(super) fn versions(
-    (cx, server): (&Context<'_>, &NameServer),
+    cx: &Context<'_>,
+    server: &NameServer,
     location: &Location,
     path: &[Name],
 ) -> Result<Vec<Version>> {
@@ -48,13 +49,13 @@ pub(super) fn versions(
         let source = point
             .snapshot
             .as_ref()
-            .map_or("history".into(), |its| format!("snapshot {}", its.name));
+            .map_or("history".into(), |taken| format!("snapshot {}", taken.name));
         match location.find(cx, &At { store, point: id }, &point) {
             Err(error) if is_hidden(&error) => {}
             old => add(old?, id, &source),
         }
     }
-    for entry in trash::entries(cx, store, path, |its| its == path)? {
+    for entry in trash::entries(cx, store, path, |other| other == path)? {
         let last = At { store, point: FINAL }.inode(Ino(entry.removal.ino))?;
         // A file that has another name may have changed since.
         add(last.map(|row| row.attr).filter(|attr| attr.nlink == 0), FINAL, "trash");
@@ -79,7 +80,7 @@ impl Paths {
     pub(super) async fn versions_of(&self, request: &Request) -> Result<Vec<Version>> {
         let (location, path) = (request.location.clone(), request.path.clone());
         let read =
-            self.read_as(&request.who, move |cx, server| versions((cx, server), &location, &path));
+            self.read_as(&request.who, move |cx, server| versions(cx, server, &location, &path));
         match (read.await?, request.location.dir()) {
             (found, _) if !found.is_empty() => Ok(found),
             (_, Some(_)) => {
