@@ -149,7 +149,18 @@ pub fn current_log_filter(filter: &str) -> String {
         let (module, rest) = longest.unwrap_or(("", part));
         current.extend([CRATE, module, rest]);
     }
-    current
+    with_storage_crate(&current)
+}
+
+/// The storage layer logs as `dfs_storage`, but filters treat it as `dfs_server::storage`.
+fn with_storage_crate(filter: &str) -> String {
+    let filter = filter.replace("dfs_server::storage", "dfs_storage");
+    let inherited = filter
+        .split(',')
+        .filter_map(|directive| directive.trim().strip_prefix("dfs_server"))
+        .filter(|rest| rest.is_empty() || rest.starts_with(['=', '[']));
+    // The last directive for a target applies, so an explicit one overrides an inherited one.
+    inherited.flat_map(|rest| ["dfs_storage", rest, ","]).chain([&*filter]).collect()
 }
 
 #[test]
@@ -160,4 +171,22 @@ fn log_filters_of_earlier_releases_select_the_same_code() {
     let nested = current_log_filter("dfs_server::security::door=debug,dfs_server::security::peer");
     assert_eq!(nested, "dfs_server::auth::acceptor=debug,dfs_server::auth::peer");
     assert_eq!(current_log_filter("info"), "info");
+}
+
+#[test]
+fn log_filters_for_the_server_select_the_storage_crate() {
+    for (given, current) in [
+        ("dfs_server", "dfs_storage,dfs_server"),
+        ("warn, dfs_server=debug", "dfs_storage=debug,warn, dfs_server=debug"),
+        ("dfs_server[op]=debug", "dfs_storage[op]=debug,dfs_server[op]=debug"),
+        ("dfs_server::storage::objects=debug", "dfs_storage::objects=debug"),
+        ("dfs_server::filestore=debug", "dfs_storage::objects=debug"),
+        ("dfs_server::metastore::sqlite::moment", "dfs_storage::metadata::sqlite::snapshot"),
+        ("dfs_server::gc::storage=debug", "dfs_server::gc::storage=debug"),
+    ] {
+        assert_eq!(current_log_filter(given), current);
+    }
+    let except_storage = current_log_filter("dfs_server::storage=off,dfs_server=debug");
+    let parsed = dfs_logs::filter(&except_storage, &[]).unwrap();
+    assert_eq!(parsed.to_string(), "dfs_storage=off,dfs_server=debug");
 }

@@ -5,7 +5,7 @@
 //!
 //! | Layer | Owns |
 //! |---|---|
-//! | [`storage`] | the data directory, the metadata and the objects |
+//! | [`storage`] | the data directory, the metadata and the objects (the crate `dfs-storage`) |
 //! | [`nameserver`] | sessions, the namespace, cache coherence and locks |
 //! | [`paths`] | file operations for clients without a mount |
 //! | [`auth`] | TLS, the CA, members, capabilities and the audit log |
@@ -33,9 +33,9 @@ pub mod metrics;
 pub mod nameserver;
 pub mod paths;
 mod request_memory;
-pub mod storage;
 pub mod storeserver;
 pub mod timers;
 
 #[doc(hidden)]
 pub use compat::*;
+pub use dfs_storage as storage;

@@ -16,6 +16,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/krb5", &["dfs-core"]),
     ("crates/oracle", &["dfs-core"]),
     ("crates/tls", &["dfs-core"]),
+    ("crates/storage", &["dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
     (
         "dfs-server",
         &[
@@ -24,6 +25,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dfs-metrics",
             "dfs-oracle",
             "dfs-proto",
+            "dfs-storage",
             "dfs-threads",
             "dfs-tls",
         ],

@@ -12,7 +12,6 @@ const APART: &[(&str, &str)] = &[
     ("api/http", "api::grpc"),
     ("auth", "nameserver"),
     ("auth", "paths"),
-    ("storage/objects", "storage::metadata"),
     ("storeserver", "nameserver"),
     ("storeserver", "paths"),
 ];
@@ -44,4 +43,16 @@ fn layers_of_the_server_import_only_lower_ones() {
         }
     }
     assert_none("a layer of the server imports only lower layers", findings);
+}
+
+#[test]
+fn layers_of_storage_keep_objects_apart_from_metadata() {
+    let mut findings = Vec::new();
+    for file in files(".rs").iter().filter(|f| f.path.starts_with("crates/storage/src/objects/")) {
+        let code = code(&file.text);
+        for (at, _) in code.match_indices("crate::metadata") {
+            findings.push(format!("{}:{}", file.path, line_of(&code, at)));
+        }
+    }
+    assert_none("the object store does not import the metadata store", findings);
 }

@@ -1,0 +1,478 @@
+//! The data directory, which holds all durable state of a server.
+//!
+//! ```text
+//! DIR/lock      held with flock(2) by the process that uses the directory; contains its PID
+//! DIR/format    "dfs 1\n": the layout version; "dfs 2\n": the same with `security`
+//! DIR/meta.db   metadata (metastore/sqlite), with meta.db-wal and the log (metastore/logged)
+//! DIR/delegations  left by earlier releases (nameserver/coherence/delegations.rs)
+//! DIR/objects/  file data (filestore)
+//! DIR/security/ the CA and members (security); absent if authentication is disabled
+//! DIR/copies.db the replica index of a file store (stores/copies.rs)
+//! DIR/store-id  identifies the directory of a file store (storeserver/store_id.rs)
+//! DIR/minver, DIR/maxver  the range of valid replica versions (oracle)
+//! DIR/free-space.reserve  released when the disk is full (server/ballast.rs)
+//! DIR/import    the source of an import, if any (import/note.rs)
+//! DIR/backup/   only in a backup: staging for the next one
+//! ```
+//!
+//! `format` is written last, so a directory without it was never in use. A newer format is refused,
+//! as is a new directory with foreign files.
+
+use crate::disk::{self, Space};
+use dfs_core::data_dir::{BACKUP, LOCK, LOST_FOUND};
+use dfs_core::{Code, FsError, Result};
+use nix::fcntl::{Flock, FlockArg};
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// The layout version that this program writes.
+pub const FORMAT: u32 = 1;
+/// The same layout with authentication enabled. The higher number keeps a release without
+/// authentication from serving the files to everyone.
+const SECURED: u32 = 2;
+/// A new data directory needs this many available bytes.
+pub const FREE_MIN: u64 = 4 * 1024 * 1024;
+
+/// The file that holds the layout version; written last.
+pub const FORMAT_FILE: &str = "format";
+/// The suffix of a file that is being written.
+#[doc(hidden)]
+pub const NEW: &str = ".new";
+const FORMAT_TEMP: &str = "format.new";
+/// The file of the metadata store.
+pub const META: &str = "meta.db";
+const DELEGATIONS: &str = "delegations";
+/// The directory of the file store.
+pub const OBJECTS: &str = "objects";
+const IMPORT: &str = "import";
+/// The directory of the CA and the member list.
+pub const SECURITY: &str = "security";
+
+/// A data directory, locked by this process until the value is dropped.
+#[derive(Debug)]
+pub struct DataDir {
+    path: PathBuf,
+    _lock: Flock<File>,
+}
+
+impl DataDir {
+    /// Locks the directory at `path`, creating it and its layout if missing (its parent must
+    /// exist). Error messages name the directory.
+    ///
+    /// Fails with `Busy` (in use by another process), `NotFound` (no parent), `NotDirectory`,
+    /// `AccessDenied`, `ReadOnly`, `NoSpace` (less than [`FREE_MIN`]), `NotSupported` (a newer
+    /// format), `Invalid` (foreign files) or `Io`.
+    pub fn open(path: &Path) -> Result<DataDir> {
+        make_directory(path)?;
+        let lock = lock(path)?;
+        let space = Space::of(path)?;
+        // An existing directory must open on a full disk: only a running server can delete files.
+        if space.available < FREE_MIN && !path.join(FORMAT_FILE).exists() {
+            let text = format!(
+                "data directory {} has {} bytes free; at least {FREE_MIN} are required",
+                path.display(),
+                space.available
+            );
+            return Err(FsError::new(Code::NoSpace, text));
+        }
+        if !has_format(path)? {
+            make_layout(path)?;
+        }
+        if path.join(BACKUP).is_dir() {
+            // A backup omits empty directories.
+            make_objects(path)?;
+            fs::remove_dir_all(path.join(BACKUP))
+                .map_err(|e| refused(path, "remove its directory 'backup'", &e))?;
+        }
+        let data = DataDir { path: path.to_path_buf(), _lock: lock };
+        if data.security().is_dir() {
+            // A copy of a directory with authentication enabled.
+            data.set_secured()?;
+        }
+        Ok(data)
+    }
+
+    /// The directory of the CA and the member list.
+    pub fn security(&self) -> PathBuf {
+        self.path.join(SECURITY)
+    }
+
+    /// Whether authentication is enabled.
+    pub fn is_secured(&self) -> Result<bool> {
+        is_secured(&self.path)
+    }
+
+    /// Marks authentication as enabled, so that a release without it refuses the directory.
+    pub fn set_secured(&self) -> Result<()> {
+        match self.is_secured()? {
+            true => Ok(()),
+            false => replace(&self.path, FORMAT_FILE, format!("dfs {SECURED}\n").as_bytes()),
+        }
+    }
+
+    /// Locks an empty directory, which the caller fills and then [completes](DataDir::complete).
+    /// Fails as [`open`](DataDir::open), and with `NotEmpty`.
+    pub fn begin(path: &Path) -> Result<DataDir> {
+        make_directory(path)?;
+        for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
+            let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
+            if name != LOST_FOUND {
+                let text = format!(
+                    "{} is not empty (it holds '{}'): specify a new directory",
+                    path.display(),
+                    name.display()
+                );
+                return Err(FsError::new(Code::NotEmpty, text));
+            }
+        }
+        let lock = lock(path)?;
+        make_objects(path)?;
+        Ok(DataDir { path: path.to_path_buf(), _lock: lock })
+    }
+
+    /// Writes the format file, which turns a filled directory into a data directory.
+    pub fn complete(&self) -> Result<()> {
+        make_layout(&self.path)
+    }
+
+    /// The path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The file of the metadata store.
+    pub fn meta_db(&self) -> PathBuf {
+        self.path.join(META)
+    }
+
+    /// The file of the replica index.
+    pub fn copies(&self) -> PathBuf {
+        self.path.join("copies.db")
+    }
+
+    /// The file in which earlier releases recorded delegations.
+    pub fn delegations(&self) -> PathBuf {
+        self.path.join(DELEGATIONS)
+    }
+
+    /// The directory of the file store.
+    pub fn objects(&self) -> PathBuf {
+        self.path.join(OBJECTS)
+    }
+
+    /// The import record, if there was an import.
+    pub fn import(&self) -> Result<Option<Vec<u8>>> {
+        match fs::read(self.path.join(IMPORT)) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(err) => Err(refused(&self.path, "read its file 'import'", &err)),
+        }
+    }
+
+    /// Writes the import record durably.
+    pub fn note_import(&self, bytes: &[u8]) -> Result<()> {
+        replace(&self.path, IMPORT, bytes)
+    }
+
+    /// The space of the underlying file system.
+    pub fn space(&self) -> Result<Space> {
+        Space::of(&self.path)
+    }
+}
+
+/// A startup failure. Only the operator sees its code, so the errno is passed through.
+fn refused(path: &Path, attempt: &str, err: &io::Error) -> FsError {
+    let code = err.raw_os_error().map_or(Code::Io, dfs_core::errno::code_of);
+    FsError::new(code, format!("data directory {}: cannot {attempt}: {err}", path.display()))
+}
+
+fn make_directory(path: &Path) -> Result<()> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Ok(()) => {
+            let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
+            disk::sync_directory(parent.unwrap_or(Path::new(".")))
+        }
+        Err(err) if err.kind() == io::ErrorKind::AlreadyExists => {
+            let meta = fs::metadata(path).map_err(|e| refused(path, "stat it", &e))?;
+            if meta.is_dir() {
+                return Ok(());
+            }
+            let text = format!("data directory {} is not a directory", path.display());
+            Err(FsError::new(Code::NotDirectory, text))
+        }
+        Err(err) => Err(refused(path, "create it", &err)),
+    }
+}
+
+/// Whether a process has locked a data directory.
+#[doc(hidden)]
+pub fn is_in_use(path: &Path) -> bool {
+    let lock = |file| Flock::lock(file, FlockArg::LockSharedNonblock).is_err();
+    File::open(path.join(LOCK)).is_ok_and(lock)
+}
+
+fn lock(path: &Path) -> Result<Flock<File>> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path.join(LOCK))
+        .map_err(|e| refused(path, "open its file 'lock'", &e))?;
+    let mut lock = take(file, path, FlockArg::LockExclusiveNonblock)?;
+    let text = format!("process {}\n", std::process::id());
+    lock.set_len(0)
+        .and_then(|()| lock.write_all(text.as_bytes()))
+        // The PID is only used in an error message.
+        .or_else(|e| if e.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(e) })
+        .map_err(|e| refused(path, "write its file 'lock'", &e))?;
+    Ok(lock)
+}
+
+fn take(file: File, path: &Path, how: FlockArg) -> Result<Flock<File>> {
+    match Flock::lock(file, how) {
+        Ok(lock) => Ok(lock),
+        Err((mut file, nix::Error::EWOULDBLOCK)) => {
+            let mut holder = String::new();
+            // The holder is only used in the message.
+            let _ = file.read_to_string(&mut holder);
+            let text = format!(
+                "data directory {} is in use by another process ({})",
+                path.display(),
+                holder.trim()
+            );
+            Err(FsError::new(Code::Busy, text))
+        }
+        Err((_, errno)) => Err(refused(path, "lock it", &errno.into())),
+    }
+}
+
+/// The contents of [`FORMAT_FILE`].
+pub fn format() -> String {
+    format!("dfs {FORMAT}\n")
+}
+
+/// Whether the directory is a data directory of a known format; false if it is new.
+fn has_format(path: &Path) -> Result<bool> {
+    match read_format(path)? {
+        None => Ok(false),
+        Some(FORMAT | SECURED) => Ok(true),
+        Some(newer) => {
+            let text = format!(
+                "data directory {} has format {newer} (at most {SECURED} is supported): use a newer dfs-server",
+                path.display()
+            );
+            Err(FsError::new(Code::NotSupported, text))
+        }
+    }
+}
+
+/// Takes a shared lock that keeps servers and backups from changing a data directory while it is
+/// read. Fails with `Invalid` (not a data directory), `Busy`, `NotSupported` or `Io`.
+pub fn hold(path: &Path) -> Result<Option<Flock<File>>> {
+    if !has_format(path)? {
+        let text = format!("{} is neither a backup nor a data directory", path.display());
+        return Err(FsError::new(Code::Invalid, text));
+    }
+    match File::open(path.join(LOCK)) {
+        Ok(file) => take(file, path, FlockArg::LockSharedNonblock).map(Some),
+        // A copy made by another tool has no lock file.
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(err) => Err(refused(path, "open its file 'lock'", &err)),
+    }
+}
+
+/// Calls `each` with the relative path of every entry and whether it is a directory, parents first.
+/// Skips the lock, the format file, `backup` and `lost+found`.
+pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -> Result<()> {
+    let mut folders = vec![PathBuf::new()];
+    while let Some(folder) = folders.pop() {
+        let listed = fs::read_dir(path.join(&folder)).map_err(|e| refused(path, "list it", &e))?;
+        for entry in listed {
+            let entry = entry.map_err(|e| refused(path, "list it", &e))?;
+            let place = folder.join(entry.file_name());
+            if [LOCK, FORMAT_FILE, BACKUP, LOST_FOUND].iter().any(|own| place == Path::new(own)) {
+                continue;
+            }
+            let is_dir = entry.file_type().map_err(|e| refused(path, "list it", &e))?.is_dir();
+            each(&place, is_dir)?;
+            folders.extend(is_dir.then_some(place));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a data directory has authentication enabled.
+pub fn is_secured(data: &Path) -> Result<bool> {
+    Ok(read_format(data)? == Some(SECURED))
+}
+
+/// The format number; `None` if the directory is new. No format below [`FORMAT`] exists.
+fn read_format(path: &Path) -> Result<Option<u32>> {
+    match fs::read(path.join(FORMAT_FILE)) {
+        Ok(bytes) => {
+            let number = std::str::from_utf8(&bytes)
+                .ok()
+                .and_then(|text| text.strip_prefix("dfs ")?.strip_suffix('\n')?.parse().ok());
+            match number {
+                Some(number) if number >= FORMAT => Ok(Some(number)),
+                _ => {
+                    let text = format!(
+                        "data directory {}: its file 'format' does not read 'dfs {FORMAT}'",
+                        path.display()
+                    );
+                    Err(FsError::new(Code::Invalid, text))
+                }
+            }
+        }
+        Err(err) if err.kind() == io::ErrorKind::NotFound => check_new(path).map(|()| None),
+        Err(err) => Err(refused(path, "read its file 'format'", &err)),
+    }
+}
+
+/// Refuses a directory that holds anything but a partial layout or a copied `security` directory.
+fn check_new(path: &Path) -> Result<()> {
+    for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
+        let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
+        let ours = [LOCK, FORMAT_TEMP, OBJECTS, LOST_FOUND, SECURITY].iter().any(|n| name == *n);
+        if !ours {
+            let text = format!(
+                "{} is not a data directory: it has no file 'format' but holds '{}'",
+                path.display(),
+                name.display()
+            );
+            return Err(FsError::new(Code::Invalid, text));
+        }
+    }
+    Ok(())
+}
+
+fn make_objects(path: &Path) -> Result<()> {
+    let made = DirBuilder::new().mode(0o700).recursive(true).create(path.join(OBJECTS));
+    made.map_err(|e| refused(path, "create 'objects' in it", &e))
+}
+
+fn make_layout(path: &Path) -> Result<()> {
+    make_objects(path)?;
+    replace(path, FORMAT_FILE, format().as_bytes())
+}
+
+/// Writes a file atomically and durably. One that root writes belongs to the directory's owner, who
+/// runs the server and could not read it under every umask.
+#[doc(hidden)]
+pub fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+    let temp = path.join(format!("{name}{NEW}"));
+    // There is normally none. A link in its place must not be followed.
+    let _ = fs::remove_file(&temp);
+    File::create_new(&temp)
+        .and_then(|mut file| {
+            let (made, directory) = (file.metadata()?, fs::metadata(path)?);
+            if made.uid() == 0 && directory.uid() != 0 {
+                std::os::unix::fs::fchown(&file, Some(directory.uid()), Some(directory.gid()))?;
+            }
+            file.write_all(bytes)?;
+            file.sync_all()
+        })
+        .and_then(|()| fs::rename(&temp, path.join(name)))
+        .map_err(|e| refused(path, &format!("write its file '{name}'"), &e))?;
+    disk::sync_directory(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn code_and_text(path: &Path) -> (Code, String) {
+        let err = DataDir::open(path).unwrap_err();
+        assert!(!err.message.contains('\n'), "{err}");
+        assert!(err.message.contains(path.to_str().unwrap()), "{err}");
+        (err.code, err.message)
+    }
+
+    #[test]
+    fn regression_written_file_belongs_to_the_owner_of_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        if nix::unistd::geteuid().is_root() {
+            std::os::unix::fs::chown(dir.path(), Some(4001), None).unwrap();
+        }
+        std::os::unix::fs::symlink("other", dir.path().join(format!("f{NEW}"))).unwrap();
+        replace(dir.path(), "f", b"text").unwrap();
+        let owner = |name| dir.path().join(name).symlink_metadata().map(|it| it.uid()).ok();
+        assert_eq!([owner("f"), owner("other")], [owner("."), None]);
+    }
+
+    #[test]
+    fn datadir_is_created_and_reopened() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("data");
+        for _ in 0..2 {
+            let dir = DataDir::open(&path).unwrap();
+            assert!(dir.objects().is_dir());
+            assert!(dir.space().unwrap().total > 0);
+            fs::write(dir.meta_db(), "").unwrap();
+        }
+        assert_eq!(fs::read_to_string(path.join("format")).unwrap(), "dfs 1\n");
+    }
+
+    #[test]
+    fn datadir_in_use_is_refused_with_the_holder() {
+        let temp = tempfile::tempdir().unwrap();
+        let held = DataDir::open(temp.path()).unwrap();
+        let (code, text) = code_and_text(temp.path());
+        assert_eq!(code, Code::Busy);
+        assert!(text.contains(&format!("process {}", std::process::id())), "{text}");
+        drop(held);
+        DataDir::open(temp.path()).unwrap();
+    }
+
+    #[test]
+    fn datadir_of_a_newer_format_is_refused() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join("format"), "dfs 3\n").unwrap();
+        assert_eq!(code_and_text(temp.path()).0, Code::NotSupported);
+        fs::write(temp.path().join("format"), "junk").unwrap();
+        assert_eq!(code_and_text(temp.path()).0, Code::Invalid);
+    }
+
+    /// A release without authentication must refuse the directory.
+    #[test]
+    fn datadir_with_authentication_has_another_format() {
+        let temp = tempfile::tempdir().unwrap();
+        let data = DataDir::open(temp.path()).unwrap();
+        assert!(!data.is_secured().unwrap());
+        fs::create_dir(data.security()).unwrap();
+        drop(data);
+        assert!(DataDir::open(temp.path()).unwrap().is_secured().unwrap());
+        assert_eq!(fs::read(temp.path().join("format")).unwrap(), b"dfs 2\n");
+        // A further name server of a cluster starts with a copy of `security`.
+        let next = tempfile::tempdir().unwrap();
+        fs::create_dir(next.path().join(SECURITY)).unwrap();
+        assert!(DataDir::open(next.path()).unwrap().is_secured().unwrap());
+    }
+
+    #[test]
+    fn datadir_refuses_foreign_directories() {
+        let temp = tempfile::tempdir().unwrap();
+        assert_eq!(code_and_text(&temp.path().join("no/parent")).0, Code::NotFound);
+        let file = temp.path().join("file");
+        fs::write(&file, "").unwrap();
+        assert_eq!(code_and_text(&file).0, Code::NotDirectory);
+        assert_eq!(code_and_text(&file.join("below")).0, Code::NotDirectory);
+        let (code, text) = code_and_text(temp.path());
+        assert_eq!(code, Code::Invalid);
+        assert!(text.contains("'file'"), "{text}");
+    }
+
+    #[test]
+    fn partly_created_datadir_is_completed() {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join("format.new"), "df").unwrap();
+        fs::create_dir(temp.path().join("objects")).unwrap();
+        fs::create_dir(temp.path().join("lost+found")).unwrap();
+        DataDir::open(temp.path()).unwrap();
+        DataDir::open(temp.path()).unwrap();
+    }
+}

@@ -1,0 +1,39 @@
+//! Bounds the rows that are logged but not applied. A store that has no space to apply them could not
+//! free any either.
+
+use crate::disk::Space;
+use dfs_core::{Code, FsError, Result};
+use std::path::{Path, PathBuf};
+
+/// Log size at which the next commit waits for the rows to be applied.
+const FULL_BYTES: u64 = 32 << 20;
+/// On a nearly full disk, that is this part of the free space.
+const FREE_SPACE_PART: u64 = 16;
+/// A record takes its space in this log, in that of the store, and in the store.
+const COPIES: u64 = 3;
+/// A shorter log or record needs no look at the free space.
+const SMALL_BYTES: u64 = 256 << 10;
+
+/// The disk of the log and the store.
+pub(super) struct Room(PathBuf);
+
+impl Room {
+    pub(super) fn beside(file: &Path) -> Room {
+        Room(file.with_file_name("."))
+    }
+
+    fn has(&self, len: u64, times: u64) -> bool {
+        len < SMALL_BYTES || Space::of(&self.0).map_or(true, |space| space.available >= len * times)
+    }
+
+    /// Whether a log of this length may grow.
+    pub(super) fn has_log(&self, len: u64) -> bool {
+        len < FULL_BYTES && self.has(len, FREE_SPACE_PART)
+    }
+
+    /// Fails with `NoSpace` if a record of this length could not be applied.
+    pub(super) fn check_record(&self, len: u64) -> Result<()> {
+        let full = || FsError::new(Code::NoSpace, "metadata store: the disk is too full");
+        self.has(len, COPIES).then_some(()).ok_or_else(full)
+    }
+}

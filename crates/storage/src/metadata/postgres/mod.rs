@@ -1,0 +1,302 @@
+//! The metadata in PostgreSQL, where a standby name server can take it over (`docs/admin/postgresql.md`).
+//!
+//! The rows are those of the SQLite store; the attributes of an inode are one value
+//! (`codec/attr.rs`). Invariants:
+//!
+//! * Every statement of a leader checks the [position](position) of the database. After a mismatch
+//!   the store never serves again: its owner must discard all cached state and start over.
+//! * A call waits while the database is unreachable. It never fails with an unknown outcome, except
+//!   with `StaleLeader` or while the process stops.
+//! * All sockets belong to one thread of the store. A caller on a multi-threaded runtime hands its
+//!   other tasks to another thread while it waits.
+
+mod address;
+mod changes;
+mod connection;
+mod database;
+mod hints;
+mod locate;
+mod monitor;
+mod password;
+mod position;
+mod read;
+mod schema;
+mod snapshot;
+mod table;
+mod tls;
+mod transfer;
+mod write;
+
+pub use address::redact;
+pub use database::Divergence;
+
+use super::codec::{past, stripe};
+use super::{Batch, Dentry, Durability, MetaStore, Recovered, Reference, Row, Stripe};
+use address::Address;
+use connection::{Failure, Query};
+use database::{Database, Primary, State};
+use dfs_core::extent::ObjectName;
+use dfs_core::refcount::RefCount;
+use dfs_core::{Ino, Result, Seq};
+use locate::{Found, SEARCH_PAUSE, WaitLog};
+use schema::Contents;
+use snapshot::Snapshot;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+
+/// A metadata store in a PostgreSQL database.
+pub struct PostgresStore {
+    database: Arc<Database>,
+    /// Unset while the database has no tables.
+    cookie_key: OnceLock<[u8; 16]>,
+    thread: IoThread,
+}
+
+/// Controls a [`PostgresStore`] after a name server has taken ownership of it.
+#[derive(Clone)]
+pub struct PostgresControl {
+    database: Arc<Database>,
+    runtime: Handle,
+}
+
+impl PostgresStore {
+    /// Connects to the writable server of a libpq connection string. Tables are created only by
+    /// [`MetaStore::raise_epoch`]. Fails with `Invalid` (a bad string), `Unavailable`,
+    /// `NotSupported` (a newer format) or `Io` (a rejected login).
+    pub fn open(url: &str) -> Result<PostgresStore> {
+        PostgresStore::connect(url, false)
+    }
+
+    /// As [`open`](PostgresStore::open), but waits for as long as the database is unavailable.
+    pub fn open_when_available(url: &str) -> Result<PostgresStore> {
+        PostgresStore::connect(url, true)
+    }
+
+    fn connect(url: &str, waits: bool) -> Result<PostgresStore> {
+        let address = Address::parse(url, |name| std::env::var(name).ok())?;
+        tls::Mode::of(&address)?;
+        let thread = IoThread::start()?;
+        let (address, found) = thread.wait(async move {
+            let found = first_contact(&address, waits).await;
+            Ok((address, found.map_err(|failure| failure.into_error("open the metadata"))?))
+        })?;
+        let primary = Primary { endpoint: found.endpoint, generation: 0 };
+        let database = Arc::new(Database::new(address, primary));
+        thread.handle.spawn(monitor::run(database.clone(), found.connection));
+        let cookie_key = match found.contents {
+            Contents::Ready { cookie_key, .. } => cookie_key.into(),
+            _ => OnceLock::new(),
+        };
+        Ok(PostgresStore { database, cookie_key, thread })
+    }
+
+    /// The handle for the process that owns this store.
+    pub fn control(&self) -> PostgresControl {
+        PostgresControl { database: self.database.clone(), runtime: self.thread.handle.clone() }
+    }
+
+    fn cookie_key(&self) -> Option<[u8; 16]> {
+        self.cookie_key.get().copied()
+    }
+
+    /// Runs `work` on the thread of the store and waits for it.
+    fn run<T, F>(&self, work: impl FnOnce(Arc<Database>) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.thread.wait(work(self.database.clone()))
+    }
+}
+
+async fn first_contact(address: &Address, waits: bool) -> Result<Found, Failure> {
+    let mut log = WaitLog::default();
+    loop {
+        let failure = match locate::locate(address, |_| false).await {
+            Ok(found) if matches!(found.contents, Contents::Incomplete(_)) => {
+                locate::incomplete(&found.contents)
+            }
+            Ok(found) => return Ok(found),
+            Err(failure) => failure,
+        };
+        if !waits || matches!(failure, Failure::Permanent(_)) {
+            return Err(failure);
+        }
+        log.waiting(&failure);
+        tokio::time::sleep(SEARCH_PAUSE).await;
+    }
+}
+
+impl PostgresControl {
+    /// Returns when the store has stopped serving and the database is ready for the next leader.
+    pub async fn diverged(&self) -> Divergence {
+        let mut state = self.database.state.subscribe();
+        loop {
+            if let State::Ended(divergence) = *state.borrow_and_update() {
+                return divergence;
+            }
+            // Cannot fail: `self` owns the sender.
+            let _ = state.changed().await;
+        }
+    }
+
+    /// Whether the database answers.
+    #[doc(hidden)]
+    pub fn is_reachable(&self) -> bool {
+        !matches!(*self.database.state.borrow(), State::Unreachable(_))
+    }
+
+    /// Makes all calls fail after `delay`, so that an outage cannot keep the process from stopping.
+    pub fn close_after(&self, delay: Duration) {
+        let database = self.database.clone();
+        self.runtime.spawn(async move {
+            tokio::time::sleep(delay).await;
+            database.enter(State::Closed);
+        });
+    }
+}
+
+/// The thread that drives the connections of a store.
+struct IoThread {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl IoThread {
+    fn start() -> Result<IoThread> {
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("postgresql").enable_all().build();
+        let runtime = runtime.map_err(|e| crate::disk::failed("start a thread", &e))?;
+        Ok(IoThread { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+
+    fn wait<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (sender, result) = mpsc::sync_channel(1);
+        self.handle.spawn(async move { drop(sender.send(work.await)) });
+        let wait = || result.recv().unwrap_or_else(|_| Err(database::stopping()));
+        match Handle::try_current().map(|caller| caller.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(wait),
+            _ => wait(),
+        }
+    }
+}
+
+impl Drop for IoThread {
+    fn drop(&mut self) {
+        // An ordinary drop blocks, which panics inside another runtime.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl MetaStore for PostgresStore {
+    fn check_available(&self) -> Result<()> {
+        self.database.check_available()
+    }
+
+    fn epoch(&self) -> Result<u16> {
+        Ok(self.position()?.map_or(0, |position| position.epoch))
+    }
+
+    fn raise_epoch(&self) -> Result<u16> {
+        self.take_lead()
+    }
+
+    fn recover(&self) -> Result<Recovered> {
+        self.recovered()
+    }
+
+    fn inodes(&self) -> Result<u64> {
+        Ok(self.position()?.map_or(0, |position| position.inodes))
+    }
+
+    fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
+        self.commit_batch(epoch, seq, batch, durability)
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.flush_commits()
+    }
+
+    fn index_names(&self) -> Result<()> {
+        self.run(|database| async move {
+            let index = Query::new("CREATE INDEX IF NOT EXISTS named ON dentry (ino)");
+            let index = index.within(Duration::from_hours(1));
+            let _writer = database.writer.lock().await;
+            let created = database.query(&index).await;
+            created.map(drop).map_err(|failure| database.failed("index the names", failure))
+        })
+    }
+
+    fn first_stripes(&self, inos: &[Ino]) -> Result<Vec<Option<Stripe>>> {
+        self.read_first_stripes(inos)
+    }
+
+    fn rows_about(&self, inos: &[Ino]) -> Result<Batch> {
+        self.read_rows_about(inos)
+    }
+
+    fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
+        self.read_counts(names)
+    }
+
+    fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
+        self.read_xattrs_named(name, first, limit)
+    }
+
+    fn garbage(
+        &self,
+        after: Option<ObjectName>,
+        limit: usize,
+    ) -> Result<Vec<(ObjectName, RefCount)>> {
+        self.read_garbage(after, limit)
+    }
+
+    fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
+        let snapshot = self.snapshot()?;
+        objects_in(&snapshot, &mut |name| each(Reference::Extent(name)))?;
+        snapshot.rows(&table::OBJECT, "", |row| {
+            table::count_of(row?).map(|(name, count)| each(Reference::Count(name, count)))
+        })
+    }
+
+    fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        objects_in(&self.snapshot()?, each)
+    }
+
+    fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
+        self.snapshot()?.rows(&table::DENTRY, "", |row| table::dentry_of(row?).map(&mut *each))
+    }
+
+    fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
+        self.snapshot()?.tree(&mut |row| {
+            each(row);
+            Ok(())
+        })
+    }
+
+    fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        self.export(path, each)
+    }
+}
+
+fn objects_in(snapshot: &Snapshot, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+    snapshot.rows(&table::STRIPE, "WHERE objects <> 0", |row| {
+        stripe::objects(&table::stripe_of(row?)?.2).for_each(&mut *each);
+        Ok(())
+    })?;
+    snapshot.rows(&table::RECORD, "WHERE objects <> 0", |row| {
+        let (key, value) = table::record_of(row?);
+        past::objects(&key, &value)?.into_iter().for_each(&mut *each);
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,100 @@
+//! Scans or copies a read snapshot of the whole store while commits continue.
+//!
+//! Each is one long read on a dedicated connection. SQLite cannot reset its WAL meanwhile, so the
+//! WAL grows with every write.
+
+use super::connect::{connect, connect_reader};
+use super::{SqliteStore, WAY_OUT, failed, read, records, schema, tables};
+use crate::disk::{self, Space};
+use crate::metadata::codec::stripe;
+use crate::metadata::logged;
+use crate::metadata::rows::Row;
+use dfs_core::extent::ObjectName;
+use dfs_core::{Code, FsError, Result};
+use rusqlite::Connection;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+/// Page cache of a connection that makes a single pass.
+const CACHE_KIB: i64 = 8 * 1024;
+/// Disk space in bytes that a copy leaves free for ongoing changes.
+const LEFT_FREE: u64 = 64 * 1024 * 1024;
+/// SQLite's own check stops after this many findings.
+const FINDINGS_MAX: i64 = 20;
+/// Deletes client state, because clients of a copy open new sessions.
+const FORGET_CLIENTS: &str = "DELETE FROM session; DELETE FROM lost; DELETE FROM answer;";
+
+/// See [`MetaStore::each_row`](crate::metadata::MetaStore::each_row).
+pub(super) fn each_row(store: &SqliteStore, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
+    walk(&connect_reader(&store.path)?, each)
+}
+
+/// Verifies every row of every table and the structure of the file, in one snapshot. Calls `each`
+/// for the rows of the tree, and with an error for everything that is corrupt.
+pub(super) fn walk(conn: &Connection, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
+    let txn = conn.unchecked_transaction().map_err(|e| failed("start a transaction", &e))?;
+    for table in tables::ALL {
+        let scanned = table.scan(&txn, &format!("SELECT * FROM {}", table.name), (), |row| {
+            let parsed = table.parse(row, |row| {
+                Ok(match table.name {
+                    "inode" => schema::inode_of(row)?.map(|inode| Some(Row::Inode(inode))),
+                    "dentry" => schema::dentry_of(row)?.map(|name| Some(Row::Name(name))),
+                    "stripe" => schema::stripe_of(row)?.map(|s| Some(Row::Stripe(s.0, s.1, s.2))),
+                    _ => Ok(None),
+                })
+            });
+            parsed.transpose().into_iter().for_each(&mut *each);
+            Ok(())
+        });
+        scanned.unwrap_or_else(|error| each(Err(error)));
+    }
+    for sql in read::LOOKUPS.iter().flat_map(|lookup| [lookup.rows, lookup.keys]) {
+        if let Err(error) = txn.prepare(sql) {
+            each(Err(failed("use the schema of the database", &error)));
+        }
+    }
+    // Finds rows that a scan misses: they are still in an index.
+    let checked = txn.pragma(None, "integrity_check", FINDINGS_MAX, |row| {
+        let finding = String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?).replace('\n', " ");
+        if finding != "ok" {
+            let text = format!("metadata store: the database is corrupt: {finding}; {WAY_OUT}");
+            each(Err(FsError::new(Code::Io, text)));
+        }
+        Ok(())
+    });
+    checked.unwrap_or_else(|e| each(Err(failed("check the database", &e))));
+    Ok(())
+}
+
+/// See [`MetaStore::copy_to`](crate::metadata::MetaStore::copy_to).
+pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+    let len = std::fs::metadata(&store.path).map_err(|e| disk::failed("stat meta.db", &e))?.len();
+    let available = Space::of(to.parent().unwrap_or(Path::new(".")))?.available;
+    if available < len.saturating_add(LEFT_FREE) {
+        let text = format!(
+            "a copy of the metadata needs up to {len} bytes, but only {available} are free"
+        );
+        return Err(FsError::new(Code::NoSpace, text));
+    }
+    let from = connect(&store.path, CACHE_KIB)?;
+    let path = ToSqlOutput::Borrowed(ValueRef::Text(to.as_os_str().as_bytes()));
+    from.execute("VACUUM INTO ?1", [path]).map_err(|e| failed("copy the metadata", &e))?;
+    let conn = connect(to, CACHE_KIB)?;
+    let prepare = || -> rusqlite::Result<()> {
+        conn.execute_batch(FORGET_CLIENTS)?;
+        // The copy is complete without a log.
+        conn.execute("DELETE FROM number WHERE name = ?1", [logged::IS_OPEN])?;
+        // Stores use WAL mode. Closing the last connection removes the WAL file.
+        conn.pragma_update_and_check(None, "journal_mode", "WAL", |_| Ok(()))
+    };
+    prepare().map_err(|e| failed("prepare the copy of the metadata", &e))?;
+    // A corrupt copy must not replace an intact backup.
+    let mut corruption = None;
+    walk(&conn, &mut |row| match row {
+        Ok(Row::Stripe(_, _, extents)) => stripe::objects(&extents).for_each(&mut *each),
+        Ok(_) => {}
+        Err(error) => drop(corruption.get_or_insert(error)),
+    })?;
+    corruption.map_or_else(|| records::objects_in(&conn, each), Err)
+}

@@ -1,0 +1,324 @@
+//! The name server's asynchronous access to objects, on its own disk or in the file stores.
+//!
+//! Disk work runs through [`Threads`]; no thread waits for the network. A name server without a
+//! file store of its own keeps no copy of what it reads or writes.
+
+use super::ObjectStore;
+use crate::disk::Space;
+use bytes::{Bytes, BytesMut};
+use dfs_core::extent::{Extent, ObjectName, Source};
+use dfs_core::range::Range;
+use dfs_core::stores::Stripes;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::blocks::{Digest, Hasher};
+use dfs_proto::objects::chunks;
+use dfs_threads::Threads;
+use futures_util::future::BoxFuture;
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+/// The file stores of a cluster, as the name server reads and writes them.
+pub trait Replicated: Send + Sync {
+    /// Reads a part of an object, or all of it, from any file store with an intact replica.
+    ///
+    /// Fails with `NotFound` or `BadChecksum` if there is none, `Retry` if a store that may have
+    /// one is unreachable, and `Grace` if a store has not registered yet.
+    fn read(&self, name: ObjectName, part: Option<Range>) -> BoxFuture<'_, Result<Bytes>>;
+    /// The digests of consecutive extents in blocks of `block` bytes, from a file store that has
+    /// all their objects. `None` if no store computes them.
+    fn hash<'a>(&'a self, extents: &'a [Extent], block: u64) -> BoxFuture<'a, Option<Vec<Digest>>>;
+    /// Writes the replicas of a new object, except for the local one, which is already written.
+    fn write(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>>;
+    /// Length of an object as the stores have reported it; `None` if none has.
+    fn stored_len(&self, name: ObjectName) -> Result<Option<u64>>;
+    /// Whether the local [`ObjectStore`] is one of the file stores.
+    fn includes_local(&self) -> bool;
+    /// Capacity for file data in all stores, after replication.
+    fn space(&self) -> Space;
+    /// How files are striped over the stores.
+    fn stripes(&self) -> Stripes;
+    /// Whether enough stores are up, but too few of them have reported room for new data.
+    fn is_full(&self) -> bool {
+        false
+    }
+}
+
+/// All objects of the file system. Clones share them.
+#[derive(Clone)]
+pub struct Objects {
+    local: ObjectStore,
+    replicated: Option<Arc<dyn Replicated>>,
+    threads: Threads,
+    bytes_read: Arc<AtomicU64>,
+    bytes_written: Arc<AtomicU64>,
+}
+
+impl Objects {
+    /// The objects are in `replicated` if that is given, and in `local` otherwise.
+    pub fn new(
+        local: ObjectStore,
+        replicated: Option<Arc<dyn Replicated>>,
+        threads: Threads,
+    ) -> Objects {
+        let (bytes_read, bytes_written) = Default::default();
+        Objects { local, replicated, threads, bytes_read, bytes_written }
+    }
+
+    /// The bytes of all reads and of all writes so far, including failed ones.
+    pub fn transferred(&self) -> (u64, u64) {
+        (self.bytes_read.load(Ordering::Relaxed), self.bytes_written.load(Ordering::Relaxed))
+    }
+
+    /// The object directory of this process. In a cluster it has only some objects, or none.
+    pub fn local(&self) -> &ObjectStore {
+        &self.local
+    }
+
+    /// Whether the file stores are too full for new data.
+    #[doc(hidden)]
+    pub fn are_stores_full(&self) -> bool {
+        self.replicated.as_ref().is_some_and(|stores| stores.is_full())
+    }
+
+    /// Whether other processes store objects.
+    pub fn is_shared(&self) -> bool {
+        self.replicated.is_some()
+    }
+
+    /// How files are striped over the file stores; `None` for a single server.
+    pub fn stripes(&self) -> Option<Stripes> {
+        self.replicated.as_ref().map(|stores| stores.stripes())
+    }
+
+    /// Capacity for file data: of all file stores, or of the local disk.
+    pub fn space(&self) -> Result<Space> {
+        self.replicated.as_ref().map_or_else(|| self.local.statfs(), |stores| Ok(stores.space()))
+    }
+
+    /// Capacity of the local disk, which also holds the metadata of a single server.
+    pub fn statfs(&self) -> Result<Space> {
+        self.local.statfs()
+    }
+
+    /// Length of the local replica of an object; `None` if there is no local replica.
+    pub fn content_len(&self, name: ObjectName) -> Result<Option<u64>> {
+        self.local.content_len(name)
+    }
+
+    /// Length of an object in any store; `None` if it is not known.
+    pub fn stored_len(&self, name: ObjectName) -> Result<Option<u64>> {
+        match (self.content_len(name)?, &self.replicated) {
+            (None, Some(stores)) => stores.stored_len(name),
+            (local, _) => Ok(local),
+        }
+    }
+
+    /// Reads and verifies `len` bytes from `off`. Fails as [`ObjectStore::read`] or
+    /// [`Replicated::read`].
+    pub async fn read(&self, name: ObjectName, off: u64, len: u64) -> Result<Bytes> {
+        self.bytes_read.fetch_add(len, Ordering::Relaxed);
+        let local = self.local.clone();
+        match self.on_disk(async move { local.read(name, off, len) }).await? {
+            Err(error) => self.read_replica(name, Some(Range::of_len(off, len)), error).await,
+            read => read,
+        }
+    }
+
+    /// Reads and verifies a whole object. Fails as [`read`](Objects::read).
+    pub async fn read_whole(&self, name: ObjectName) -> Result<Bytes> {
+        let local = self.local.clone();
+        let bytes = match self.on_disk(async move { local.read_whole(name) }).await? {
+            Err(error) => self.read_replica(name, None, error).await?,
+            Ok(bytes) => bytes,
+        };
+        self.bytes_read.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        Ok(bytes)
+    }
+
+    /// The bytes of `range` of a file, given its extents, which all lie within `range`. Holes read
+    /// as zeros. Fails as [`read`](Objects::read).
+    pub async fn read_extents(&self, extents: &[Extent], range: Range) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; range.len() as usize];
+        for extent in extents {
+            let (at, len) = ((extent.range.start - range.start) as usize, extent.range.len());
+            let data = match &extent.source {
+                Source::Inline(inline) => inline.clone(),
+                Source::Object(name, off) => self.read(*name, *off, len).await?,
+                Source::Hole => continue,
+            };
+            bytes[at..at + len as usize].copy_from_slice(&data);
+        }
+        Ok(bytes)
+    }
+
+    /// The block digests of `range`, which `extents` cover. A file store computes them if it can.
+    /// Fails as [`read`](Objects::read).
+    pub async fn hash(&self, extents: &[Extent], range: Range, block: u64) -> Result<Vec<Digest>> {
+        if let Some(stores) = &self.replicated
+            && let Some(digests) = stores.hash(extents, block).await
+        {
+            return Ok(digests);
+        }
+        let (bytes, mut hasher) = (self.read_extents(extents, range).await?, Hasher::new(block));
+        self.on_disk(async move {
+            hasher.add(&bytes);
+            hasher.finish()
+        })
+        .await
+    }
+
+    /// As [`read`](Objects::read), in message-sized chunks with their CRC-32C.
+    pub async fn read_chunks(
+        &self,
+        name: ObjectName,
+        off: u64,
+        len: u64,
+    ) -> Result<Vec<(Bytes, u32)>> {
+        self.bytes_read.fetch_add(len, Ordering::Relaxed);
+        let local = self.local.clone();
+        let read = self.on_disk(async move {
+            let mut chunks = Vec::new();
+            let collect = |bytes, crc| {
+                chunks.push((bytes, crc));
+                ready(true)
+            };
+            local.stream(name, off, len, collect).await.map(|()| chunks)
+        });
+        match read.await? {
+            Err(error) => {
+                let bytes = self.read_replica(name, Some(Range::of_len(off, len)), error).await?;
+                Ok(with_checksums(bytes).collect())
+            }
+            read => read,
+        }
+    }
+
+    /// As [`ObjectStore::stream`]. If the local replica fails midway, another one continues.
+    pub async fn stream<Taken: Future<Output = bool> + Send>(
+        &self,
+        name: ObjectName,
+        off: u64,
+        len: u64,
+        mut sink: impl FnMut(Bytes, u32) -> Taken + Send + 'static,
+    ) -> Result<()> {
+        self.bytes_read.fetch_add(len, Ordering::Relaxed);
+        let local = self.local.clone();
+        let read = self.on_disk(async move {
+            let mut sent = 0;
+            let counted = |bytes: Bytes, crc| {
+                sent += bytes.len() as u64;
+                sink(bytes, crc)
+            };
+            let streamed = local.stream(name, off, len, counted).await;
+            (streamed, sent, sink)
+        });
+        let (Err(error), sent, mut sink) = read.await? else { return Ok(()) };
+        let rest = Range::of_len(off + sent, len - sent);
+        for (bytes, crc) in with_checksums(self.read_replica(name, Some(rest), error).await?) {
+            if !sink(bytes, crc).await {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes an object durably, with all its replicas. Fails with `Invalid` (length), `NoSpace`,
+    /// `Io`, or `Unavailable` if too few file stores accept it.
+    pub async fn write(&self, name: ObjectName, bytes: Bytes) -> Result<()> {
+        self.bytes_written.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        if self.replicated.as_ref().is_none_or(|stores| stores.includes_local()) {
+            let (local, bytes) = (self.local.clone(), bytes.clone());
+            let write = self.on_disk(async move {
+                let mut writer = local.create(name, bytes.len() as u64)?;
+                writer.write(&bytes, crc32c::crc32c(&bytes))?;
+                writer.finish()
+            });
+            write.await??;
+        }
+        match &self.replicated {
+            Some(stores) => stores.write(name, bytes).await,
+            None => Ok(()),
+        }
+    }
+
+    /// As [`write`](Objects::write), from chunks with their CRC-32C as they arrive. Also fails
+    /// with `BadChecksum`.
+    pub fn receive(
+        &self,
+        name: ObjectName,
+        len: u64,
+        mut chunks: mpsc::Receiver<(Bytes, u32)>,
+    ) -> JoinHandle<Result<()>> {
+        let objects = self.clone();
+        if self.is_shared() {
+            return tokio::spawn(async move {
+                objects.write(name, gather(name, len, chunks).await?).await
+            });
+        }
+        self.bytes_written.fetch_add(len, Ordering::Relaxed);
+        self.threads.blocking(&Handle::current(), async move {
+            let mut writer = objects.local.create(name, len)?;
+            while let Some((data, crc)) = chunks.recv().await {
+                writer.write(&data, crc)?;
+            }
+            writer.finish()
+        })
+    }
+
+    /// Reads from the file stores after the local read failed with `local`.
+    async fn read_replica(
+        &self,
+        name: ObjectName,
+        part: Option<Range>,
+        local: FsError,
+    ) -> Result<Bytes> {
+        let is_replaceable = matches!(local.code, Code::NotFound | Code::BadChecksum | Code::Io);
+        let Some(stores) = self.replicated.as_ref().filter(|_| is_replaceable) else {
+            return Err(local);
+        };
+        let read = stores.read(name, part).await;
+        read.map_err(|error| if error.code == Code::NotFound { local } else { error })
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T> {
+        let done = self.threads.blocking(&Handle::current(), work).await;
+        done.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))
+    }
+}
+
+fn with_checksums(bytes: Bytes) -> impl Iterator<Item = (Bytes, u32)> {
+    chunks(bytes).map(|chunk| {
+        let crc = crc32c::crc32c(&chunk);
+        (chunk, crc)
+    })
+}
+
+/// Verifies and joins the chunks of an object of `len` bytes.
+async fn gather(
+    name: ObjectName,
+    len: u64,
+    mut chunks: mpsc::Receiver<(Bytes, u32)>,
+) -> Result<Bytes> {
+    let (mut bytes, name) = (BytesMut::new(), ObjectStore::text(name));
+    while bytes.len() as u64 <= len
+        && let Some((data, crc)) = chunks.recv().await
+    {
+        if crc32c::crc32c(&data) != crc {
+            let text = format!("object {name} at {}", bytes.len());
+            return Err(FsError::new(Code::BadChecksum, text));
+        }
+        bytes.extend_from_slice(&data);
+    }
+    if bytes.len() as u64 != len {
+        let text = format!("object {name}: expected {len} bytes, received {}", bytes.len());
+        return Err(FsError::new(Code::Invalid, text));
+    }
+    Ok(bytes.freeze())
+}
