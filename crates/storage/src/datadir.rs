@@ -65,7 +65,7 @@ impl DataDir {
     /// `AccessDenied`, `ReadOnly`, `NoSpace` (less than [`FREE_MIN`]), `NotSupported` (a newer
     /// format), `Invalid` (foreign files) or `Io`.
     pub fn open(path: &Path) -> Result<DataDir> {
-        make_directory(path)?;
+        create_directory(path)?;
         let lock = lock(path)?;
         let space = Space::of(path)?;
         // An existing directory must open on a full disk: only a running server can delete files.
@@ -78,13 +78,13 @@ impl DataDir {
             return Err(FsError::new(Code::NoSpace, text));
         }
         if !has_format(path)? {
-            make_layout(path)?;
+            create_layout(path)?;
         }
         if path.join(BACKUP).is_dir() {
             // A backup omits empty directories.
-            make_objects(path)?;
+            create_objects(path)?;
             fs::remove_dir_all(path.join(BACKUP))
-                .map_err(|e| refused(path, "remove its directory 'backup'", &e))?;
+                .map_err(|e| startup_error(path, "remove its directory 'backup'", &e))?;
         }
         let data = DataDir { path: path.to_path_buf(), _lock: lock };
         if data.security().is_dir() {
@@ -115,9 +115,9 @@ impl DataDir {
     /// Locks an empty directory, which the caller fills and then [completes](DataDir::complete).
     /// Fails as [`open`](DataDir::open), and with `NotEmpty`.
     pub fn begin(path: &Path) -> Result<DataDir> {
-        make_directory(path)?;
-        for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
-            let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
+        create_directory(path)?;
+        for entry in fs::read_dir(path).map_err(|e| startup_error(path, "list it", &e))? {
+            let name = entry.map_err(|e| startup_error(path, "list it", &e))?.file_name();
             if name != LOST_FOUND {
                 let text = format!(
                     "{} is not empty (it holds '{}'): specify a new directory",
@@ -128,13 +128,13 @@ impl DataDir {
             }
         }
         let lock = lock(path)?;
-        make_objects(path)?;
+        create_objects(path)?;
         Ok(DataDir { path: path.to_path_buf(), _lock: lock })
     }
 
     /// Writes the format file, which turns a filled directory into a data directory.
     pub fn complete(&self) -> Result<()> {
-        make_layout(&self.path)
+        create_layout(&self.path)
     }
 
     /// The path of the directory.
@@ -167,7 +167,7 @@ impl DataDir {
         match fs::read(self.path.join(IMPORT)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(err) => Err(refused(&self.path, "read its file 'import'", &err)),
+            Err(err) => Err(startup_error(&self.path, "read its file 'import'", &err)),
         }
     }
 
@@ -183,26 +183,26 @@ impl DataDir {
 }
 
 /// A startup failure. Only the operator sees its code, so the errno is passed through.
-fn refused(path: &Path, attempt: &str, err: &io::Error) -> FsError {
+fn startup_error(path: &Path, attempt: &str, err: &io::Error) -> FsError {
     let code = err.raw_os_error().map_or(Code::Io, dfs_core::errno::code_of);
     FsError::new(code, format!("data directory {}: cannot {attempt}: {err}", path.display()))
 }
 
-fn make_directory(path: &Path) -> Result<()> {
+fn create_directory(path: &Path) -> Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => {
             let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
             disk::sync_directory(parent.unwrap_or(Path::new(".")))
         }
         Err(err) if err.kind() == io::ErrorKind::AlreadyExists => {
-            let meta = fs::metadata(path).map_err(|e| refused(path, "stat it", &e))?;
+            let meta = fs::metadata(path).map_err(|e| startup_error(path, "stat it", &e))?;
             if meta.is_dir() {
                 return Ok(());
             }
             let text = format!("data directory {} is not a directory", path.display());
             Err(FsError::new(Code::NotDirectory, text))
         }
-        Err(err) => Err(refused(path, "create it", &err)),
+        Err(err) => Err(startup_error(path, "create it", &err)),
     }
 }
 
@@ -221,18 +221,18 @@ fn lock(path: &Path) -> Result<Flock<File>> {
         .truncate(false)
         .mode(0o600)
         .open(path.join(LOCK))
-        .map_err(|e| refused(path, "open its file 'lock'", &e))?;
-    let mut lock = take(file, path, FlockArg::LockExclusiveNonblock)?;
+        .map_err(|e| startup_error(path, "open its file 'lock'", &e))?;
+    let mut lock = try_lock(file, path, FlockArg::LockExclusiveNonblock)?;
     let text = format!("process {}\n", std::process::id());
     lock.set_len(0)
         .and_then(|()| lock.write_all(text.as_bytes()))
         // The PID is only used in an error message.
         .or_else(|e| if e.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(e) })
-        .map_err(|e| refused(path, "write its file 'lock'", &e))?;
+        .map_err(|e| startup_error(path, "write its file 'lock'", &e))?;
     Ok(lock)
 }
 
-fn take(file: File, path: &Path, how: FlockArg) -> Result<Flock<File>> {
+fn try_lock(file: File, path: &Path, how: FlockArg) -> Result<Flock<File>> {
     match Flock::lock(file, how) {
         Ok(lock) => Ok(lock),
         Err((mut file, nix::Error::EWOULDBLOCK)) => {
@@ -246,7 +246,7 @@ fn take(file: File, path: &Path, how: FlockArg) -> Result<Flock<File>> {
             );
             Err(FsError::new(Code::Busy, text))
         }
-        Err((_, errno)) => Err(refused(path, "lock it", &errno.into())),
+        Err((_, errno)) => Err(startup_error(path, "lock it", &errno.into())),
     }
 }
 
@@ -278,28 +278,30 @@ pub fn hold(path: &Path) -> Result<Option<Flock<File>>> {
         return Err(FsError::new(Code::Invalid, text));
     }
     match File::open(path.join(LOCK)) {
-        Ok(file) => take(file, path, FlockArg::LockSharedNonblock).map(Some),
+        Ok(file) => try_lock(file, path, FlockArg::LockSharedNonblock).map(Some),
         // A copy made by another tool has no lock file.
         Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(err) => Err(refused(path, "open its file 'lock'", &err)),
+        Err(err) => Err(startup_error(path, "open its file 'lock'", &err)),
     }
 }
 
 /// Calls `each` with the relative path of every entry and whether it is a directory, parents first.
 /// Skips the lock, the format file, `backup` and `lost+found`.
 pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -> Result<()> {
-    let mut folders = vec![PathBuf::new()];
-    while let Some(folder) = folders.pop() {
-        let listed = fs::read_dir(path.join(&folder)).map_err(|e| refused(path, "list it", &e))?;
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        let listed =
+            fs::read_dir(path.join(&directory)).map_err(|e| startup_error(path, "list it", &e))?;
         for entry in listed {
-            let entry = entry.map_err(|e| refused(path, "list it", &e))?;
-            let place = folder.join(entry.file_name());
+            let entry = entry.map_err(|e| startup_error(path, "list it", &e))?;
+            let place = directory.join(entry.file_name());
             if [LOCK, FORMAT_FILE, BACKUP, LOST_FOUND].iter().any(|own| place == Path::new(own)) {
                 continue;
             }
-            let is_dir = entry.file_type().map_err(|e| refused(path, "list it", &e))?.is_dir();
+            let is_dir =
+                entry.file_type().map_err(|e| startup_error(path, "list it", &e))?.is_dir();
             each(&place, is_dir)?;
-            folders.extend(is_dir.then_some(place));
+            directories.extend(is_dir.then_some(place));
         }
     }
     Ok(())
@@ -329,14 +331,14 @@ fn read_format(path: &Path) -> Result<Option<u32>> {
             }
         }
         Err(err) if err.kind() == io::ErrorKind::NotFound => check_new(path).map(|()| None),
-        Err(err) => Err(refused(path, "read its file 'format'", &err)),
+        Err(err) => Err(startup_error(path, "read its file 'format'", &err)),
     }
 }
 
 /// Refuses a directory that holds anything but a partial layout or a copied `security` directory.
 fn check_new(path: &Path) -> Result<()> {
-    for entry in fs::read_dir(path).map_err(|e| refused(path, "list it", &e))? {
-        let name = entry.map_err(|e| refused(path, "list it", &e))?.file_name();
+    for entry in fs::read_dir(path).map_err(|e| startup_error(path, "list it", &e))? {
+        let name = entry.map_err(|e| startup_error(path, "list it", &e))?.file_name();
         let ours = [LOCK, FORMAT_TEMP, OBJECTS, LOST_FOUND, SECURITY].iter().any(|n| name == *n);
         if !ours {
             let text = format!(
@@ -350,13 +352,13 @@ fn check_new(path: &Path) -> Result<()> {
     Ok(())
 }
 
-fn make_objects(path: &Path) -> Result<()> {
+fn create_objects(path: &Path) -> Result<()> {
     let made = DirBuilder::new().mode(0o700).recursive(true).create(path.join(OBJECTS));
-    made.map_err(|e| refused(path, "create 'objects' in it", &e))
+    made.map_err(|e| startup_error(path, "create 'objects' in it", &e))
 }
 
-fn make_layout(path: &Path) -> Result<()> {
-    make_objects(path)?;
+fn create_layout(path: &Path) -> Result<()> {
+    create_objects(path)?;
     replace(path, FORMAT_FILE, format().as_bytes())
 }
 
@@ -377,7 +379,7 @@ pub fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
             file.sync_all()
         })
         .and_then(|()| fs::rename(&temp, path.join(name)))
-        .map_err(|e| refused(path, &format!("write its file '{name}'"), &e))?;
+        .map_err(|e| startup_error(path, &format!("write its file '{name}'"), &e))?;
     disk::sync_directory(path)
 }
 

@@ -23,7 +23,7 @@ impl Aligned {
     }
 
     /// At least `len` bytes, which begin with `head`.
-    pub(crate) fn beginning_with(head: &[u8], len: usize) -> Aligned {
+    pub(crate) fn with_prefix(head: &[u8], len: usize) -> Aligned {
         let mut memory = Aligned::new(len);
         memory[..head.len()].copy_from_slice(head);
         memory

@@ -27,13 +27,13 @@ fn code_of(err: &io::Error) -> Code {
     }
 }
 
-/// Makes changes to the entries of `folder` durable. Syncing a file does not sync its directory
+/// Makes changes to the entries of `directory` durable. Syncing a file does not sync its directory
 /// entry (fsync(2)).
 #[doc(hidden)]
-pub fn sync_directory(folder: &Path) -> Result<()> {
-    File::open(folder)
+pub fn sync_directory(directory: &Path) -> Result<()> {
+    File::open(directory)
         .and_then(|f| f.sync_all())
-        .map_err(|e| failed(format_args!("sync directory {}", folder.display()), &e))
+        .map_err(|e| failed(format_args!("sync directory {}", directory.display()), &e))
 }
 
 /// Enables or disables direct I/O (open(2), `O_DIRECT`). Fails if the file system does not support

@@ -62,7 +62,7 @@ impl Batch {
 
     /// Whether `later` can be [appended](Batch::append) without changing its effect: it must not
     /// add replies or revocation records that this batch deletes.
-    pub(super) fn takes(&self, later: &Batch) -> bool {
+    pub(super) fn can_append(&self, later: &Batch) -> bool {
         let forgotten = |sid| self.forget_sessions.contains(sid);
         !later.answers.keys().any(|(sid, op)| self.forgets(*sid, *op))
             && !later.lost.iter().any(|row| forgotten(&row.sid))

@@ -4,11 +4,12 @@
 //! conditional on the leader epoch (PROTOCOL 6.6). Reads see the last applied batch. File system
 //! rules are in `nameserver/op`, not here.
 //!
-//! On a single server, a commit passes through [`Recent`] (cache) and [`Logged`] (write-ahead log)
-//! to [`SqliteStore`]. [`PostgresStore`] keeps the rows in an external database.
+//! On a single server, a commit passes through [`CachedStore`] and [`LoggedStore`] (write-ahead
+//! log) to [`SqliteStore`]. [`PostgresStore`] keeps the rows in an external database.
 
 mod batch;
 mod before_commit;
+mod cached;
 pub mod checksum;
 #[doc(hidden)]
 pub mod codec;
@@ -20,7 +21,6 @@ pub mod past;
 #[doc(hidden)]
 pub mod path_records;
 mod postgres;
-mod recent;
 pub mod records;
 pub(super) mod rows;
 mod salvage;
@@ -33,10 +33,10 @@ pub mod suite;
 pub use batch::{Batch, Overlay};
 #[doc(hidden)]
 pub use before_commit::BeforeCommit;
-pub use logged::Logged;
+pub use cached::CachedStore;
+pub use logged::LoggedStore;
 pub use memory::MemoryStore;
 pub use postgres::{Divergence, PostgresControl, PostgresStore, redact};
-pub use recent::Recent;
 pub use rows::{
     COOKIES_PER_HASH, Dentry, Inode, LostRow, Record, Reference, Row, SessionRow, Stripe,
     cookie_base,
@@ -51,13 +51,13 @@ use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use std::path::Path;
 
 /// What an administrator can do about corrupt metadata in a data directory.
-const WAY_OUT: &str =
+const CORRUPTION_HINT: &str =
     "restore a backup, or run `dfs-server salvage --data DIR` to give up what cannot be read";
 
 /// Opens the store of a single server: a cache, a log, and the database at `path`. The caller holds
 /// the data directory lock. Fails as [`SqliteStore::open`], or with `Io` if the log is corrupt.
-pub fn open(path: &Path) -> Result<Recent<Logged<SqliteStore>>> {
-    Ok(Recent::new(Logged::open(SqliteStore::open(path)?, path, logged::APPLY_BYTES)?))
+pub fn open(path: &Path) -> Result<CachedStore<LoggedStore<SqliteStore>>> {
+    Ok(CachedStore::new(LoggedStore::open(SqliteStore::open(path)?, path, logged::APPLY_BYTES)?))
 }
 
 /// Reads of single rows and short runs of them.
@@ -234,6 +234,10 @@ pub fn key_of(batch: &Batch) -> Option<[u8; 16]> {
 }
 
 /// The error for a row that no release could have written.
-fn damaged(row: impl std::fmt::Display) -> FsError {
+fn corrupt_row(row: impl std::fmt::Display) -> FsError {
     FsError::new(Code::Io, format!("metadata store: {row} is damaged"))
 }
+
+// Names of earlier releases.
+#[doc(hidden)]
+pub use {CachedStore as Recent, LoggedStore as Logged};

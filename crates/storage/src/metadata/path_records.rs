@@ -3,7 +3,7 @@
 //! A record is a row of the attribute table under an inode number that no file has, so every
 //! metadata store and every release can hold it.
 
-use super::{Batch, MetaStore, Read, damaged};
+use super::{Batch, MetaStore, Read, corrupt_row};
 use dfs_core::stores::PathRecord;
 use dfs_core::{Ino, Result};
 
@@ -48,7 +48,7 @@ pub fn each_row(
 
 /// The path and the record in the value of a row.
 pub fn decode(ino: Ino, value: &[u8]) -> Result<(String, PathRecord)> {
-    let corrupt = || damaged(format_args!("path record {ino}"));
+    let corrupt = || corrupt_row(format_args!("path record {ino}"));
     let (numbers, path) = value.split_at_checked(NUMBERS_BYTES).ok_or_else(corrupt)?;
     let number = |at: usize| u64::from_le_bytes(numbers.as_chunks().0[at]);
     let record = PathRecord { named: number(0), content_ver: number(1), refused: number(2) };

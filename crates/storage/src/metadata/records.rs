@@ -10,7 +10,7 @@ pub use super::codec::records::{
 
 use super::codec::attr::{KINDS, store_kind};
 use super::codec::records::{StoredLimits, StoredUsage};
-use super::{Read, Record, damaged};
+use super::{Read, Record, corrupt_row};
 use dfs_core::attr::Kind;
 use dfs_core::quota::{Account, Limits, Usage};
 use dfs_core::time::Timestamp;
@@ -81,7 +81,7 @@ impl Table {
 /// The number at `index` in a key. Fails with `Io`.
 pub fn number_in(key: &[u8], index: usize) -> Result<u64> {
     let bytes = key.get(1 + 8 * index..).and_then(<[u8]>::first_chunk);
-    bytes.map(|bytes| u64::from_be_bytes(*bytes)).ok_or_else(|| damaged("the key of a record"))
+    bytes.map(|bytes| u64::from_be_bytes(*bytes)).ok_or_else(|| corrupt_row("the key of a record"))
 }
 
 /// The inverse of [`Table::key_of`]. Fails with `Io`.

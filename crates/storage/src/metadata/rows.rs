@@ -72,7 +72,7 @@ pub(crate) fn object_of_key(key: &[u8]) -> Result<ObjectName> {
         let (ino, born) = (Ino(u64::from_be_bytes(*ino)), u64::from_be_bytes(*born));
         Some(ObjectName { ino, born, n: u32::from_be_bytes(n.try_into().ok()?) })
     };
-    parse().ok_or_else(|| super::damaged("the key of a reference count"))
+    parse().ok_or_else(|| super::corrupt_row("the key of a reference count"))
 }
 
 /// Checks that the extents are ordered, disjoint, non-empty and not holes, and that inline data has

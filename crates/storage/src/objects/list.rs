@@ -1,6 +1,6 @@
 //! Listing and verification of all objects.
 
-use super::read::Sealed;
+use super::read::SealedObject;
 use super::{ObjectStore, name};
 use crate::disk;
 use dfs_core::extent::ObjectName;
@@ -52,12 +52,12 @@ impl ObjectStore {
     /// Lists all entries, one directory at a time. Objects sealed or removed concurrently may or
     /// may not appear. Items fail with `Io`.
     pub fn list(&self) -> Listing {
-        Listing { store: self.clone(), next_leaf: 0, folder: None }
+        Listing { store: self.clone(), next_leaf: 0, directory: None }
     }
 
     /// Compares the content of one object with its checksums. Fails with `NotFound` or `BadChecksum`.
     pub fn verify(&self, name: ObjectName) -> Result<()> {
-        Sealed::open(&self.path_of(name), name)?.verify()
+        SealedObject::open(&self.path_of(name), name)?.verify()
     }
 
     /// Verifies all objects and calls `bad` for each corrupt object (the message names it) and each
@@ -75,7 +75,7 @@ impl ObjectStore {
                 }
             };
             let result = match depth {
-                Depth::Footers => Sealed::open(&self.path_of(name), name).map(drop),
+                Depth::Footers => SealedObject::open(&self.path_of(name), name).map(drop),
                 Depth::Content => self.verify(name),
             };
             match result {
@@ -98,7 +98,7 @@ impl ObjectStore {
 pub struct Listing {
     store: ObjectStore,
     next_leaf: u16,
-    folder: Option<(u16, ReadDir)>,
+    directory: Option<(u16, ReadDir)>,
 }
 
 impl Iterator for Listing {
@@ -106,15 +106,15 @@ impl Iterator for Listing {
 
     fn next(&mut self) -> Option<Result<Entry>> {
         loop {
-            if let Some((leaf, folder)) = &mut self.folder {
-                match folder.next() {
+            if let Some((leaf, directory)) = &mut self.directory {
+                match directory.next() {
                     Some(item) => match item.and_then(|item| entry_of(*leaf, &item)) {
                         Ok(entry) => return Some(Ok(entry)),
                         // Removed since the directory was read.
                         Err(err) if err.kind() == io::ErrorKind::NotFound => continue,
                         Err(err) => return Some(Err(disk::failed("list objects", &err))),
                     },
-                    None => self.folder = None,
+                    None => self.directory = None,
                 }
             }
             if self.next_leaf == name::LEAVES {
@@ -123,7 +123,7 @@ impl Iterator for Listing {
             let leaf = self.next_leaf;
             self.next_leaf += 1;
             match fs::read_dir(self.store.leaf_path(leaf)) {
-                Ok(folder) => self.folder = Some((leaf, folder)),
+                Ok(directory) => self.directory = Some((leaf, directory)),
                 Err(err) if err.kind() == io::ErrorKind::NotFound => {}
                 Err(err) => return Some(Err(disk::failed("list objects", &err))),
             }

@@ -21,17 +21,17 @@
 //! block it touches, so a corrupt object fails with `BadChecksum` and is never served.
 //! [`ObjectStore::check`] detects corruption before a reader does.
 //!
-//! Lock order: `sealing`, `folders` and `unsynced` are never held together; `flushing` is taken
+//! Lock order: `sealing`, `durable_leaves` and `unsynced` are never held together; `flushing` is taken
 //! before `unsynced`.
 
 mod access;
 mod compat;
 mod direct;
 mod list;
-mod once;
 mod probe;
 mod quarantine;
 mod read;
+mod recent_reads;
 #[cfg(test)]
 mod tests;
 mod whole;
@@ -97,12 +97,11 @@ struct Inner {
     bytes_written: AtomicU64,
     /// Buffers for direct I/O.
     buffers: direct::Pool,
-    /// Recent reads.
-    read_once: once::ReadOnce,
+    recent_reads: recent_reads::RecentReads,
     /// Held from the check that a name is free until the rename that creates it.
     sealing: Mutex<()>,
     /// Leaf directories known to be durable.
-    folders: Mutex<Vec<bool>>,
+    durable_leaves: Mutex<Vec<bool>>,
     /// Serializes flushes: a second one must not return before the first.
     flushing: Mutex<()>,
     /// Sealed but unsynced objects, with their leaf directory.
@@ -126,7 +125,7 @@ impl ObjectStore {
             return Err(FsError::new(Code::Io, text));
         }
         let temp = dir.join(TEMP);
-        make_directory(&temp)?;
+        create_directory(&temp)?;
         let repair = remove_temps(&temp)?;
         disk::sync_directory(dir)?;
         let inner = Inner {
@@ -136,9 +135,9 @@ impl ObjectStore {
             bytes_read: AtomicU64::new(0),
             bytes_written: AtomicU64::new(0),
             buffers: direct::Pool::default(),
-            read_once: once::ReadOnce::new(),
+            recent_reads: recent_reads::RecentReads::new(),
             sealing: Mutex::new(()),
-            folders: Mutex::new(vec![false; usize::from(name::LEAVES)]),
+            durable_leaves: Mutex::new(vec![false; usize::from(name::LEAVES)]),
             flushing: Mutex::new(()),
             unsynced: Mutex::new(Vec::new()),
             broken: AtomicBool::new(false),
@@ -221,24 +220,25 @@ impl ObjectStore {
     /// Ensures that a leaf directory exists and is durable. Checked once per process, because the
     /// process that created an existing directory may not have synced it.
     fn ensure_leaf(&self, leaf: u16) -> Result<()> {
-        let mut folders = self.inner.folders.lock().unwrap_or_else(PoisonError::into_inner);
-        if folders[usize::from(leaf)] {
+        let mut durable_leaves =
+            self.inner.durable_leaves.lock().unwrap_or_else(PoisonError::into_inner);
+        if durable_leaves[usize::from(leaf)] {
             return Ok(());
         }
         let path = self.leaf_path(leaf);
         let above = path.parent().expect("a leaf is two levels down");
-        if !folders[name::sibling_leaves(leaf)].contains(&true) {
-            make_directory(above)?;
+        if !durable_leaves[name::sibling_leaves(leaf)].contains(&true) {
+            create_directory(above)?;
             disk::sync_directory(&self.inner.dir)?;
         }
-        make_directory(&path)?;
+        create_directory(&path)?;
         disk::sync_directory(above)?;
-        folders[usize::from(leaf)] = true;
+        durable_leaves[usize::from(leaf)] = true;
         Ok(())
     }
 }
 
-fn make_directory(path: &Path) -> Result<()> {
+fn create_directory(path: &Path) -> Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(err) if err.kind() != io::ErrorKind::AlreadyExists => {
             Err(disk::failed(format_args!("create {}", path.display()), &err))

@@ -89,7 +89,7 @@ impl ObjectStore {
     /// Checks that the directories above the leaves take new entries, and has missing ones created
     /// again. Fails with `Io`.
     fn probe_directories(&self) -> Result<()> {
-        let mut known = self.inner.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.inner.durable_leaves.lock().unwrap_or_else(PoisonError::into_inner);
         let mut leaf = 0;
         while leaf < name::LEAVES {
             let (path, siblings) = (self.leaf_path(leaf), name::sibling_leaves(leaf));

@@ -3,8 +3,8 @@
 //! `SECONDS` is the time since 1970 at which the object was quarantined. Objects move by rename, so
 //! each is in exactly one place after a crash.
 
-use super::read::Sealed;
-use super::{ObjectStore, make_directory, name};
+use super::read::SealedObject;
+use super::{ObjectStore, create_directory, name};
 use crate::disk;
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
@@ -60,7 +60,7 @@ impl ObjectStore {
     pub fn quarantine(&self, name: ObjectName, now_s: i64) -> Result<()> {
         let mut totals = self.quarantine_lock();
         *totals = None;
-        make_directory(&self.inner.dir.join(QUARANTINE))?;
+        create_directory(&self.inner.dir.join(QUARANTINE))?;
         let moved = fs::rename(self.path_of(name), self.quarantine_path(name, now_s));
         found(moved, "quarantine", name).map(drop)
     }
@@ -74,7 +74,7 @@ impl ObjectStore {
             if self.verify(name).is_ok() {
                 return self.purge(name, since_s);
             }
-            if Sealed::open(&from, name).and_then(|sealed| sealed.verify()).is_err() {
+            if SealedObject::open(&from, name).and_then(|sealed| sealed.verify()).is_err() {
                 return Ok(false);
             }
         }

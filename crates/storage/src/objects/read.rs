@@ -39,8 +39,8 @@ impl ObjectStore {
         self.inner.bytes_read.fetch_add(bytes.len() as u64, Ordering::Relaxed);
     }
 
-    fn sealed(&self, name: ObjectName) -> Result<Sealed> {
-        Sealed::open(&self.path_of(name), name)
+    fn sealed(&self, name: ObjectName) -> Result<SealedObject> {
+        SealedObject::open(&self.path_of(name), name)
     }
 
     /// Passes `len` verified bytes from `off` to `sink`, in pieces of at most [`CHUNK`] with their
@@ -58,8 +58,8 @@ impl ObjectStore {
         let sealed = self.sealed(name)?;
         let end = sealed.within(off, len)?;
         let pool = &self.inner.buffers;
-        let once = sealed.len >= STEP && self.inner.read_once.is_first(name, off);
-        let direct = once && disk::set_direct(&sealed.file, true).is_ok();
+        let is_first = sealed.len >= STEP && self.inner.recent_reads.is_first(name, off);
+        let direct = is_first && disk::set_direct(&sealed.file, true).is_ok();
         let mut at = off;
         while at < end {
             let stop = end.min((at / STEP + 1) * STEP);
@@ -87,16 +87,16 @@ impl ObjectStore {
 }
 
 /// An open object whose footer and checksum table are verified.
-pub(super) struct Sealed {
+pub(super) struct SealedObject {
     file: File,
     name: ObjectName,
     len: u64,
     table: Vec<u32>,
 }
 
-impl Sealed {
+impl SealedObject {
     /// Opens and verifies. Fails with `NotFound`, `BadChecksum` or `Io`.
-    pub(super) fn open(path: &Path, name: ObjectName) -> Result<Sealed> {
+    pub(super) fn open(path: &Path, name: ObjectName) -> Result<SealedObject> {
         let file = File::open(path).map_err(|err| match err.kind() {
             io::ErrorKind::NotFound => {
                 FsError::new(Code::NotFound, format!("object {}", name::text(name)))
@@ -105,28 +105,28 @@ impl Sealed {
         })?;
         let fail = |err| disk::failed(format_args!("read {}", path.display()), &err);
         let len = format::content_len(file.metadata().map_err(fail)?.len())
-            .ok_or_else(|| damaged(name, "length"))?;
+            .ok_or_else(|| corrupt_object(name, "length"))?;
         if len > super::OBJECT_MAX {
-            return Err(damaged(name, "length"));
+            return Err(corrupt_object(name, "length"));
         }
         let mut tail = vec![0; 4 * format::blocks(len) as usize + format::FOOTER];
         file.read_exact_at(&mut tail, len).map_err(fail)?;
         let (table, footer) = tail.split_last_chunk().expect("the tail holds a footer");
         let footer = Footer::decode(footer).map_err(|bad| match bad {
-            BadFooter::Damaged => damaged(name, "footer"),
+            BadFooter::Damaged => corrupt_object(name, "footer"),
             BadFooter::Format(format) => {
                 let text = format!("object {} has newer format {format}", name::text(name));
                 FsError::new(Code::Io, text)
             }
         })?;
         if footer.name != name || footer.len != len {
-            return Err(damaged(name, "footer (of another object)"));
+            return Err(corrupt_object(name, "footer (of another object)"));
         }
         if footer.table_crc != crc32c::crc32c(table) {
-            return Err(damaged(name, "checksum table"));
+            return Err(corrupt_object(name, "checksum table"));
         }
         let table = format::decode_table(table);
-        Ok(Sealed { file, name, len, table })
+        Ok(SealedObject { file, name, len, table })
     }
 
     /// The content length in bytes.
@@ -147,19 +147,19 @@ impl Sealed {
         }
         let blocks = self.blocks(off, end);
         let mut bytes = vec![0; (blocks.end - blocks.start) as usize];
-        self.file.read_exact_at(&mut bytes, blocks.start).map_err(|e| self.unread(&e))?;
+        self.file.read_exact_at(&mut bytes, blocks.start).map_err(|e| self.read_error(&e))?;
         self.compare(blocks.start, &bytes)?;
         Ok(Bytes::from(bytes).slice((off - blocks.start) as usize..(end - blocks.start) as usize))
     }
 
-    /// Like [`read`](Sealed::read), with direct I/O. The range must not cross a multiple of
+    /// Like [`read`](SealedObject::read), with direct I/O. The range must not cross a multiple of
     /// [`STEP`].
     fn read_direct(&self, off: u64, len: u64, pool: &Pool) -> Result<Bytes> {
         let end = self.within(off, len)?;
         let blocks = self.blocks(off, end);
         let bytes = (blocks.end - blocks.start) as usize;
         let buffer = direct::read(&self.file, pool, blocks.start, bytes);
-        let buffer = buffer.map_err(|e| self.unread(&e))?;
+        let buffer = buffer.map_err(|e| self.read_error(&e))?;
         self.compare(blocks.start, &buffer[..bytes])?;
         let inside = (off - blocks.start) as usize..(end - blocks.start) as usize;
         Ok(Bytes::from_owner(buffer).slice(inside))
@@ -183,7 +183,7 @@ impl Sealed {
     fn compare(&self, start: u64, bytes: &[u8]) -> Result<()> {
         for (block, number) in bytes.chunks(CHECKSUM_BLOCK as usize).zip(start / CHECKSUM_BLOCK..) {
             if crc32c::crc32c(block) != self.table[number as usize] {
-                return Err(damaged(self.name, &format!("block {number}")));
+                return Err(corrupt_object(self.name, &format!("block {number}")));
             }
         }
         Ok(())
@@ -200,7 +200,7 @@ impl Sealed {
         sums.iter().zip(sizes).fold(0, |sum, (block, len)| checksum::joined(sum, *block, len))
     }
 
-    fn unread(&self, e: &io::Error) -> FsError {
+    fn read_error(&self, e: &io::Error) -> FsError {
         disk::failed(format_args!("read {}", name::text(self.name)), e)
     }
 
@@ -242,6 +242,6 @@ impl Sealed {
     }
 }
 
-fn damaged(name: ObjectName, part: &str) -> FsError {
+fn corrupt_object(name: ObjectName, part: &str) -> FsError {
     FsError::new(Code::BadChecksum, format!("object {}: {part}", name::text(name)))
 }

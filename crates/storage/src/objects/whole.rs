@@ -1,6 +1,6 @@
 //! Operations on whole objects: integrity checks, and access to their files for copying.
 
-use super::read::Sealed;
+use super::read::SealedObject;
 use super::{Depth, ObjectStore, name};
 use crate::disk;
 use dfs_core::extent::ObjectName;
@@ -40,7 +40,7 @@ impl ObjectStore {
     /// Checks the integrity of one object.
     pub fn examine(&self, name: ObjectName, depth: Depth) -> Health {
         let lost = |why| Health { len: 0, bad: Vec::new(), lost: Some(why) };
-        let sealed = match Sealed::open(&self.path_of(name), name) {
+        let sealed = match SealedObject::open(&self.path_of(name), name) {
             Ok(sealed) => sealed,
             Err(error) if error.code == Code::NotFound => return lost(Health::MISSING),
             Err(error) if error.code == Code::BadChecksum => return lost(Health::MALFORMED),

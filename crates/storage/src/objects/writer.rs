@@ -1,7 +1,7 @@
 //! Writes one object: fills a temporary file, verifies checksums, syncs, and renames.
 
 use super::direct::Output;
-use super::read::Sealed;
+use super::read::SealedObject;
 use super::{OBJECT_MAX, ObjectStore, TEMP, UNSYNCED_MAX, format, name};
 use crate::Durability;
 use crate::disk;
@@ -192,7 +192,7 @@ impl Writer {
         let file = out.into_file();
         let path = store.path_of(name);
         let _alone = store.inner.sealing.lock().unwrap_or_else(PoisonError::into_inner);
-        match Sealed::open(&path, name).and_then(|old| Ok((old.is_equal(&file, len)?, old))) {
+        match SealedObject::open(&path, name).and_then(|old| Ok((old.is_equal(&file, len)?, old))) {
             Ok((true, old)) => {
                 // The process that wrote the existing object may not have synced it.
                 let strict = store.inner.options.durability == Durability::Strict;

@@ -11,7 +11,7 @@ pub(super) mod records;
 pub(super) mod stripe;
 
 use super::rows::{Dentry, Inode, LostRow, SessionRow, Stripe};
-use super::{Batch, damaged};
+use super::{Batch, corrupt_row};
 use attr::{KINDS, StoredAttr, store_kind};
 use dfs_core::extent::{Extent, Patch};
 use dfs_core::name::Name;
@@ -310,7 +310,7 @@ fn store_session((sid, row): (&SessionId, &Option<SessionRow>)) -> StoredSession
 
 /// Decodes a commit. Fails with `Io` if the bytes are malformed.
 pub(super) fn decode(bytes: &[u8]) -> Result<Record> {
-    let bad = || damaged("a log record");
+    let bad = || corrupt_row("a log record");
     let stored = StoredBatch::decode(bytes).map_err(|_| bad())?;
     let mut batch = Batch::default();
     for StoredInode { ino, attr, unit } in stored.inodes {

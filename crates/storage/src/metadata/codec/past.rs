@@ -3,7 +3,7 @@
 
 use super::attr::{self, KINDS, StoredAttr};
 use super::stripe;
-use crate::metadata::damaged;
+use crate::metadata::corrupt_row;
 use crate::metadata::rows::{Dentry, Inode, Stripe};
 use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
@@ -132,7 +132,7 @@ impl RowKey {
     /// The row of an index key. Fails with `Io`.
     pub fn of_index_key(key: &[u8]) -> Result<RowKey> {
         let row = key.get(RowKey::index_prefix(0).len()..).and_then(RowKey::parse);
-        row.ok_or_else(|| damaged("the index of past rows"))
+        row.ok_or_else(|| corrupt_row("the index of past rows"))
     }
 
     fn parse(bytes: &[u8]) -> Option<RowKey> {
@@ -170,7 +170,7 @@ impl PastRow {
 
     /// Decodes a record. Fails with `Io`.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<PastRow> {
-        let bad = || damaged("a past row");
+        let bad = || corrupt_row("a past row");
         let (row, point) = key.split_last_chunk().ok_or_else(bad)?;
         let key = row.get(1..).and_then(RowKey::parse).ok_or_else(bad)?;
         let stored = StoredPast::decode(value).map_err(|_| bad())?;

@@ -5,13 +5,13 @@ use dfs_core::{Code, FsError, Result};
 use prost::Message;
 
 #[derive(Message)]
-struct Row {
+struct StoredHolders {
     #[prost(message, repeated, tag = "1")]
-    holders: Vec<RowOfHolder>,
+    holders: Vec<StoredHolder>,
 }
 
 #[derive(Message)]
-struct RowOfHolder {
+struct StoredHolder {
     #[prost(uint32, tag = "1")]
     uid: u32,
     #[prost(string, tag = "2")]
@@ -24,20 +24,20 @@ struct RowOfHolder {
 
 /// Encodes the holders.
 pub fn store(holders: Holders) -> Vec<u8> {
-    let holders = holders.0.into_iter().map(|Holder { owner, write, count }| RowOfHolder {
+    let holders = holders.0.into_iter().map(|Holder { owner, write, count }| StoredHolder {
         uid: owner.uid,
         client: owner.client,
         write,
         count,
     });
-    Row { holders: holders.collect() }.encode_to_vec()
+    StoredHolders { holders: holders.collect() }.encode_to_vec()
 }
 
 /// The inverse of [`store`]. Fails with `Io` if the bytes are malformed.
 pub fn load(row: &[u8]) -> Result<Holders> {
-    let row = Row::decode(row)
+    let row = StoredHolders::decode(row)
         .map_err(|error| FsError::new(Code::Io, format!("cannot decode lock holders: {error}")))?;
-    let holder = |RowOfHolder { uid, client, write, count }| Holder {
+    let holder = |StoredHolder { uid, client, write, count }| Holder {
         owner: Owner { uid, client },
         write,
         count,

@@ -1,7 +1,7 @@
 //! The values of the records of history and quotas. Fields may only be added. Times are
 //! nanoseconds since 1970.
 
-use crate::metadata::damaged;
+use crate::metadata::corrupt_row;
 use dfs_core::Result;
 use prost::Message;
 
@@ -19,7 +19,7 @@ impl<M: Message + Default> Stored for M {
     }
 
     fn from_bytes(bytes: &[u8]) -> Result<M> {
-        M::decode(bytes).map_err(|_| damaged("a record of history or quotas"))
+        M::decode(bytes).map_err(|_| corrupt_row("a record of history or quotas"))
     }
 }
 

@@ -4,7 +4,7 @@
 //! offset and `2` length, then either `7` inline data, or the object's `3` ino, `4` born, `5` n and
 //! `6` offset within it. Zero values are omitted, as usual in protocol buffers.
 
-use crate::metadata::damaged;
+use crate::metadata::corrupt_row;
 use crate::metadata::rows::{Stripe, check_stripe};
 use bytes::Bytes;
 use dfs_core::extent::{Extent, ObjectName, Source};
@@ -69,7 +69,7 @@ pub(in crate::metadata) fn encode(stripe: &Stripe) -> Vec<u8> {
 
 /// Decodes a stripe. Fails with `Io` if the bytes are malformed.
 pub(in crate::metadata) fn decode(ino: Ino, index: u64, bytes: &[u8]) -> Result<Stripe> {
-    let bad = || damaged(format_args!("stripe {index} of inode {ino}"));
+    let bad = || corrupt_row(format_args!("stripe {index} of inode {ino}"));
     let stored = StoredStripe::decode(bytes).map_err(|_| bad())?;
     let mut stripe = Vec::with_capacity(stored.extents.len());
     for e in stored.extents {

@@ -9,14 +9,14 @@ use tempfile::TempDir;
 
 /// The files of a killed server after `commits` commits, of which the first `applied` are in the
 /// database. Every commit adds an inode and sets the number "count".
-fn killed(applied: u64, commits: u64) -> TempDir {
+fn crashed_store(applied: u64, commits: u64) -> TempDir {
     let temp = tempfile::tempdir().unwrap();
-    killed_in(temp.path(), applied, commits)
+    crashed_store_in(temp.path(), applied, commits)
 }
 
-fn killed_in(dir: &Path, applied: u64, commits: u64) -> TempDir {
+fn crashed_store_in(dir: &Path, applied: u64, commits: u64) -> TempDir {
     let path = dir.join("meta.db");
-    let store = Logged::open(SqliteStore::open(&path).unwrap(), &path, 16 << 10).unwrap();
+    let store = LoggedStore::open(SqliteStore::open(&path).unwrap(), &path, 16 << 10).unwrap();
     let epoch = store.raise_epoch().unwrap();
     let mut paused = Some(store.shared.applying.lock().unwrap());
     for n in 1..=commits {
@@ -68,7 +68,7 @@ fn assert_refused(dir: &Path, why: &str) {
 
 #[test]
 fn regression_corrupt_log_does_not_roll_back_the_database() {
-    let dir = killed(10, 12);
+    let dir = crashed_store(10, 12);
     edit(&logs(dir.path())[0], |bytes| flip_in_the_middle(bytes));
     assert_eq!(count(dir.path()), 12);
 }
@@ -76,7 +76,7 @@ fn regression_corrupt_log_does_not_roll_back_the_database() {
 #[test]
 fn corrupt_header_loses_nothing() {
     for byte in [0, 7, 8, 19] {
-        let dir = killed(3, 6);
+        let dir = crashed_store(3, 6);
         logs(dir.path()).iter().for_each(|log| edit(log, |bytes| bytes[byte] ^= 1));
         assert_eq!(count(dir.path()), 6, "byte {byte}");
     }
@@ -84,7 +84,7 @@ fn corrupt_header_loses_nothing() {
 
 #[test]
 fn regression_corrupt_unapplied_commit_is_refused_until_it_is_salvaged() {
-    let dir = killed(3, 8);
+    let dir = crashed_store(3, 8);
     edit(&logs(dir.path())[1], |bytes| flip_in_the_middle(bytes));
     assert_refused(dir.path(), "is corrupt");
     let report = metadata::salvage(&dir.path().join("meta.db"), &[("salvaged", 1)]).unwrap();
@@ -96,9 +96,9 @@ fn regression_corrupt_unapplied_commit_is_refused_until_it_is_salvaged() {
 
 #[test]
 fn regression_missing_emptied_truncated_older_or_foreign_log_is_refused() {
-    let (temp, foreign) = (tempfile::tempdir().unwrap(), killed(3, 6));
-    let older = killed_in(temp.path(), 1, 2);
-    let dir = killed_in(temp.path(), 3, 6);
+    let (temp, foreign) = (tempfile::tempdir().unwrap(), crashed_store(3, 6));
+    let older = crashed_store_in(temp.path(), 1, 2);
+    let dir = crashed_store_in(temp.path(), 3, 6);
     let (log, other) = (&logs(dir.path())[1], |dir: &TempDir| fs::read(&logs(dir.path())[1]));
     let intact = fs::read(log).unwrap();
     fs::remove_file(log).unwrap();
@@ -118,9 +118,9 @@ fn regression_missing_emptied_truncated_older_or_foreign_log_is_refused() {
 #[test]
 fn database_that_is_older_than_its_log_is_refused() {
     let temp = tempfile::tempdir().unwrap();
-    killed_in(temp.path(), 1, 2);
+    crashed_store_in(temp.path(), 1, 2);
     let stopped = fs::read(temp.path().join("meta.db")).unwrap();
-    let dir = killed_in(temp.path(), 3, 6);
+    let dir = crashed_store_in(temp.path(), 3, 6);
     fs::remove_file(dir.path().join("meta.db-wal")).unwrap();
     fs::write(dir.path().join("meta.db"), stopped).unwrap();
     assert_refused(dir.path(), "older than its log");
@@ -129,9 +129,9 @@ fn database_that_is_older_than_its_log_is_refused() {
 #[test]
 fn stopped_database_ignores_older_and_foreign_logs() {
     let temp = tempfile::tempdir().unwrap();
-    let older = killed_in(temp.path(), 1, 2);
-    killed_in(temp.path(), 3, 6);
-    for other in [older, killed(1, 9)] {
+    let older = crashed_store_in(temp.path(), 1, 2);
+    crashed_store_in(temp.path(), 3, 6);
+    for other in [older, crashed_store(1, 9)] {
         for name in ["meta.db.log-a", "meta.db.log-b"] {
             fs::copy(other.path().join(name), temp.path().join(name)).unwrap();
         }

@@ -19,8 +19,8 @@
 mod corruption_tests;
 mod format;
 mod recovery;
-mod room;
 mod segment;
+mod space_limit;
 #[cfg(test)]
 mod tests;
 
@@ -31,9 +31,9 @@ use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
 use recovery::Position;
 pub(super) use recovery::{IS_OPEN, POSITION, loss, salvage};
-use room::Room;
 use segment::Log;
 pub(super) use segment::paths;
+use space_limit::SpaceLimit;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{
@@ -50,20 +50,20 @@ pub(super) const APPLY_BYTES: u64 = 4 * 1024 * 1024;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// A store with a write-ahead log in front of it. Dropping it applies all pending rows.
-pub struct Logged<S: MetaStore + 'static> {
+pub struct LoggedStore<S: MetaStore + 'static> {
     shared: Arc<Shared<S>>,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Shared<S> {
     store: S,
-    room: Room,
+    space: SpaceLimit,
     /// Held while rows are applied to the store.
     applying: Mutex<()>,
     log: Mutex<Log>,
     state: RwLock<State>,
-    wish: Mutex<LeaseRequest>,
-    wished: Condvar,
+    pending: Mutex<PendingWork>,
+    wake: Condvar,
     /// A write or sync has failed, so the on-disk state is unknown (fsync(2), "EIO").
     broken: AtomicBool,
 }
@@ -72,7 +72,7 @@ struct Shared<S> {
 struct State {
     epoch: u16,
     /// Rows being applied to the store, and the sequence number of their last commit.
-    under_way: Option<Arc<(Seq, Batch)>>,
+    in_flight: Option<Arc<(Seq, Batch)>>,
     /// Rows of later commits.
     fresh: Batch,
     last: Seq,
@@ -81,61 +81,62 @@ struct State {
 impl State {
     /// The latest row of a stripe, if it is in the overlay.
     fn stripe(&self, of: &(Ino, u64)) -> Option<&Stripe> {
-        let under_way = || self.under_way.as_deref()?.1.stripes.get(of);
-        self.fresh.stripes.get(of).or_else(under_way)?.as_ref()
+        let in_flight = || self.in_flight.as_deref()?.1.stripes.get(of);
+        self.fresh.stripes.get(of).or_else(in_flight)?.as_ref()
     }
 
     /// The change of a reference count, if it is in the overlay.
     fn count(&self, name: &ObjectName) -> Option<Option<RefCount>> {
-        let under_way = || self.under_way.as_deref()?.1.counts.get(name);
-        self.fresh.counts.get(name).or_else(under_way).copied()
+        let in_flight = || self.in_flight.as_deref()?.1.counts.get(name);
+        self.fresh.counts.get(name).or_else(in_flight).copied()
     }
 }
 
 /// Pending work for the background thread.
 #[derive(Default)]
-struct LeaseRequest {
+struct PendingWork {
     /// When the oldest pending rows were committed.
     rows_since: Option<Instant>,
     now: bool,
     closed: bool,
 }
 
-impl LeaseRequest {
+impl PendingWork {
     /// Records that all pending rows are being applied.
     fn done(&mut self) {
         (self.rows_since, self.now) = (None, false);
     }
 }
 
-impl<S: MetaStore + 'static> Logged<S> {
+impl<S: MetaStore + 'static> LoggedStore<S> {
     /// Opens the log next to `base` and replays it into the store. Each of the two files of a new
     /// log is preallocated to `room` bytes.
-    pub fn open(store: S, base: &Path, room: u64) -> Result<Logged<S>> {
+    pub fn open(store: S, base: &Path, room: u64) -> Result<LoggedStore<S>> {
         let log = Log::open(base, room, recovery::recover(&store, base)?)?;
         let epoch = store.epoch()?;
-        let state = State { epoch, under_way: None, fresh: Batch::default(), last: Seq(0) };
+        let state = State { epoch, in_flight: None, fresh: Batch::default(), last: Seq(0) };
         let shared = Arc::new(Shared {
             store,
-            room: Room::beside(base),
+            space: SpaceLimit::for_log(base),
             applying: Mutex::default(),
             log: Mutex::new(log),
             state: RwLock::new(state),
-            wish: Mutex::default(),
-            wished: Condvar::new(),
+            pending: Mutex::default(),
+            wake: Condvar::new(),
             broken: AtomicBool::new(false),
         });
-        let its = Arc::clone(&shared);
-        let thread = std::thread::Builder::new().name("metadata".into()).spawn(move || its.run());
+        let worker = Arc::clone(&shared);
+        let thread =
+            std::thread::Builder::new().name("metadata".into()).spawn(move || worker.run());
         let failed = |e| FsError::new(Code::Io, format!("cannot start a thread: {e}"));
-        Ok(Logged { shared, thread: Some(thread.map_err(failed)?) })
+        Ok(LoggedStore { shared, thread: Some(thread.map_err(failed)?) })
     }
 }
 
-impl<S: MetaStore + 'static> Drop for Logged<S> {
+impl<S: MetaStore + 'static> Drop for LoggedStore<S> {
     fn drop(&mut self) {
-        self.shared.wish().closed = true;
-        self.shared.wished.notify_one();
+        self.shared.pending().closed = true;
+        self.shared.wake.notify_one();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the metadata store thread panicked");
         }
@@ -155,8 +156,8 @@ impl<S: MetaStore> Shared<S> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wish(&self) -> MutexGuard<'_, LeaseRequest> {
-        self.wish.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, PendingWork> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn check_usable(&self) -> Result<()> {
@@ -195,7 +196,7 @@ impl<S: MetaStore> Shared<S> {
     /// Reads the store through the overlay.
     fn read<T>(&self, read: impl FnOnce(&dyn Read) -> Result<T>) -> Result<T> {
         let state = self.seen();
-        match state.under_way.as_deref() {
+        match state.in_flight.as_deref() {
             None => read(&Overlay { store: &self.store, batch: &state.fresh }),
             Some((_, batch)) => {
                 let below = Overlay { store: &self.store, batch };
@@ -208,7 +209,9 @@ impl<S: MetaStore> Shared<S> {
         batch.check()?;
         let (mut log, now, record) = loop {
             let (log, state) = (self.log(), self.seen());
-            if state.fresh.is_empty() || self.room.has_log(log.len()) && state.fresh.takes(batch) {
+            if state.fresh.is_empty()
+                || self.space.may_grow(log.len()) && state.fresh.can_append(batch)
+            {
                 let record = codec::encode(seq, batch, |of| state.stripe(of));
                 break (log, state.epoch, record);
             }
@@ -220,7 +223,7 @@ impl<S: MetaStore> Shared<S> {
             let text = format!("commit {seq} has leader epoch {epoch}, expected {now}");
             return Err(FsError::new(Code::StaleLeader, text));
         }
-        self.room.check_record(record.len() as u64)?;
+        self.space.check_record(record.len() as u64)?;
         self.open_log(&mut log)?;
         let strict = durability == Durability::Strict;
         log.append(&record, strict).map_err(|error| self.broken_by(error))?;
@@ -232,19 +235,19 @@ impl<S: MetaStore> Shared<S> {
         state.fresh.prune(batch.answers_done.keys().chain(&batch.forget_sessions));
         state.last = seq;
         drop(state);
-        self.has_rows(log.len() > APPLY_BYTES);
+        self.notify_rows(log.len() > APPLY_BYTES);
         Ok(())
     }
 
     /// Notifies the thread of pending rows. It is woken again only if there are `many`.
-    fn has_rows(&self, many: bool) {
-        let mut wish = self.wish();
-        let news = wish.rows_since.is_none() || many && !wish.now;
-        wish.rows_since.get_or_insert_with(Instant::now);
-        wish.now |= many;
-        drop(wish);
-        if news {
-            self.wished.notify_one();
+    fn notify_rows(&self, many: bool) {
+        let mut pending = self.pending();
+        let must_wake = pending.rows_since.is_none() || many && !pending.now;
+        pending.rows_since.get_or_insert_with(Instant::now);
+        pending.now |= many;
+        drop(pending);
+        if must_wake {
+            self.wake.notify_one();
         }
     }
 
@@ -253,32 +256,32 @@ impl<S: MetaStore> Shared<S> {
         let _alone = self.applying.lock().unwrap_or_else(PoisonError::into_inner);
         self.check_usable()?;
         // Retry the rows of a failed attempt first.
-        if self.state().under_way.is_some() {
+        if self.state().in_flight.is_some() {
             self.finish()?;
         }
         {
             let mut log = self.log();
             // The next commit must wake the thread again.
-            self.wish().done();
+            self.pending().done();
             if self.state().fresh.is_empty() {
                 return Ok(());
             }
             self.sync(&mut log)?;
-            log.turn().map_err(|error| self.broken_by(error))?;
+            log.switch_file().map_err(|error| self.broken_by(error))?;
             let mut state = self.state();
             let mut rows = std::mem::take(&mut state.fresh);
             position(&log).add_to(&mut rows);
-            state.under_way = Some(Arc::new((state.last, rows)));
+            state.in_flight = Some(Arc::new((state.last, rows)));
         }
         self.finish()
     }
 
     /// Applies all rows and closes the log, so that the store is complete without it.
-    fn empty(&self) -> Result<()> {
+    fn close_log(&self) -> Result<()> {
         self.apply()?;
         let mut log = self.log();
         let state = self.seen();
-        if !log.is_open || !state.fresh.is_empty() || state.under_way.is_some() {
+        if !log.is_open || !state.fresh.is_empty() || state.in_flight.is_some() {
             // Nothing was ever logged, or commits are still arriving.
             return self.sync(&mut log);
         }
@@ -293,14 +296,14 @@ impl<S: MetaStore> Shared<S> {
     fn finish(&self) -> Result<()> {
         let (epoch, rows) = {
             let state = self.state();
-            (state.epoch, state.under_way.clone())
+            (state.epoch, state.in_flight.clone())
         };
         if let Some(rows) = rows {
             let (seq, batch) = &*rows;
             self.store.commit(epoch, *seq, batch, Durability::Relaxed)?;
             self.store.flush()?;
         }
-        self.state().under_way = None;
+        self.state().in_flight = None;
         Ok(())
     }
 
@@ -308,7 +311,7 @@ impl<S: MetaStore> Shared<S> {
     fn run(&self) {
         loop {
             let closed = self.wait();
-            let applied = if closed { self.empty() } else { self.apply() };
+            let applied = if closed { self.close_log() } else { self.apply() };
             if let Err(error) = &applied {
                 tracing::error!(%error, "cannot apply the log to the metadata store");
             }
@@ -323,19 +326,19 @@ impl<S: MetaStore> Shared<S> {
 
     /// Waits until rows are due. Returns true on shutdown.
     fn wait(&self) -> bool {
-        let mut wish = self.wish();
+        let mut pending = self.pending();
         loop {
-            if wish.closed || wish.now {
-                return wish.closed;
+            if pending.closed || pending.now {
+                return pending.closed;
             }
-            wish = match wish.rows_since {
-                None => self.wished.wait(wish).unwrap_or_else(PoisonError::into_inner),
+            pending = match pending.rows_since {
+                None => self.wake.wait(pending).unwrap_or_else(PoisonError::into_inner),
                 Some(since) => {
                     let left = APPLY_WITHIN.saturating_sub(since.elapsed());
                     if left.is_zero() {
                         return false;
                     }
-                    let waited = self.wished.wait_timeout(wish, left);
+                    let waited = self.wake.wait_timeout(pending, left);
                     waited.unwrap_or_else(PoisonError::into_inner).0
                 }
             };
@@ -344,10 +347,10 @@ impl<S: MetaStore> Shared<S> {
 
     /// Sleeps after a failure, until the retry is due or the store shuts down.
     fn pause(&self) {
-        let open = |wish: &mut LeaseRequest| !wish.closed;
-        let waited = self.wished.wait_timeout_while(self.wish(), RETRY, open);
-        let mut wish = waited.unwrap_or_else(PoisonError::into_inner).0;
-        wish.now = true;
+        let open = |pending: &mut PendingWork| !pending.closed;
+        let waited = self.wake.wait_timeout_while(self.pending(), RETRY, open);
+        let mut pending = waited.unwrap_or_else(PoisonError::into_inner).0;
+        pending.now = true;
     }
 }
 
@@ -356,7 +359,7 @@ fn position(log: &Log) -> Position {
     Position { next: log.generation(), is_open: true, file_len: log.file_len() }
 }
 
-impl<S: MetaStore + 'static> Read for Logged<S> {
+impl<S: MetaStore + 'static> Read for LoggedStore<S> {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
         self.shared.read(|view| view.inode(ino))
     }
@@ -390,7 +393,7 @@ impl<S: MetaStore + 'static> Read for Logged<S> {
     }
 }
 
-impl<S: MetaStore + 'static> MetaStore for Logged<S> {
+impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
     fn epoch(&self) -> Result<u16> {
         Ok(self.shared.state().epoch)
     }
@@ -424,7 +427,7 @@ impl<S: MetaStore + 'static> MetaStore for Logged<S> {
     }
 
     fn finish(&self) -> Result<()> {
-        self.shared.empty()
+        self.shared.close_log()
     }
 
     fn shrink(&self, at_least: u64) -> Result<()> {

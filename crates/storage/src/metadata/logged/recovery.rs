@@ -6,7 +6,7 @@
 use super::format::Segment;
 use super::segment::paths;
 use crate::disk;
-use crate::metadata::{Batch, Durability, MetaStore, Overlay, Read, WAY_OUT, codec};
+use crate::metadata::{Batch, CORRUPTION_HINT, Durability, MetaStore, Overlay, Read, codec};
 use dfs_core::{Code, FsError, Result, Seq};
 use siphasher::sip::SipHasher13;
 use std::hash::Hasher;
@@ -84,7 +84,7 @@ pub(super) fn recover(store: &dyn MetaStore, base: &Path) -> Result<u64> {
         let base = base.display();
         let text = format!(
             "metadata log of {base}: {loss}, so acknowledged commits may be lost; put back the \
-             files that belong together, {WAY_OUT}"
+             files that belong together, {CORRUPTION_HINT}"
         );
         return Err(FsError::new(Code::Io, text));
     }
@@ -195,7 +195,7 @@ fn apply(store: &dyn MetaStore, payloads: &[&[u8]], next: u64) -> Result<()> {
     let (mut last, mut rows) = (Seq(0), Batch::default());
     for payload in payloads {
         let codec::Record { seq, mut batch, patches } = codec::decode(payload)?;
-        if !rows.takes(&batch) {
+        if !rows.can_append(&batch) {
             store.commit(epoch, last, &std::mem::take(&mut rows), Durability::Relaxed)?;
         }
         for ((ino, index), patch) in patches {

@@ -58,7 +58,7 @@ impl Log {
         let files = [open(&paths[0])?, open(&paths[1])?];
         let make = |n: usize| {
             let failed = |e| disk::failed(format_args!("extend {}", paths[n].display()), &e);
-            make_room(&files[n], room).map_err(failed)
+            preallocate(&files[n], room).map_err(failed)
         };
         let rooms = [make(0)?, make(1)?];
         disk::sync_directory(directory_of(base))?;
@@ -81,13 +81,13 @@ impl Log {
     pub(super) fn restart(&mut self, after: u64) -> Result<()> {
         self.generation = after;
         for _ in 0..2 {
-            self.turn()?;
+            self.switch_file()?;
         }
         Ok(())
     }
 
     /// Switches to the other file, whose commits must be durable in the store. Syncs both.
-    pub(super) fn turn(&mut self) -> Result<()> {
+    pub(super) fn switch_file(&mut self) -> Result<()> {
         self.sync()?;
         let last =
             || FsError::new(Code::Io, "metadata store: the log is damaged: generation overflow");
@@ -117,7 +117,7 @@ impl Log {
         // A head of zeros always follows, so that no old bytes are taken for a corrupt record.
         let whole = (new + HEAD).next_multiple_of(BLOCK);
         if whole > self.tail.len() {
-            self.tail = Aligned::beginning_with(&self.tail[..old], whole);
+            self.tail = Aligned::with_prefix(&self.tail[..old], whole);
         }
         let (head, body) = self.tail[old..new].split_at_mut(HEAD);
         body[..DURABLE].copy_from_slice(&self.durable.to_le_bytes());
@@ -132,7 +132,7 @@ impl Log {
         let last = new - new % BLOCK;
         self.tail.copy_within(last..new, 0);
         if self.tail.len() > TAIL_MAX {
-            self.tail = Aligned::beginning_with(&self.tail[..BLOCK], BLOCK);
+            self.tail = Aligned::with_prefix(&self.tail[..BLOCK], BLOCK);
         }
         self.end += (new - old) as u64;
         Ok(())
@@ -200,7 +200,7 @@ const PIECE: usize = 16 << 10;
 
 /// Preallocates the file with zeros, because syncing a file that has grown takes 50% longer.
 /// Skipped if the disk is nearly full. Returns the file length.
-fn make_room(file: &File, room: u64) -> io::Result<u64> {
+fn preallocate(file: &File, room: u64) -> io::Result<u64> {
     let (start, zeros) = (file.metadata()?.len(), [0; PIECE]);
     let mut at = start;
     while at < room {
@@ -224,7 +224,7 @@ mod tests {
     use super::format::Segment;
     use super::*;
 
-    type Found = Vec<Vec<u8>>;
+    type Payloads = Vec<Vec<u8>>;
 
     fn started(dir: &Path, room: u64) -> Log {
         let mut log = Log::open(&dir.join("m"), room, 0).unwrap();
@@ -233,7 +233,7 @@ mod tests {
     }
 
     /// The payloads in both files, oldest first.
-    fn reopened(dir: &Path) -> Found {
+    fn reopened(dir: &Path) -> Payloads {
         let files = paths(&dir.join("m")).map(|path| std::fs::read(path).unwrap());
         let mut segments: Vec<_> = files.iter().filter_map(|file| Segment::parse(file)).collect();
         segments.sort_by_key(|segment| segment.generation);
@@ -246,11 +246,11 @@ mod tests {
         let mut log = started(temp.path(), 100);
         log.append(b"one", false).unwrap();
         log.append(b"two", false).unwrap();
-        log.turn().unwrap();
+        log.switch_file().unwrap();
         assert_eq!(reopened(temp.path()), [b"one", b"two"], "an empty generation");
         log.append(b"three", false).unwrap();
         assert_eq!(reopened(temp.path()), [&b"one"[..], b"two", b"three"]);
-        log.turn().unwrap();
+        log.switch_file().unwrap();
         assert_eq!(reopened(temp.path()), [b"three"], "the first file is reused");
         log.append(b"4", false).unwrap();
         assert_eq!(reopened(temp.path()), [&b"three"[..], b"4"], "stale `one` is ignored");
@@ -266,7 +266,7 @@ mod tests {
         through.direct = [None, None];
         let can = |log: &Log| log.direct.iter().flatten().count();
         let could = can(&log);
-        let mut expected = Found::new();
+        let mut expected = Payloads::new();
         // Record sizes range from a few bytes to more than `TAIL_MAX` and the preallocated size.
         for n in 0..200u32 {
             let len = [30, 700, 4096 - HEAD - DURABLE, 13_000, TAIL_MAX + 5]

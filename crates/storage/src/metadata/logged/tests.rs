@@ -10,9 +10,9 @@ use std::fs;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-pub(super) fn open(dir: &Path) -> Logged<SqliteStore> {
+pub(super) fn open(dir: &Path) -> LoggedStore<SqliteStore> {
     let path = dir.join("meta.db");
-    Logged::open(SqliteStore::open(&path).unwrap(), &path, 0).unwrap()
+    LoggedStore::open(SqliteStore::open(&path).unwrap(), &path, 0).unwrap()
 }
 
 /// The files a killed process would leave: without the index of SQLite's log, as after a reboot.
@@ -165,9 +165,9 @@ fn logged_store_with_a_torn_log_holds_a_prefix() {
 }
 
 /// A store that rejects commits while its flag is set.
-struct Full(MemoryStore, AtomicBool);
+struct RejectingStore(MemoryStore, AtomicBool);
 
-impl Read for Full {
+impl Read for RejectingStore {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
         self.0.inode(ino)
     }
@@ -195,7 +195,7 @@ impl Read for Full {
     }
 }
 
-impl MetaStore for Full {
+impl MetaStore for RejectingStore {
     fn epoch(&self) -> Result<u16> {
         self.0.epoch()
     }
@@ -245,8 +245,8 @@ impl MetaStore for Full {
 #[test]
 fn logged_store_serves_while_the_store_behind_it_is_full() {
     let temp = tempfile::tempdir().unwrap();
-    let full = Full(MemoryStore::new(), AtomicBool::new(false));
-    let store = Logged::open(full, &temp.path().join("m"), 0).unwrap();
+    let full = RejectingStore(MemoryStore::new(), AtomicBool::new(false));
+    let store = LoggedStore::open(full, &temp.path().join("m"), 0).unwrap();
     let epoch = store.raise_epoch().unwrap();
     store.shared.store.1.store(true, Ordering::Release);
     for ino in 1..=3 {
@@ -267,7 +267,7 @@ fn logged_store_serves_while_the_store_behind_it_is_full() {
 #[test]
 fn rows_are_applied_in_the_background() {
     let temp = tempfile::tempdir().unwrap();
-    let store = Logged::open(MemoryStore::new(), &temp.path().join("m"), 0).unwrap();
+    let store = LoggedStore::open(MemoryStore::new(), &temp.path().join("m"), 0).unwrap();
     let epoch = store.raise_epoch().unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     for ino in 1..=3 {

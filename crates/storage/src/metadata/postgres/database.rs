@@ -7,7 +7,7 @@
 use super::address::Address;
 use super::connection::{Connection, Failure, Query};
 use super::hints::Hints;
-use super::position::{Expected, Position};
+use super::position::{ExpectedPosition, Position};
 use dfs_core::{Code, FsError, Result};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(super) struct Database {
     pub hints: Hints,
     readers: Semaphore,
     /// `None` until this store has raised the leader epoch.
-    expected: Mutex<Option<Expected>>,
+    expected: Mutex<Option<ExpectedPosition>>,
     idle: Mutex<Vec<(Primary, Connection)>>,
     /// The idle connection that has the settings and plans for commits.
     idle_for_commits: Mutex<Vec<(Primary, Connection)>>,
@@ -86,7 +86,7 @@ impl Database {
         }
     }
 
-    pub(super) fn expected(&self) -> MutexGuard<'_, Option<Expected>> {
+    pub(super) fn expected(&self) -> MutexGuard<'_, Option<ExpectedPosition>> {
         self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -111,7 +111,7 @@ impl Database {
     }
 
     /// Checks the position that a statement saw. `before` is from before it was sent.
-    pub(super) fn verify(&self, before: Option<Expected>, found: &Position) -> Result<()> {
+    pub(super) fn verify(&self, before: Option<ExpectedPosition>, found: &Position) -> Result<()> {
         let Some((before, now)) = before.zip(*self.expected()) else { return Ok(()) };
         if before.confirmed.epoch != now.confirmed.epoch || now.admits(before.confirmed.seq, found)
         {
@@ -151,7 +151,7 @@ impl Database {
     }
 
     /// Runs `work`, and cancels it if the monitor gives up on this server.
-    pub(super) async fn on<T>(
+    pub(super) async fn while_primary<T>(
         &self,
         primary: Primary,
         work: impl Future<Output = Result<T, Failure>>,
@@ -179,17 +179,22 @@ impl Database {
         let mut failures = 0;
         loop {
             let primary = self.primary().await?;
-            let cause = match timeout(limit, self.on(primary, Box::pin(attempt(primary)))).await {
-                Ok(Err(Failure::Transient(cause))) => cause,
-                Ok(done) => return done,
-                Err(_) => {
-                    tracing::warn!(?limit, "PostgreSQL has not answered; using a new connection");
-                    // Whatever silenced one connection may have silenced the idle ones.
-                    self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
-                    limit *= 2;
-                    "no answer".into()
-                }
-            };
+            let cause =
+                match timeout(limit, self.while_primary(primary, Box::pin(attempt(primary)))).await
+                {
+                    Ok(Err(Failure::Transient(cause))) => cause,
+                    Ok(done) => return done,
+                    Err(_) => {
+                        tracing::warn!(
+                            ?limit,
+                            "PostgreSQL has not answered; using a new connection"
+                        );
+                        // Whatever silenced one connection may have silenced the idle ones.
+                        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+                        limit *= 2;
+                        "no answer".into()
+                    }
+                };
             failures += 1;
             match failures % WARN_EVERY {
                 0 => tracing::warn!(cause, failures, "a PostgreSQL statement keeps failing"),

@@ -21,14 +21,14 @@ pub(super) const SEARCH_PAUSE: Duration = Duration::from_millis(250);
 pub(super) const IS_READ_ONLY: &str = "current_setting('transaction_read_only') = 'on'";
 
 /// A writable server.
-pub(super) struct Found {
+pub(super) struct WritableServer {
     /// Index into the endpoints of the address.
     pub endpoint: usize,
     pub connection: Connection,
     pub contents: Contents,
 }
 
-impl Found {
+impl WritableServer {
     fn rank(&self) -> (u8, u16, u64) {
         match &self.contents {
             Contents::Empty => (0, 0, 0),
@@ -43,22 +43,23 @@ impl Found {
 pub(super) async fn locate(
     address: &Address,
     is_expected: impl Fn(&Position) -> bool,
-) -> Result<Found, Failure> {
+) -> Result<WritableServer, Failure> {
     let mut answers = FuturesUnordered::new();
     for (index, endpoint) in address.endpoints.iter().enumerate() {
-        answers.push(async move { (index, ask(address, endpoint).await) });
+        answers.push(async move { (index, inspect_server(address, endpoint).await) });
     }
-    let (mut best, mut causes, mut permanent) = (None::<Found>, Vec::new(), None);
+    let (mut best, mut causes, mut permanent) = (None::<WritableServer>, Vec::new(), None);
     while let Some((endpoint, answer)) = answers.next().await {
         match answer {
             Ok((connection, contents)) => {
-                let found = Found { endpoint, connection, contents };
+                let found = WritableServer { endpoint, connection, contents };
                 if let Contents::Ready { position, .. } = &found.contents
                     && is_expected(position)
                 {
                     return Ok(found);
                 }
-                let key = |found: &Found| (found.rank(), std::cmp::Reverse(found.endpoint));
+                let key =
+                    |found: &WritableServer| (found.rank(), std::cmp::Reverse(found.endpoint));
                 best = best.into_iter().chain([found]).max_by_key(key);
             }
             Err(failure) => {
@@ -76,7 +77,10 @@ pub(super) async fn locate(
     })
 }
 
-async fn ask(address: &Address, endpoint: &Endpoint) -> Result<(Connection, Contents), Failure> {
+async fn inspect_server(
+    address: &Address,
+    endpoint: &Endpoint,
+) -> Result<(Connection, Contents), Failure> {
     let connection = Connection::open(address, endpoint).await?;
     let inspect = async {
         let rows = connection.query_once(&Query::new(format!("SELECT {IS_READ_ONLY}"))).await?;
@@ -85,12 +89,12 @@ async fn ask(address: &Address, endpoint: &Endpoint) -> Result<(Connection, Cont
             false => schema::inspect(&connection).await,
         }
     };
-    let contents = in_time(Box::pin(inspect)).await?;
+    let contents = with_timeout(Box::pin(inspect)).await?;
     Ok((connection, contents))
 }
 
 /// Limits `work` to [`ANSWER_TIMEOUT`].
-pub(super) async fn in_time<T>(
+pub(super) async fn with_timeout<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let late = |_| Err(Failure::Transient(format!("no answer within {ANSWER_TIMEOUT:?}")));

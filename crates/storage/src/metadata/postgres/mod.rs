@@ -38,7 +38,7 @@ use database::{Database, Primary, State};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Ino, Result, Seq};
-use locate::{Found, SEARCH_PAUSE, WaitLog};
+use locate::{SEARCH_PAUSE, WaitLog, WritableServer};
 use schema::Contents;
 use snapshot::Snapshot;
 use std::path::Path;
@@ -111,7 +111,7 @@ impl PostgresStore {
     }
 }
 
-async fn first_contact(address: &Address, waits: bool) -> Result<Found, Failure> {
+async fn first_contact(address: &Address, waits: bool) -> Result<WritableServer, Failure> {
     let mut log = WaitLog::default();
     loop {
         let failure = match locate::locate(address, |_| false).await {

@@ -7,8 +7,10 @@ use super::changes::Changes;
 use super::connection::{Connection, Failure, Query};
 use super::database::{Database, Divergence, Primary, State};
 use super::hints::Hints;
-use super::locate::{self, Found, IS_READ_ONLY, SEARCH_PAUSE, WaitLog, in_time, locate};
-use super::position::{self, Expected, LIMITS, Position};
+use super::locate::{
+    self, IS_READ_ONLY, SEARCH_PAUSE, WaitLog, WritableServer, locate, with_timeout,
+};
+use super::position::{self, ExpectedPosition, LIMITS, Position};
 use super::schema::Contents;
 use super::table;
 use crate::metadata::number_names::SUSPENDED;
@@ -45,7 +47,7 @@ async fn watch(database: &Database, mut connection: Connection) -> Failure {
         if let Err(error) = database.check_available() {
             return error.into();
         }
-        if let Err(failure) = in_time(probe(database, &mut connection)).await {
+        if let Err(failure) = with_timeout(probe(database, &mut connection)).await {
             return failure;
         }
     }
@@ -66,7 +68,7 @@ async fn probe(database: &Database, connection: &mut Connection) -> Result<(), F
 }
 
 /// Searches until a server is at the expected position. `None`: the store has stopped serving.
-async fn reconnect(database: &Database, mut failure: Failure) -> Option<Found> {
+async fn reconnect(database: &Database, mut failure: Failure) -> Option<WritableServer> {
     let mut log = WaitLog::default();
     while database.enter(State::Unreachable(failure.cause().into())) {
         log.waiting(&failure);
@@ -89,7 +91,7 @@ async fn reconnect(database: &Database, mut failure: Failure) -> Option<Found> {
 }
 
 /// Waits for a complete database, and prepares it for the next start if it lost commits.
-async fn reconcile(database: &Database, expected: &Expected) -> Divergence {
+async fn reconcile(database: &Database, expected: &ExpectedPosition) -> Divergence {
     let mut log = WaitLog::default();
     loop {
         let attempt = async {
@@ -111,7 +113,7 @@ async fn reconcile(database: &Database, expected: &Expected) -> Divergence {
                 "PostgreSQL has lost commits or was restored: it is at {position}, but this name \
                  server had reached {last}"
             );
-            in_time(record_rollback(&found.connection, expected, &position)).await?;
+            with_timeout(record_rollback(&found.connection, expected, &position)).await?;
             Ok(Divergence::RolledBack)
         };
         match Box::pin(attempt).await {
@@ -128,7 +130,7 @@ async fn reconcile(database: &Database, expected: &Expected) -> Divergence {
 /// numbers must not repeat, because clients and file stores still use those of the lost commits.
 async fn record_rollback(
     connection: &Connection,
-    expected: &Expected,
+    expected: &ExpectedPosition,
     found: &Position,
 ) -> Result<(), Failure> {
     let mut batch = Batch::default();

@@ -5,7 +5,7 @@
 //! if no connection broke (a dump was loaded, or a proxy switched servers).
 
 use super::hints::RowAddress;
-use crate::metadata::damaged;
+use crate::metadata::corrupt_row;
 use crate::metadata::number_names::{INO_LIMIT, VER_LIMIT};
 use dfs_core::{Result, Seq};
 use std::fmt;
@@ -39,7 +39,7 @@ impl Position {
         let number = |column: usize| row.get::<_, i64>(first + column);
         Ok(Position {
             table: number(0),
-            epoch: number(1).try_into().map_err(|_| damaged("the table leader"))?,
+            epoch: number(1).try_into().map_err(|_| corrupt_row("the table leader"))?,
             seq: Seq(number(2).cast_unsigned()),
             inodes: number(3).cast_unsigned(),
             has_checksums: row.get(first + 4),
@@ -56,7 +56,7 @@ impl fmt::Display for Position {
 
 /// What the leader knows about its database.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Expected {
+pub(super) struct ExpectedPosition {
     /// The position after the last acknowledged commit.
     pub confirmed: Position,
     /// A commit that is in flight.
@@ -69,7 +69,7 @@ pub(super) struct Expected {
     pub limits: [u64; 2],
 }
 
-impl Expected {
+impl ExpectedPosition {
     /// Whether a statement may see `found` if it was sent when `earlier` was the last commit.
     pub(super) fn admits(&self, earlier: Seq, found: &Position) -> bool {
         let last = self.confirmed;
@@ -102,7 +102,8 @@ fn position_is_admitted_only_between_the_known_commits() {
         address: RowAddress::NONE,
     };
     let (confirmed, pending, durable) = (at(1, 3, 20), Some(Seq(25)), Seq(10));
-    let expected = Expected { confirmed, pending, durable, cookie_key: [0; 16], limits: [0; 2] };
+    let expected =
+        ExpectedPosition { confirmed, pending, durable, cookie_key: [0; 16], limits: [0; 2] };
     for (found, is_admitted, is_superseded, has_lost) in [
         (at(1, 3, 15), true, false, false),
         (at(1, 3, 17), true, false, false),

@@ -6,7 +6,7 @@
 use super::connection::{Connection, Failure, Query};
 use super::position::{self, Position};
 use super::table;
-use crate::metadata::damaged;
+use crate::metadata::corrupt_row;
 use dfs_core::{Code, FsError, hex};
 
 /// The format of the tables, as `config` has it.
@@ -132,7 +132,7 @@ pub(super) async fn inspect(connection: &Connection) -> Result<Contents, Failure
             format!("the tables have format {format}, which is unknown: use a newer dfs-server");
         return Err(FsError::new(Code::NotSupported, text).into());
     }
-    let cookie_key = key.try_into().map_err(|_| damaged("the table config"))?;
+    let cookie_key = key.try_into().map_err(|_| corrupt_row("the table config"))?;
     if !connection.query_once(&Query::new(HAS_ADDITIONS)).await?.iter().any(|row| row.get(0)) {
         // While this waits for a lock, the statements of a running leader wait behind it.
         connection

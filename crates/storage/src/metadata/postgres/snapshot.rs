@@ -71,7 +71,10 @@ impl Snapshot<'_> {
     fn run(&self, query: Query) -> Result<Vec<Row>> {
         let (primary, connection) = (self.primary, self.connection.clone());
         self.store.run(move |database| async move {
-            let rows = timeout(query.timeout, database.on(primary, connection.query_once(&query)));
+            let rows = timeout(
+                query.timeout,
+                database.while_primary(primary, connection.query_once(&query)),
+            );
             let rows = rows.await.unwrap_or_else(|_| Err(Failure::Transient("no answer".into())));
             rows.map_err(|failure| database.failed(OPERATION, failure))
         })

@@ -6,7 +6,7 @@ use crate::metadata::checksum::{RowChecksum, mismatch};
 use crate::metadata::codec::{attr, stripe};
 use crate::metadata::rows::object_of_key;
 use crate::metadata::sqlite::schema::{kind_of, stored};
-use crate::metadata::{Dentry, Inode, LostRow, Record, SessionRow, Stripe, damaged};
+use crate::metadata::{Dentry, Inode, LostRow, Record, SessionRow, Stripe, corrupt_row};
 use crate::row_counts::METADATA_READ;
 use dfs_core::extent::ObjectName;
 use dfs_core::name::Name;
@@ -149,13 +149,13 @@ fn unsigned(row: &Row, column: usize) -> u64 {
 pub(super) fn inode_of(row: &Row) -> Result<(Ino, Inode)> {
     let ino = Ino(unsigned(row, 0));
     let attr = attr::StoredAttr::decode(row.get::<_, &[u8]>(3)).ok().and_then(attr::load);
-    let attr = attr.ok_or_else(|| damaged(format_args!("inode {ino}")))?;
+    let attr = attr.ok_or_else(|| corrupt_row(format_args!("inode {ino}")))?;
     Ok((ino, Inode { attr, unit: unsigned(row, 2) }))
 }
 
 pub(super) fn dentry_of(row: &Row) -> Result<Dentry> {
     let (dir, cookie) = (Ino(unsigned(row, 0)), unsigned(row, 1));
-    let bad = || damaged(format_args!("entry {cookie} of directory {dir}"));
+    let bad = || corrupt_row(format_args!("entry {cookie} of directory {dir}"));
     let name = Name::new(row.get::<_, &[u8]>(2)).map_err(|_| bad())?;
     let kind = kind_of(row.get(4)).ok_or_else(bad)?;
     Ok(Dentry { dir, cookie, name, ino: Ino(unsigned(row, 3)), kind })
@@ -186,7 +186,9 @@ pub(super) fn number_of(row: &Row) -> (String, u64) {
 pub(super) fn session_of(row: &Row) -> Result<SessionRow> {
     let sid = SessionId(unsigned(row, 0));
     let bytes = |column| {
-        row.get::<_, &[u8]>(column).try_into().map_err(|_| damaged(format_args!("session {sid}")))
+        row.get::<_, &[u8]>(column)
+            .try_into()
+            .map_err(|_| corrupt_row(format_args!("session {sid}")))
     };
     Ok(SessionRow {
         sid,

@@ -50,19 +50,19 @@ impl<'a> Batcher<'a> {
                 self.batch.stripes.insert((ino, index), Some(stripe));
             }
         }
-        self.added()
+        self.flush_if_full()
     }
 
     fn add_xattr(&mut self, ino: Ino, name: Vec<u8>, value: Vec<u8>) -> Result<()> {
         self.bytes += value.len() as u64;
         self.batch.xattrs.insert((ino, name), Some(value));
-        self.added()
+        self.flush_if_full()
     }
 
     fn add_record(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
         self.bytes += value.len() as u64;
         self.batch.records.insert(key, Some(value));
-        self.added()
+        self.flush_if_full()
     }
 
     /// Leaves out the numbers that describe the source store rather than the file system.
@@ -70,10 +70,10 @@ impl<'a> Batcher<'a> {
         if ![MOVED, COUNTED_EPOCH].contains(&&*name) && !name.starts_with("log.") {
             self.batch.numbers.insert(name.into(), value);
         }
-        self.added()
+        self.flush_if_full()
     }
 
-    fn added(&mut self) -> Result<()> {
+    fn flush_if_full(&mut self) -> Result<()> {
         self.rows += 1;
         if self.rows < BATCH_ROWS && self.bytes < BATCH_BYTES { Ok(()) } else { self.flush() }
     }
@@ -132,15 +132,15 @@ impl PostgresStore {
                 database.retry(STATEMENT_TIMEOUT, |primary| database.connect(primary)).await;
             connected.map(Arc::new).map_err(|failure| failure.into_error(IMPORT))
         })?;
-        let its = connection.clone();
-        let mut position = self.step(async move { begin_import(&its, key).await })?;
+        let shared = connection.clone();
+        let mut position = self.step(async move { begin_import(&shared, key).await })?;
         let to = (epoch.max(position.epoch), seq);
         let mut write = |batch: &Batch| {
             let query =
                 Changes::of(batch, &Hints::default())?.fenced(&position, to, Durability::Strict);
             (position.epoch, position.seq) = to;
-            let its = connection.clone();
-            self.step(async move { its.query_once(&query).await.map(drop) })
+            let shared = connection.clone();
+            self.step(async move { shared.query_once(&query).await.map(drop) })
         };
         read_all(source, &mut Batcher::new(&mut write))?;
         let tables = table::ALL.map(|table| table.name).join(", ");

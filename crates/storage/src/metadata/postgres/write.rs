@@ -7,7 +7,7 @@ use super::changes::{Changes, SYNCHRONOUS};
 use super::connection::{Failure, Query};
 use super::database::Database;
 use super::hints::RowAddress;
-use super::position::{self, Expected, LIMITS, Position};
+use super::position::{self, ExpectedPosition, LIMITS, Position};
 use super::schema::{self, Contents};
 use super::{PostgresStore, table};
 use crate::metadata::{Batch, Durability, Read};
@@ -41,11 +41,12 @@ impl PostgresStore {
             Position::of(rows.first().ok_or_else(last)?)
         })?;
         let (confirmed, durable) = (position, position.seq);
-        let expected = Expected { confirmed, pending: None, durable, cookie_key, limits: [0; 2] };
+        let expected =
+            ExpectedPosition { confirmed, pending: None, durable, cookie_key, limits: [0; 2] };
         *self.database.expected() = Some(expected);
         let limits = [self.number(LIMITS[0])?, self.number(LIMITS[1])?];
         let limits = limits.map(Option::unwrap_or_default);
-        *self.database.expected() = Some(Expected { limits, ..expected });
+        *self.database.expected() = Some(ExpectedPosition { limits, ..expected });
         if !position.has_checksums {
             self.compute_checksums(position)?;
         }

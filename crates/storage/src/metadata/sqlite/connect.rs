@@ -44,11 +44,11 @@ pub(super) fn connect(path: &Path, cache_kib: i64) -> Result<Connection> {
 
 pub(super) fn open_failed(path: &Path, err: &rusqlite::Error) -> FsError {
     match err.sqlite_error_code() {
-        Some(ErrorCode::NotADatabase) => not_ours(path),
+        Some(ErrorCode::NotADatabase) => foreign_database(path),
         _ => failed(&format!("open {}", path.display()), err),
     }
 }
 
-pub(super) fn not_ours(path: &Path) -> FsError {
+pub(super) fn foreign_database(path: &Path) -> FsError {
     FsError::new(Code::Invalid, format!("{} is not a dfs metadata store", path.display()))
 }

@@ -1,7 +1,7 @@
 //! The table `object`: reference counts, of which the rows at zero are the garbage queue.
 
 use super::connect::connect_reader;
-use super::tables::{OBJECT, Parsed};
+use super::tables::{OBJECT, ParseResult};
 use super::{SqliteStore, failed, read};
 use crate::metadata::rows::{object_key, object_of_key};
 use crate::metadata::{Batch, Reference};
@@ -54,7 +54,7 @@ pub(super) fn garbage(
 ) -> Result<Vec<(ObjectName, RefCount)>> {
     let after = after.map(object_key).unwrap_or_default();
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-    OBJECT.all(&store.readers.lend(), GARBAGE, (after, limit), count_of)
+    OBJECT.all(&store.readers.acquire(), GARBAGE, (after, limit), count_of)
 }
 
 pub(super) fn each_reference(store: &SqliteStore, each: &mut dyn FnMut(Reference)) -> Result<()> {
@@ -66,7 +66,7 @@ pub(super) fn each_reference(store: &SqliteStore, each: &mut dyn FnMut(Reference
     })
 }
 
-fn count_of(row: &rusqlite::Row<'_>) -> Parsed<(ObjectName, RefCount)> {
+fn count_of(row: &rusqlite::Row<'_>) -> ParseResult<(ObjectName, RefCount)> {
     let count = RefCount { refs: row.get(1)?, released_s: row.get(2)? };
     Ok(object_of_key(row.get_ref(0)?.as_blob()?).map(|name| (name, count)))
 }

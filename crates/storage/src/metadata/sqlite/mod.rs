@@ -43,7 +43,7 @@ mod tests;
 mod transfer;
 mod write;
 
-use super::WAY_OUT;
+use super::CORRUPTION_HINT;
 use dfs_core::{Code, FsError, Result};
 use rusqlite::{Connection, ErrorCode, ffi};
 use std::fs::File;
@@ -89,7 +89,7 @@ fn failed(attempt: &str, err: &rusqlite::Error) -> FsError {
     let code = if full { Code::NoSpace } else { Code::Io };
     let mut text = format!("metadata store: cannot {attempt}: {err}");
     if err.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) {
-        text = format!("{text}; {WAY_OUT}");
+        text = format!("{text}; {CORRUPTION_HINT}");
     }
     FsError::new(code, text)
 }
@@ -143,7 +143,7 @@ impl Readers {
         Readers { state, returned: Condvar::new() }
     }
 
-    fn lend(&self) -> PooledReader<'_> {
+    fn acquire(&self) -> PooledReader<'_> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             if let Some(connection) = state.idle.pop() {

@@ -1,6 +1,6 @@
 //! Opening, creating and migrating the database file.
 
-use super::connect::{connect, connect_reader, not_ours, open_failed};
+use super::connect::{connect, connect_reader, foreign_database, open_failed};
 use super::{Readers, SqliteStore, counts, failed, records, schema, tables, write::Writer};
 use crate::disk;
 use dfs_core::{Code, FsError, Result};
@@ -23,7 +23,7 @@ impl SqliteStore {
     /// with `NotSupported` (a newer format), `Invalid` (not a dfs database), `NoSpace` or `Io`.
     pub fn open(path: &Path) -> Result<SqliteStore> {
         let writer = connect(path, WRITER_CACHE_KIB)?;
-        check_or_make(&writer, path)?;
+        check_or_create(&writer, path)?;
         set_up_writer(&writer).map_err(|e| failed("set up the write connection", &e))?;
         // Make the directory entries of the database and its WAL durable.
         disk::sync_directory(
@@ -76,17 +76,17 @@ fn set_up_writer(conn: &Connection) -> rusqlite::Result<()> {
     conn.query_row("SELECT epoch FROM leader", (), |_| Ok(()))
 }
 
-pub(super) fn check_or_make(conn: &Connection, path: &Path) -> Result<()> {
+pub(super) fn check_or_create(conn: &Connection, path: &Path) -> Result<()> {
     let pragma = |name| conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
     let tables = conn.query_row("SELECT count(*) FROM sqlite_schema", (), |r| r.get::<_, i64>(0));
     let tables = tables.map_err(|e| open_failed(path, &e))?;
     let read = |e: rusqlite::Error| failed("read the format number", &e);
     let id = pragma("application_id").map_err(read)?;
     if tables == 0 && id == 0 {
-        return make(conn, path);
+        return create_schema(conn, path);
     }
     if id != schema::APPLICATION_ID {
-        return Err(not_ours(path));
+        return Err(foreign_database(path));
     }
     let format = pragma("user_version").map_err(read)?;
     if (1..schema::FORMAT).contains(&format) {
@@ -127,7 +127,7 @@ fn migrate(txn: &Connection, from: i64) -> rusqlite::Result<()> {
     txn.pragma_update(None, "user_version", schema::FORMAT)
 }
 
-fn make(conn: &Connection, path: &Path) -> Result<()> {
+fn create_schema(conn: &Connection, path: &Path) -> Result<()> {
     let mut cookie_key = [0; 16];
     rand::rngs::SysRng
         .try_fill_bytes(&mut cookie_key)

@@ -6,7 +6,7 @@ use super::tables::{self, Lookup};
 use super::{SqliteStore, Transaction, failed, records};
 use crate::metadata::codec::stripe;
 use crate::metadata::rows::{Dentry, Inode, Record, Stripe};
-use crate::metadata::{Read, Recovered, damaged};
+use crate::metadata::{Read, Recovered, corrupt_row};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Ino, OpId, Result, SessionId};
 use rusqlite::Connection;
@@ -64,7 +64,7 @@ const COOKIE_KEY: &str = "SELECT * FROM config WHERE name = 'cookie_key'";
 impl SqliteStore {
     /// Runs `read` in one snapshot.
     pub(super) fn snapshot<T>(&self, read: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
-        let conn = self.readers.lend();
+        let conn = self.readers.acquire();
         let txn = Transaction::begin(&conn, "BEGIN");
         read(txn.map_err(|e| failed("start a transaction", &e))?.conn)
     }
@@ -88,7 +88,7 @@ impl Read for SqliteStore {
     }
 
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
-        tables::DENTRY.all(&self.readers.lend(), NAMES_OF, [stored(ino.0)], schema::dentry_of)
+        tables::DENTRY.all(&self.readers.acquire(), NAMES_OF, [stored(ino.0)], schema::dentry_of)
     }
 
     fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
@@ -109,7 +109,7 @@ impl Read for SqliteStore {
     }
 
     fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>> {
-        let (conn, key) = (self.readers.lend(), [stored(sid.0), stored(op.0)]);
+        let (conn, key) = (self.readers.acquire(), [stored(sid.0), stored(op.0)]);
         Ok(tables::ANSWER.all(&conn, ANSWER, key, |row| row.get(2).map(Ok))?.pop())
     }
 
@@ -129,7 +129,7 @@ pub(super) fn xattrs_named(
     first: Ino,
     limit: usize,
 ) -> Result<Vec<(Ino, Vec<u8>)>> {
-    let (conn, mut found) = (store.readers.lend(), Vec::new());
+    let (conn, mut found) = (store.readers.acquire(), Vec::new());
     for (first, last) in runs(first.0, u64::MAX) {
         let left = i64::try_from(limit - found.len()).unwrap_or(i64::MAX);
         found.extend(tables::XATTR.all(&conn, XATTRS_NAMED, (first, last, name, left), |row| {
@@ -163,7 +163,7 @@ pub(super) fn recover(txn: &Connection) -> Result<Recovered> {
 /// The key of the hash behind directory cookies.
 pub(super) fn cookie_key(conn: &Connection) -> Result<[u8; 16]> {
     let mut found = tables::CONFIG.all(conn, COOKIE_KEY, (), |row| row.get(1).map(Ok))?;
-    found.pop().ok_or_else(|| damaged("the table config"))
+    found.pop().ok_or_else(|| corrupt_row("the table config"))
 }
 
 /// Calls `each` for every object, in one long read on a dedicated connection. The WAL cannot be

@@ -1,7 +1,7 @@
 //! Copies the intact rows of a corrupt database into a new one.
 
 use super::connect::connect;
-use super::open::check_or_make;
+use super::open::check_or_create;
 use super::schema::{Leader, loaded, stored};
 use super::tables::{self, Table, bind_columns};
 use super::{failed, read, snapshot};
@@ -17,7 +17,7 @@ const INO_MARGIN: u64 = 1 << 24;
 /// Describes everything that is corrupt in a database.
 pub(in crate::metadata) fn check(path: &Path) -> Result<Vec<String>> {
     let (conn, mut found) = (connect(path, CACHE_KIB)?, Vec::new());
-    check_or_make(&conn, path)?;
+    check_or_create(&conn, path)?;
     snapshot::walk(&conn, &mut |row| found.extend(row.err().map(|error| error.message)))?;
     Ok(found)
 }
@@ -28,7 +28,7 @@ pub(in crate::metadata) fn copy_intact(from: &Path, to: &Path) -> Result<BTreeSe
     read::cookie_key(&old).map_err(|_| {
         FsError::new(Code::Io, "the ID of the file system is corrupt: restore a backup")
     })?;
-    check_or_make(&new, to)?;
+    check_or_create(&new, to)?;
     let fail = |e| failed("write the salvaged database", &e);
     let txn = new.unchecked_transaction().map_err(fail)?;
     let mut dropped = BTreeSet::new();

@@ -9,9 +9,9 @@
 //! (`_ns`). Names, link targets and xattrs are bytes, in no encoding. `stripe.extents` is described
 //! in `stripe.rs`.
 
-use super::tables::{self, Parsed};
+use super::tables::{self, ParseResult};
 use crate::metadata::codec::stripe;
-use crate::metadata::damaged;
+use crate::metadata::corrupt_row;
 use crate::metadata::rows::{Dentry, Inode, LostRow, SessionRow, Stripe};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
@@ -192,13 +192,13 @@ pub(super) fn put_inode(
 }
 
 /// A row of the table `inode`.
-pub(super) fn inode_of(row: &Row<'_>) -> Parsed<Inode> {
+pub(super) fn inode_of(row: &Row<'_>) -> ParseResult<Inode> {
     let ino = Ino(loaded(row, 0)?);
     let time = |column| -> rusqlite::Result<Timestamp> {
         Ok(Timestamp { seconds: row.get(column)?, nanos: row.get(column + 1)? })
     };
     let Some(kind) = kind_of(row.get(1)?) else {
-        return Ok(Err(damaged(format_args!("inode {ino}"))));
+        return Ok(Err(corrupt_row(format_args!("inode {ino}"))));
     };
     let attr = Attr {
         ino,
@@ -225,23 +225,23 @@ pub(super) fn inode_of(row: &Row<'_>) -> Parsed<Inode> {
 }
 
 /// A row of the table `dentry`.
-pub(super) fn dentry_of(row: &Row<'_>) -> Parsed<Dentry> {
+pub(super) fn dentry_of(row: &Row<'_>) -> ParseResult<Dentry> {
     let (dir, cookie) = (Ino(loaded(row, 0)?), loaded(row, 1)?);
     let name = Name::new(row.get_ref(2)?.as_bytes()?).ok();
     let (Some(name), Some(kind)) = (name, kind_of(row.get(4)?)) else {
-        return Ok(Err(damaged(format_args!("entry {cookie} of directory {dir}"))));
+        return Ok(Err(corrupt_row(format_args!("entry {cookie} of directory {dir}"))));
     };
     Ok(Ok(Dentry { dir, cookie, name, ino: Ino(loaded(row, 3)?), kind }))
 }
 
 /// A row of the table `stripe`: inode, index and extents.
-pub(super) fn stripe_of(row: &Row<'_>) -> Parsed<(Ino, u64, Stripe)> {
+pub(super) fn stripe_of(row: &Row<'_>) -> ParseResult<(Ino, u64, Stripe)> {
     let (ino, index) = (Ino(loaded(row, 0)?), loaded(row, 1)?);
     Ok(stripe::decode(ino, index, row.get_ref(3)?.as_blob()?).map(|extents| (ino, index, extents)))
 }
 
 /// A row of the table `session`.
-pub(super) fn session_of(row: &Row<'_>) -> Parsed<SessionRow> {
+pub(super) fn session_of(row: &Row<'_>) -> ParseResult<SessionRow> {
     Ok(Ok(SessionRow {
         sid: SessionId(loaded(row, 0)?),
         epoch: loaded(row, 1)?,
@@ -254,7 +254,7 @@ pub(super) fn session_of(row: &Row<'_>) -> Parsed<SessionRow> {
 }
 
 /// A row of the table `lost`.
-pub(super) fn lost_of(row: &Row<'_>) -> Parsed<LostRow> {
+pub(super) fn lost_of(row: &Row<'_>) -> ParseResult<LostRow> {
     let fence = Fence(loaded(row, 3)?);
     let locks: bool = row.get(2)?;
     Ok(Ok(LostRow {
@@ -278,7 +278,7 @@ impl Leader {
         let mut found = tables::LEADER.all(conn, "SELECT * FROM leader", (), |row| {
             Ok(Ok(Leader { epoch: row.get(1)?, seq: loaded(row, 2)?, inodes: loaded(row, 3)? }))
         })?;
-        found.pop().ok_or_else(|| damaged("the table leader"))
+        found.pop().ok_or_else(|| corrupt_row("the table leader"))
     }
 
     pub(super) fn write(self, txn: &Connection) -> rusqlite::Result<()> {

@@ -4,7 +4,7 @@
 //! WAL grows with every write.
 
 use super::connect::{connect, connect_reader};
-use super::{SqliteStore, WAY_OUT, failed, read, records, schema, tables};
+use super::{CORRUPTION_HINT, SqliteStore, failed, read, records, schema, tables};
 use crate::disk::{self, Space};
 use crate::metadata::codec::stripe;
 use crate::metadata::logged;
@@ -58,7 +58,8 @@ pub(super) fn walk(conn: &Connection, each: &mut dyn FnMut(Result<Row>)) -> Resu
     let checked = txn.pragma(None, "integrity_check", FINDINGS_MAX, |row| {
         let finding = String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?).replace('\n', " ");
         if finding != "ok" {
-            let text = format!("metadata store: the database is corrupt: {finding}; {WAY_OUT}");
+            let text =
+                format!("metadata store: the database is corrupt: {finding}; {CORRUPTION_HINT}");
             each(Err(FsError::new(Code::Io, text)));
         }
         Ok(())

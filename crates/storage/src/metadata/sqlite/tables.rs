@@ -4,7 +4,7 @@
 //! cannot report a row that a corrupt b-tree hides, so tables in which an absent row has a meaning
 //! have a second index on their key, `TABLE_key`. A read must find the same keys in both b-trees.
 
-use super::{WAY_OUT, failed};
+use super::{CORRUPTION_HINT, failed};
 use crate::metadata::checksum::{self, RowChecksum};
 use crate::row_counts::METADATA_READ;
 use dfs_core::{Code, FsError, Result};
@@ -44,7 +44,7 @@ pub(super) const ALL: [&Table; 12] = [
 ];
 
 /// Turns a verified row into a value. The inner error is about a value that no row may have.
-pub(super) type Parsed<T> = rusqlite::Result<Result<T>>;
+pub(super) type ParseResult<T> = rusqlite::Result<Result<T>>;
 
 impl Table {
     /// Runs a statement that writes one row. Its parameters are `columns` and their checksum.
@@ -75,14 +75,14 @@ impl Table {
             return Ok(());
         }
         let error = checksum::mismatch(self.describe(row));
-        Err(FsError::new(error.code, format!("{}; {WAY_OUT}", error.message)))
+        Err(FsError::new(error.code, format!("{}; {CORRUPTION_HINT}", error.message)))
     }
 
     /// Verifies and parses a row of `SELECT *`.
     pub(super) fn parse<T>(
         &self,
         row: &Row<'_>,
-        parse: impl FnOnce(&Row<'_>) -> Parsed<T>,
+        parse: impl FnOnce(&Row<'_>) -> ParseResult<T>,
     ) -> Result<T> {
         self.verify(row)?;
         parse(row).map_err(|e| failed(&format!("read {}", self.describe(row)), &e))?
@@ -112,7 +112,7 @@ impl Table {
         conn: &Connection,
         sql: &str,
         params: impl Params,
-        mut parse: impl FnMut(&Row<'_>) -> Parsed<T>,
+        mut parse: impl FnMut(&Row<'_>) -> ParseResult<T>,
     ) -> Result<Vec<T>> {
         let mut found = Vec::new();
         self.scan(conn, sql, params, |row| self.parse(row, &mut parse).map(|v| found.push(v)))?;
@@ -179,7 +179,7 @@ impl Lookup {
         &self,
         txn: &Connection,
         params: impl Params + Copy,
-        mut parse: impl FnMut(&Row<'_>) -> Parsed<T>,
+        mut parse: impl FnMut(&Row<'_>) -> ParseResult<T>,
     ) -> Result<Vec<T>> {
         let (table, keys) = (self.table, self.table.key.len());
         let (mut in_table, mut in_index) = (RowChecksum::new(""), RowChecksum::new(""));
@@ -198,7 +198,8 @@ impl Lookup {
             return Ok(found);
         }
         let name = table.name;
-        let text = format!("metadata store: table {name} is corrupt: rows are missing; {WAY_OUT}");
+        let text =
+            format!("metadata store: table {name} is corrupt: rows are missing; {CORRUPTION_HINT}");
         Err(FsError::new(Code::Io, text))
     }
 }

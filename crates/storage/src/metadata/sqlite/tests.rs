@@ -158,7 +158,7 @@ fn sqlite_store_is_set_up_as_measured() {
     assert_eq!(text("journal_mode"), "wal");
     assert_eq!(number("page_size"), 4096);
     assert_eq!(text("integrity_check"), "ok");
-    let reader = store.readers.lend();
+    let reader = store.readers.acquire();
     assert_eq!(reader.pragma_query_value(None, "mmap_size", |r| r.get::<_, i64>(0)), Ok(0));
     assert!(reader.execute("DELETE FROM leader", ()).is_err());
 }

@@ -9,12 +9,12 @@ use std::sync::PoisonError;
 impl SqliteStore {
     /// The sequence number of the last commit.
     pub fn last_commit(&self) -> Result<Seq> {
-        Ok(Seq(Leader::read(&self.readers.lend())?.seq))
+        Ok(Seq(Leader::read(&self.readers.acquire())?.seq))
     }
 
     /// All numbers with their names, except for the position in this store's own log.
     pub fn numbers(&self) -> Result<Vec<(String, u64)>> {
-        let conn = self.readers.lend();
+        let conn = self.readers.acquire();
         let mut numbers = tables::NUMBER.all(&conn, "SELECT * FROM number", (), |row| {
             Ok(Ok((row.get::<_, String>(0)?, loaded(row, 1)?)))
         })?;

@@ -41,7 +41,7 @@ impl Writer {
 
 impl MetaStore for SqliteStore {
     fn epoch(&self) -> Result<u16> {
-        Ok(Leader::read(&self.readers.lend())?.epoch)
+        Ok(Leader::read(&self.readers.acquire())?.epoch)
     }
 
     fn raise_epoch(&self) -> Result<u16> {
@@ -61,7 +61,7 @@ impl MetaStore for SqliteStore {
     }
 
     fn inodes(&self) -> Result<u64> {
-        Ok(Leader::read(&self.readers.lend())?.inodes)
+        Ok(Leader::read(&self.readers.acquire())?.inodes)
     }
 
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
@@ -86,7 +86,7 @@ impl MetaStore for SqliteStore {
         let failed = |e| failed("index the directory entries", &e);
         let indexes = "SELECT count(*) FROM sqlite_schema WHERE name = 'named'";
         let made: u32 =
-            self.readers.lend().query_row(indexes, (), |row| row.get(0)).map_err(failed)?;
+            self.readers.acquire().query_row(indexes, (), |row| row.get(0)).map_err(failed)?;
         if made > 0 {
             return Ok(());
         }

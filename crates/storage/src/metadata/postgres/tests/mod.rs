@@ -5,7 +5,7 @@ mod login;
 mod relay;
 
 use super::*;
-use crate::metadata::{self, Read, Recent, SqliteStore, suite};
+use crate::metadata::{self, CachedStore, Read, SqliteStore, suite};
 use dfs_core::{Code, Ino};
 use dfs_fixtures::postgresql::{Server, sql};
 use relay::Relay;
@@ -88,7 +88,7 @@ fn regression_attributes_of_a_listing_take_one_prepared_statement() {
     let relay = Relay::to(server.port());
     let (store, epoch) = leader(&relay.url());
     store.commit(epoch, Seq(1), &inodes(1..1001), Durability::Strict).unwrap();
-    let (store, all) = (Recent::new(store), Vec::from_iter((0..1001).map(Ino)));
+    let (store, all) = (CachedStore::new(store), Vec::from_iter((0..1001).map(Ino)));
     assert!(store.inode_batch(&[Ino(7)]).unwrap()[0].is_some());
     let parsed = relay.count("FROM inode WHERE ino = ANY($1)");
     let before = relay.requests.load(Ordering::Relaxed);
@@ -112,7 +112,7 @@ fn rows_about_many_inodes_take_no_statement_for_each() {
     entry.ino = Ino(5);
     batch.append(inodes(10..64));
     store.commit(epoch, Seq(1), &batch, Durability::Strict).unwrap();
-    let found = Recent::new(store).rows_about(&Vec::from_iter((0..64).map(Ino))).unwrap();
+    let found = CachedStore::new(store).rows_about(&Vec::from_iter((0..64).map(Ino))).unwrap();
     assert_eq!((found.inodes, found.dentries), (batch.inodes, batch.dentries));
     assert_eq!((found.xattrs, found.stripes), (batch.xattrs, batch.stripes));
     assert_eq!(relay.count("WHERE ino = $1"), 0);

@@ -30,10 +30,10 @@ impl Relay {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let relay = Arc::new(Relay { port, ..Relay::default() });
-        let its = relay.clone();
+        let shared = relay.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (relay, server) = (its.clone(), TcpStream::connect(("127.0.0.1", server)));
+                let (relay, server) = (shared.clone(), TcpStream::connect(("127.0.0.1", server)));
                 std::thread::spawn(move || relay.carry(&client, &server.unwrap()));
             }
         });

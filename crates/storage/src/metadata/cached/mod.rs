@@ -26,7 +26,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
 /// Cache capacity for each kind of row; on the order of 10 MB.
-const KEPT: NonZeroUsize = NonZeroUsize::new(32 * 1024).unwrap();
+const CAPACITY: NonZeroUsize = NonZeroUsize::new(32 * 1024).unwrap();
 
 /// The memory for cached stripes, each of which has at most [`INLINE_MAX`] inline bytes.
 const STRIPES_BYTES: usize = 16 << 20;
@@ -34,10 +34,10 @@ const STRIPES_BYTES: usize = 16 << 20;
 const STRIPE_BYTES_MIN: usize = 8 << 10;
 
 /// Maximum number of name hashes for fully known directories, which are evicted in LRU order.
-const WHOLE_NAMES: usize = 1024 * 1024;
+const NAME_HASHES_MAX: usize = 1024 * 1024;
 
 /// A store with its recently used rows in memory.
-pub struct Recent<S> {
+pub struct CachedStore<S> {
     store: S,
     rows: Mutex<Rows>,
 }
@@ -50,11 +50,11 @@ struct Rows {
     stripes: Cache<(Ino, u64), Option<Stripe>>,
     /// For recently created directories, a superset of their name hashes. A name whose hash is
     /// missing does not exist, which saves the store read for nearly every create.
-    whole: LruCache<Ino, HashSet<u64>>,
-    /// The number of hashes in `whole`, plus one per directory.
-    whole_names: usize,
+    name_hashes: LruCache<Ino, HashSet<u64>>,
+    /// The number of hashes in `name_hashes`, plus one per directory.
+    name_hash_count: usize,
     /// The rows that may exist for each recently allocated inode number.
-    allocated: LruCache<Ino, Written>,
+    allocated: LruCache<Ino, WrittenRows>,
     /// The cached directories that the running commit changes, as they were before it.
     before_commit: HashMap<Ino, Inode>,
     /// The known values of `names` that the running commit changes, as they will be after it.
@@ -66,21 +66,21 @@ struct Rows {
 
 /// The rows of an inode that any commit has tried to write. No others exist.
 #[derive(Clone, Copy, Default)]
-struct Written {
+struct WrittenRows {
     inode: bool,
     xattrs: bool,
     last_stripe: Option<u64>,
 }
 
-impl<S> Recent<S> {
+impl<S> CachedStore<S> {
     /// Wraps `store`, which must have no other writer.
-    pub fn new(store: S) -> Recent<S> {
+    pub fn new(store: S) -> CachedStore<S> {
         let mut rows = Rows {
-            inodes: Cache::new(KEPT.get(), |_| 1),
-            names: Cache::new(KEPT.get(), |_| 1),
+            inodes: Cache::new(CAPACITY.get(), |_| 1),
+            names: Cache::new(CAPACITY.get(), |_| 1),
             stripes: Cache::new(STRIPES_BYTES, |row| stripe_bytes(row.as_deref())),
-            whole: LruCache::unbounded(),
-            whole_names: 0,
+            name_hashes: LruCache::unbounded(),
+            name_hash_count: 0,
             allocated: LruCache::unbounded(),
             before_commit: HashMap::new(),
             new_names: BTreeMap::new(),
@@ -88,8 +88,8 @@ impl<S> Recent<S> {
             ended: 0,
         };
         // `new` would allocate the whole table.
-        rows.allocated.resize(KEPT);
-        Recent { store, rows: Mutex::new(rows) }
+        rows.allocated.resize(CAPACITY);
+        CachedStore { store, rows: Mutex::new(rows) }
     }
 
     fn rows(&self) -> MutexGuard<'_, Rows> {
@@ -97,13 +97,13 @@ impl<S> Recent<S> {
     }
 
     /// Returns the cached value of `key`, or else the result of `read`. That result is cached if
-    /// `is_kept` accepts it and no commit changed the row concurrently.
+    /// `is_cacheable` accepts it and no commit changed the row concurrently.
     fn get<K: Eq + Hash, V: Clone>(
         &self,
         of: impl Fn(&mut Rows) -> &mut Cache<K, V>,
         key: K,
         read: impl FnOnce() -> Result<V>,
-        is_kept: impl FnOnce(&V) -> bool,
+        is_cacheable: impl FnOnce(&V) -> bool,
     ) -> Result<V> {
         let ended = {
             let mut rows = self.rows();
@@ -113,7 +113,7 @@ impl<S> Recent<S> {
             rows.ended
         };
         let value = read()?;
-        if is_kept(&value) {
+        if is_cacheable(&value) {
             of(&mut self.rows()).put_read(key, value.clone(), ended);
         }
         Ok(value)
@@ -125,7 +125,7 @@ impl<S> Recent<S> {
         of: impl Fn(&mut Rows) -> &mut Cache<K, Option<V>>,
         keys: &[K],
         read: impl FnOnce(&[K]) -> Result<Vec<Option<V>>>,
-        is_kept: impl Fn(&V) -> bool,
+        is_cacheable: impl Fn(&V) -> bool,
     ) -> Result<Vec<Option<V>>> {
         let (kept, ended) = {
             let mut rows = self.rows();
@@ -137,7 +137,7 @@ impl<S> Recent<S> {
         let read = read(&missing)?;
         let mut rows = self.rows();
         for (key, row) in missing.iter().zip(&read) {
-            if row.as_ref().is_none_or(&is_kept) {
+            if row.as_ref().is_none_or(&is_cacheable) {
                 of(&mut rows).put_read(*key, row.clone(), ended);
             }
         }
@@ -146,12 +146,12 @@ impl<S> Recent<S> {
     }
 }
 
-impl<S: MetaStore> Recent<S> {
+impl<S: MetaStore> CachedStore<S> {
     /// The stripe with this index, as [`Read::stripes`] returns it.
     fn one_stripe(&self, ino: Ino, index: u64) -> Result<Vec<(u64, Stripe)>> {
         let read = || Ok(self.store.stripes(ino, index, index)?.pop().map(|(_, stripe)| stripe));
-        let is_kept = |stripe: &Option<Stripe>| stripe.as_ref().is_none_or(is_small);
-        let stripe = self.get(|rows| &mut rows.stripes, (ino, index), read, is_kept)?;
+        let is_cacheable = |stripe: &Option<Stripe>| stripe.as_ref().is_none_or(is_small);
+        let stripe = self.get(|rows| &mut rows.stripes, (ino, index), read, is_cacheable)?;
         Ok(stripe.map(|stripe| (index, stripe)).into_iter().collect())
     }
 }
@@ -185,55 +185,56 @@ impl Rows {
                 self.new_names.insert(key, entries);
             }
             if row.is_some() {
-                self.named(dir, key.1);
+                self.add_name_hash(dir, key.1);
             }
         }
     }
 
-    fn note_written(&mut self, ino: Ino, note: impl FnOnce(&mut Written)) {
+    fn note_written(&mut self, ino: Ino, note: impl FnOnce(&mut WrittenRows)) {
         if let Some(written) = self.allocated.get_mut(&ino) {
             note(written);
         }
     }
 
     /// The rows of an inode that may exist.
-    fn written(&self, ino: Ino) -> Written {
-        let all = Written { inode: true, xattrs: true, last_stripe: Some(u64::MAX) };
+    fn written(&self, ino: Ino) -> WrittenRows {
+        let all = WrittenRows { inode: true, xattrs: true, last_stripe: Some(u64::MAX) };
         self.allocated.peek(&ino).copied().unwrap_or(all)
     }
 
     /// Records that `dir` is about to get a name with this hash. If the commit fails, the extra
     /// hash only costs a store read.
-    fn named(&mut self, dir: Ino, hash: u64) {
-        let Some(hashes) = self.whole.get_mut(&dir) else { return };
-        self.whole_names += usize::from(hashes.insert(hash));
-        while self.whole_names > WHOLE_NAMES
-            && let Some((_, hashes)) = self.whole.pop_lru()
+    fn add_name_hash(&mut self, dir: Ino, hash: u64) {
+        let Some(hashes) = self.name_hashes.get_mut(&dir) else { return };
+        self.name_hash_count += usize::from(hashes.insert(hash));
+        while self.name_hash_count > NAME_HASHES_MAX
+            && let Some((_, hashes)) = self.name_hashes.pop_lru()
         {
-            self.whole_names -= hashes.len() + 1;
+            self.name_hash_count -= hashes.len() + 1;
         }
     }
 
     /// Starts tracking the names of a new, empty directory, or stops tracking a deleted one.
-    fn made(&mut self, ino: Ino, row: Option<&Inode>) {
+    fn track_directory(&mut self, ino: Ino, row: Option<&Inode>) {
         let is_empty = |row: &Inode| row.attr.kind == Kind::Directory && row.attr.dir_ver == 0;
         if row.is_some_and(is_empty) {
-            self.whole_names += usize::from(self.whole.put(ino, HashSet::new()).is_none());
+            self.name_hash_count +=
+                usize::from(self.name_hashes.put(ino, HashSet::new()).is_none());
         } else if row.is_none()
-            && let Some(hashes) = self.whole.pop(&ino)
+            && let Some(hashes) = self.name_hashes.pop(&ino)
         {
-            self.whole_names -= hashes.len() + 1;
+            self.name_hash_count -= hashes.len() + 1;
         }
     }
 
     /// Whether it is known that no name in `dir` has this hash.
     fn is_absent(&mut self, dir: Ino, hash: u64) -> bool {
-        self.whole.get(&dir).is_some_and(|hashes| !hashes.contains(&hash))
+        self.name_hashes.get(&dir).is_some_and(|hashes| !hashes.contains(&hash))
     }
 
     /// Whether `dir` is known to have never had an entry.
     fn is_empty(&mut self, dir: Ino) -> bool {
-        self.whole.get(&dir).is_some_and(HashSet::is_empty)
+        self.name_hashes.get(&dir).is_some_and(HashSet::is_empty)
     }
 
     fn end(&mut self, committed: Option<&Batch>) {
@@ -245,7 +246,7 @@ impl Rows {
         }
         for (ino, row) in committed.into_iter().flat_map(|batch| &batch.inodes) {
             self.inodes.put(*ino, row.clone());
-            self.made(*ino, row.as_ref());
+            self.track_directory(*ino, row.as_ref());
         }
         for (stripe, row) in committed.into_iter().flat_map(|batch| &batch.stripes) {
             if row.as_ref().is_none_or(is_small) {
@@ -271,7 +272,7 @@ fn first_of(cookie: u64) -> u64 {
     cookie - cookie % COOKIES_PER_HASH
 }
 
-impl<S: MetaStore> Read for Recent<S> {
+impl<S: MetaStore> Read for CachedStore<S> {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
         if !self.rows().written(ino).inode {
             return Ok(None);
@@ -358,7 +359,7 @@ impl<S: MetaStore> Read for Recent<S> {
     }
 }
 
-impl<S: MetaStore> MetaStore for Recent<S> {
+impl<S: MetaStore> MetaStore for CachedStore<S> {
     fn check_available(&self) -> Result<()> {
         self.store.check_available()
     }
@@ -399,7 +400,7 @@ impl<S: MetaStore> MetaStore for Recent<S> {
     fn note_unused(&self, first: Ino, count: u32) {
         let mut rows = self.rows();
         for ino in first.0..first.0 + u64::from(count) {
-            rows.allocated.put(Ino(ino), Written::default());
+            rows.allocated.put(Ino(ino), WrittenRows::default());
         }
     }
 

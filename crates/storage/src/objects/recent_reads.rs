@@ -8,12 +8,12 @@ use std::num::NonZeroUsize;
 use std::sync::{Mutex, PoisonError};
 
 /// The last requests, by object and offset.
-pub(super) struct ReadOnce(Mutex<LruCache<(ObjectName, u64), ()>>);
+pub(super) struct RecentReads(Mutex<LruCache<(ObjectName, u64), ()>>);
 
-impl ReadOnce {
-    pub(super) fn new() -> ReadOnce {
+impl RecentReads {
+    pub(super) fn new() -> RecentReads {
         let most = NonZeroUsize::new(READ_ONCE);
-        ReadOnce(Mutex::new(most.map_or_else(LruCache::unbounded, LruCache::new)))
+        RecentReads(Mutex::new(most.map_or_else(LruCache::unbounded, LruCache::new)))
     }
 
     /// Records a read of the object at `off`. Returns true if there was no such read recently.
@@ -28,12 +28,12 @@ mod tests {
     use dfs_core::Ino;
 
     #[test]
-    fn read_once_remembers_recent_reads() {
-        let once = ReadOnce::new();
+    fn only_recent_reads_are_remembered() {
+        let reads = RecentReads::new();
         let name = |n| ObjectName { ino: Ino(1), born: 1, n };
-        assert!(once.is_first(name(0), 0) && once.is_first(name(0), 1));
-        assert!(!once.is_first(name(0), 0));
-        (1..=READ_ONCE as u32).for_each(|n| assert!(once.is_first(name(n), 0)));
-        assert!(once.is_first(name(0), 0));
+        assert!(reads.is_first(name(0), 0) && reads.is_first(name(0), 1));
+        assert!(!reads.is_first(name(0), 0));
+        (1..=READ_ONCE as u32).for_each(|n| assert!(reads.is_first(name(n), 0)));
+        assert!(reads.is_first(name(0), 0));
     }
 }

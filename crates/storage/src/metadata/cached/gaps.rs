@@ -68,7 +68,7 @@ impl Gaps {
 
 #[cfg(test)]
 mod tests {
-    use crate::metadata::recent::Recent;
+    use crate::metadata::cached::CachedStore;
     use crate::metadata::{Batch, Durability, MemoryStore, MetaStore, Read};
     use dfs_core::Seq;
     use proptest::prelude::*;
@@ -78,26 +78,26 @@ mod tests {
         fn cached_reads_equal_those_of_the_store(
             steps in prop::collection::vec((0..4_usize, 0..12_u8, 0..12_u8), 1..200)
         ) {
-            let recent = Recent::new(MemoryStore::new());
+            let cached = CachedStore::new(MemoryStore::new());
             for (seq, (verb, a, b)) in (1..).zip(steps) {
                 if verb == 0 {
                     let mut batch = Batch::default();
                     let value = (b % 2 == 0).then(|| vec![b; usize::from(b) * 100]);
                     batch.records.insert(vec![b'h', a], value);
-                    recent.commit(0, Seq(seq), &batch, Durability::Strict).unwrap();
+                    cached.commit(0, Seq(seq), &batch, Durability::Strict).unwrap();
                     continue;
                 }
                 let (from, to, limit) = ([b'h', a.min(b)], [b'h', a.max(b)], verb.div_ceil(2));
-                let expected = recent.store.records(&from, &to, limit).unwrap();
-                prop_assert_eq!(recent.records(&from, &to, limit).unwrap(), expected);
+                let expected = cached.store.records(&from, &to, limit).unwrap();
+                prop_assert_eq!(cached.records(&from, &to, limit).unwrap(), expected);
             }
         }
     }
 
     #[test]
     fn one_read_shows_that_no_later_inode_has_a_past() {
-        let recent = Recent::new(MemoryStore::new());
-        assert_eq!(recent.records(b"h1", b"h2", 1).unwrap(), []);
-        assert_eq!(recent.rows().gaps.get(b"h7", b"h8", 64), Some(Vec::new()));
+        let cached = CachedStore::new(MemoryStore::new());
+        assert_eq!(cached.records(b"h1", b"h2", 1).unwrap(), []);
+        assert_eq!(cached.rows().gaps.get(b"h7", b"h8", 64), Some(Vec::new()));
     }
 }

@@ -15,25 +15,25 @@ const COPIES: u64 = 3;
 const SMALL_BYTES: u64 = 256 << 10;
 
 /// The disk of the log and the store.
-pub(super) struct Room(PathBuf);
+pub(super) struct SpaceLimit(PathBuf);
 
-impl Room {
-    pub(super) fn beside(file: &Path) -> Room {
-        Room(file.with_file_name("."))
+impl SpaceLimit {
+    pub(super) fn for_log(file: &Path) -> SpaceLimit {
+        SpaceLimit(file.with_file_name("."))
     }
 
-    fn has(&self, len: u64, times: u64) -> bool {
+    fn has_space(&self, len: u64, times: u64) -> bool {
         len < SMALL_BYTES || Space::of(&self.0).map_or(true, |space| space.available >= len * times)
     }
 
     /// Whether a log of this length may grow.
-    pub(super) fn has_log(&self, len: u64) -> bool {
-        len < FULL_BYTES && self.has(len, FREE_SPACE_PART)
+    pub(super) fn may_grow(&self, len: u64) -> bool {
+        len < FULL_BYTES && self.has_space(len, FREE_SPACE_PART)
     }
 
     /// Fails with `NoSpace` if a record of this length could not be applied.
     pub(super) fn check_record(&self, len: u64) -> Result<()> {
         let full = || FsError::new(Code::NoSpace, "metadata store: the disk is too full");
-        self.has(len, COPIES).then_some(()).ok_or_else(full)
+        self.has_space(len, COPIES).then_some(()).ok_or_else(full)
     }
 }
