@@ -4,8 +4,9 @@
 use super::metadata::rows::{object_key, object_of_key};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
+use parking_lot::Mutex;
 use rusqlite::Connection;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The cache holds 16 MiB, about 200,000 facts. Only a larger tally is written to disk.
 const SCHEMA: &str = "
@@ -56,13 +57,9 @@ impl Tally {
         Ok(Tally(Arc::new(Mutex::new(State { database, failure: None }))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds facts about an object. After a failure, every read fails.
     pub fn add(&self, name: ObjectName, Facts { extents, counted, bytes }: Facts) {
-        let State { database, failure: failure @ None } = &mut *self.lock() else { return };
+        let State { database, failure: failure @ None } = &mut *self.0.lock() else { return };
         let row = (object_key(name), extents, counted, bytes.map(u64::cast_signed));
         let insert = database.prepare_cached("INSERT INTO fact VALUES (?1, ?2, ?3, ?4)");
         *failure = insert.and_then(|mut insert| insert.execute(row)).map_err(failed).err();
@@ -70,7 +67,7 @@ impl Tally {
 
     /// The next objects after `after`, in order; none at the end.
     pub fn page(&self, after: Option<ObjectName>) -> Result<Vec<(ObjectName, Facts)>> {
-        let state = self.lock();
+        let state = self.0.lock();
         state.failure.clone().map_or(Ok(()), Err)?;
         state.database.execute_batch(INDEX).map_err(failed)?;
         let sums = format!(

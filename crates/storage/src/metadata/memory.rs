@@ -7,8 +7,8 @@ use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// An in-memory [`MetaStore`] that can simulate a power loss.
 #[derive(Debug, Default)]
@@ -39,24 +39,16 @@ impl MemoryStore {
         MemoryStore::default()
     }
 
-    fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn synced(&self) -> MutexGuard<'_, (Tables, Vec<Batch>)> {
-        self.synced.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// An independent store with the present rows, like a dump of a database.
     pub fn dump(&self) -> MemoryStore {
-        let tables = self.tables().clone();
+        let tables = self.tables.lock().clone();
         MemoryStore { tables: Mutex::new(tables.clone()), synced: Mutex::new((tables, Vec::new())) }
     }
 
     /// Simulates a power loss. Only the oldest fraction `keep` (0 to 1) of the unflushed batches
     /// survives.
     pub fn lose_power(&self, keep: f64) {
-        let (mut tables, mut synced) = (self.tables(), self.synced());
+        let (mut tables, mut synced) = (self.tables.lock(), self.synced.lock());
         let (durable, late) = &mut *synced;
         let kept = (late.len() as f64 * keep) as usize;
         late.drain(..).take(kept).for_each(|batch| durable.apply(&batch));
@@ -100,25 +92,25 @@ fn apply_rows<K: Ord + Clone, V: Clone>(rows: &mut BTreeMap<K, V>, with: &BTreeM
 
 impl Read for MemoryStore {
     fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
-        Ok(self.tables().inodes.get(&ino).cloned())
+        Ok(self.tables.lock().inodes.get(&ino).cloned())
     }
 
     fn dentries(&self, dir: Ino, first: u64, last: u64, limit: usize) -> Result<Vec<Dentry>> {
         if first > last {
             return Ok(Vec::new());
         }
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let rows = tables.dentries.range((dir, first)..=(dir, last));
         Ok(rows.take(limit).map(|(_, row)| row.clone()).collect())
     }
 
     fn names_of(&self, ino: Ino) -> Result<Vec<Dentry>> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         Ok(tables.dentries.values().filter(|entry| entry.ino == ino).cloned().collect())
     }
 
     fn xattrs(&self, ino: Ino) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let rows = tables.xattrs.range((ino, Vec::new())..).take_while(|row| row.0.0 == ino);
         Ok(rows.map(|((_, name), value)| (name.clone(), value.clone())).collect())
     }
@@ -127,21 +119,21 @@ impl Read for MemoryStore {
         if first > last {
             return Ok(Vec::new());
         }
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let rows = tables.stripes.range((ino, first)..=(ino, last));
         Ok(rows.map(|((_, index), row)| (*index, row.clone())).collect())
     }
 
     fn answer(&self, sid: SessionId, op: OpId) -> Result<Option<Vec<u8>>> {
-        Ok(self.tables().answers.get(&(sid, op)).cloned())
+        Ok(self.tables.lock().answers.get(&(sid, op)).cloned())
     }
 
     fn number(&self, name: &str) -> Result<Option<u64>> {
-        Ok(self.tables().numbers.get(name).copied())
+        Ok(self.tables.lock().numbers.get(name).copied())
     }
 
     fn records(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Record>> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let rows = tables.records.range(from.to_vec()..).take_while(|(key, _)| key.as_slice() < to);
         Ok(rows.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
     }
@@ -149,18 +141,18 @@ impl Read for MemoryStore {
 
 impl MetaStore for MemoryStore {
     fn epoch(&self) -> Result<u16> {
-        Ok(self.tables().epoch)
+        Ok(self.tables.lock().epoch)
     }
 
     fn raise_epoch(&self) -> Result<u16> {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         tables.epoch = tables.epoch.checked_add(1).ok_or(Code::Overflow)?;
-        self.synced().0.epoch = tables.epoch;
+        self.synced.lock().0.epoch = tables.epoch;
         Ok(tables.epoch)
     }
 
     fn recover(&self) -> Result<Recovered> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let orphans = tables.inodes.iter().filter(|(_, inode)| inode.attr.nlink == 0);
         Ok(Recovered {
             sessions: tables.sessions.values().cloned().collect(),
@@ -172,18 +164,18 @@ impl MetaStore for MemoryStore {
     }
 
     fn inodes(&self) -> Result<u64> {
-        Ok(self.tables().inodes.len() as u64)
+        Ok(self.tables.lock().inodes.len() as u64)
     }
 
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
         batch.check()?;
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         if tables.epoch != epoch {
             let text = format!("commit {seq} has leader epoch {epoch}, expected {}", tables.epoch);
             return Err(FsError::new(Code::StaleLeader, text));
         }
         tables.apply(batch);
-        self.synced().1.push(batch.clone());
+        self.synced.lock().1.push(batch.clone());
         drop(tables);
         if durability == Durability::Strict { self.flush() } else { Ok(()) }
     }
@@ -192,22 +184,22 @@ impl MetaStore for MemoryStore {
         if planted(Fault::FlushLies) {
             return Ok(());
         }
-        let (durable, late) = &mut *self.synced();
+        let (durable, late) = &mut *self.synced.lock();
         late.drain(..).for_each(|batch| durable.apply(&batch));
         Ok(())
     }
 
     fn each_object(&self, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
-        self.tables().each_object(each)
+        self.tables.lock().each_object(each)
     }
 
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         Ok(names.iter().map(|name| tables.counts.get(name).copied()).collect())
     }
 
     fn xattrs_named(&self, name: &[u8], first: Ino, limit: usize) -> Result<Vec<(Ino, Vec<u8>)>> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let rows = tables.xattrs.range((first, Vec::new())..).filter(|(key, _)| key.1 == name);
         Ok(rows.take(limit).map(|(key, value)| (key.0, value.clone())).collect())
     }
@@ -217,7 +209,7 @@ impl MetaStore for MemoryStore {
         after: Option<ObjectName>,
         limit: usize,
     ) -> Result<Vec<(ObjectName, RefCount)>> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let rows = tables.counts.iter().map(|(name, count)| (*name, *count));
         Ok(rows
             .filter(|(name, count)| count.is_garbage() && Some(*name) > after)
@@ -226,7 +218,7 @@ impl MetaStore for MemoryStore {
     }
 
     fn each_reference(&self, each: &mut dyn FnMut(Reference)) -> Result<()> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         tables.each_object(&mut |name| each(Reference::Extent(name)))?;
         let counts = tables.counts.iter().map(|(name, count)| Reference::Count(*name, *count));
         counts.for_each(each);
@@ -234,12 +226,12 @@ impl MetaStore for MemoryStore {
     }
 
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
-        self.tables().dentries.values().cloned().for_each(each);
+        self.tables.lock().dentries.values().cloned().for_each(each);
         Ok(())
     }
 
     fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         let inodes = tables.inodes.values().cloned().map(Row::Inode);
         let names = tables.dentries.values().cloned().map(Row::Name);
         let stripes =

@@ -4,11 +4,12 @@
 
 use crate::disk::{self, Aligned, BLOCK};
 use dfs_core::limits::{DIRECT_BUFFERS, DIRECT_STEP};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const _: () = assert!(DIRECT_STEP.is_multiple_of(BLOCK), "buffers are written as a whole");
 
@@ -27,7 +28,7 @@ pub(super) struct Buffer {
 impl Pool {
     /// Takes a buffer, which returns to the pool on drop.
     pub(super) fn take(&self) -> Buffer {
-        let kept = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let kept = self.free.lock().pop();
         let memory = kept.unwrap_or_else(|| Aligned::new(DIRECT_STEP));
         Buffer { memory, pool: self.clone() }
     }
@@ -35,7 +36,7 @@ impl Pool {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let mut free = self.pool.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = self.pool.free.lock();
         if free.len() < DIRECT_BUFFERS {
             free.push(std::mem::take(&mut self.memory));
         }
@@ -190,6 +191,6 @@ mod tests {
         let taken: Vec<Buffer> = (0..DIRECT_BUFFERS + 3).map(|_| pool.take()).collect();
         assert!(taken.iter().all(|buffer| buffer.as_ptr().addr().is_multiple_of(BLOCK)));
         drop(taken);
-        assert_eq!(pool.free.lock().unwrap().len(), DIRECT_BUFFERS);
+        assert_eq!(pool.free.lock().len(), DIRECT_BUFFERS);
     }
 }

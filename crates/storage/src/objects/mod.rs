@@ -48,12 +48,13 @@ use crate::disk::{self, Space};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::object_file::{self as format, name};
+use parking_lot::Mutex;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// Maximum object size in bytes: 16 default stripe units. A read may buffer this much.
 pub const OBJECT_MAX: u64 = 16 * dfs_core::limits::STRIPE_UNIT;
@@ -167,14 +168,11 @@ impl ObjectStore {
     /// objects before the metadata that refers to them. An `Io` failure is permanent, because the
     /// extent of the loss is unknown.
     pub fn flush(&self) -> Result<()> {
-        let _one = self.inner.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.inner.flushing.lock();
         if self.inner.broken.load(Ordering::Acquire) {
             return Err(FsError::new(Code::Io, "file store stopped after a failed sync"));
         }
-        let unsynced = {
-            let mut list = self.inner.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
-            std::mem::take(&mut *list)
-        };
+        let unsynced = std::mem::take(&mut *self.inner.unsynced.lock());
         let result = self.sync_all(&unsynced);
         if result.is_err() {
             self.inner.broken.store(true, Ordering::Release);
@@ -220,8 +218,7 @@ impl ObjectStore {
     /// Ensures that a leaf directory exists and is durable. Checked once per process, because the
     /// process that created an existing directory may not have synced it.
     fn ensure_leaf(&self, leaf: u16) -> Result<()> {
-        let mut durable_leaves =
-            self.inner.durable_leaves.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut durable_leaves = self.inner.durable_leaves.lock();
         if durable_leaves[usize::from(leaf)] {
             return Ok(());
         }

@@ -10,7 +10,6 @@ use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::Write;
 use std::pin::pin;
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
@@ -30,7 +29,7 @@ impl ObjectStore {
     /// The result of the last check, if the disk is being checked.
     #[doc(hidden)]
     pub fn disk_fault(&self) -> Option<DiskFault> {
-        self.inner.disk_fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.disk_fault.lock().clone()
     }
 
     /// Checks the disk until the process ends.
@@ -61,7 +60,7 @@ impl ObjectStore {
     }
 
     fn set_disk_fault(&self, new: Option<DiskFault>) {
-        let mut fault = self.inner.disk_fault.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fault = self.inner.disk_fault.lock();
         match (&*fault, &new) {
             (None, Some(new)) => tracing::error!(cause = new.cause, "the disk has failed"),
             (Some(_), None) => tracing::info!("the disk works again"),
@@ -89,7 +88,7 @@ impl ObjectStore {
     /// Checks that the directories above the leaves take new entries, and has missing ones created
     /// again. Fails with `Io`.
     fn probe_directories(&self) -> Result<()> {
-        let mut known = self.inner.durable_leaves.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.inner.durable_leaves.lock();
         let mut leaf = 0;
         while leaf < name::LEAVES {
             let (path, siblings) = (self.leaf_path(leaf), name::sibling_leaves(leaf));

@@ -9,7 +9,6 @@ use crate::disk;
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
 use std::path::{Path, PathBuf};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -58,7 +57,7 @@ impl ObjectStore {
 
     /// Takes an object out of service, if it exists.
     pub fn quarantine(&self, name: ObjectName, now_s: i64) -> Result<()> {
-        let mut totals = self.quarantine_lock();
+        let mut totals = self.inner.quarantine.lock();
         *totals = None;
         create_directory(&self.inner.dir.join(QUARANTINE))?;
         let moved = fs::rename(self.path_of(name), self.quarantine_path(name, now_s));
@@ -79,7 +78,7 @@ impl ObjectStore {
             }
         }
         self.ensure_leaf(leaf)?;
-        let mut totals = self.quarantine_lock();
+        let mut totals = self.inner.quarantine.lock();
         *totals = None;
         let restored = found(fs::rename(from, self.path_of(name)), "restore", name)?;
         disk::sync_directory(&self.leaf_path(leaf)).map(|()| restored)
@@ -87,20 +86,20 @@ impl ObjectStore {
 
     /// Deletes a quarantined object; false if it is not in quarantine.
     pub fn purge(&self, name: ObjectName, since_s: i64) -> Result<bool> {
-        let mut totals = self.quarantine_lock();
+        let mut totals = self.inner.quarantine.lock();
         *totals = None;
         found(fs::remove_file(self.quarantine_path(name, since_s)), "purge", name)
     }
 
     /// All quarantined objects, in order. Files with other names are left alone.
     pub fn quarantined(&self) -> Result<Vec<QuarantineEntry>> {
-        let _stable = self.quarantine_lock();
+        let _stable = self.inner.quarantine.lock();
         self.read_quarantine()
     }
 
     /// The size of the quarantine. Cached until it changes.
     pub fn quarantine_totals(&self) -> Result<Totals> {
-        let mut cached = self.quarantine_lock();
+        let mut cached = self.inner.quarantine.lock();
         if let Some(totals) = *cached {
             return Ok(totals);
         }
@@ -130,10 +129,6 @@ impl ObjectStore {
 
     fn quarantine_path(&self, name: ObjectName, since_s: i64) -> PathBuf {
         self.inner.dir.join(QUARANTINE).join(format!("{}@{since_s}", name::text(name)))
-    }
-
-    fn quarantine_lock(&self) -> MutexGuard<'_, Option<Totals>> {
-        self.inner.quarantine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

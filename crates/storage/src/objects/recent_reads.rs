@@ -4,8 +4,8 @@
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::READ_ONCE;
 use lru::LruCache;
+use parking_lot::Mutex;
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, PoisonError};
 
 /// The last requests, by object and offset.
 pub(super) struct RecentReads(Mutex<LruCache<(ObjectName, u64), ()>>);
@@ -18,7 +18,7 @@ impl RecentReads {
 
     /// Records a read of the object at `off`. Returns true if there was no such read recently.
     pub(super) fn is_first(&self, name: ObjectName, off: u64) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).put((name, off), ()).is_none()
+        self.0.lock().put((name, off), ()).is_none()
     }
 }
 

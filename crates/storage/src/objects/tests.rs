@@ -303,7 +303,7 @@ fn check_reports_corrupt_and_foreign_files() {
 #[test]
 fn flush_makes_relaxed_objects_durable_in_bounded_groups() {
     let (store, _temp) = new_store(RELAXED);
-    let unsynced = || store.inner.unsynced.lock().unwrap().len();
+    let unsynced = || store.inner.unsynced.lock().len();
     for n in 0..UNSYNCED_MAX as u32 + 3 {
         put(&store, ObjectName { n, ..NAME }, b"x").unwrap();
     }
@@ -312,7 +312,7 @@ fn flush_makes_relaxed_objects_durable_in_bounded_groups() {
     assert_eq!(unsynced(), 0);
     // A pipe cannot be synced, which simulates a failed disk.
     let (_read, write) = nix::unistd::pipe().unwrap();
-    store.inner.unsynced.lock().unwrap().push((File::from(write), 0));
+    store.inner.unsynced.lock().push((File::from(write), 0));
     assert_eq!(store.flush().unwrap_err().code, Code::Io);
     assert_eq!(store.flush().unwrap_err().code, Code::Io);
 }

@@ -14,7 +14,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 /// An object being written. Dropped before [`Writer::finish`], it leaves nothing behind.
@@ -168,8 +167,7 @@ impl Writer {
             return disk::sync_directory(&store.leaf_path(leaf));
         }
         let full = {
-            let unsynced = &store.inner.unsynced;
-            let mut unsynced = unsynced.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut unsynced = store.inner.unsynced.lock();
             unsynced.push((sealed, leaf));
             unsynced.len() >= UNSYNCED_MAX
         };
@@ -191,7 +189,7 @@ impl Writer {
         let Writer { store, name, len, out, mut temp, .. } = self;
         let file = out.into_file();
         let path = store.path_of(name);
-        let _alone = store.inner.sealing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = store.inner.sealing.lock();
         match SealedObject::open(&path, name).and_then(|old| Ok((old.is_equal(&file, len)?, old))) {
             Ok((true, old)) => {
                 // The process that wrote the existing object may not have synced it.

@@ -18,13 +18,13 @@ fn crashed_store_in(dir: &Path, applied: u64, commits: u64) -> TempDir {
     let path = dir.join("meta.db");
     let store = LoggedStore::open(SqliteStore::open(&path).unwrap(), &path, 16 << 10).unwrap();
     let epoch = store.raise_epoch().unwrap();
-    let mut paused = Some(store.shared.applying.lock().unwrap());
+    let mut paused = Some(store.shared.applying.lock());
     for n in 1..=commits {
         store.commit(epoch, Seq(n), &counted(n), Durability::Strict).unwrap();
         if n == applied {
             drop(paused.take());
             store.shared.apply().unwrap();
-            paused = Some(store.shared.applying.lock().unwrap());
+            paused = Some(store.shared.applying.lock());
         }
     }
     let copy = copy_of(dir);

@@ -29,16 +29,15 @@ use super::{Dentry, Inode, Record, Reference, Row, Stripe};
 use dfs_core::extent::ObjectName;
 use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, SessionId};
+use parking_lot::{Condvar, Mutex, RwLock};
 use recovery::Position;
 pub(super) use recovery::{IS_OPEN, POSITION, loss, salvage};
 use segment::Log;
 pub(super) use segment::paths;
 use space_limit::SpaceLimit;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{
-    Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -135,7 +134,7 @@ impl<S: MetaStore + 'static> LoggedStore<S> {
 
 impl<S: MetaStore + 'static> Drop for LoggedStore<S> {
     fn drop(&mut self) {
-        self.shared.pending().closed = true;
+        self.shared.pending.lock().closed = true;
         self.shared.wake.notify_one();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the metadata store thread panicked");
@@ -144,22 +143,6 @@ impl<S: MetaStore + 'static> Drop for LoggedStore<S> {
 }
 
 impl<S: MetaStore> Shared<S> {
-    fn log(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn state(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn seen(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pending(&self) -> MutexGuard<'_, PendingWork> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn check_usable(&self) -> Result<()> {
         match self.broken.load(Ordering::Acquire) {
             true => Err(FsError::new(Code::Io, "metadata store: stopped after a failed write")),
@@ -187,7 +170,7 @@ impl<S: MetaStore> Shared<S> {
         }
         let after = recovery::resume_after(&self.store, log.generation())?;
         log.restart(after).map_err(|error| self.broken_by(error))?;
-        let saved = position(log).save(&self.store, self.seen().epoch);
+        let saved = position(log).save(&self.store, self.state.read().epoch);
         saved.map_err(|error| self.broken_by(error))?;
         log.is_open = true;
         Ok(())
@@ -195,7 +178,7 @@ impl<S: MetaStore> Shared<S> {
 
     /// Reads the store through the overlay.
     fn read<T>(&self, read: impl FnOnce(&dyn Read) -> Result<T>) -> Result<T> {
-        let state = self.seen();
+        let state = self.state.read();
         match state.in_flight.as_deref() {
             None => read(&Overlay { store: &self.store, batch: &state.fresh }),
             Some((_, batch)) => {
@@ -208,7 +191,7 @@ impl<S: MetaStore> Shared<S> {
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {
         batch.check()?;
         let (mut log, now, record) = loop {
-            let (log, state) = (self.log(), self.seen());
+            let (log, state) = (self.log.lock(), self.state.read());
             if state.fresh.is_empty()
                 || self.space.may_grow(log.len()) && state.fresh.can_append(batch)
             {
@@ -230,7 +213,7 @@ impl<S: MetaStore> Shared<S> {
         if strict {
             self.sync(&mut log)?;
         }
-        let mut state = self.state();
+        let mut state = self.state.write();
         state.fresh.append(batch.clone());
         state.fresh.prune(batch.answers_done.keys().chain(&batch.forget_sessions));
         state.last = seq;
@@ -241,7 +224,7 @@ impl<S: MetaStore> Shared<S> {
 
     /// Notifies the thread of pending rows. It is woken again only if there are `many`.
     fn notify_rows(&self, many: bool) {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         let must_wake = pending.rows_since.is_none() || many && !pending.now;
         pending.rows_since.get_or_insert_with(Instant::now);
         pending.now |= many;
@@ -253,22 +236,22 @@ impl<S: MetaStore> Shared<S> {
 
     /// Applies everything committed so far to the store.
     fn apply(&self) -> Result<()> {
-        let _alone = self.applying.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.applying.lock();
         self.check_usable()?;
         // Retry the rows of a failed attempt first.
-        if self.state().in_flight.is_some() {
+        if self.state.write().in_flight.is_some() {
             self.finish()?;
         }
         {
-            let mut log = self.log();
+            let mut log = self.log.lock();
             // The next commit must wake the thread again.
-            self.pending().done();
-            if self.state().fresh.is_empty() {
+            self.pending.lock().done();
+            if self.state.write().fresh.is_empty() {
                 return Ok(());
             }
             self.sync(&mut log)?;
             log.switch_file().map_err(|error| self.broken_by(error))?;
-            let mut state = self.state();
+            let mut state = self.state.write();
             let mut rows = std::mem::take(&mut state.fresh);
             position(&log).add_to(&mut rows);
             state.in_flight = Some(Arc::new((state.last, rows)));
@@ -279,8 +262,8 @@ impl<S: MetaStore> Shared<S> {
     /// Applies all rows and closes the log, so that the store is complete without it.
     fn close_log(&self) -> Result<()> {
         self.apply()?;
-        let mut log = self.log();
-        let state = self.seen();
+        let mut log = self.log.lock();
+        let state = self.state.read();
         if !log.is_open || !state.fresh.is_empty() || state.in_flight.is_some() {
             // Nothing was ever logged, or commits are still arriving.
             return self.sync(&mut log);
@@ -295,7 +278,7 @@ impl<S: MetaStore> Shared<S> {
     /// Writes the in-flight rows to the store. The caller holds `applying`.
     fn finish(&self) -> Result<()> {
         let (epoch, rows) = {
-            let state = self.state();
+            let state = self.state.write();
             (state.epoch, state.in_flight.clone())
         };
         if let Some(rows) = rows {
@@ -303,7 +286,7 @@ impl<S: MetaStore> Shared<S> {
             self.store.commit(epoch, *seq, batch, Durability::Relaxed)?;
             self.store.flush()?;
         }
-        self.state().in_flight = None;
+        self.state.write().in_flight = None;
         Ok(())
     }
 
@@ -326,30 +309,28 @@ impl<S: MetaStore> Shared<S> {
 
     /// Waits until rows are due. Returns true on shutdown.
     fn wait(&self) -> bool {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         loop {
             if pending.closed || pending.now {
                 return pending.closed;
             }
-            pending = match pending.rows_since {
-                None => self.wake.wait(pending).unwrap_or_else(PoisonError::into_inner),
+            match pending.rows_since {
+                None => self.wake.wait(&mut pending),
                 Some(since) => {
                     let left = APPLY_WITHIN.saturating_sub(since.elapsed());
                     if left.is_zero() {
                         return false;
                     }
-                    let waited = self.wake.wait_timeout(pending, left);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
+                    self.wake.wait_for(&mut pending, left);
                 }
-            };
+            }
         }
     }
 
     /// Sleeps after a failure, until the retry is due or the store shuts down.
     fn pause(&self) {
-        let open = |pending: &mut PendingWork| !pending.closed;
-        let waited = self.wake.wait_timeout_while(self.pending(), RETRY, open);
-        let mut pending = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let mut pending = self.pending.lock();
+        self.wake.wait_while_for(&mut pending, |pending| !pending.closed, RETRY);
         pending.now = true;
     }
 }
@@ -395,13 +376,13 @@ impl<S: MetaStore + 'static> Read for LoggedStore<S> {
 
 impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
     fn epoch(&self) -> Result<u16> {
-        Ok(self.shared.state().epoch)
+        Ok(self.shared.state.write().epoch)
     }
 
     fn raise_epoch(&self) -> Result<u16> {
         self.shared.apply()?;
-        self.shared.open_log(&mut self.shared.log())?;
-        let mut state = self.shared.state();
+        self.shared.open_log(&mut self.shared.log.lock())?;
+        let mut state = self.shared.state.write();
         state.epoch = self.shared.store.raise_epoch()?;
         Ok(state.epoch)
     }
@@ -421,7 +402,7 @@ impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
     }
 
     fn flush(&self) -> Result<()> {
-        let mut log = self.shared.log();
+        let mut log = self.shared.log.lock();
         self.shared.check_usable()?;
         self.shared.sync(&mut log)
     }
@@ -445,7 +426,7 @@ impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
     }
 
     fn counts(&self, names: &[ObjectName]) -> Result<Vec<Option<RefCount>>> {
-        let state = self.shared.seen();
+        let state = self.shared.state.read();
         let stored = self.shared.store.counts(names)?;
         Ok(names
             .iter()

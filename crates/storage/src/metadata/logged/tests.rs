@@ -84,14 +84,14 @@ fn logged_store_records_and_replays_stripe_patches() {
     let (store, model) = (open(temp.path()), MemoryStore::new());
     let (epoch, _) = (store.raise_epoch().unwrap(), model.raise_epoch().unwrap());
     // Prevent the background thread from applying the log.
-    let mut alone = Some(store.shared.applying.lock().unwrap());
+    let mut alone = Some(store.shared.applying.lock());
     let mut bytes: Vec<u8> = (0..20_000u32).map(|n| (n / 5) as u8).collect();
     for n in 0..12u64 {
         match n {
             3 | 9 => {
                 drop(alone.take());
                 store.shared.apply().unwrap();
-                alone = Some(store.shared.applying.lock().unwrap());
+                alone = Some(store.shared.applying.lock());
             }
             6 => bytes.truncate(15_000),
             _ => {}
@@ -102,10 +102,10 @@ fn logged_store_records_and_replays_stripe_patches() {
         let row = vec![Extent { range, source: Source::Inline(bytes.clone().into()) }];
         let mut batch = Batch::default();
         batch.stripes.insert((Ino(5), 0), Some(row));
-        let before = store.shared.log().len();
+        let before = store.shared.log.lock().len();
         store.commit(epoch, Seq(n), &batch, Durability::Strict).unwrap();
         model.commit(1, Seq(n), &batch, Durability::Strict).unwrap();
-        let logged = store.shared.log().len() - before;
+        let logged = store.shared.log.lock().len() - before;
         // A patch starts at the first changed byte. There is no base row at first or after `apply`.
         let whole = [0, 3, 9].contains(&n);
         assert_eq!(logged > bytes.len() as u64, whole, "commit {n} of {logged} bytes");
@@ -131,7 +131,7 @@ fn logged_store_with_a_torn_log_holds_a_prefix() {
         }
         if ino == 12 {
             // Prevent the background thread from applying the rest.
-            alone = Some(store.shared.applying.lock().unwrap());
+            alone = Some(store.shared.applying.lock());
         }
     }
     let copies = || {

@@ -9,7 +9,7 @@ use super::connection::{Connection, Failure, Query};
 use super::hints::Hints;
 use super::position::{ExpectedPosition, Position};
 use dfs_core::{Code, FsError, Result};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -65,7 +65,7 @@ pub(super) struct Database {
     pub hints: Hints,
     readers: Semaphore,
     /// `None` until this store has raised the leader epoch.
-    expected: Mutex<Option<ExpectedPosition>>,
+    pub expected: Mutex<Option<ExpectedPosition>>,
     idle: Mutex<Vec<(Primary, Connection)>>,
     /// The idle connection that has the settings and plans for commits.
     idle_for_commits: Mutex<Vec<(Primary, Connection)>>,
@@ -84,10 +84,6 @@ impl Database {
             idle: Mutex::default(),
             idle_for_commits: Mutex::default(),
         }
-    }
-
-    pub(super) fn expected(&self) -> MutexGuard<'_, Option<ExpectedPosition>> {
-        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes the state, unless the store has stopped serving. Returns whether it did.
@@ -112,7 +108,7 @@ impl Database {
 
     /// Checks the position that a statement saw. `before` is from before it was sent.
     pub(super) fn verify(&self, before: Option<ExpectedPosition>, found: &Position) -> Result<()> {
-        let Some((before, now)) = before.zip(*self.expected()) else { return Ok(()) };
+        let Some((before, now)) = before.zip(*self.expected.lock()) else { return Ok(()) };
         if before.confirmed.epoch != now.confirmed.epoch || now.admits(before.confirmed.seq, found)
         {
             return Ok(());
@@ -122,7 +118,7 @@ impl Database {
 
     /// The error of a failed statement. A leader stops serving if its tables are gone.
     pub(super) fn failed(&self, operation: &str, failure: Failure) -> FsError {
-        let is_leader = self.expected().is_some();
+        let is_leader = self.expected.lock().is_some();
         match failure {
             Failure::Mismatch(cause) if is_leader => self.diverge(&cause),
             other => other.into_error(operation),
@@ -190,7 +186,7 @@ impl Database {
                             "PostgreSQL has not answered; using a new connection"
                         );
                         // Whatever silenced one connection may have silenced the idle ones.
-                        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+                        self.idle.lock().clear();
                         limit *= 2;
                         "no answer".into()
                     }
@@ -220,7 +216,7 @@ impl Database {
                 None => self.connect(primary).await?,
             };
             let rows = connection.query(query).await?;
-            self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((primary, connection));
+            self.idle.lock().push((primary, connection));
             Ok(rows)
         })
         .await
@@ -242,7 +238,7 @@ impl Database {
             };
             let rows = connection.commit(query).await?;
             let idle = if connection.is_direct() { &self.idle_for_commits } else { &self.idle };
-            idle.lock().unwrap_or_else(PoisonError::into_inner).push((primary, connection));
+            idle.lock().push((primary, connection));
             Ok(rows)
         })
         .await
@@ -250,7 +246,7 @@ impl Database {
 }
 
 fn take_idle(idle: &Mutex<Vec<(Primary, Connection)>>, primary: Primary) -> Option<Connection> {
-    let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut idle = idle.lock();
     idle.retain(|(server, _)| *server == primary);
     idle.pop().map(|(_, connection)| connection)
 }

@@ -8,10 +8,11 @@
 use super::table::{Table, Value};
 use crate::metadata::Batch;
 use dfs_core::SessionId;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// At least this many of the latest addresses are known.
 const GENERATION: usize = 4096;
@@ -41,22 +42,18 @@ pub(super) struct RowAddresses(Arc<Mutex<[HashMap<KeyHash, RowAddress>; 2]>>);
 
 impl AnswerFloors {
     pub(super) fn of(&self, sid: SessionId) -> u64 {
-        self.lock().get(&sid).copied().unwrap_or(0)
+        self.0.lock().get(&sid).copied().unwrap_or(0)
     }
 
     /// Records a committed batch, or with `None` that the table may have changed in any way.
     pub(super) fn record(&self, committed: Option<&Batch>) {
-        let mut floors = self.lock();
+        let mut floors = self.0.lock();
         let Some(batch) = committed else { return floors.clear() };
         for (sid, op) in batch.answers.keys() {
             floors.entry(*sid).and_modify(|floor| *floor = op.0.min(*floor));
         }
         floors.extend(batch.answers_done.iter().map(|(sid, first_kept)| (*sid, first_kept.0)));
         floors.retain(|sid, _| !batch.forget_sessions.contains(sid));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<SessionId, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,7 +86,7 @@ impl KeyHash {
 impl RowAddresses {
     /// The text forms of the addresses of these rows.
     pub(super) fn of(&self, keys: impl IntoIterator<Item = KeyHash>) -> Vec<String> {
-        let known = self.lock();
+        let known = self.0.lock();
         let find = |key| known.iter().find_map(|generation| generation.get(&key).copied());
         keys.into_iter().map(|key| find(key).unwrap_or(RowAddress::NONE).to_string()).collect()
     }
@@ -100,14 +97,10 @@ impl RowAddresses {
             let (checksum, address) = text.split_once(' ')?;
             Some((*keys.get(&checksum.parse().ok()?)?, RowAddress::parse(address)))
         };
-        let [newer, older] = &mut *self.lock();
+        let [newer, older] = &mut *self.0.lock();
         if newer.len() >= GENERATION {
             *older = std::mem::take(newer);
         }
         newer.extend(returned.into_iter().filter_map(parse));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [HashMap<KeyHash, RowAddress>; 2]> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -32,7 +32,7 @@ pub(super) async fn run(database: Arc<Database>, mut connection: Connection) {
         database.enter(State::Connected(Primary { endpoint: found.endpoint, generation }));
         connection = found.connection;
     }
-    let expected = *database.expected();
+    let expected = *database.expected.lock();
     let has_diverged = *database.state.borrow() == State::Diverged;
     if let Some(expected) = expected.filter(|_| has_diverged) {
         let divergence = reconcile(&database, &expected).await;
@@ -54,7 +54,7 @@ async fn watch(database: &Database, mut connection: Connection) -> Failure {
 }
 
 async fn probe(database: &Database, connection: &mut Connection) -> Result<(), Failure> {
-    let before = *database.expected();
+    let before = *database.expected.lock();
     let sql = match before {
         Some(_) => format!("SELECT {IS_READ_ONLY}, {} FROM leader", position::COLUMNS),
         None => format!("SELECT {IS_READ_ONLY}"),
@@ -72,7 +72,7 @@ async fn reconnect(database: &Database, mut failure: Failure) -> Option<Writable
     let mut log = WaitLog::default();
     while database.enter(State::Unreachable(failure.cause().into())) {
         log.waiting(&failure);
-        let before = *database.expected();
+        let before = *database.expected.lock();
         let is_expected = |found: &_| before.is_some_and(|it| it.admits(it.confirmed.seq, found));
         failure = match locate(&database.address, is_expected).await {
             Ok(found) => match &found.contents {

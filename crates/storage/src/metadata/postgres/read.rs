@@ -55,7 +55,7 @@ impl PostgresStore {
     /// Runs a query whose rows end with the position, and checks that position.
     fn read(&self, query: Query) -> Result<(Position, Vec<Row>)> {
         self.run(|database| async move {
-            let before = *database.expected();
+            let before = *database.expected.lock();
             let failed = |failure| database.failed("read the metadata", failure);
             let rows = database.read(&query).await.map_err(failed)?;
             let empty = || failed(Failure::Mismatch("the table leader is empty".into()));
@@ -70,7 +70,7 @@ impl PostgresStore {
         if self.cookie_key().is_none() {
             return Ok(Vec::new());
         }
-        let leader = self.database.expected().map(|expected| expected.confirmed.address);
+        let leader = self.database.expected.lock().map(|expected| expected.confirmed.address);
         let (position, mut rows) =
             self.read(with_position(query, leader.unwrap_or(RowAddress::NONE)))?;
         rows.retain(|row| !is_null(table, row));
@@ -86,7 +86,7 @@ impl PostgresStore {
 
     /// The position; `None` if there are no tables yet. A leader knows it without a query.
     pub(super) fn position(&self) -> Result<Option<Position>> {
-        let known = self.database.expected().map(|expected| expected.confirmed);
+        let known = self.database.expected.lock().map(|expected| expected.confirmed);
         if known.is_some() || self.cookie_key().is_none() {
             return Ok(known);
         }

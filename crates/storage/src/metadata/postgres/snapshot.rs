@@ -38,7 +38,7 @@ impl PostgresStore {
             return Err(FsError::new(Code::NotFound, text));
         }
         let (primary, connection, position) = self.run(|database| async move {
-            let (database, before) = (&*database, *database.expected());
+            let (database, before) = (&*database, *database.expected.lock());
             // Without the locks, a table that a dump replaces meanwhile would look empty.
             let begin = &format!(
                 "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;

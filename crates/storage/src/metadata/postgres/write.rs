@@ -24,7 +24,7 @@ impl PostgresStore {
         let cookie_key = self.cookie_key().map_or_else(|| self.create_tables(), Ok)?;
         let position = self.run(|database| async move {
             let _writer = database.writer.lock().await;
-            *database.expected() = None;
+            *database.expected.lock() = None;
             database.hints.answers.record(None);
             // An attempt that is sent again may raise the epoch twice, which is harmless.
             let raise = Query::new(format!(
@@ -43,10 +43,10 @@ impl PostgresStore {
         let (confirmed, durable) = (position, position.seq);
         let expected =
             ExpectedPosition { confirmed, pending: None, durable, cookie_key, limits: [0; 2] };
-        *self.database.expected() = Some(expected);
+        *self.database.expected.lock() = Some(expected);
         let limits = [self.number(LIMITS[0])?, self.number(LIMITS[1])?];
         let limits = limits.map(Option::unwrap_or_default);
-        *self.database.expected() = Some(ExpectedPosition { limits, ..expected });
+        *self.database.expected.lock() = Some(ExpectedPosition { limits, ..expected });
         if !position.has_checksums {
             self.compute_checksums(position)?;
         }
@@ -107,7 +107,7 @@ impl PostgresStore {
         durability: Durability,
     ) -> Result<()> {
         let changes = Changes::of(batch, &self.database.hints)?;
-        if let Some(expected) = &mut *self.database.expected() {
+        if let Some(expected) = &mut *self.database.expected.lock() {
             for (name, limit) in LIMITS.into_iter().zip(&mut expected.limits) {
                 *limit = batch.numbers.get(name).map_or(*limit, |new| *new.max(limit));
             }
@@ -119,7 +119,7 @@ impl PostgresStore {
 
     /// See [`MetaStore::flush`](crate::metadata::MetaStore::flush).
     pub(super) fn flush_commits(&self) -> Result<()> {
-        let expected = *self.database.expected();
+        let expected = *self.database.expected.lock();
         match expected.filter(|expected| expected.durable != expected.confirmed.seq) {
             // A durable commit makes all earlier ones durable.
             Some(it) => self.apply(it.confirmed.epoch, None, Changes::none(), Durability::Strict),
@@ -137,7 +137,7 @@ impl PostgresStore {
     ) -> Result<()> {
         self.run(move |database| async move {
             let _writer = database.writer.lock().await;
-            let from = match &mut *database.expected() {
+            let from = match &mut *database.expected.lock() {
                 Some(expected) if expected.confirmed.epoch == epoch => {
                     expected.pending = seq;
                     expected.confirmed
@@ -149,7 +149,7 @@ impl PostgresStore {
             };
             let seq = seq.unwrap_or(from.seq);
             let sent = send(&database, &from, seq, changes, durability).await;
-            if let Some(expected) = &mut *database.expected() {
+            if let Some(expected) = &mut *database.expected.lock() {
                 if let Ok(position) = sent {
                     expected.confirmed = position;
                     if durability == Durability::Strict {

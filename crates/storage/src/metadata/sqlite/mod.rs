@@ -45,12 +45,12 @@ mod write;
 
 use super::CORRUPTION_HINT;
 use dfs_core::{Code, FsError, Result};
+use parking_lot::{Condvar, Mutex};
 use rusqlite::{Connection, ErrorCode, ffi};
 use std::fs::File;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
 
 /// A [`MetaStore`](crate::metadata::MetaStore) in a single SQLite database.
 pub struct SqliteStore {
@@ -127,31 +127,22 @@ impl Drop for Transaction<'_> {
 
 /// A pool of read connections. Callers wait while all are in use.
 struct Readers {
-    state: Mutex<ReadersState>,
+    idle: Mutex<Vec<Connection>>,
     returned: Condvar,
-}
-
-struct ReadersState {
-    idle: Vec<Connection>,
-    /// The number of waiting callers. If there are none, the wake-up system call is skipped.
-    waiting: usize,
 }
 
 impl Readers {
     fn new(idle: Vec<Connection>) -> Readers {
-        let state = Mutex::new(ReadersState { idle, waiting: 0 });
-        Readers { state, returned: Condvar::new() }
+        Readers { idle: Mutex::new(idle), returned: Condvar::new() }
     }
 
     fn acquire(&self) -> PooledReader<'_> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         loop {
-            if let Some(connection) = state.idle.pop() {
+            if let Some(connection) = idle.pop() {
                 return PooledReader { connection: Some(connection), readers: self };
             }
-            state.waiting += 1;
-            state = self.returned.wait(state).unwrap_or_else(PoisonError::into_inner);
-            state.waiting -= 1;
+            self.returned.wait(&mut idle);
         }
     }
 }
@@ -172,10 +163,8 @@ impl Deref for PooledReader<'_> {
 
 impl Drop for PooledReader<'_> {
     fn drop(&mut self) {
-        let mut state = self.readers.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.idle.extend(self.connection.take());
-        if state.waiting > 0 {
-            self.readers.returned.notify_one();
-        }
+        let mut idle = self.readers.idle.lock();
+        idle.extend(self.connection.take());
+        self.readers.returned.notify_one();
     }
 }

@@ -4,11 +4,11 @@ use super::connect::{connect, connect_reader, foreign_database, open_failed};
 use super::{Readers, SqliteStore, counts, failed, records, schema, tables, write::Writer};
 use crate::disk;
 use dfs_core::{Code, FsError, Result};
+use parking_lot::Mutex;
 use rand::TryRng;
 use rusqlite::{Connection, params};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 /// The number of read connections. Further callers wait, typically for microseconds.

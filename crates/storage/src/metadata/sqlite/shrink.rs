@@ -7,7 +7,6 @@ use crate::metadata::Durability;
 use dfs_core::Result;
 use rusqlite::Connection;
 use std::path::Path;
-use std::sync::PoisonError;
 
 /// The value of `auto_vacuum` with which SQLite can move pages.
 const INCREMENTAL: u64 = 2;
@@ -17,7 +16,7 @@ const STEP_PAGES: u64 = 256;
 /// See [`MetaStore::shrink`](crate::metadata::MetaStore::shrink).
 pub(super) fn shrink(store: &SqliteStore, at_least: u64) -> Result<()> {
     let failed = |e| failed("return free space", &e);
-    let writer = || store.writer.lock().unwrap_or_else(PoisonError::into_inner);
+    let writer = || store.writer.lock();
     let number = |name| {
         let value = writer().conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
         value.map(i64::unsigned_abs).map_err(failed)
@@ -62,7 +61,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("meta.db");
             let store = SqliteStore::open(&path).unwrap();
-            store.writer.lock().unwrap().conn.execute_batch(auto_vacuum).unwrap();
+            store.writer.lock().conn.execute_batch(auto_vacuum).unwrap();
             let epoch = store.raise_epoch().unwrap();
             for (seq, keys, value) in [(1, 0..100, Some(vec![7; 60_000])), (2, 1..100, None)] {
                 let mut batch = Batch::default();

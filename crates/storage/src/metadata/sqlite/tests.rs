@@ -220,10 +220,10 @@ fn sqlite_store_refuses_all_after_a_failed_sync() {
     let epoch = store.raise_epoch().unwrap();
     // A pipe cannot be synced: fsync(2) fails with EINVAL, as a disk would with EIO.
     let (_read, write) = nix::unistd::pipe().unwrap();
-    let log = std::mem::replace(&mut *store.syncing.lock().unwrap(), File::from(write));
+    let log = std::mem::replace(&mut *store.syncing.lock(), File::from(write));
     store.commit(epoch, Seq(1), &one_inode(1), Durability::Relaxed).unwrap();
     assert_eq!(store.flush().unwrap_err().code, Code::Io);
-    *store.syncing.lock().unwrap() = log;
+    *store.syncing.lock() = log;
     assert_eq!(store.flush().unwrap_err().code, Code::Io);
     for durability in [Durability::Relaxed, Durability::Strict] {
         let err = store.commit(epoch, Seq(2), &one_inode(2), durability).unwrap_err();

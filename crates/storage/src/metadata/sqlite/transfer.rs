@@ -4,7 +4,6 @@ use super::schema::{Leader, loaded};
 use super::{SqliteStore, failed, tables};
 use crate::metadata::logged;
 use dfs_core::{Result, Seq};
-use std::sync::PoisonError;
 
 impl SqliteStore {
     /// The sequence number of the last commit.
@@ -24,7 +23,7 @@ impl SqliteStore {
 
     /// Gives a new store the leader epoch of the store that it will be a copy of.
     pub fn set_epoch(&self, epoch: u16) -> Result<()> {
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = self.writer.lock();
         let leader = Leader { epoch, ..Leader::read(&writer.conn)? };
         leader.write(&writer.conn).map_err(|e| failed("set the leader epoch", &e))
     }

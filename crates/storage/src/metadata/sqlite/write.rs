@@ -10,7 +10,6 @@ use dfs_core::refcount::RefCount;
 use dfs_core::{Code, FsError, Ino, OpId, Result, Seq, errno};
 use rusqlite::{Connection, ffi, params};
 use std::path::Path;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 /// The write connection and the durability it is set to.
@@ -97,7 +96,7 @@ impl MetaStore for SqliteStore {
     }
 
     fn flush(&self) -> Result<()> {
-        let log = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let log = self.syncing.lock();
         self.check_usable()?;
         // Cleared before the sync, so that a later commit requests another one.
         if !self.unsynced.swap(false, Ordering::AcqRel) {
@@ -153,7 +152,7 @@ impl SqliteStore {
         durability: Durability,
         change: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<T> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         self.check_usable()?;
         let written = self.write_with(&mut writer, durability, change);
         written.map_err(|error| match error.code {

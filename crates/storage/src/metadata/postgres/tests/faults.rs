@@ -49,11 +49,11 @@ fn commit_whose_request_or_reply_is_lost_takes_effect_once() {
     let relay = Relay::to(server.port());
     let (store, epoch) = leader(&relay.url());
     for (n, loss) in [(1, Loss::Request), (2, Loss::Reply), (3, Loss::Silence)] {
-        *relay.loss.lock().unwrap() = Some(loss);
+        *relay.loss.lock() = Some(loss);
         let mut batch = inodes(n..n + 1);
         batch.numbers.insert(MARK.into(), n);
         store.commit(epoch, Seq(n), &batch, Durability::Strict).unwrap();
-        assert_eq!(*relay.loss.lock().unwrap(), None, "the connection was broken");
+        assert_eq!(*relay.loss.lock(), None, "the connection was broken");
         assert_eq!((store.inodes(), store.number(MARK)), (Ok(n), Ok(Some(n))));
     }
     commit(&store, epoch, 4).unwrap();

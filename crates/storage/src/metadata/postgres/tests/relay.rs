@@ -1,9 +1,10 @@
 //! A TCP relay to PostgreSQL that records requests and can break a connection at a chosen one.
 
+use parking_lot::Mutex;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 /// What becomes of the next request that contains [`MARK`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +47,7 @@ impl Relay {
 
     /// How often clients have sent this text.
     pub fn count(&self, text: &str) -> usize {
-        self.sent.lock().unwrap().matches(text).count()
+        self.sent.lock().matches(text).count()
     }
 
     fn carry(&self, client: &TcpStream, server: &TcpStream) {
@@ -56,8 +57,8 @@ impl Relay {
             pump(client, server, |request| {
                 let text = String::from_utf8_lossy(request);
                 self.requests.fetch_add(1, Ordering::Relaxed);
-                self.sent.lock().unwrap().push_str(&text);
-                let loss = self.loss.lock().unwrap().take_if(|_| text.contains(MARK));
+                self.sent.lock().push_str(&text);
+                let loss = self.loss.lock().take_if(|_| text.contains(MARK));
                 drops_reply.fetch_or(loss == Some(Loss::Reply), Ordering::SeqCst);
                 if loss == Some(Loss::Silence) {
                     // Until the client gives up.
