@@ -80,7 +80,9 @@ impl At<'_> {
     /// Appends the entries from `first` up to some cookie, which it returns.
     fn add_entries(
         &self,
-        (dir, first, last): (Ino, u64, u64),
+        dir: Ino,
+        first: u64,
+        last: u64,
         page: usize,
         found: &mut Vec<Dentry>,
     ) -> Result<u64> {
@@ -121,7 +123,7 @@ impl Read for At<'_> {
         let (mut found, page) = (Vec::new(), limit.clamp(ENTRIES_PAGE.0, ENTRIES_PAGE.1));
         // Past rows can hide a whole page of live entries.
         while first <= last && found.len() < limit {
-            match self.add_entries((dir, first, last), page, &mut found)?.checked_add(1) {
+            match self.add_entries(dir, first, last, page, &mut found)?.checked_add(1) {
                 Some(next) => first = next,
                 None => break,
             }

@@ -1,10 +1,9 @@
-//! Listing and verification of all objects.
+//! Listing of all objects.
 
-use super::read::SealedObject;
 use super::{ObjectStore, name};
 use crate::disk;
+use dfs_core::Result;
 use dfs_core::extent::ObjectName;
-use dfs_core::{Code, FsError, Result};
 use std::fs::{self, DirEntry, ReadDir};
 use std::io;
 use std::path::PathBuf;
@@ -26,79 +25,17 @@ pub enum Entry {
     Foreign(PathBuf),
 }
 
-/// How thoroughly objects are verified.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Depth {
-    /// Length, footer and checksum table: one small read per object.
-    Footers,
-    /// All of the content.
-    Content,
-}
-
-/// The totals of a check.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
-    /// Objects found, including corrupt ones.
-    pub objects: u64,
-    /// Their total file size in bytes.
-    pub bytes: u64,
-    /// Objects that cannot be served.
-    pub damaged: u64,
-    /// Files that are not objects.
-    pub foreign: u64,
-}
-
-impl ObjectStore {
-    /// Lists all entries, one directory at a time. Objects sealed or removed concurrently may or
-    /// may not appear. Items fail with `Io`.
-    pub fn list(&self) -> Listing {
-        Listing { store: self.clone(), next_leaf: 0, directory: None }
-    }
-
-    /// Compares the content of one object with its checksums. Fails with `NotFound` or `BadChecksum`.
-    pub fn verify(&self, name: ObjectName) -> Result<()> {
-        SealedObject::open(&self.path_of(name), name)?.verify()
-    }
-
-    /// Verifies all objects and calls `bad` for each corrupt object (the message names it) and each
-    /// foreign file. Slow: run it in the background. Fails with `Io` if a directory cannot be read.
-    pub fn check(&self, depth: Depth, bad: &mut dyn FnMut(&FsError)) -> Result<Checked> {
-        let mut checked = Checked::default();
-        for entry in self.list() {
-            let (name, bytes) = match entry? {
-                Entry::Object { name, bytes, .. } => (name, bytes),
-                Entry::Foreign(path) => {
-                    checked.foreign += 1;
-                    let text = format!("{} is not an object", path.display());
-                    bad(&FsError::new(Code::Invalid, text));
-                    continue;
-                }
-            };
-            let result = match depth {
-                Depth::Footers => SealedObject::open(&self.path_of(name), name).map(drop),
-                Depth::Content => self.verify(name),
-            };
-            match result {
-                // Removed since it was listed.
-                Err(err) if err.code == Code::NotFound => continue,
-                Err(err) => {
-                    checked.damaged += 1;
-                    bad(&err);
-                }
-                Ok(()) => {}
-            }
-            checked.objects += 1;
-            checked.bytes += bytes;
-        }
-        Ok(checked)
-    }
-}
-
 /// See [`ObjectStore::list`].
 pub struct Listing {
     store: ObjectStore,
     next_leaf: u16,
     directory: Option<(u16, ReadDir)>,
+}
+
+impl Listing {
+    pub(super) fn new(store: ObjectStore) -> Listing {
+        Listing { store, next_leaf: 0, directory: None }
+    }
 }
 
 impl Iterator for Listing {

@@ -34,13 +34,13 @@ mod read;
 mod recent_reads;
 #[cfg(test)]
 mod tests;
-mod whole;
+mod verify;
 mod writer;
 
 pub use access::{Objects, Replicated};
-pub use list::{Checked, Depth, Entry, Listing};
+pub use list::{Entry, Listing};
 pub use quarantine::{QuarantineEntry, Totals};
-pub use whole::Health;
+pub use verify::{Checked, Depth, Health};
 pub use writer::{Temp, Writer};
 
 use crate::Durability;
@@ -154,14 +154,36 @@ impl ObjectStore {
         Writer::new(self.clone(), name, len)
     }
 
+    /// Allocates a path for a temporary file. Leftovers are removed at the next start.
+    pub fn temp(&self) -> Temp {
+        let number = self.inner.next_temp.fetch_add(1, Ordering::Relaxed);
+        Temp::new(self.inner.dir.join(TEMP).join(number.to_string()))
+    }
+
+    /// Lists all entries, one directory at a time. Objects sealed or removed concurrently may or
+    /// may not appear. Items fail with `Io`.
+    pub fn list(&self) -> Listing {
+        Listing::new(self.clone())
+    }
+
+    /// Opens an object's file unverified, with its length; `None` if missing. Fails with `Io`.
+    pub fn file(&self, name: ObjectName) -> Result<Option<(File, u64)>> {
+        let path = self.path_of(name);
+        let opened = File::open(&path).and_then(|file| file.metadata().map(|m| (file, m.len())));
+        if_exists(opened).map_err(|e| disk::failed(format_args!("open {}", path.display()), &e))
+    }
+
+    /// The size of an object's file; `None` if it does not exist. Fails with `Io`.
+    pub fn file_len(&self, name: ObjectName) -> Result<Option<u64>> {
+        let path = self.path_of(name);
+        let len = fs::metadata(&path).map(|metadata| metadata.len());
+        if_exists(len).map_err(|e| disk::failed(format_args!("stat {}", path.display()), &e))
+    }
+
     /// Removes an object and returns whether it existed. Not synced: if a power loss restores it,
     /// it is collected again. Fails with `Io`.
     pub fn remove(&self, name: ObjectName) -> Result<bool> {
-        match fs::remove_file(self.path_of(name)) {
-            Ok(()) => Ok(true),
-            Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(err) => Err(disk::failed(format_args!("remove {}", name::text(name)), &err)),
-        }
+        found(fs::remove_file(self.path_of(name)), "remove", name)
     }
 
     /// Makes every sealed object durable; a no-op in `Strict` mode. In `Relaxed` mode, flush
@@ -207,6 +229,26 @@ impl ObjectStore {
         Space::of(&self.inner.dir)
     }
 
+    /// The object directory.
+    pub fn dir(&self) -> &Path {
+        &self.inner.dir
+    }
+
+    /// Formats an object name as `INO.BORN.N`.
+    pub fn text(name: ObjectName) -> String {
+        name::text(name)
+    }
+
+    /// Parses an object name of the form `INO.BORN.N`.
+    pub fn named(text: &str) -> Option<ObjectName> {
+        name::parse(text)
+    }
+
+    /// The path of an object's file, relative to the store directory.
+    pub fn place(name: ObjectName) -> String {
+        format!("{}/{}", name::leaf_dir(name::leaf(name.ino)), name::text(name))
+    }
+
     fn leaf_path(&self, leaf: u16) -> PathBuf {
         self.inner.dir.join(name::leaf_dir(leaf))
     }
@@ -233,6 +275,20 @@ impl ObjectStore {
         durable_leaves[usize::from(leaf)] = true;
         Ok(())
     }
+}
+
+/// Turns the error for a missing file into `None`.
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Whether an operation found the file of an object.
+fn found(done: io::Result<()>, operation: &str, name: ObjectName) -> Result<bool> {
+    let fail = |error| disk::failed(format_args!("{operation} {}", name::text(name)), &error);
+    Ok(if_exists(done).map_err(fail)?.is_some())
 }
 
 fn create_directory(path: &Path) -> Result<()> {

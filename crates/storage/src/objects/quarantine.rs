@@ -4,11 +4,11 @@
 //! each is in exactly one place after a crash.
 
 use super::read::SealedObject;
-use super::{ObjectStore, create_directory, name};
+use super::{ObjectStore, create_directory, found, name};
 use crate::disk;
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -50,11 +50,6 @@ impl Totals {
 }
 
 impl ObjectStore {
-    /// The object directory.
-    pub fn dir(&self) -> &Path {
-        &self.inner.dir
-    }
-
     /// Takes an object out of service, if it exists.
     pub fn quarantine(&self, name: ObjectName, now_s: i64) -> Result<()> {
         let mut totals = self.inner.quarantine.lock();
@@ -135,13 +130,4 @@ impl ObjectStore {
 fn parse(file_name: &str) -> Option<(ObjectName, i64)> {
     let (name, since_s) = file_name.split_once('@')?;
     Some((name::parse(name)?, since_s.parse().ok()?))
-}
-
-/// Whether an operation found its file.
-fn found(done: io::Result<()>, operation: &str, name: ObjectName) -> Result<bool> {
-    match done {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(disk::failed(format_args!("{operation} {}", name::text(name)), &error)),
-    }
 }

@@ -39,7 +39,7 @@ impl ObjectStore {
         self.inner.bytes_read.fetch_add(bytes.len() as u64, Ordering::Relaxed);
     }
 
-    fn sealed(&self, name: ObjectName) -> Result<SealedObject> {
+    pub(super) fn sealed(&self, name: ObjectName) -> Result<SealedObject> {
         SealedObject::open(&self.path_of(name), name)
     }
 

@@ -2,7 +2,7 @@
 
 use super::direct::Output;
 use super::read::SealedObject;
-use super::{OBJECT_MAX, ObjectStore, TEMP, UNSYNCED_MAX, format, name};
+use super::{OBJECT_MAX, ObjectStore, UNSYNCED_MAX, format, name};
 use crate::Durability;
 use crate::disk;
 use dfs_core::checksum;
@@ -36,6 +36,10 @@ pub struct Temp {
 }
 
 impl Temp {
+    pub(super) fn new(path: PathBuf) -> Temp {
+        Temp { path, renamed: false }
+    }
+
     /// The path at which to create the file.
     pub fn path(&self) -> &Path {
         &self.path
@@ -50,14 +54,6 @@ impl Drop for Temp {
         {
             tracing::warn!(path = %self.path.display(), %err, "cannot remove a temp file");
         }
-    }
-}
-
-impl ObjectStore {
-    /// Allocates a path for a temporary file. Leftovers are removed at the next start.
-    pub fn temp(&self) -> Temp {
-        let number = self.inner.next_temp.fetch_add(1, Ordering::Relaxed);
-        Temp { path: self.inner.dir.join(TEMP).join(number.to_string()), renamed: false }
     }
 }
 

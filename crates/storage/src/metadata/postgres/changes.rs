@@ -81,7 +81,8 @@ impl Changes {
     pub(super) fn fenced(
         self,
         from: &Position,
-        (epoch, seq): (u16, Seq),
+        epoch: u16,
+        seq: Seq,
         durability: Durability,
     ) -> Query {
         let Changes { mut query, parts, inodes, mut returning, .. } = self;
@@ -168,11 +169,11 @@ impl Changes {
         let Some(count) = keys.first().map(Vec::len) else { return };
         let (names, arrays) = (table.names(count), self.arrays(&table.columns[..count], keys));
         let wanted = Vec::from_iter((0..count).map(|n| format!("key{n}"))).join(", ");
-        self.delete_where(table, (&arrays, &wanted), &format!("({names}) = ({wanted})"));
+        self.delete_where(table, &arrays, &wanted, &format!("({names}) = ({wanted})"));
     }
 
     /// Deletes the rows that meet `condition` for an element of `arrays`, which have these `names`.
-    fn delete_where(&mut self, table: &Table, (arrays, names): (&str, &str), condition: &str) {
+    fn delete_where(&mut self, table: &Table, arrays: &str, names: &str, condition: &str) {
         // `OFFSET` forces one lookup per element. For a join with a table that has few live rows,
         // the planner reads the whole index, with all dead ones.
         self.parts.push(format!(
@@ -335,7 +336,7 @@ impl Changes {
         if !ranges.is_empty() {
             let arrays = self.arrays(&[("", Kind::Int); 3], ranges);
             let condition = "sid = session AND op BETWEEN low AND high";
-            self.delete_where(&table::ANSWER, (&arrays, "session, low, high"), condition);
+            self.delete_where(&table::ANSWER, &arrays, "session, low, high", condition);
         }
     }
 }

@@ -143,9 +143,9 @@ async fn record_rollback(
     }
     let suspends = expected.has_lost_durable_commits(found);
     batch.numbers.extend(suspends.then_some((SUSPENDED.into(), 1)));
-    let next = (found.epoch.max(expected.confirmed.epoch), found.seq);
+    let epoch = found.epoch.max(expected.confirmed.epoch);
     let changes = Changes::of(&batch, &Hints::default())?;
-    connection.query_once(&changes.fenced(found, next, Durability::Strict)).await?;
+    connection.query_once(&changes.fenced(found, epoch, found.seq, Durability::Strict)).await?;
     if suspends {
         tracing::error!("no file data is deleted until `dfs gc --accept-history` is run");
     }

@@ -134,11 +134,11 @@ impl PostgresStore {
         })?;
         let shared = connection.clone();
         let mut position = self.step(async move { begin_import(&shared, key).await })?;
-        let to = (epoch.max(position.epoch), seq);
+        let epoch = epoch.max(position.epoch);
         let mut write = |batch: &Batch| {
-            let query =
-                Changes::of(batch, &Hints::default())?.fenced(&position, to, Durability::Strict);
-            (position.epoch, position.seq) = to;
+            let changes = Changes::of(batch, &Hints::default())?;
+            let query = changes.fenced(&position, epoch, seq, Durability::Strict);
+            (position.epoch, position.seq) = (epoch, seq);
             let shared = connection.clone();
             self.step(async move { shared.query_once(&query).await.map(drop) })
         };

@@ -174,12 +174,13 @@ async fn send(
     mut changes: Changes,
     durability: Durability,
 ) -> Result<Position> {
-    let (to, keys) = ((from.epoch, seq), std::mem::take(&mut changes.keys));
-    let mut sent = database.commit(&changes.fenced(from, to, durability)).await;
+    let keys = std::mem::take(&mut changes.keys);
+    let mut sent = database.commit(&changes.fenced(from, from.epoch, seq, durability)).await;
     if matches!(sent, Err(Failure::Mismatch(_))) {
         // An attempt whose connection broke may have taken effect, but without reaching a
         // synchronous standby. Reading the position would not wait for the standby; a write does.
-        let confirm = Changes::none().fenced(&Position { seq, ..*from }, to, durability);
+        let confirm =
+            Changes::none().fenced(&Position { seq, ..*from }, from.epoch, seq, durability);
         sent = database.commit(&confirm).await.map_err(|_| {
             Failure::Mismatch(format!("commit {seq} was refused: the database has left {from}"))
         });
