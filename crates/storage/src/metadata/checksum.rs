@@ -1,8 +1,9 @@
 //! The checksum of a metadata row, independent of the database that stores it.
 //!
-//! It is the CRC-32C of the table name and of every column in order, the key included, so a row that
-//! is found under another key or in another table fails too. An integer is the byte 1 and 8 bytes,
-//! little-endian. A string or byte string is the byte 2, its length as 8 bytes, and its bytes.
+//! It is the CRC-32C of the table name and of every column in order, the key included, so a row
+//! that is found under another key or in another table fails too. An integer is the byte 1 and 8
+//! bytes, little-endian. A string or byte string is the byte 2, its length as 8 bytes, and its
+//! bytes.
 
 use dfs_core::{Code, FsError};
 

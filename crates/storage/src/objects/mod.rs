@@ -15,14 +15,15 @@
 //! one journal commit in the underlying file system.
 //!
 //! Large objects use direct I/O for the write and for the first read: they must reach the disk
-//! before the reply, and clients cache what they read ([`direct`], docs/internals/design/data-path.md).
+//! before the reply, and clients cache what they read ([`direct`],
+//! docs/internals/design/data-path.md).
 //!
 //! Every method may block on the disk. Each read verifies the footer, the checksum table and every
 //! block it touches, so a corrupt object fails with `BadChecksum` and is never served.
 //! [`ObjectStore::check`] detects corruption before a reader does.
 //!
-//! Lock order: `sealing`, `durable_leaves` and `unsynced` are never held together; `flushing` is taken
-//! before `unsynced`.
+//! Lock order: `sealing`, `durable_leaves` and `unsynced` are never held together; `flushing` is
+//! taken before `unsynced`.
 
 mod access;
 mod compat;

@@ -71,7 +71,8 @@ impl ObjectStore {
         Health { len: sealed.len(), bad, lost: None }
     }
 
-    /// Compares the content of one object with its checksums. Fails with `NotFound` or `BadChecksum`.
+    /// Compares the content of one object with its checksums. Fails with `NotFound` or
+    /// `BadChecksum`.
     pub fn verify(&self, name: ObjectName) -> Result<()> {
         self.sealed(name)?.verify()
     }

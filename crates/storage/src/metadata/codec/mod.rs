@@ -1,7 +1,8 @@
 //! The encoding of a batch as a log record. It is a protocol buffer message whose fields may only
 //! be added. A row without its inner message is a deletion.
 //!
-//! A stripe whose previous row is in memory is stored as a patch (`docs/internals/design/durability.md`).
+//! A stripe whose previous row is in memory is stored as a patch
+//! (`docs/internals/design/durability.md`).
 
 pub mod attr;
 mod count;

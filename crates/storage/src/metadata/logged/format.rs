@@ -21,8 +21,8 @@ pub(super) const HEADER: usize = 20;
 pub(super) const HEAD: usize = 8;
 /// Bytes of a body in front of its payload.
 pub(super) const DURABLE: usize = 8;
-/// Longest body in which a flipped bit is looked for. A torn body of this length passes for one with
-/// a flipped bit in 0.2 % of cases.
+/// Longest body in which a flipped bit is looked for. A torn body of this length passes for one
+/// with a flipped bit in 0.2 % of cases.
 const BIT_SEARCH_MAX: usize = 1 << 20;
 /// The search for later records checksums at most this many times the length of the file.
 const SEARCH_WORK: usize = 16;
@@ -78,7 +78,8 @@ impl<'a> Segment<'a> {
         let (found, expected) = (bytes.get(..HEADER)?, header(generation));
         let fields = [0..8, 8..16, 16..HEADER].into_iter();
         let equal = fields.filter(|field| found[field.clone()] == expected[field.clone()]).count();
-        // One flipped bit can turn the generation of the other file into this one. Its checksum tells.
+        // One flipped bit can turn the generation of the other file into this one. Its checksum
+        // tells.
         let is_other_file = [-2, -1, 1, 2]
             .iter()
             .any(|&offset| found[16..] == header(generation.wrapping_add_signed(offset))[16..]);
@@ -105,7 +106,8 @@ impl<'a> Segment<'a> {
         self.has_flipped_bit(end) || self.was_synced(end)
     }
 
-    /// Whether the record at `at` is one bit away from a valid one. A torn write loses whole sectors.
+    /// Whether the record at `at` is one bit away from a valid one. A torn write loses whole
+    /// sectors.
     fn has_flipped_bit(&self, at: usize) -> bool {
         let Some((len, sum)) = self.head(at) else { return false };
         let fits = |len| self.body(at, len).is_some_and(|b| checksum(self.generation, b) == sum);

@@ -1,6 +1,6 @@
-//! A write-ahead log in front of a store (`docs/internals/design/durability.md`). A commit appends a log
-//! record and keeps its rows in memory; a background thread applies many commits to the store at a
-//! time.
+//! A write-ahead log in front of a store (`docs/internals/design/durability.md`). A commit appends
+//! a log record and keeps its rows in memory; a background thread applies many commits to the store
+//! at a time.
 //!
 //! The log is authoritative and the store lags behind it. Every read overlays the unapplied rows on
 //! the store. Opening the store replays the log first.

@@ -165,8 +165,8 @@ fn plan_open(position: Position, files: &[Vec<u8>; 2]) -> Replay<'_> {
     replay
 }
 
-/// Earlier releases replay both files, part of which the store already holds. Replaying only some of
-/// the records could therefore roll it back.
+/// Earlier releases replay both files, part of which the store already holds. Replaying only some
+/// of the records could therefore roll it back.
 fn plan_legacy(files: &[Vec<u8>; 2]) -> Replay<'_> {
     let mut legacy: Vec<_> = segments(files).filter(|segment| segment.is_legacy).collect();
     legacy.sort_by_key(|segment| segment.generation);

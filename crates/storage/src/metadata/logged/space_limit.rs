@@ -1,5 +1,5 @@
-//! Bounds the rows that are logged but not applied. A store that has no space to apply them could not
-//! free any either.
+//! Bounds the rows that are logged but not applied. A store that has no space to apply them could
+//! not free any either.
 
 use crate::disk::Space;
 use dfs_core::{Code, FsError, Result};

@@ -1,4 +1,5 @@
-//! The metadata in PostgreSQL, where a standby name server can take it over (`docs/admin/postgresql.md`).
+//! The metadata in PostgreSQL, where a standby name server can take it over
+//! (`docs/admin/postgresql.md`).
 //!
 //! The rows are those of the SQLite store; the attributes of an inode are one value
 //! (`codec/attr.rs`). Invariants:
