@@ -1,7 +1,7 @@
 //! The whole-file API, for programs that read and write directly at the file stores.
 
 use super::naming::{place_of, written_with};
-use super::{COPY, Cluster};
+use super::{COPY, Cluster, server_user};
 use crate::paths::{Filter, Place};
 use crate::storeserver::names::object_of;
 use dfs_core::attr::Kind;
@@ -10,7 +10,6 @@ use dfs_core::stores::key_of;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::extent_to;
 use dfs_proto::v1;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ impl Cluster {
     pub async fn do_create(&self, path: &str) -> Result<v1::DoCreateRep> {
         self.is_ready()?;
         let (path, place) = place_of(path)?;
-        match self.paths.stat(&Cluster::user(), &place).await {
+        match self.namer.paths.stat(&server_user(), &place).await {
             Ok(found) if found.kind == Kind::Directory => {
                 return Err(FsError::new(Code::IsDirectory, format!("{path} is a directory")));
             }
@@ -37,24 +36,28 @@ impl Cluster {
         // The first store of an earlier release forwards an interrupted stream as a complete one.
         let is_current = |first: &String| self.registry().instance(first).is_some();
         let doubtful = stores.split_first().filter(|(first, _)| !is_current(first));
-        self.naming.expect(&path, version, doubtful.map_or(Vec::new(), |(_, rest)| rest.to_vec()));
+        self.namer.queue.expect(
+            &path,
+            version,
+            doubtful.map_or(Vec::new(), |(_, rest)| rest.to_vec()),
+        );
         Ok(v1::DoCreateRep { stores, version, ..v1::DoCreateRep::default() })
     }
 
     /// Removes a file and its replicas. Fails with `NotFound` or `IsDirectory`.
     pub async fn do_delete(self: &Arc<Self>, path: &str) -> Result<()> {
         let (path, place) = place_of(path)?;
-        let found = self.paths.stat(&Cluster::user(), &place).await?;
+        let found = self.namer.paths.stat(&server_user(), &place).await?;
         if found.kind == Kind::Directory {
             return Err(FsError::new(Code::IsDirectory, format!("{path} is a directory")));
         }
         let holders = self.senders(&path, &place).await?;
-        self.paths.remove(&Cluster::user(), &place, false).await?;
+        self.namer.paths.remove(&server_user(), &place, false).await?;
         let version = self.number().await?;
         for store in holders {
             let request =
                 v1::DeleteCopyReq { name: path.clone(), version, ..v1::DeleteCopyReq::default() };
-            let mut client = FileStoreClient::new(self.peers.to(&store)?);
+            let mut client = self.client.peers.store(&store)?;
             if let Err(error) = self.reply_of(&store, COPY, client.delete(request)).await {
                 // Another store gets the tombstone instead.
                 tracing::info!(store, %error, "cannot send a deletion to a file store");
@@ -67,8 +70,8 @@ impl Cluster {
     pub async fn do_read(&self, path: &str, off: u64) -> Result<v1::DoReadRep> {
         self.is_ready()?;
         let (path, place) = place_of(path)?;
-        let file = self.paths.layout(&Cluster::user(), &place, off).await?;
-        let written = written_with(&path, &self.path_record(&path).await?, &file);
+        let file = self.namer.paths.layout(&server_user(), &place, off).await?;
+        let written = written_with(&path, &self.namer.path_record(&path).await?, &file);
         let (attr, extents) = file;
         let stores = match off {
             0 => self.readers(&path, self.senders(&path, &place).await?, written)?,
@@ -120,7 +123,7 @@ impl Cluster {
     /// The stores that hold the file or its first object. If none does, its replica set.
     async fn senders(&self, path: &str, place: &Place) -> Result<Vec<String>> {
         let mut stores: BTreeSet<String> = self.holders(path)?.into_iter().collect();
-        let (_, extents) = self.paths.layout(&Cluster::user(), place, 0).await?;
+        let (_, extents) = self.namer.paths.layout(&server_user(), place, 0).await?;
         let object = extents.iter().find_map(|extent| match extent.source {
             Source::Object(name, _) => Some(name),
             Source::Inline(_) | Source::Hole => None,
@@ -137,10 +140,10 @@ impl Cluster {
     /// The paths of the files that match `glob`, sorted.
     pub async fn list(&self, glob: &str) -> Result<Vec<String>> {
         let filter = Filter::new(true, glob.trim_start_matches('/'))?;
-        let (user, root) = (Cluster::user(), Place::Path(Vec::new()));
+        let (user, root) = (server_user(), Place::Path(Vec::new()));
         let (mut names, mut after) = (Vec::new(), Vec::new());
         loop {
-            let page = self.paths.list(&user, &root, &filter, 0, after).await?;
+            let page = self.namer.paths.list(&user, &root, &filter, 0, after).await?;
             let files = page
                 .found
                 .into_iter()

@@ -8,7 +8,7 @@
 mod clones;
 mod compat;
 mod files;
-mod maintenance;
+mod inventory;
 mod naming;
 mod objects;
 mod orders;
@@ -22,31 +22,36 @@ mod renewal;
 mod repair;
 mod replica_map;
 mod storage;
+mod store_client;
+mod store_lists;
 mod surplus;
 mod table;
 mod unmetered;
-mod watermark;
 
 use crate::coordination::Key;
 use crate::nameserver::NameServer;
 use crate::paths::{Paths, User};
 use crate::storeserver::Peers;
 use crate::storeserver::names::cluster_of;
+use dfs_core::Result;
 use dfs_core::access::Credentials;
 use dfs_core::stores::Stripes;
-use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::identity_to;
 use dfs_proto::v1;
+use inventory::Inventory;
+use naming::{Namer, NamingQueue};
+use parking_lot::Mutex;
 pub use probe::{Membership, Prober, Replica};
-use records::Records;
+use records::RecordWriter;
 pub use replica_map::Replicas;
-use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 pub use storage::storage;
-use tokio::sync::Notify;
+use store_client::StoreClient;
+use store_lists::StoreLists;
+use surplus::SurplusDropper;
 
 /// The timeout for any request to a store, including copying an object.
 const COPY: Duration = Duration::from_secs(60);
@@ -86,30 +91,15 @@ impl Default for Plan {
 /// The leader's coordinator for the file stores.
 pub struct Cluster {
     server: Arc<NameServer>,
-    paths: Paths,
     replicas: Arc<Replicas>,
     /// This server's advertised address.
     address: String,
-    /// The absent and the listed stores as last written. Held while any list of stores is written.
-    noted: tokio::sync::Mutex<[Option<BTreeSet<String>>; 2]>,
-    /// Held while a store's ID is compared with those of the others.
-    claims: tokio::sync::Mutex<clones::Claims>,
-    peers: Peers,
-    records: Records,
-    naming: naming::NamingQueue,
-    /// Names that stores have reported since the last check.
-    recent: Mutex<BTreeSet<String>>,
-    /// Replicas with a lower version are obsolete.
-    minver: AtomicU64,
-    /// A fencing token, higher than that of every previous leader.
-    leader: AtomicU64,
-    /// The number of missing replicas at the last full pass.
-    missing: AtomicU64,
-    /// Wakes the repair loop.
-    changed: Notify,
-    /// Held from confirming replicas to dropping others, so that two drops cannot each rely on the
-    /// replica that the other removes.
-    dropping: tokio::sync::Mutex<surplus::UnansweredDrops>,
+    client: Arc<StoreClient>,
+    inventory: Arc<Inventory>,
+    lists: StoreLists,
+    claims: clones::Claims,
+    namer: Arc<Namer>,
+    dropper: SurplusDropper,
     rebalance: Mutex<v1::RebalanceProgress>,
 }
 
@@ -130,32 +120,43 @@ impl Cluster {
         peers: Peers,
     ) -> Result<Arc<Cluster>> {
         let minver = replicas.oracle.get(Key::Minver).await?;
-        let naming = naming::NamingQueue::new(replicas.oracle.get(Key::Maxver).await?);
+        let queue = NamingQueue::new(replicas.oracle.get(Key::Maxver).await?);
+        replicas.minver.store(minver, Ordering::Release);
         replicas.connect(peers.clone());
+        let (records, leader, written, unanswered, claims) = Default::default();
+        let inventory =
+            Arc::new(Inventory { server: server.clone(), replicas: replicas.clone(), records });
+        let namer = Arc::new(Namer {
+            server: server.clone(),
+            replicas: replicas.clone(),
+            inventory: inventory.clone(),
+            paths: Paths::own(server.clone()),
+            peers: peers.clone(),
+            queue,
+        });
+        let client = Arc::new(StoreClient {
+            server: server.clone(),
+            replicas: replicas.clone(),
+            peers,
+            leader,
+        });
         let rate_bytes = replicas.plan.rebalance_rate;
         Ok(Arc::new(Cluster {
-            paths: Paths::own(server.clone()),
+            lists: StoreLists { replicas: replicas.clone(), time: server.clock.clone(), written },
+            dropper: SurplusDropper {
+                replicas: replicas.clone(),
+                client: client.clone(),
+                unanswered,
+            },
             server,
             replicas,
             address,
-            claims: tokio::sync::Mutex::default(),
-            noted: Default::default(),
-            peers,
-            records: Records::default(),
-            naming,
-            recent: Mutex::default(),
-            minver: AtomicU64::new(minver),
-            leader: AtomicU64::new(0),
-            missing: AtomicU64::new(0),
-            changed: Notify::new(),
-            dropping: Default::default(),
+            client,
+            inventory,
+            claims,
+            namer,
             rebalance: Mutex::new(v1::RebalanceProgress { rate_bytes, ..Default::default() }),
         }))
-    }
-
-    /// The identity for the server's own file operations.
-    fn user() -> User {
-        User { who: Credentials::root(), client: "file store".into() }
     }
 
     /// The stores, and the version for upcoming writes.
@@ -185,43 +186,10 @@ impl Cluster {
             missing: self.missing.load(Ordering::Relaxed),
             leader: self.address.clone(),
             min_write_replicas: self.plan.min_write_replicas as u32,
-            rebalance: self.is_shared().then(|| self.rebalance_progress().clone()),
-            maintenance: self.maintenance_windows(),
-            maintenance_overridden: self.is_maintenance_overridden(),
+            rebalance: self.is_shared().then(|| self.rebalance.lock().clone()),
+            maintenance: self.lists.maintenance_windows(),
+            maintenance_overridden: self.lists.is_maintenance_overridden(),
             ..v1::StoresRep::default()
-        }
-    }
-
-    /// Runs blocking disk work off the async workers.
-    async fn spawn_blocking<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Cluster) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let me = self.clone();
-        let done = self.server.spawn_blocking(async move { work(&me) });
-        done.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))?
-    }
-
-    /// Persists a changed membership for the next leader. A failure is retried at the next check.
-    async fn record_membership(&self) {
-        let mut noted = self.noted.lock().await;
-        let (stores, absent) = {
-            let registry = self.registry();
-            (registry.addresses(), registry.absent().clone())
-        };
-        // In this order, a store that is leaving the membership is always in one of the lists.
-        for ((key, stores), noted) in
-            [(Key::Absent, absent), (Key::StoreRegistry, stores)].into_iter().zip(&mut *noted)
-        {
-            if !self.is_shared() || noted.as_ref() == Some(&stores) {
-                continue;
-            }
-            match self.oracle.set_stores(key, &stores).await {
-                Ok(()) => *noted = Some(stores),
-                Err(error) => {
-                    return tracing::warn!(%error, "cannot record the list of file stores");
-                }
-            }
         }
     }
 
@@ -230,7 +198,7 @@ impl Cluster {
         let now = self.now();
         let info = self.with_count(info);
         let registered = self.registry().seen(info, now);
-        let minver = self.minver.load(Ordering::Acquire);
+        let minver = self.minver();
         let cluster = self.info();
         let identity = Some(identity_to(self.server.history.identity()));
         v1::HeartBeatRep { registered, minver, cluster, identity, ..v1::HeartBeatRep::default() }
@@ -245,39 +213,56 @@ impl Cluster {
         let stores = self.registry().infos().into_iter().map(short);
         self.is_shared().then(|| v1::ClusterInfo {
             id: cluster_of(&self.server.cookie_key()),
-            leader: self.leader.load(Ordering::Acquire),
+            leader: self.client.leader.load(Ordering::Acquire),
             stores: stores.collect(),
             replicas: self.plan.replicas as u32,
             width: self.plan.stripes.width,
             absent: self.absent(),
-            maintenance: match self.is_maintenance_overridden() {
+            maintenance: match self.lists.is_maintenance_overridden() {
                 true => Vec::new(),
-                false => self.maintenance_windows(),
+                false => self.lists.maintenance_windows(),
             },
         })
     }
 
-    fn knows(&self, store: &str) -> bool {
-        let registry = self.registry();
-        registry.addresses().contains(store) || registry.absent().contains(store)
-    }
-
     /// Starts draining a store, or with `undo` lets it accept new data again.
     pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
-        let _alone = self.noted.lock().await;
-        let mut draining = self.registry().draining.clone();
-        if !draining.remove(store) && !self.knows(store) {
-            return Err(FsError::new(Code::NotFound, format!("there is no file store {store}")));
-        }
-        draining.extend((!undo).then(|| store.to_owned()));
-        self.oracle.set_stores(Key::Draining, &draining).await?;
-        self.registry().draining = draining;
-        if !undo {
-            self.registry().abandon(store);
-        }
-        self.changed.notify_one();
-        Ok(())
+        self.lists.drain(store, undo).await
     }
+
+    /// Puts a store into maintenance for `duration` from now, or with `None` ends its maintenance.
+    /// Fails with `NotFound` for an unknown store, and with `Busy` while repair is unfinished.
+    pub async fn set_maintenance(&self, store: &str, duration: Option<Duration>) -> Result<()> {
+        self.lists.set_maintenance(store, duration).await
+    }
+
+    /// Records a replica or tombstone that a store reports. With `is_new`, succeeds only once the
+    /// file has its directory entry, and fails with `Grace` if the store is not registered.
+    pub async fn got(self: &Arc<Self>, store: &str, copy: v1::Copy, is_new: bool) -> Result<()> {
+        self.namer.record_replica(store, copy, is_new).await
+    }
+
+    /// Settles queued paths and removes old records until the process ends.
+    pub async fn keep_naming(self: Arc<Self>) {
+        self.namer.run().await;
+    }
+
+    /// Keeps the copy of the metadata in the file stores up to date until the process ends.
+    pub async fn keep_records(self: Arc<Self>) {
+        let (server, replicas) = (self.server.clone(), self.replicas.clone());
+        let records = self.inventory.records.clone();
+        RecordWriter { server, replicas, records }.run().await;
+    }
+
+    /// Rebalances, and ends maintenance windows, until the process ends.
+    pub async fn keep_balanced(self: Arc<Self>) {
+        tokio::join!(rebalance::run(&self), self.lists.keep_expiring());
+    }
+}
+
+/// The identity for the server's own file operations.
+fn server_user() -> User {
+    User { who: Credentials::root(), client: "file store".into() }
 }
 
 // Items of earlier releases.

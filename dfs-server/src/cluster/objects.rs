@@ -14,7 +14,6 @@ use dfs_proto::blocks::{self, Digest};
 use dfs_proto::convert::extent_to;
 use dfs_proto::objects::ObjectReader;
 use dfs_proto::replication::Quorum;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
@@ -119,7 +118,7 @@ impl Replicas {
             stores = self.with_room(self.key(first)).ok()?;
         }
         for store in stores {
-            let mut client = FileStoreClient::new(peers.to(&store).ok()?);
+            let mut client = peers.store(&store).ok()?;
             match self.reply_of(&store, HASH_TIMEOUT, client.hash(request.clone())).await {
                 Ok(reply) => {
                     let digests = blocks::decode(&reply.digests).ok()?;

@@ -1,6 +1,6 @@
 //! Has the stores execute the orders of a repair, such that a slow one delays no other.
 
-use super::Cluster;
+use super::store_client::StoreClient;
 use crate::storeserver::execute;
 use crate::timers::timers;
 use dfs_core::stores::{Holders, Order, newest};
@@ -27,7 +27,7 @@ pub(super) fn with_best_source(order: Order, holders: &Holders, stores: &[StoreI
     Order::Copy { from, to, version }
 }
 
-impl Cluster {
+impl StoreClient {
     /// Returns how many orders succeeded. Those that a store has not begun within one repair
     /// interval are left to the next pass.
     pub(super) async fn execute(&self, orders: Vec<(String, Order)>) -> usize {
@@ -49,7 +49,9 @@ impl Cluster {
                 && Instant::now() < until
                 && let Some((name, order)) = orders.next()
             {
-                running.push(self.unless_down(&store, Box::pin(execute(&self.peers, name, order))));
+                running.push(
+                    self.replicas.unless_down(&store, Box::pin(execute(&self.peers, name, order))),
+                );
             }
             match running.next().await {
                 Some(Ok(())) => done += 1,

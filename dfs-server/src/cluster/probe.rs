@@ -3,14 +3,10 @@
 //! The replica table only says which stores to ask first. It lags behind new writes, and it does
 //! not know about files that were lost on a store's disk. Nothing here deletes a replica.
 
-use super::{COPY, Cluster, SOON};
+use super::Cluster;
 use crate::storage::objects::{Depth, Health, ObjectStore};
 use dfs_core::extent::ObjectName;
-use dfs_core::{Code, FsError, Result};
-use dfs_proto::convert::{object_to, range_from};
-use dfs_proto::objects;
-use dfs_proto::v1::file_store_client::FileStoreClient;
-use dfs_proto::v1::{ReadObjectReq, ReplicaState, VerifyReq};
+use dfs_core::{FsError, Result};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,85 +85,17 @@ impl Cluster {
 
     /// Waits until the stores have registered with a new leader, or their time to do so is over.
     pub async fn await_registration(&self) {
-        while self.is_ready().is_err() {
-            tokio::time::sleep(SOON).await;
-        }
+        self.await_ready().await;
     }
 
     /// Reads an object of `len` bytes from one store, which verifies it.
     pub async fn read_replica(&self, store: &str, object: ObjectName, len: u64) -> Result<Vec<u8>> {
-        let path = ObjectStore::text(object);
-        let (request, mut pieces) = (ReadObjectReq { path, len, ..Default::default() }, Vec::new());
-        let read = objects::read(self.peers()?.route(store)?, request, &mut pieces);
-        self.unless_down(store, Box::pin(read)).await?;
-        Ok(pieces.concat())
+        self.client.read_replica(store, object, len).await
     }
 
     /// Has `store` rewrite its corrupt replica from the store `from`.
     pub async fn repair_replica(&self, store: &str, object: ObjectName, from: &str) -> Result<()> {
-        match self.verify(store, &[object], Depth::Content, from).await?.pop().flatten() {
-            Some(health) if !health.is_intact() => {
-                Err(FsError::new(Code::BadChecksum, "the new replica is corrupt as well"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The health of each object's replica on one store; `None` where it holds none.
-    pub(super) async fn verify(
-        &self,
-        store: &str,
-        objects: &[ObjectName],
-        depth: Depth,
-        repair_from: &str,
-    ) -> Result<Vec<Option<Health>>> {
-        let request = VerifyReq {
-            objects: objects.iter().copied().map(object_to).collect(),
-            data: depth == Depth::Content,
-            repair_from: repair_from.into(),
-        };
-        let mut client = FileStoreClient::new(self.peers()?.to(store)?);
-        match self.reply_of(store, COPY, client.verify(request)).await {
-            Ok(reply) => Ok(reply.replicas.into_iter().map(health_from).collect()),
-            // A store of an earlier release cannot verify on request: trust its report.
-            Err(error) if error.code == Code::TooOld && depth == Depth::Footers => {
-                objects.iter().map(|object| self.reported(store, *object)).collect()
-            }
-            Err(error) if error.code == Code::TooOld && repair_from.is_empty() => {
-                Box::pin(self.verify_by_reading(store, objects)).await
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// For a store without `Verify`: a replica is intact if the store can send all of it.
-    async fn verify_by_reading(
-        &self,
-        store: &str,
-        objects: &[ObjectName],
-    ) -> Result<Vec<Option<Health>>> {
-        let mut healths = Vec::new();
-        for object in objects {
-            let Some(health) = self.reported(store, *object)? else {
-                healths.push(None);
-                continue;
-            };
-            healths.push(match self.read_replica(store, *object, health.len).await {
-                Ok(_) => Some(health),
-                Err(error) if error.code == Code::NotFound => None,
-                Err(error) if error.code == Code::BadChecksum => {
-                    Some(Health { lost: Some(Health::UNREADABLE), ..health })
-                }
-                Err(error) => return Err(error),
-            });
-        }
-        Ok(healths)
-    }
-
-    fn reported(&self, store: &str, object: ObjectName) -> Result<Option<Health>> {
-        let copy = self.table.holders(&ObjectStore::text(object))?.remove(store);
-        let copy = copy.filter(|copy| !copy.tombstone);
-        Ok(copy.map(|copy| Health { len: copy.len, bad: Vec::new(), lost: None }))
+        self.client.repair_replica(store, object, from).await
     }
 }
 
@@ -222,7 +150,7 @@ impl Prober {
         let cluster = &self.cluster;
         let replies = by_store.iter().map(|(store, indexes)| {
             let objects: Vec<_> = indexes.iter().map(|index| objects[*index]).collect();
-            async move { cluster.verify(store, &objects, depth, "").await }
+            async move { cluster.client.verify(store, &objects, depth, "").await }
         });
         let replies = join_all(replies.collect::<Vec<_>>()).await;
         for ((store, indexes), reply) in by_store.into_iter().zip(replies) {
@@ -239,12 +167,4 @@ impl Prober {
             }
         }
     }
-}
-
-fn health_from(state: ReplicaState) -> Option<Health> {
-    let ReplicaState { held, len, corrupt, unreadable } = state;
-    let known = Health::FAULTS.into_iter().find(|fault| *fault == unreadable);
-    let lost = (!unreadable.is_empty()).then(|| known.unwrap_or(Health::UNREADABLE));
-    let bad = corrupt.into_iter().map(|range| range_from(Some(range))).collect();
-    held.then_some(Health { len, bad, lost })
 }

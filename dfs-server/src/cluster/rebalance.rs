@@ -6,8 +6,8 @@
 //! while the stores are uneven, and not again after a fruitless search until they have changed.
 
 use super::Cluster;
+use super::inventory::Page;
 use super::records::place_of;
-use super::repair::Page;
 use super::surplus::Surplus;
 use super::table::Holders;
 use crate::storage::objects::ObjectStore;
@@ -17,10 +17,9 @@ use dfs_core::Result;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::stores::{Balance, Load, Move, Order};
 use dfs_proto::convert::store_from;
-use dfs_proto::v1::{self, RebalanceProgress};
+use dfs_proto::v1;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -59,8 +58,8 @@ struct Standstill {
     retry_at: Option<Instant>,
 }
 
-struct Rebalancer {
-    cluster: Arc<Cluster>,
+struct Rebalancer<'a> {
+    cluster: &'a Cluster,
     pass: Pass,
     standstill: Option<Standstill>,
     /// Full stores that replicas were moved from.
@@ -70,49 +69,29 @@ struct Rebalancer {
     last_moved_bytes: u64,
 }
 
-impl Cluster {
-    /// Rebalances, and ends maintenance windows, until the process ends.
-    pub async fn keep_balanced(self: Arc<Self>) {
-        let (cluster, pass) = (self.clone(), Pass::default());
-        let mut rebalancer = Rebalancer {
-            cluster,
-            pass,
-            standstill: None,
-            relieved: BTreeSet::new(),
-            moved_bytes: 0,
-            last_moved_bytes: 0,
-        };
-        let rebalancing = async {
-            loop {
-                sleep(INTERVAL).await;
-                if let Err(error) = Box::pin(rebalancer.step()).await {
-                    tracing::info!(%error, "cannot rebalance the file stores");
-                    sleep(timers().repair).await;
-                }
-            }
-        };
-        let expiring = async {
-            loop {
-                sleep(INTERVAL).await;
-                if let Err(error) = self.expire_maintenance().await {
-                    tracing::warn!(%error, "cannot end the maintenance of a file store");
-                }
-            }
-        };
-        tokio::join!(rebalancing, expiring);
+/// Rebalances until the process ends.
+pub(super) async fn run(cluster: &Cluster) {
+    let (pass, standstill, relieved, moved_bytes, last_moved_bytes) = Default::default();
+    let mut rebalancer =
+        Rebalancer { cluster, pass, standstill, relieved, moved_bytes, last_moved_bytes };
+    loop {
+        sleep(INTERVAL).await;
+        if let Err(error) = Box::pin(rebalancer.step()).await {
+            tracing::info!(%error, "cannot rebalance the file stores");
+            sleep(timers().repair).await;
+        }
     }
+}
 
-    pub(super) fn rebalance_progress(&self) -> MutexGuard<'_, RebalanceProgress> {
-        self.rebalance.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+impl Rebalancer<'_> {
     /// Why no replica may be moved now.
-    fn rebalance_obstacle(&self) -> Option<&'static str> {
-        let is_starting = self.is_ready().is_err()
-            || !self.server.references.is_counted()
-            || self.server.uploads.knows_uploads().is_err();
-        let (is_suspended, now) = (self.server.history.is_deletion_suspended(), self.now());
-        let registry = self.registry();
+    fn obstacle(&self) -> Option<&'static str> {
+        let cluster = self.cluster;
+        let is_starting = cluster.is_ready().is_err()
+            || !cluster.server.references.is_counted()
+            || cluster.server.uploads.knows_uploads().is_err();
+        let (is_suspended, now) = (cluster.server.history.is_deletion_suspended(), cluster.now());
+        let registry = cluster.registry();
         let obstacles = [
             (is_starting, "the name server is starting"),
             (is_suspended, "deletion is suspended"),
@@ -122,9 +101,7 @@ impl Cluster {
         ];
         obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
     }
-}
 
-impl Rebalancer {
     /// Checks the balance, and runs one round if necessary.
     async fn step(&mut self) -> Result<()> {
         let stores = self.cluster.registry().infos();
@@ -157,9 +134,9 @@ impl Rebalancer {
         });
         let obstacle = match &self.standstill {
             Some(_) => Some("moves have failed; see the name server's log"),
-            None => self.cluster.rebalance_obstacle(),
+            None => self.obstacle(),
         };
-        let mut progress = self.cluster.rebalance_progress();
+        let mut progress = self.cluster.rebalance.lock();
         let has_begun = progress.active && self.moved_bytes > 0;
         let is_active = progress.rate_bytes > 0
             && self.standstill.as_ref().is_none_or(|standstill| standstill.retry_at.is_some())
@@ -185,10 +162,10 @@ impl Rebalancer {
 
     /// Moves replicas until the stores are level, the pass ends or the figures are too old.
     async fn round(&mut self, mut balance: Balance) -> Result<()> {
-        let (cluster, until) = (self.cluster.clone(), Instant::now() + ROUND);
+        let (cluster, until) = (self.cluster, Instant::now() + ROUND);
         loop {
             let began = Instant::now();
-            let page = cluster.page(&self.pass.after).await?;
+            let page = cluster.inventory.page(&self.pass.after).await?;
             if page.is_empty() {
                 self.finish_pass(balance);
                 return Ok(());
@@ -198,11 +175,11 @@ impl Rebalancer {
             sleep(began.elapsed() * 3).await;
             while candidates.peek().is_some() {
                 let is_over = Instant::now() >= until || balance.is_level();
-                if is_over || cluster.rebalance_obstacle().is_some() {
+                if is_over || self.obstacle().is_some() {
                     return Ok(());
                 }
                 let batch = self.next_batch(&mut candidates, &mut balance);
-                cluster.rebalance_progress().remaining_bytes = balance.excess_bytes();
+                cluster.rebalance.lock().remaining_bytes = balance.excess_bytes();
                 let is_complete = self.transfer(batch).await?;
                 self.pass.has_failed |= !is_complete;
             }
@@ -218,7 +195,7 @@ impl Rebalancer {
     /// The names of a page, with the holders of those that may move: objects in use that have
     /// exactly their replicas. Repair and garbage collection take care of the others.
     async fn candidates(&self, mut page: Page) -> Result<Page> {
-        let demands = self.cluster.demands(&page).await?;
+        let demands = self.cluster.inventory.demands(&page).await?;
         for ((name, holders), demand) in page.iter_mut().zip(demands) {
             let is_record = |object| place_of(object).is_some() && demand.is_needed;
             let is_used = ObjectStore::named(name)
@@ -261,12 +238,12 @@ impl Rebalancer {
         if batch.is_empty() {
             return Ok(true);
         }
-        let (cluster, began) = (&self.cluster, Instant::now());
+        let (cluster, began) = (self.cluster, Instant::now());
         // The version of new data: a renewal that is in flight may not see the new replicas.
         let v1::StoresRep { version, stores, .. } = cluster.stores().await?;
         let copies = batch.iter().map(|Transfer { route, copy, .. }| {
             let order = Order::Copy { from: route.from.clone(), to: route.to.clone(), version };
-            execute(&cluster.peers, copy.name.clone(), order)
+            execute(&cluster.client.peers, copy.name.clone(), order)
         });
         let results = join_all(copies.collect::<Vec<_>>()).await;
         let bytes: u64 = batch.iter().map(|transfer| transfer.copy.len).sum();
@@ -290,9 +267,9 @@ impl Rebalancer {
             self.pass.has_moved = true;
         }
         // A replica that is left is surplus, and the repair loop drops one later.
-        is_complete &= Box::pin(cluster.drop_surplus(surplus)).await? == 0;
+        is_complete &= Box::pin(cluster.dropper.drop_surplus(surplus)).await? == 0;
         self.moved_bytes += copied;
-        cluster.rebalance_progress().moved_bytes = self.moved_bytes;
+        cluster.rebalance.lock().moved_bytes = self.moved_bytes;
         let rate = cluster.plan.rebalance_rate as f64;
         sleep_until(began + Duration::from_secs_f64(bytes as f64 / rate)).await;
         Ok(is_complete)

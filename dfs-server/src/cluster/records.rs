@@ -6,7 +6,8 @@
 //! of a newer one of its group exist. While deletion is suspended the stores may hold newer
 //! metadata than this name server, so no record is written and none is obsolete.
 
-use super::Cluster;
+use super::Replicas;
+use crate::nameserver::NameServer;
 use crate::storage::metadata::{self, Batch, MetaStore, Row, records};
 use crate::storage::objects::ObjectStore;
 use crate::timers::timers;
@@ -14,8 +15,9 @@ use dfs_core::callback::Item;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -52,14 +54,10 @@ pub fn place_of(name: ObjectName) -> Option<(u64, u32, u32)> {
 }
 
 impl Records {
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether a newer record has replaced this one; `None` if the object is not a record.
     pub fn is_old(&self, name: ObjectName) -> Option<bool> {
         let (group, ..) = place_of(name)?;
-        Some(self.lock().get(&group).is_some_and(|newest| name.born < *newest))
+        Some(self.0.lock().get(&group).is_some_and(|newest| name.born < *newest))
     }
 
     /// Notes the complete records among these parts. Returns the groups with a newer record that
@@ -74,14 +72,14 @@ impl Records {
                 self.saw(group, name.born);
             }
         }
-        let newest = self.lock();
+        let newest = self.0.lock();
         let interrupted = found.into_keys().filter(|(group, born)| newest.get(group) < Some(born));
         interrupted.map(|(group, _)| group).collect()
     }
 
     /// A group has a complete record with this version.
     fn saw(&self, group: u64, born: u64) {
-        let mut newest = self.lock();
+        let mut newest = self.0.lock();
         let newest = newest.entry(group).or_default();
         *newest = born.max(*newest);
     }
@@ -102,9 +100,16 @@ fn rows_of(store: &dyn MetaStore, cookie_key: [u8; 16], group: u64) -> Result<Ba
     Ok(batch)
 }
 
-impl Cluster {
-    /// Keeps the records up to date until the process ends.
-    pub async fn keep_records(self: Arc<Self>) {
+/// Writes the records of the groups that change.
+#[derive(Clone)]
+pub(super) struct RecordWriter {
+    pub(super) server: Arc<NameServer>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) records: Arc<Records>,
+}
+
+impl RecordWriter {
+    pub(super) async fn run(self) {
         let (mut changes, mut scan) = (self.server.changes.listen(), Some(Scan::Recent));
         let mut groups = BTreeSet::new();
         // The previous leader may have left changes out, and this one may not last long either.
@@ -124,12 +129,12 @@ impl Cluster {
             }
             groups.extend(self.server.activity.take_members_changed().then_some(MEMBERS_GROUP));
             if self.server.history.is_deletion_suspended() {
-                self.records.lock().clear();
+                self.records.0.lock().clear();
                 // Once this history is accepted, any record may be of the abandoned one.
                 (scan, is_behind) = (Some(Scan::All), false);
                 continue;
             }
-            if self.is_ready().is_err() {
+            if self.replicas.is_ready().is_err() {
                 continue;
             }
             is_behind = false;
@@ -166,12 +171,12 @@ impl Cluster {
     }
 
     /// The groups whose records have to be written.
-    async fn stale_groups(self: &Arc<Self>, scan: Scan) -> Result<BTreeSet<u64>> {
+    async fn stale_groups(&self, scan: Scan) -> Result<BTreeSet<u64>> {
         let me = self.clone();
         let looked = self.server.spawn_blocking(async move {
             let (mut after, mut parts) = (String::new(), Vec::new());
             loop {
-                let page = me.table.page(&after)?;
+                let page = me.replicas.table.page(&after)?;
                 let Some((last, _)) = page.last() else { break };
                 after.clone_from(last);
                 let live = page.iter().filter(|(_, all)| all.values().any(|copy| !copy.tombstone));
@@ -181,7 +186,7 @@ impl Cluster {
             let interrupted = me.records.load(&parts);
             me.server.store.index_names()?;
             let lately = me.server.clock.wall().seconds - LATELY;
-            let (known, mut stale) = (me.records.lock().clone(), interrupted);
+            let (known, mut stale) = (me.records.0.lock().clone(), interrupted);
             stale.extend(known.keys().filter(|_| scan == Scan::All));
             me.server.store.each_row(&mut |row| {
                 if let Ok(Row::Inode(row)) = row {
@@ -196,7 +201,7 @@ impl Cluster {
         looked.await.map_err(|_| FsError::new(Code::Io, "the metadata scan was interrupted"))?
     }
 
-    async fn record(self: &Arc<Self>, group: u64) -> Result<()> {
+    async fn record(&self, group: u64) -> Result<()> {
         let me = self.clone();
         let packed = self.server.spawn_blocking(async move {
             let mut rows = rows_of(&*me.server.store, me.server.cookie_key(), group)?;
@@ -205,12 +210,12 @@ impl Cluster {
         });
         let cut = |_| FsError::new(Code::Io, "the metadata read was interrupted");
         let packed = packed.await.map_err(cut)??;
-        let born = self.number().await?;
+        let born = self.replicas.number().await?;
         let parts: Vec<_> = packed.chunks(STRIPE_UNIT as usize).map(<[u8]>::to_vec).collect();
         for (part, bytes) in parts.iter().enumerate() {
             let n = (parts.len() as u32) << 16 | part as u32;
             let name = ObjectName { ino: Ino(RECORDS + group), born, n };
-            self.write(name, born, bytes.clone().into()).await?;
+            self.replicas.write(name, born, bytes.clone().into()).await?;
         }
         self.records.saw(group, born);
         Ok(())

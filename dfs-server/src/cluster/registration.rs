@@ -64,11 +64,13 @@ impl Cluster {
             self.check_identity(store, recorded).await?;
         }
         let known = self.registry().instance(store);
-        if known.is_some_and(|known| known != info.instance) && self.is_same_process(store).await {
+        if known.is_some_and(|known| known != info.instance)
+            && self.client.is_same_process(store).await
+        {
             let text = format!("another running file store announces {store}; check --advertise");
             return Err(FsError::new(Code::Invalid, text));
         }
-        Box::pin(self.claim(&info, store_id)).await?;
+        Box::pin(self.claims.claim(&self.client, &info, store_id)).await?;
         let progress = Progress(self.clone(), store.clone());
         progress.note();
         self.registry().restart(&info);
@@ -143,7 +145,10 @@ impl Registration {
 
     async fn enter_replicas(&mut self) -> Result<()> {
         let (store, copies) = (self.info.address.clone(), std::mem::take(&mut self.withheld));
-        self.cluster.spawn_blocking(move |cluster| cluster.table.add(&store, &copies)).await
+        self.cluster
+            .inventory
+            .spawn_blocking(move |it| it.replicas.table.add(&store, &copies))
+            .await
     }
 
     /// Completes the registration; `highest` is the highest replica version that the store knows.
@@ -167,8 +172,8 @@ impl Registration {
             cluster.server.uploads.skip_versions(floor).await?;
         }
         let is_behind = cluster.clock.lock().await.saw(highest.clamp(self.highest, VERSION_MAX));
-        if is_behind || cluster.leader.load(Ordering::Acquire) == 0 {
-            cluster.leader.store(cluster.number().await?, Ordering::Release);
+        if is_behind || cluster.client.leader.load(Ordering::Acquire) == 0 {
+            cluster.client.leader.store(cluster.number().await?, Ordering::Release);
         }
         cluster.registry().introduce(&self.info);
         if self.info.quarantined > 0 && cluster.is_shared() {
@@ -185,12 +190,12 @@ impl Registration {
         let info = cluster.with_count(self.info);
         cluster.registry().enter(info, now);
         if self.has_paths {
-            cluster.naming.request_scan();
+            cluster.namer.queue.request_scan();
         }
-        cluster.record_membership().await;
+        cluster.lists.record_membership().await;
         cluster.changed.notify_one();
         Ok(v1::RegisterRep {
-            minver: cluster.minver.load(Ordering::Acquire),
+            minver: cluster.minver(),
             cluster: cluster.info(),
             identity: Some(identity_to(cluster.server.history.identity())),
             ..v1::RegisterRep::default()

@@ -9,18 +9,19 @@
 //! reference count change, so later renewals check only those names. A change of the membership
 //! requires another full pass.
 
-use super::repair::{Demand, Page};
+use super::inventory::{Demand, Inventory, Page};
+use super::store_client::StoreClient;
 use super::table::{CHANGED_MAX, Holders, PAGE, held};
-use super::{COPY, Cluster};
+use super::{COPY, Replicas};
 use crate::coordination::Key;
+use crate::nameserver::NameServer;
 use crate::storage::objects::ObjectStore;
 use crate::storage::tally::{Facts, Tally};
 use crate::storeserver::names::is_of_path;
 use crate::timers::timers;
-use dfs_core::Result;
 use dfs_core::stores::Renewal;
+use dfs_core::{Code, Result};
 use dfs_proto::v1;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -59,13 +60,23 @@ struct Pass {
     held_files: BTreeSet<String>,
 }
 
-impl Cluster {
+/// Renews the versions of the replicas.
+pub(super) struct Renewer<'a> {
+    pub(super) server: &'a Arc<NameServer>,
+    pub(super) replicas: &'a Replicas,
+    pub(super) inventory: &'a Arc<Inventory>,
+    pub(super) client: &'a StoreClient,
+    pub(super) baseline: Option<Baseline>,
+}
+
+impl Renewer<'_> {
     /// Gives a newer version to all replicas, if it is time, and then raises `minver`.
-    pub(super) async fn renew(self: &Arc<Self>, baseline: &mut Option<Baseline>) -> Result<()> {
+    pub(super) async fn renew(&mut self) -> Result<()> {
         let Some(version) = self.due_version().await? else { return Ok(()) };
         let members = self.members();
         let count = members.addresses.len();
-        let is_absent = count < self.plan.stores || self.registry().defers_repair();
+        let is_absent =
+            count < self.replicas.plan.stores || self.replicas.registry().defers_repair();
         if is_absent || self.server.history.is_deletion_suspended() {
             tracing::info!("minver stays: a file store is absent or deletion is suspended");
             return Ok(());
@@ -80,11 +91,12 @@ impl Cluster {
                 }
             }
         }
-        let renewal = Renewal::new(version, self.plan.replicas.min(count));
+        let renewal = Renewal::new(version, self.replicas.plan.replicas.min(count));
         let (blockers, held_files) = Default::default();
         let mut pass = Pass { renewal, watermarked, confirms: false, blockers, held_files };
         // After a failure there is no baseline, because the changes have been taken.
-        let Some(expires) = self.renew_since(baseline.take(), &members, &mut pass).await? else {
+        let baseline = self.baseline.take();
+        let Some(expires) = self.renew_since(baseline, &members, &mut pass).await? else {
             tracing::warn!("minver stays: many objects have too few renewed replicas");
             return Ok(());
         };
@@ -93,43 +105,75 @@ impl Cluster {
             self.renew_names(std::mem::take(&mut pass.blockers), &mut pass).await?;
         }
         let (is_stable, unsettled) = (self.members() == members, &pass.blockers | &pass.held_files);
-        *baseline = Some(Baseline { members, expires, unsettled });
+        self.baseline = Some(Baseline { members, expires, unsettled });
         if let Some(name) = pass.blockers.first() {
             let count = pass.blockers.len();
             tracing::warn!(count, name, "minver stays: objects have too few renewed replicas");
-            pass.blockers.iter().for_each(|name| self.note_recent(name));
+            pass.blockers.iter().for_each(|name| self.replicas.note_recent(name));
             return Ok(());
         }
         if !is_stable {
             tracing::info!("minver stays: a file store has joined or left");
             return Ok(());
         }
-        self.oracle.set(Key::Minver, version).await?;
-        self.minver.store(version, Ordering::Release);
-        self.spawn_blocking(move |cluster| cluster.table.raise(version)).await?;
-        self.clock.lock().await.renewed(version);
+        self.replicas.oracle.set(Key::Minver, version).await?;
+        self.replicas.minver.store(version, Ordering::Release);
+        self.inventory.spawn_blocking(move |it| it.replicas.table.raise(version)).await?;
+        self.replicas.clock.lock().await.renewed(version);
         Ok(())
+    }
+
+    /// Raises the watermark of a store, and learns the entries that stay below it. False if the
+    /// store does not support a watermark. `generation` is that of the table when the renewal began.
+    async fn raise_watermark(&self, store: &str, version: u64, generation: u64) -> Result<bool> {
+        if self.client.target(store).is_none() {
+            return Ok(false);
+        }
+        let mut after = String::new();
+        loop {
+            let request = v1::Watermark { version, after, ..v1::Watermark::default() };
+            let reply = match self.client.send_watermark(store, request).await {
+                Ok(reply) if reply.watermark >= version => reply,
+                Ok(_) => return Ok(false),
+                // A third-party store may refuse a request that names no replica.
+                Err(error) if matches!(error.code, Code::Invalid | Code::NotSupported) => {
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
+            };
+            let Some(last) = reply.uncovered.last() else {
+                self.replicas.table.set_watermark(store, reply.watermark, generation);
+                return Ok(true);
+            };
+            after = last.name.clone();
+            // The store may not have reported a tombstone yet that `minver` is about to pass.
+            let store = store.to_owned();
+            self.inventory
+                .spawn_blocking(move |it| it.replicas.table.add(&store, &reply.uncovered))
+                .await?;
+        }
     }
 
     /// The version to renew to, if it is time. Sets a number aside for a later renewal.
     async fn due_version(&self) -> Result<Option<u64>> {
-        let (kept, now) = (self.number().await?, self.now());
-        let mut clock = self.clock.lock().await;
+        let (kept, now) = (self.replicas.number().await?, self.replicas.now());
+        let mut clock = self.replicas.clock.lock().await;
         let version = clock.renewal(now);
         clock.keep(now, kept);
         Ok(version)
     }
 
     fn members(&self) -> Members {
-        let generation = self.table.generation();
-        let addresses = self.registry().infos().into_iter().map(|store| store.address).collect();
+        let generation = self.replicas.table.generation();
+        let addresses =
+            self.replicas.registry().infos().into_iter().map(|store| store.address).collect();
         Members { generation, addresses }
     }
 
     /// Renews what has changed since `baseline`, or everything if that is not known. Returns when
     /// the next full pass is due; `None` if there are too many blockers to remember.
     async fn renew_since(
-        self: &Arc<Self>,
+        &self,
         baseline: Option<Baseline>,
         members: &Members,
         pass: &mut Pass,
@@ -151,22 +195,24 @@ impl Cluster {
     }
 
     /// The names whose replicas or references have changed since the last call; `None` if unknown.
-    async fn take_changed(self: &Arc<Self>) -> Result<Option<BTreeSet<String>>> {
-        self.spawn_blocking(|cluster| {
-            let objects = cluster.server.activity.take_recounted();
-            let (Some(mut names), Some(objects)) = (cluster.table.take_changed(), objects) else {
-                return Ok(None);
-            };
-            for object in objects {
-                names.insert(ObjectStore::text(object));
-                // A file is needed as long as its first object is.
-                if is_of_path(object) && object.n == 0 {
-                    names.extend(cluster.table.names_born(object.born)?);
+    async fn take_changed(&self) -> Result<Option<BTreeSet<String>>> {
+        self.inventory
+            .spawn_blocking(|it| {
+                let objects = it.server.activity.take_recounted();
+                let (Some(mut names), Some(objects)) = (it.replicas.table.take_changed(), objects)
+                else {
+                    return Ok(None);
+                };
+                for object in objects {
+                    names.insert(ObjectStore::text(object));
+                    // A file is needed as long as its first object is.
+                    if is_of_path(object) && object.n == 0 {
+                        names.extend(it.replicas.table.names_born(object.born)?);
+                    }
                 }
-            }
-            Ok(Some(names))
-        })
-        .await
+                Ok(Some(names))
+            })
+            .await
     }
 
     async fn referenced(&self) -> Result<Tally> {
@@ -179,27 +225,28 @@ impl Cluster {
     }
 
     /// The full pass. Returns the number of names; `None` if it gave up at too many blockers.
-    async fn renew_all(self: &Arc<Self>, pass: &mut Pass) -> Result<Option<u64>> {
+    async fn renew_all(&self, pass: &mut Pass) -> Result<Option<u64>> {
         let (tally, mut after, mut count) = (self.referenced().await?, String::new(), 0);
         pass.confirms = true;
         loop {
-            let page = self.page(&after).await?;
+            let page = self.inventory.page(&after).await?;
             let Some((last, _)) = page.last() else { break };
             after.clone_from(last);
             count += page.len() as u64;
             let seen = Vec::from_iter(page.iter().filter_map(|(name, _)| ObjectStore::named(name)));
             let (tally, stored) = (tally.clone(), Facts { bytes: Some(0), ..Facts::default() });
-            self.spawn_blocking(move |_| {
-                seen.into_iter().for_each(|name| tally.add(name, stored));
-                Ok(())
-            })
-            .await?;
+            self.inventory
+                .spawn_blocking(move |_| {
+                    seen.into_iter().for_each(|name| tally.add(name, stored));
+                    Ok(())
+                })
+                .await?;
             self.renew_page(page, pass).await?;
             if pass.blockers.len() > CHANGED_MAX {
                 return Ok(None);
             }
         }
-        let unseen = self.spawn_blocking(move |_| unseen(&tally)).await?;
+        let unseen = self.inventory.spawn_blocking(move |_| unseen(&tally)).await?;
         if pass.blockers.len() + unseen.len() > CHANGED_MAX {
             return Ok(None);
         }
@@ -208,10 +255,11 @@ impl Cluster {
         Ok(Some(count))
     }
 
-    async fn renew_names(self: &Arc<Self>, names: BTreeSet<String>, pass: &mut Pass) -> Result<()> {
+    async fn renew_names(&self, names: BTreeSet<String>, pass: &mut Pass) -> Result<()> {
         for names in Vec::from_iter(names).chunks(PAGE).map(<[String]>::to_vec) {
-            let page = self.spawn_blocking(move |cluster| {
-                let entry = |name: String| cluster.table.holders(&name).map(|found| (name, found));
+            let page = self.inventory.spawn_blocking(move |it| {
+                let entry =
+                    |name: String| it.replicas.table.holders(&name).map(|found| (name, found));
                 names.into_iter().map(entry).collect()
             });
             self.renew_page(page.await?, pass).await?;
@@ -220,7 +268,7 @@ impl Cluster {
     }
 
     async fn renew_page(&self, page: Page, pass: &mut Pass) -> Result<()> {
-        let demands = self.demands(&page).await?;
+        let demands = self.inventory.demands(&page).await?;
         let is_kept = |name: &str, holders: &Holders, demand| {
             is_required(holders, demand) || ObjectStore::named(name).is_some()
         };
@@ -241,7 +289,7 @@ impl Cluster {
             }
         }
         for (store, files) in expired {
-            if let Err(error) = self.expire_files(&store, files.clone()).await {
+            if let Err(error) = self.client.expire_files(&store, files.clone()).await {
                 tracing::info!(store, %error, "cannot remove obsolete files from a file store");
                 pass.blockers.extend(files.into_iter().map(|file| file.name));
             }
@@ -267,16 +315,17 @@ impl Cluster {
         for (store, expected) in of_stores {
             let copies = expected.iter().map(|(_, copy)| copy.clone()).collect();
             let request = v1::BumpVersionReq { copies, version, ..v1::BumpVersionReq::default() };
-            let mut client = FileStoreClient::new(self.peers.to(&store)?);
+            let mut client = self.client.peers.store(&store)?;
             // The replicas of an unreachable store do not count as renewed.
-            let Ok(rep) = self.reply_of(&store, COPY, client.bump_version(request)).await else {
+            let Ok(rep) = self.replicas.reply_of(&store, COPY, client.bump_version(request)).await
+            else {
                 continue;
             };
             let has: BTreeSet<String> = rep.names.into_iter().collect();
             let mut bumped = Vec::new();
             for (at, copy) in expected {
                 if !has.contains(&copy.name) {
-                    self.table.lost(&store, &copy)?;
+                    self.replicas.table.lost(&store, &copy)?;
                     // As outdated, it makes the name a blocker, which is then checked again.
                     page[at].insert(store.clone(), v1::Copy { version: 0, ..copy });
                 } else if copy.version < version {
@@ -285,7 +334,7 @@ impl Cluster {
                     bumped.push(copy);
                 }
             }
-            self.table.add(&store, &bumped)?;
+            self.replicas.table.add(&store, &bumped)?;
         }
         Ok(())
     }

@@ -5,39 +5,26 @@
 //! Recently written names are checked on their own. A full pass follows each change of the
 //! membership, and repeats while work is left. Otherwise its interval grows with the table.
 
+use super::inventory::Page;
 use super::orders::with_best_source;
 use super::records::place_of;
+use super::renewal::Renewer;
+use super::replica_map::RECENT_MAX;
 use super::surplus::Surplus;
-use super::table::{Holders, held};
+use super::table::held;
 use super::{Cluster, SOON};
-use crate::nameserver::data::references::Holds;
-use crate::storeserver::names::{Name, object_of};
+use crate::storeserver::names::Name;
 use crate::timers::timers;
-use dfs_core::collect::Usage;
 use dfs_core::stores::{can_await_return, newest, repair, surplus};
 use dfs_core::{Code, FsError, Result};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The interval between file store liveness checks.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Most recently written names that are remembered; a full pass follows if there are more.
-const RECENT_MAX: usize = 100_000;
-
-/// Some names with their replicas.
-pub(super) type Page = Vec<(String, Holders)>;
-
-/// What the metadata says about a name in the stores.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Demand {
-    /// It should have its full number of replicas.
-    pub(super) is_needed: bool,
-    /// A file refers to its newest version.
-    pub(super) is_referenced: bool,
-}
 
 /// The result of checking some names.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,7 +50,7 @@ impl Cluster {
         let mut before = Vec::new();
         loop {
             sleep(LIVENESS_INTERVAL).await;
-            let unreachable = self.peers.replicator().unreachable_for(LIVENESS_INTERVAL);
+            let unreachable = self.client.peers.replicator().unreachable_for(LIVENESS_INTERVAL);
             self.registry().mark_unresponsive(&unreachable, &self.address, self.now());
             let has_expired = self.expire_stores();
             let stores = self.registry().stores_for_repair(self.now());
@@ -76,10 +63,11 @@ impl Cluster {
         }
     }
 
-    async fn keep_repairing(self: &Arc<Self>) {
+    async fn keep_repairing(&self) {
         let (mut checked, mut renewed) = (Instant::now(), Instant::now());
         let (mut full_pass_due, mut is_changed, mut settling) = (checked, true, BTreeSet::new());
-        let mut baseline = None;
+        let Cluster { server, replicas, inventory, client, .. } = self;
+        let mut renewer = Renewer { server, replicas, inventory, client, baseline: None };
         loop {
             if timeout(LIVENESS_INTERVAL, self.changed.notified()).await.is_ok() {
                 (full_pass_due, is_changed) = (Instant::now(), true);
@@ -88,7 +76,7 @@ impl Cluster {
                 continue;
             }
             self.registry().stop_waiting();
-            self.record_membership().await;
+            self.lists.record_membership().await;
             let is_known =
                 self.server.references.is_counted() && self.server.uploads.knows_uploads().is_ok();
             if !is_known || self.knows_replicas().is_err() {
@@ -109,7 +97,8 @@ impl Cluster {
             if checked.elapsed() >= timers().repair / 2 {
                 checked = Instant::now();
                 // A name waits one interval, so that all stores of its chain have reported it.
-                let due = std::mem::replace(&mut settling, std::mem::take(&mut *self.recent()));
+                let due =
+                    std::mem::replace(&mut settling, std::mem::take(&mut *self.recent.lock()));
                 let is_truncated = due.len() >= RECENT_MAX;
                 let progress = Box::pin(self.check_names(due)).await.inspect_err(log);
                 if !progress.as_ref().is_ok_and(|progress| progress.pending == 0) {
@@ -120,7 +109,7 @@ impl Cluster {
             }
             if renewed.elapsed() >= timers().renewal {
                 renewed = Instant::now();
-                Box::pin(self.renew(&mut baseline)).await.unwrap_or_else(|error| log(&error));
+                Box::pin(renewer.renew()).await.unwrap_or_else(|error| log(&error));
             }
         }
     }
@@ -147,28 +136,10 @@ impl Cluster {
         !gone.is_empty()
     }
 
-    /// A store has reported a new replica or tombstone.
-    pub(super) fn note_recent(&self, name: &str) {
-        let mut recent = self.recent();
-        if recent.len() < RECENT_MAX {
-            recent.insert(name.to_owned());
-        }
-    }
-
-    fn recent(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// See [`Table::page`](super::table::Table::page).
-    pub(super) async fn page(self: &Arc<Self>, after: &str) -> Result<Page> {
-        let after = after.to_owned();
-        self.spawn_blocking(move |its| its.table.page(&after)).await
-    }
-
-    async fn check_all(self: &Arc<Self>) -> Result<Progress> {
+    async fn check_all(&self) -> Result<Progress> {
         let (mut after, mut progress, mut missing) = (String::new(), Progress::default(), 0);
         loop {
-            let page = self.page(&after).await?;
+            let page = self.inventory.page(&after).await?;
             let Some((last, _)) = page.last() else { break };
             after.clone_from(last);
             missing += self.check(page, &mut progress).await?;
@@ -180,20 +151,20 @@ impl Cluster {
         Ok(progress)
     }
 
-    async fn check_names(self: &Arc<Self>, names: BTreeSet<String>) -> Result<Progress> {
+    async fn check_names(&self, names: BTreeSet<String>) -> Result<Progress> {
         let mut progress = Progress::default();
         if names.is_empty() {
             return Ok(progress);
         }
-        let page = self.spawn_blocking(move |cluster| {
+        let page = self.inventory.spawn_blocking(move |it| {
             let mut page = BTreeMap::new();
             for name in names {
                 match Name::parse(&name) {
                     // A new metadata record makes the earlier ones of its group obsolete.
                     Ok(Name::Object(object)) if place_of(object).is_some() => {
-                        page.extend(cluster.table.objects_of(object.ino)?);
+                        page.extend(it.replicas.table.objects_of(object.ino)?);
                     }
-                    _ => page.extend([(name.clone(), cluster.table.holders(&name)?)]),
+                    _ => page.extend([(name.clone(), it.replicas.table.holders(&name)?)]),
                 }
             }
             Ok(Page::from_iter(page))
@@ -202,35 +173,9 @@ impl Cluster {
         Ok(progress)
     }
 
-    /// What the metadata says about each name of a page.
-    pub(super) async fn demands(&self, page: &Page) -> Result<Vec<Demand>> {
-        let object = |(name, holders): &(String, Holders)| match Name::parse(name).ok()? {
-            Name::Object(object) => Some(object),
-            Name::File(path) => Some(object_of(&path, newest(&held(holders))?.born, 0)),
-        };
-        let objects: Vec<_> = page.iter().map(object).collect();
-        let mut holds = self
-            .server
-            .references
-            .holds(objects.iter().flatten().copied().collect())
-            .await?
-            .into_iter();
-        let demand = |object, holds: Holds| {
-            // An external database can roll back to a state that refers to queued garbage.
-            let may_return =
-                holds.count.is_some() && self.server.references.has_external_metadata();
-            let is_used = holds.is_referenced() || holds.usage == Usage::Held || may_return;
-            let is_needed = self.records.is_old(object).map_or(is_used, |is_old| !is_old);
-            Demand { is_needed, is_referenced: holds.is_referenced() }
-        };
-        let next =
-            |object: Option<_>| object.and_then(|object| Some(demand(object, holds.next()?)));
-        Ok(objects.into_iter().map(next).map(Option::unwrap_or_default).collect())
-    }
-
     /// Repairs one page, and returns how many replicas are still missing.
-    async fn check(self: &Arc<Self>, page: Page, progress: &mut Progress) -> Result<usize> {
-        let (demands, now) = (self.demands(&page).await?, self.now());
+    async fn check(&self, page: Page, progress: &mut Progress) -> Result<usize> {
+        let (demands, now) = (self.inventory.demands(&page).await?, self.now());
         self.knows_replicas()?;
         let (stores, infos, is_settled) = {
             let registry = self.registry();
@@ -249,11 +194,13 @@ impl Cluster {
             let (key, held) = (parsed.key(self.plan.stripes.width), held(holders));
             match (&parsed, newest(&held)) {
                 (Name::File(path), Some(last)) if last.tombstone && demand.is_referenced => {
-                    if let Err(error) = self.was_deleted(path, last.born).await {
+                    if let Err(error) = self.namer.was_deleted(path, last.born).await {
                         tracing::info!(path, %error, "cannot remove the name of a deleted file");
                     }
                 }
-                (Name::Object(object), _) if self.records.is_old(*object) == Some(true) => {
+                (Name::Object(object), _)
+                    if self.inventory.records.is_old(*object) == Some(true) =>
+                {
                     if !self.server.history.is_deletion_suspended() {
                         unwanted.add_obsolete(name, holders);
                     }
@@ -280,11 +227,12 @@ impl Cluster {
             let sourced = repair.orders.into_iter().map(|it| with_best_source(it, &held, &infos));
             orders.extend(sourced.map(|order| (name.clone(), order)));
         }
-        let (wanted, created) = (orders.len(), self.execute(orders).await);
+        let (wanted, created) = (orders.len(), self.client.execute(orders).await);
         progress.created += created;
         progress.names += page.len() as u64;
         progress.deferred += missing.saturating_sub(created);
-        progress.pending += wanted - created + Box::pin(self.drop_surplus(unwanted)).await?;
+        progress.pending +=
+            wanted - created + Box::pin(self.dropper.drop_surplus(unwanted)).await?;
         Ok(missing.saturating_sub(created))
     }
 }

@@ -15,12 +15,18 @@ use dfs_core::extent::ObjectName;
 use dfs_core::stores::{self, Allocation, Clock, key_of};
 use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::call::{Reply, answer};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tonic::{Response, Status};
 
 /// Every request to a store gets at least this long.
 const FIRST_WAIT: Duration = Duration::from_millis(2500);
+/// Most recently written names that are remembered; a full pass follows if there are more.
+pub(super) const RECENT_MAX: usize = 100_000;
 
 /// The file stores that a leader knows, and the replicas that each has reported.
 pub struct Replicas {
@@ -28,7 +34,15 @@ pub struct Replicas {
     pub(super) oracle: Oracle,
     /// Allocates replica versions.
     pub(super) clock: tokio::sync::Mutex<Clock>,
+    /// Replicas with a lower version are obsolete.
+    pub(super) minver: AtomicU64,
     pub(super) table: Table,
+    /// Names that stores have reported since the last check.
+    pub(super) recent: Mutex<BTreeSet<String>>,
+    /// The number of missing replicas at the last full pass.
+    pub(super) missing: AtomicU64,
+    /// Wakes the repair loop.
+    pub(super) changed: Notify,
     registry: Mutex<StoreRegistry>,
     time: Arc<dyn clock::Clock>,
     /// Whether this process runs a file store (`--role all`).
@@ -68,7 +82,11 @@ impl Replicas {
             plan,
             oracle,
             clock: tokio::sync::Mutex::new(clock),
+            minver: AtomicU64::new(0),
             table: Table::new()?,
+            recent: Mutex::default(),
+            missing: AtomicU64::new(0),
+            changed: Notify::new(),
             registry: registry.into(),
             time,
             has_own_store,
@@ -119,7 +137,7 @@ impl Replicas {
     }
 
     pub(super) fn registry(&self) -> MutexGuard<'_, StoreRegistry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     /// The stores that are not registered and may hold replicas.
@@ -156,6 +174,25 @@ impl Replicas {
         }
         let text = format!("only {count} of {expected} file stores have registered");
         Err(FsError::new(Code::Grace(SOON), text))
+    }
+
+    /// Waits until [`Replicas::is_ready`] succeeds.
+    pub(super) async fn await_ready(&self) {
+        while self.is_ready().is_err() {
+            tokio::time::sleep(SOON).await;
+        }
+    }
+
+    /// A store has reported a new replica or tombstone.
+    pub(super) fn note_recent(&self, name: &str) {
+        let mut recent = self.recent.lock();
+        if recent.len() < RECENT_MAX {
+            recent.insert(name.to_owned());
+        }
+    }
+
+    pub(super) fn minver(&self) -> u64 {
+        self.minver.load(Ordering::Acquire)
     }
 
     /// Awaits a request to a store. Fails with `Unavailable` as soon as that store is known to be

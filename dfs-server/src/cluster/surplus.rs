@@ -3,8 +3,9 @@
 //! The replica table only says what stores once reported. A replica is dropped only after enough
 //! other stores have verified theirs on disk.
 
+use super::store_client::StoreClient;
 use super::table::{Holders, held};
-use super::{COPY, Cluster};
+use super::{COPY, Replicas};
 use crate::storage::objects::{Depth, ObjectStore};
 use crate::timers::timers;
 use dfs_core::planted::{Fault, planted};
@@ -12,8 +13,8 @@ use dfs_core::stores::{newest, required_replicas};
 use dfs_core::{BootTime, Code, Result};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Replicas that a store verifies in one request.
 const VERIFY_MAX: usize = 32;
@@ -54,14 +55,23 @@ impl Surplus {
     }
 }
 
-impl Cluster {
+/// Verifies the replicas that stay, and then drops the others.
+pub(super) struct SurplusDropper {
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) client: Arc<StoreClient>,
+    /// Held from confirming replicas to dropping others, so that two drops cannot each rely on the
+    /// replica that the other removes.
+    pub(super) unanswered: tokio::sync::Mutex<UnansweredDrops>,
+}
+
+impl SurplusDropper {
     /// Drops the replicas that are safe to drop, and returns how many are left.
     pub(super) async fn drop_surplus(&self, surplus: Surplus) -> Result<usize> {
         let Surplus { leaving, staying, obsolete: mut dropping } = surplus;
         if leaving.is_empty() && dropping.is_empty() {
             return Ok(0);
         }
-        let (mut unanswered, now) = (self.dropping.lock().await, self.now());
+        let (mut unanswered, now) = (self.unanswered.lock().await, self.replicas.now());
         unanswered.retain(|_, since| now.since(*since) < timers().full_repair());
         let mut confirmed = BTreeMap::<String, usize>::new();
         for (store, mut copies) in staying {
@@ -84,10 +94,10 @@ impl Cluster {
                 .for_each(|store| dropping.entry(store).or_default().push(name.clone()));
         }
         for (store, names) in dropping {
-            if let Err(error) = self.drop_replicas(&store, &names).await {
+            if let Err(error) = self.client.drop_replicas(&store, &names).await {
                 tracing::info!(store, %error, "cannot drop replicas");
                 left += names.len();
-                let now = self.now();
+                let now = self.replicas.now();
                 unanswered.extend(names.into_iter().map(|name| ((store.clone(), name), now)));
             }
         }
@@ -96,12 +106,12 @@ impl Cluster {
 
     /// Absent stores count as staying: an outage must not lower the number.
     fn required_replicas(&self) -> usize {
-        let registry = self.registry();
+        let registry = self.replicas.registry();
         let live = registry.infos().into_iter().filter(|store| !store.draining).count();
         let staying = live + registry.absent().difference(&registry.draining).count();
-        let staying = staying.max(self.plan.min_write_replicas);
+        let staying = staying.max(self.replicas.plan.min_write_replicas);
         let staying = if planted(Fault::DrainToZero) { live } else { staying };
-        required_replicas(self.plan.replicas, staying)
+        required_replicas(self.replicas.plan.replicas, staying)
     }
 
     /// The names of those `copies` that a store has intact. A corrupt one is first repaired from a
@@ -112,21 +122,22 @@ impl Cluster {
         copies: &[v1::Copy],
         leaving: &BTreeMap<String, Vec<String>>,
     ) -> Result<BTreeSet<String>> {
-        if !self.is_same_process(store).await {
+        if !self.client.is_same_process(store).await {
             return Ok(BTreeSet::new());
         }
         // Version 0 changes nothing. Stores of every release answer with the replicas they have.
         let request =
             v1::BumpVersionReq { copies: copies.to_vec(), version: 0, ..Default::default() };
-        let mut client = FileStoreClient::new(self.peers.to(store)?);
-        let present = self.reply_of(store, COPY, client.bump_version(request)).await?.names;
+        let mut client = self.client.peers.store(store)?;
+        let present =
+            self.replicas.reply_of(store, COPY, client.bump_version(request)).await?.names;
         let mut intact: BTreeSet<String> = present.into_iter().collect();
         for copy in copies.iter().filter(|copy| !intact.contains(&copy.name)) {
-            self.table.lost(store, copy)?;
+            self.replicas.table.lost(store, copy)?;
         }
         let objects: Vec<_> = intact.iter().filter_map(|name| ObjectStore::named(name)).collect();
         for objects in objects.chunks(VERIFY_MAX) {
-            let healths = match self.verify(store, objects, Depth::Content, "").await {
+            let healths = match self.client.verify(store, objects, Depth::Content, "").await {
                 // A store of an earlier release cannot verify on request.
                 Err(error) if error.code == Code::TooOld => break,
                 healths => healths?,
@@ -137,7 +148,7 @@ impl Cluster {
                     intact.remove(&name);
                     // The next pass confirms the repaired replica.
                     if let Err(error) =
-                        self.repair_replica(store, *object, &leaving[&name][0]).await
+                        self.client.repair_replica(store, *object, &leaving[&name][0]).await
                     {
                         tracing::warn!(store, name, %error, "cannot repair a corrupt replica");
                     }

@@ -7,9 +7,9 @@ use crate::storage::row_counts::{CountedConnection, REPLICAS_READ};
 use dfs_core::{Code, FsError, Ino, Result, stores};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
+use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const SCHEMA: &str = "
 CREATE TABLE copy (
@@ -27,7 +27,7 @@ pub const CHANGED_MAX: usize = 250_000;
 
 /// The replicas, indexed by name and by store.
 pub struct Table {
-    rows: Mutex<Connection>,
+    rows: std::sync::Mutex<Connection>,
     tracking: Mutex<Tracking>,
 }
 
@@ -72,20 +72,16 @@ impl Table {
     pub fn new() -> Result<Table> {
         let table = Connection::open("").map_err(failed)?;
         table.execute_batch(SCHEMA).map_err(failed)?;
-        Ok(Table { rows: Mutex::new(table), tracking: Mutex::default() })
+        Ok(Table { rows: table.into(), tracking: Mutex::default() })
     }
 
     fn lock(&self) -> CountedConnection<'_> {
         CountedConnection::lock(&self.rows)
     }
 
-    fn tracking(&self) -> MutexGuard<'_, Tracking> {
-        self.tracking.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Locks the rows in order to change those of these names.
     fn lock_to_change<'a>(&self, names: impl Iterator<Item = &'a String>) -> CountedConnection<'_> {
-        let (table, mut tracking) = (self.lock(), self.tracking());
+        let (table, mut tracking) = (self.lock(), self.tracking.lock());
         if let Some(changed) = &mut tracking.changed {
             changed.extend(names.cloned());
         }
@@ -95,17 +91,17 @@ impl Table {
 
     /// The names whose replicas have changed since the last call; `None` if that is not known.
     pub fn take_changed(&self) -> Option<BTreeSet<String>> {
-        self.tracking().changed.replace(BTreeSet::new())
+        self.tracking.lock().changed.replace(BTreeSet::new())
     }
 
     /// A number that changes whenever a store is forgotten, as it is before each registration.
     pub fn generation(&self) -> u64 {
-        self.tracking().generation
+        self.tracking.lock().generation
     }
 
     /// Records the watermark of a store, unless a store was forgotten since `generation`.
     pub fn set_watermark(&self, store: &str, watermark: u64, generation: u64) {
-        let mut tracking = self.tracking();
+        let mut tracking = self.tracking.lock();
         if tracking.generation == generation {
             tracking.watermarks.insert(store.to_owned(), watermark);
         }
@@ -136,7 +132,7 @@ impl Table {
     pub fn forget(&self, store: &str) -> Result<()> {
         let table = self.lock();
         {
-            let mut tracking = self.tracking();
+            let mut tracking = self.tracking.lock();
             tracking.watermarks.remove(store);
             tracking.generation += 1;
             tracking.changed = None;
@@ -176,7 +172,13 @@ impl Table {
             let found = table.query_row(next, [&store], |row| row.get(0)).optional();
             let Some(found) = found.map_err(failed)? else { return Ok(()) };
             store = found;
-            if self.tracking().watermarks.get(&store).is_none_or(|watermark| *watermark < minver) {
+            if self
+                .tracking
+                .lock()
+                .watermarks
+                .get(&store)
+                .is_none_or(|watermark| *watermark < minver)
+            {
                 let old = "DELETE FROM copy WHERE store = ?1 AND version < ?2";
                 table.execute(old, (&store, minver as i64)).map_err(failed)?;
             }
@@ -202,7 +204,7 @@ impl Table {
 
     /// The replicas of a name.
     pub fn holders(&self, name: &str) -> Result<Holders> {
-        let (table, tracking) = (self.lock(), self.tracking());
+        let (table, tracking) = (self.lock(), self.tracking.lock());
         let mut read =
             table.prepare_cached("SELECT * FROM copy WHERE name = ?1").map_err(failed)?;
         let found = read.query_map([name], |row| row_of(row, &tracking)).map_err(failed)?;
@@ -222,7 +224,7 @@ impl Table {
     }
 
     fn between(&self, after: &str, before: &str) -> Result<Vec<(String, Holders)>> {
-        let (table, tracking) = (self.lock(), self.tracking());
+        let (table, tracking) = (self.lock(), self.tracking.lock());
         let read = format!(
             "SELECT * FROM copy WHERE name IN (SELECT DISTINCT name FROM copy \
              WHERE name > ?1 AND name < ?2 ORDER BY name LIMIT {PAGE}) ORDER BY name"

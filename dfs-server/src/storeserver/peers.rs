@@ -5,10 +5,12 @@ use dfs_core::limits::{CONNECTION_WINDOW, MESSAGE_MAX, STREAM_WINDOW};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::link::Route;
 use dfs_proto::replication::Replicator;
+use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::name_server_client::NameServerClient;
 use dfs_tls::Pin;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
@@ -72,6 +74,11 @@ impl Peers {
         Ok(self.route(address)?.channel)
     }
 
+    /// The file store at an address. Fails like [`to`](Peers::to).
+    pub(crate) fn store(&self, address: &str) -> Result<FileStoreClient<Channel>> {
+        self.to(address).map(FileStoreClient::new)
+    }
+
     /// Like [`to`](Peers::to), with the link that shows the progress of a transfer.
     pub(crate) fn route(&self, address: &str) -> Result<Route> {
         self.open(Service::FileStore, address)
@@ -100,7 +107,7 @@ impl Peers {
     fn open(&self, service: Service, address: &str) -> Result<Route> {
         let encrypted = self.0.encrypted.as_ref();
         let certificate = encrypted.and_then(|encrypted| encrypted.stores.certificate());
-        let mut routes = self.0.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.0.routes.lock();
         if std::mem::replace(&mut routes.certificate, certificate) != certificate {
             // A peer refuses a connection once the certificate that opened it has expired.
             routes.known.clear();

@@ -1,7 +1,7 @@
 //! Creates the objects of a file that a store keeps only as a whole. Mounts read objects, and a
 //! third-party store need not know how a file is cut into them.
 
-use crate::cluster::Cluster;
+use super::Namer;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::names::objects_of;
 use bytes::{Bytes, BytesMut};
@@ -9,7 +9,6 @@ use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::objects::ObjectReader;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::{status, v1};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +18,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest file that a store may report: 1 TiB. All its extents are in one commit.
 const REPORTED_BYTES_MAX: u64 = 1 << 40;
 
-impl Cluster {
+impl Namer {
     /// The report of a file with its length. A basic store need not report that, so an empty file
     /// of such a store is read.
     pub(super) async fn with_length(
@@ -27,7 +26,9 @@ impl Cluster {
         sources: &[String],
         copy: &v1::Copy,
     ) -> Result<v1::Copy> {
-        if copy.len > 0 || sources.iter().any(|store| self.registry().instance(store).is_some()) {
+        if copy.len > 0
+            || sources.iter().any(|store| self.replicas.registry().instance(store).is_some())
+        {
             return Ok(copy.clone());
         }
         let mut failure = None;
@@ -36,7 +37,7 @@ impl Cluster {
                 Ok(0) => return Ok(copy.clone()),
                 Ok(len) => {
                     let measured = v1::Copy { len, ..copy.clone() };
-                    self.table.add(store, std::slice::from_ref(&measured))?;
+                    self.replicas.table.add(store, std::slice::from_ref(&measured))?;
                     return Ok(measured);
                 }
                 Err(error) => failure = Some(error),
@@ -103,7 +104,7 @@ impl Cluster {
         }
         let mut unknown = BTreeSet::new();
         for (name, _) in objects_of(&copy.name, copy.born, copy.len) {
-            if self.holders(&ObjectStore::text(name))?.is_empty() {
+            if self.replicas.holders(&ObjectStore::text(name))?.is_empty() {
                 unknown.insert(name);
             }
         }
@@ -153,7 +154,7 @@ impl Cluster {
             }
             let bytes = buffer.split_to(range.len() as usize).freeze();
             if missing.contains(&name) {
-                self.write(name, self.number().await?, bytes).await?;
+                self.replicas.write(name, self.replicas.number().await?, bytes).await?;
                 missing.remove(&name);
             }
         }
@@ -163,7 +164,7 @@ impl Cluster {
     /// Removes the objects that a store holds from `objects`.
     async fn remove_held(&self, store: &str, objects: &mut BTreeSet<ObjectName>) -> Result<()> {
         let names = objects.iter().copied().map(ObjectStore::text).collect();
-        let mut client = FileStoreClient::new(self.peers.to(store)?);
+        let mut client = self.peers.store(store)?;
         let listed = client.list_files_and_tombstones(v1::ListCopiesReq { names }).await;
         let mut listed = listed.map_err(|refused| status::to_error(&refused))?.into_inner();
         while let Some(page) = listed.message().await.map_err(|s| status::to_error(&s))? {

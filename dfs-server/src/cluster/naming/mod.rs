@@ -7,11 +7,14 @@
 mod import;
 mod queue;
 
+use super::inventory::Inventory;
 use super::table::{Holders, held};
-use super::{Cluster, SOON};
-use crate::paths::{DIR_MODE, FILE_MODE, Place, Seen, StoreOptions};
+use super::{Replicas, SOON, server_user};
+use crate::nameserver::NameServer;
+use crate::paths::{DIR_MODE, FILE_MODE, Paths, Place, Seen, StoreOptions};
 use crate::storage::metadata::path_records;
 use crate::storage::objects::ObjectStore;
+use crate::storeserver::Peers;
 use crate::storeserver::names::{Name, VERSION_MAX, object_of, objects_of};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::{Extent, ObjectName, Source};
@@ -22,7 +25,6 @@ use dfs_proto::convert::held_from;
 use dfs_proto::v1;
 pub(super) use queue::NamingQueue;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long the reply to an ordinary report waits for the directory entry. A store sends its
@@ -83,18 +85,32 @@ fn superseded(copy: &v1::Copy, why: &str) -> FsError {
     FsError::new(Code::StaleVersion, text)
 }
 
-impl Cluster {
-    /// Records a replica or tombstone that a store reports. With `is_new`, succeeds only once the
-    /// file has its directory entry, and fails with `Grace` if the store is not registered.
-    pub async fn got(self: &Arc<Self>, store: &str, copy: v1::Copy, is_new: bool) -> Result<()> {
+/// Applies the stores' reports of whole files to the namespace.
+pub(super) struct Namer {
+    pub(super) server: Arc<NameServer>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) inventory: Arc<Inventory>,
+    pub(super) paths: Paths,
+    pub(super) peers: Peers,
+    pub(super) queue: NamingQueue,
+}
+
+impl Namer {
+    /// See [`Cluster::got`](super::Cluster::got).
+    pub(super) async fn record_replica(
+        self: &Arc<Self>,
+        store: &str,
+        copy: v1::Copy,
+        is_new: bool,
+    ) -> Result<()> {
         let copy = canonical(copy)?;
         let is_file = copy.name.starts_with('/');
         if is_file && !self.is_member(store) {
             let text = format!("file store {store} is not registered");
             return Err(FsError::new(Code::Grace(SOON), text));
         }
-        self.table.add(store, std::slice::from_ref(&copy))?;
-        self.note_recent(&copy.name);
+        self.replicas.table.add(store, std::slice::from_ref(&copy))?;
+        self.replicas.note_recent(&copy.name);
         if let Some(object) = ObjectStore::named(&copy.name).filter(|_| !copy.tombstone) {
             self.server.uploads.note_stored(object);
         }
@@ -114,19 +130,19 @@ impl Cluster {
     }
 
     fn is_member(&self, store: &str) -> bool {
-        self.registry().infos().iter().any(|info| info.address == store)
+        self.replicas.registry().infos().iter().any(|info| info.address == store)
     }
 
     /// Names a file whose writer waits. After a final failure, no other report names it.
     async fn name_new(&self, store: String, copy: v1::Copy) -> Result<()> {
-        let _alone = self.naming.lock(&copy.name).await;
+        let _alone = self.queue.lock(&copy.name).await;
         let named = self.name(&[store], &copy, true).await;
         match &named {
             Ok(()) => {}
             Err(error) if error.code.is_repeated() => {
                 // A store of an earlier release does not ask again.
-                self.naming.expect(&copy.name, copy.born, Vec::new());
-                self.naming.retry(copy.name.clone());
+                self.queue.expect(&copy.name, copy.born, Vec::new());
+                self.queue.retry(copy.name.clone());
             }
             Err(_) => self.refuse(&copy).await?,
         }
@@ -140,18 +156,18 @@ impl Cluster {
     async fn settle_or_queue(&self, path: String) {
         if let Err(error) = Box::pin(self.settle(&path)).await {
             tracing::debug!(path, %error, "cannot apply a file store's report yet");
-            self.naming.retry(path);
+            self.queue.retry(path);
         }
     }
 
     /// Brings the namespace up to date with the newest state of a path in the stores.
     async fn settle(&self, path: &str) -> Result<()> {
         // A store that has yet to register may hold a tombstone.
-        self.is_ready()?;
-        let _alone = self.naming.lock(path).await;
-        let holders = self.table.holders(path)?;
+        self.replicas.is_ready()?;
+        let _alone = self.queue.lock(path).await;
+        let holders = self.replicas.table.holders(path)?;
         let Some(last) = newest(&held(&holders)) else { return Ok(()) };
-        let doubtful = self.naming.expected(path, last.born);
+        let doubtful = self.queue.expected(path, last.born);
         let is_source = |(store, copy): &(String, v1::Copy)| {
             let is_doubtful = doubtful.as_ref().is_some_and(|stores| stores.contains(store));
             held_from(copy).age() == last.age() && !is_doubtful && self.is_member(store)
@@ -203,24 +219,24 @@ impl Cluster {
             }
             _ => self.install(sources, copy, present, is_requested).await?,
         };
-        self.clock.lock().await.saw(copy.born);
+        self.replicas.clock.lock().await.saw(copy.born);
         let named = PathRecord { named: copy.born, content_ver, ..record };
         if named != record {
             self.put_path_record(&path, Some(named)).await?;
         }
-        self.naming.forget(&path, copy.born);
+        self.queue.forget(&path, copy.born);
         self.server.uploads.file_arrived(copy.born);
         Ok(())
     }
 
     async fn report_of(&self, copy: &v1::Copy, is_requested: bool) -> Result<PathReport> {
-        let tombstones = held(&self.table.holders(&copy.name)?).into_values();
+        let tombstones = held(&self.replicas.table.holders(&copy.name)?).into_values();
         let deleted = tombstones.filter(|held| held.tombstone).map(|held| held.born).max();
         Ok(PathReport {
             replica: held_from(copy),
             deleted: deleted.unwrap_or(0),
             is_requested,
-            minver: self.minver.load(Ordering::Acquire),
+            minver: self.replicas.minver(),
             unrecorded: self.unrecorded().await?,
         })
     }
@@ -243,11 +259,11 @@ impl Cluster {
             }
             // Like any file on an unreachable store, it has a name and its readers wait.
             Err(error) if error.code == Code::Unavailable && may_wait => {
-                self.naming.retry(path.clone());
+                self.queue.retry(path.clone());
             }
             Err(error) => return Err(error),
         }
-        let user = Cluster::user();
+        let user = server_user();
         if let Place::Path(names) = &place
             && names.len() > 1
         {
@@ -274,13 +290,13 @@ impl Cluster {
 
     /// Applies a tombstone to the namespace, unless the file has been changed since it was written.
     pub(super) async fn was_deleted(&self, path: &str, deleted: u64) -> Result<()> {
-        let _alone = self.naming.lock(path).await;
+        let _alone = self.queue.lock(path).await;
         self.remove_deleted(path, deleted).await
     }
 
     /// The caller holds the lock of the path.
     async fn remove_deleted(&self, path: &str, deleted: u64) -> Result<()> {
-        self.clock.lock().await.saw(deleted);
+        self.replicas.clock.lock().await.saw(deleted);
         let file = async {
             let (path, place) = place_of(path)?;
             let Some(file) = self.file_at(&place).await? else { return Ok(()) };
@@ -289,7 +305,7 @@ impl Cluster {
                 return Ok(());
             }
             let seen = Seen { ino: Some(file.0.ino), version: Some(file.0.content_ver) };
-            self.paths.remove_seen(&Cluster::user(), &place, seen).await
+            self.paths.remove_seen(&server_user(), &place, seen).await
         };
         match file.await {
             Err(error) if is_permanent(error.code) || error.code == Code::NotFound => Ok(()),
@@ -299,7 +315,7 @@ impl Cluster {
 
     /// Keeps later reports of this version from naming it.
     async fn refuse(&self, copy: &v1::Copy) -> Result<()> {
-        self.naming.forget(&copy.name, copy.born);
+        self.queue.forget(&copy.name, copy.born);
         let record = self.path_record(&copy.name).await?;
         if record.judge(&self.report_of(copy, false).await?) != Naming::Due {
             return Ok(());
@@ -311,7 +327,7 @@ impl Cluster {
 
     /// The file at a place with its extents. Fails for other kinds of entries.
     async fn file_at(&self, place: &Place) -> Result<Option<(Attr, Vec<Extent>)>> {
-        match self.paths.layout(&Cluster::user(), place, 0).await {
+        match self.paths.layout(&server_user(), place, 0).await {
             Ok(file) if file.0.kind == Kind::File => Ok(Some(file)),
             Ok(_) => Err(FsError::new(Code::Invalid, "the path is not a regular file")),
             Err(error) if error.code == Code::NotFound => Ok(None),

@@ -1,16 +1,15 @@
 //! The background work of naming: reports that arrived with a registration or must be retried, and
 //! the removal of records that no report can concern any more.
 
-use super::place_of;
-use crate::cluster::Cluster;
+use super::{Namer, place_of};
+use crate::cluster::server_user;
 use crate::storage::metadata::number_names::{NAMED_EPOCH, UNRECORDED_VERSIONS};
 use crate::storage::metadata::{Batch, path_records};
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, timeout};
 
@@ -30,7 +29,7 @@ pub struct NamingQueue {
     unlocked: Notify,
     /// The highest version that earlier leaders have reserved.
     inherited: u64,
-    /// See [`Cluster::unrecorded`].
+    /// See [`Namer::unrecorded`].
     unrecorded: OnceCell<u64>,
 }
 
@@ -50,7 +49,7 @@ pub(super) struct PathLock<'a>(&'a NamingQueue, &'a str);
 
 impl Drop for PathLock<'_> {
     fn drop(&mut self) {
-        self.0.state().locked.remove(self.1);
+        self.0.state.lock().locked.remove(self.1);
         self.0.unlocked.notify_waiters();
     }
 }
@@ -61,14 +60,10 @@ impl NamingQueue {
         NamingQueue { inherited: maxver, ..NamingQueue::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) async fn lock<'a>(&'a self, path: &'a str) -> PathLock<'a> {
         loop {
             let unlocked = self.unlocked.notified();
-            if self.state().locked.insert(path.to_owned()) {
+            if self.state.lock().locked.insert(path.to_owned()) {
                 return PathLock(self, path);
             }
             unlocked.await;
@@ -77,13 +72,13 @@ impl NamingQueue {
 
     /// Has all reported paths settled.
     pub fn request_scan(&self) {
-        self.state().is_scan_due = true;
+        self.state.lock().is_scan_due = true;
         self.more.notify_one();
     }
 
     /// Has a path settled at the next repair interval.
     pub(super) fn retry(&self, path: String) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match state.retries.len() < QUEUE_MAX {
             true => drop(state.retries.insert(path)),
             false => state.is_scan_due = true,
@@ -92,7 +87,7 @@ impl NamingQueue {
 
     /// Records that a client writes this version. Reports of `doubtful` stores do not name it.
     pub fn expect(&self, path: &str, version: u64, doubtful: Vec<String>) {
-        let expected = &mut self.state().expected;
+        let expected = &mut self.state.lock().expected;
         expected.insert((version, path.to_owned()), doubtful);
         if expected.len() > QUEUE_MAX {
             expected.pop_first();
@@ -101,35 +96,35 @@ impl NamingQueue {
 
     /// The doubtful stores of an expected write; `None` if the write is not expected.
     pub(super) fn expected(&self, path: &str, version: u64) -> Option<Vec<String>> {
-        self.state().expected.get(&(version, path.to_owned())).cloned()
+        self.state.lock().expected.get(&(version, path.to_owned())).cloned()
     }
 
     pub(super) fn forget(&self, path: &str, version: u64) {
-        self.state().expected.remove(&(version, path.to_owned()));
+        self.state.lock().expected.remove(&(version, path.to_owned()));
     }
 }
 
-impl Cluster {
+impl Namer {
     /// Settles queued paths and removes old records until the process ends.
-    pub async fn keep_naming(self: Arc<Self>) {
-        let (mut is_recorded, mut pruned) = (!self.is_shared(), (Instant::now(), 0));
+    pub async fn run(&self) {
+        let (mut is_recorded, mut pruned) = (!self.replicas.is_shared(), (Instant::now(), 0));
         loop {
             if !is_recorded {
                 is_recorded = self.record_epoch().await.inspect_err(log).is_ok();
             }
-            let _ = timeout(timers().repair, self.naming.more.notified()).await;
-            self.await_registration().await;
+            let _ = timeout(timers().repair, self.queue.more.notified()).await;
+            self.replicas.await_ready().await;
             let (retries, is_scan_due) = {
-                let mut state = self.naming.state();
+                let mut state = self.queue.state.lock();
                 (std::mem::take(&mut state.retries), std::mem::take(&mut state.is_scan_due))
             };
             self.settle_all(retries.into_iter().collect()).await;
             if is_scan_due && self.scan().await.inspect_err(log).is_err() {
-                self.naming.state().is_scan_due = true;
+                self.queue.state.lock().is_scan_due = true;
             }
-            let minver = self.minver.load(Ordering::Acquire);
+            let minver = self.replicas.minver();
             let is_due = pruned.0.elapsed() >= timers().audit() && minver > pruned.1;
-            if is_due && self.absent_count() == 0 {
+            if is_due && self.replicas.absent_count() == 0 {
                 Box::pin(self.prune(minver)).await.unwrap_or_else(|error| log(&error));
                 pruned = (Instant::now(), minver);
             }
@@ -141,11 +136,11 @@ impl Cluster {
         futures_util::stream::iter(paths).for_each_concurrent(CONCURRENT_PATHS, settle).await;
     }
 
-    async fn scan(self: &Arc<Self>) -> Result<()> {
+    async fn scan(&self) -> Result<()> {
         // Paths sort before the names of objects.
         let mut after = String::from("/");
         loop {
-            let names = self.page(&after).await?.into_iter().map(|(name, _)| name);
+            let names = self.inventory.page(&after).await?.into_iter().map(|(name, _)| name);
             let paths: Vec<_> = names.take_while(|name| name.starts_with('/')).collect();
             let Some(last) = paths.last() else { return Ok(()) };
             after.clone_from(last);
@@ -156,7 +151,7 @@ impl Cluster {
     /// The highest version that may have been named without a record: by a leader of an earlier
     /// release, or in metadata that was lost.
     pub(super) async fn unrecorded(&self) -> Result<u64> {
-        let inherited = self.naming.inherited;
+        let inherited = self.queue.inherited;
         let read = || {
             self.server.blocking(move |server| {
                 let stored = server.store.number(UNRECORDED_VERSIONS)?.unwrap_or(0);
@@ -165,7 +160,7 @@ impl Cluster {
                 Ok(if is_complete { stored } else { stored.max(inherited) })
             })
         };
-        self.naming.unrecorded.get_or_try_init(read).await.copied()
+        self.queue.unrecorded.get_or_try_init(read).await.copied()
     }
 
     /// Tells the next leader that this one keeps path records.
@@ -178,13 +173,16 @@ impl Cluster {
     }
 
     /// Removes the records of paths that no store holds and whose file is gone or has changed.
-    async fn prune(self: &Arc<Self>, minver: u64) -> Result<()> {
-        let unheld = self.spawn_blocking(move |cluster| {
+    async fn prune(&self, minver: u64) -> Result<()> {
+        let unheld = self.inventory.spawn_blocking(move |it| {
             let mut unheld = Vec::new();
-            path_records::each_row(&*cluster.server.store, &mut |ino, value| {
+            path_records::each_row(&*it.server.store, &mut |ino, value| {
                 let (path, record) = path_records::decode(ino, &value)?;
                 let is_old = record.named.max(record.refused) < minver;
-                if is_old && unheld.len() < QUEUE_MAX && cluster.table.holders(&path)?.is_empty() {
+                if is_old
+                    && unheld.len() < QUEUE_MAX
+                    && it.replicas.table.holders(&path)?.is_empty()
+                {
                     unheld.push((path, record));
                 }
                 Ok(())
@@ -193,17 +191,16 @@ impl Cluster {
         });
         let mut removed = 0;
         for (path, record) in unheld.await? {
-            let _alone = self.naming.lock(&path).await;
-            let found =
-                async { self.paths.stat(&Cluster::user(), &place_of(&path)?.1).await }.await;
+            let _alone = self.queue.lock(&path).await;
+            let found = async { self.paths.stat(&server_user(), &place_of(&path)?.1).await }.await;
             let is_gone = match found {
                 Ok(attr) => record.version_of(attr.content_ver).is_none(),
                 Err(error) => error.code == Code::NotFound || super::is_permanent(error.code),
             };
             // Before and after: a store may register or leave during the lookup.
-            let is_unheld = self.absent_count() == 0
-                && self.table.holders(&path)?.is_empty()
-                && self.absent_count() == 0;
+            let is_unheld = self.replicas.absent_count() == 0
+                && self.replicas.table.holders(&path)?.is_empty()
+                && self.replicas.absent_count() == 0;
             let may_remove = is_gone && is_unheld && !self.server.history.is_deletion_suspended();
             if may_remove && self.path_record(&path).await? == record {
                 self.put_path_record(&path, None).await?;

@@ -10,7 +10,6 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::{Reply, answer};
 use dfs_proto::objects;
 use dfs_proto::status::to_error;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::{ClusterInfo, Copy, GossipReq, ListCopiesReq};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -156,7 +155,7 @@ impl Survey {
             }
         }
         let Some(id) = id else { return Ok(None) };
-        let mut store = FileStoreClient::new(self.peers.to(address)?);
+        let mut store = self.peers.store(address)?;
         let request = GossipReq { cluster: id, ..GossipReq::default() };
         match answer(REPLY_TIMEOUT, store.gossip(request)).await {
             Ok(reply) => {
@@ -273,7 +272,7 @@ fn timed_out() -> FsError {
 }
 
 async fn list(peers: &Peers, address: &str) -> Result<Listing> {
-    let mut store = FileStoreClient::new(peers.to(address)?);
+    let mut store = peers.store(address)?;
     let pages = timeout(REPLY_TIMEOUT, store.list_files_and_tombstones(ListCopiesReq::default()));
     let pages = pages.await.map_err(|_| timed_out())?;
     let mut pages = pages.map_err(|status| to_error(&status))?.into_inner();
