@@ -3,11 +3,12 @@
 //! The replica index marks such a file until a name server has decided about it, so the request
 //! survives a restart of either side.
 
-use super::FileStore;
+use super::local::LocalReplicas;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Copy;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// How long `Create` waits. This covers a failover and the grace period after it.
@@ -19,10 +20,17 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// The delay before the index is read again after a failure.
 const RETRY: Duration = Duration::from_secs(5);
 
-impl FileStore {
+/// Requests directory entries for new files.
+pub(super) struct Announcer {
+    pub(super) local: Arc<LocalReplicas>,
+    /// Signals that the index may have files without a directory entry.
+    pub(super) unannounced: Notify,
+}
+
+impl Announcer {
     /// Returns once the file has its directory entry. Fails with the name server's refusal, or with
     /// `Retry` if none has decided in time; the file may then still appear.
-    pub(super) async fn announce(self: &Arc<Self>, copy: &Copy) -> Result<()> {
+    pub(super) async fn announce(&self, copy: &Copy) -> Result<()> {
         // Declared first, so that it also acts when the client cancels the call.
         let mut handover = Handover(Some(self));
         let mut last = FsError::new(Code::Unavailable, "the request timed out");
@@ -45,17 +53,17 @@ impl FileStore {
     }
 
     /// One request. Any reply but a temporary failure removes the mark in the index.
-    async fn request_name(self: &Arc<Self>, copy: &Copy) -> Result<()> {
-        let reply = self.reporter.add(copy.clone(), true, ATTEMPT).await;
+    async fn request_name(&self, copy: &Copy) -> Result<()> {
+        let reply = self.local.reporter.add(copy.clone(), true, ATTEMPT).await;
         if !reply.as_ref().is_err_and(|error| error.code.is_repeated()) {
             let copy = copy.clone();
-            self.spawn_blocking(move |its| its.copies.named(&copy)).await?;
+            self.local.spawn_blocking(move |local| local.copies.named(&copy)).await?;
         }
         reply
     }
 
     /// Announces the marked files for which no `Create` waits, until the process ends.
-    pub(super) async fn keep_announcing(self: &Arc<Self>) {
+    pub(super) async fn keep_announcing(&self) {
         loop {
             self.unannounced.notified().await;
             while let Err(error) = self.announce_marked().await {
@@ -65,9 +73,9 @@ impl FileStore {
         }
     }
 
-    async fn announce_marked(self: &Arc<Self>) -> Result<()> {
+    async fn announce_marked(&self) -> Result<()> {
         let mut result = Ok(());
-        for copy in self.spawn_blocking(|its| its.copies.unnamed()).await? {
+        for copy in self.local.spawn_blocking(|local| local.copies.unnamed()).await? {
             match self.request_name(&copy).await {
                 Ok(()) => {}
                 Err(error) if error.code.is_repeated() => result = Err(error),
@@ -79,12 +87,12 @@ impl FileStore {
 }
 
 /// Leaves a file to the background task when it is dropped.
-struct Handover<'a>(Option<&'a FileStore>);
+struct Handover<'a>(Option<&'a Announcer>);
 
 impl Drop for Handover<'_> {
     fn drop(&mut self) {
-        if let Some(store) = self.0 {
-            store.unannounced.notify_one();
+        if let Some(announcer) = self.0 {
+            announcer.unannounced.notify_one();
         }
     }
 }

@@ -1,9 +1,11 @@
-//! `FileStore.BumpVersion`: raises the version of the replicas that a request names.
+//! `FileStore.BumpVersion`: raises the version of the replicas that a request names, or the
+//! watermark (PROTOCOL 6.8).
 
 use super::FileStore;
-use super::names::{Name, VERSION_MAX};
+use super::local::LocalReplicas;
+use super::names::{Name, VERSION_MAX, objects_of};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::v1::{BumpVersionRep, Copy};
+use dfs_proto::v1::{BumpVersionRep, Copy, Watermark};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,31 +25,57 @@ impl FileStore {
             let text = format!("cannot bump to version {version}: the limit is {VERSION_MAX}");
             return Err(FsError::new(Code::Invalid, text));
         }
-        self.spawn_blocking(move |its| {
-            let found = copies.iter().map(|copy| its.matching(copy)).collect::<Result<Vec<_>>>()?;
-            let mut all: Vec<Copy> = found.iter().flatten().cloned().collect();
-            for file in found.iter().flatten().filter(|has| has.name.starts_with('/')) {
-                for (object, _) in its.parts(file) {
-                    let part = its.copies.get(&Name::Object(object))?;
-                    all.extend(part.filter(|part| !part.tombstone));
+        self.local
+            .spawn_blocking(move |local| {
+                let found =
+                    copies.iter().map(|copy| matching(local, copy)).collect::<Result<Vec<_>>>()?;
+                let mut all: Vec<Copy> = found.iter().flatten().cloned().collect();
+                for file in found.iter().flatten().filter(|has| has.name.starts_with('/')) {
+                    for (object, _) in objects_of(&file.name, file.born, file.len) {
+                        let part = local.copies.get(&Name::Object(object))?;
+                        all.extend(part.filter(|part| !part.tombstone));
+                    }
                 }
-            }
-            let bumped = BTreeSet::from_iter(its.copies.bump(&all, version)?);
-            let mut reply = BumpVersionRep::default();
-            for (Copy { name, .. }, has) in copies.into_iter().zip(found) {
-                let has = has.filter(|has| bumped.contains(&has.name));
-                if has.as_ref().is_none_or(|has| has.version >= version) {
-                    reply.unchanged.push(name.clone());
+                let bumped = BTreeSet::from_iter(local.copies.bump(&all, version)?);
+                let mut reply = BumpVersionRep::default();
+                for (Copy { name, .. }, has) in copies.into_iter().zip(found) {
+                    let has = has.filter(|has| bumped.contains(&has.name));
+                    if has.as_ref().is_none_or(|has| has.version >= version) {
+                        reply.unchanged.push(name.clone());
+                    }
+                    reply.names.extend(has.map(|_| name));
                 }
-                reply.names.extend(has.map(|_| name));
-            }
-            Ok(reply)
-        })
-        .await
+                Ok(reply)
+            })
+            .await
     }
 
-    fn matching(&self, expected: &Copy) -> Result<Option<Copy>> {
-        let Ok(name) = Name::parse(&expected.name) else { return Ok(None) };
-        Ok(self.copies.get(&name)?.filter(|has| is_expected(has, expected) && self.is_there(has)))
+    /// Executes a request. Fails with `Stale` if it is meant for another store, `StaleLeader` if a
+    /// newer leader is known, or `Invalid`.
+    pub async fn raise_watermark(self: &Arc<Self>, request: Watermark) -> Result<BumpVersionRep> {
+        let invalid = |text| Err(FsError::new(Code::Invalid, text));
+        if request.target.is_none() {
+            return invalid("a watermark request must name its target");
+        }
+        if i64::try_from(request.version).is_err() {
+            return invalid("a watermark must be below 2^63");
+        }
+        self.check_target(request.target.as_ref())?;
+        self.local
+            .spawn_blocking(move |local| {
+                local.check_leader(request.leader)?;
+                local.copies.expire(&request.expired)?;
+                // First, so that a replica deleted after the listing passes it on to its tombstone.
+                let watermark = local.copies.raise_watermark(request.version)?;
+                let uncovered = local.copies.uncovered(request.version, &request.after)?;
+                Ok(BumpVersionRep { watermark, uncovered, ..BumpVersionRep::default() })
+            })
+            .await
     }
+}
+
+/// The replica that a request names, if it is in the expected state and on disk.
+fn matching(local: &LocalReplicas, expected: &Copy) -> Result<Option<Copy>> {
+    let Ok(name) = Name::parse(&expected.name) else { return Ok(None) };
+    Ok(local.copies.get(&name)?.filter(|has| is_expected(has, expected) && local.is_there(has)))
 }

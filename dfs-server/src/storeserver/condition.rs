@@ -1,8 +1,7 @@
 //! Finds out what a file store can still do. A process with a failed disk keeps sending heartbeats,
 //! so they carry the result.
 
-use super::FileStore;
-use crate::timers::timers;
+use super::local::LocalReplicas;
 use dfs_proto::v1::{StoreCondition, StoreInfo};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 /// The condition of a store, and its cause unless that is healthy.
 pub(super) type Condition = (StoreCondition, String);
 
-impl FileStore {
+impl LocalReplicas {
     /// The result of the last check of the disk.
     pub(super) fn condition(&self) -> Condition {
         match self.objects.disk_fault() {
@@ -27,8 +26,12 @@ impl FileStore {
     pub(super) async fn heartbeat_info(self: &Arc<Self>) -> StoreInfo {
         let (mut info, mut condition) = (self.reporter.store().clone(), self.condition());
         if condition.0 != StoreCondition::Failed {
-            let counted = self.spawn_blocking(|its| {
-                Ok((its.copies.totals()?, its.objects.room()?, its.objects.quarantine_totals()?))
+            let counted = self.spawn_blocking(|local| {
+                Ok((
+                    local.copies.totals()?,
+                    local.objects.room()?,
+                    local.objects.quarantine_totals()?,
+                ))
             });
             match counted.await {
                 Ok((totals, free_bytes, quarantine)) => {
@@ -42,14 +45,7 @@ impl FileStore {
         // Two zeros would mean that the store does not measure its space.
         info.free_bytes = info.free_bytes.max(u64::from(info.stored_bytes == 0));
         (info.read_bytes, info.written_bytes) = self.objects.transferred();
-        let unreachable = self.peers.replicator().unreachable_for(UNREACHABLE_AFTER);
+        let unreachable = self.reporter.peers().replicator().unreachable_for(UNREACHABLE_AFTER);
         StoreInfo { condition: condition.0.into(), fault: condition.1, unreachable, ..info }
-    }
-
-    /// Checks the disk until the process ends. A name server notices the failure of its own disk.
-    pub(super) async fn keep_checking_disk(self: &Arc<Self>) {
-        if !self.is_embedded() {
-            self.objects.clone().keep_checking_disk(self.threads, timers().disk_check()).await;
-        }
     }
 }

@@ -1,19 +1,20 @@
 //! Gossip between file stores (PROTOCOL 6.9). Every second, each store exchanges liveness, `minver`
 //! and tombstones with a random peer, so the stores converge even without a leader.
 
+use super::local::LocalReplicas;
 use super::names::Name;
-use super::{FileStore, ReplicaIndex};
+use super::{Peers, ReplicaIndex};
 use crate::clock::{Clock, SystemClock};
 use dfs_core::stores::{MEMBER_TIMEOUT, Maintenance, MemberReport, Members, Store};
 use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::store_from;
-use dfs_proto::v1::file_store_client::FileStoreClient;
-use dfs_proto::v1::{ClusterInfo, GossipRep, GossipReq, ListCopiesRep, StoreBeat, StoreInfo};
+use dfs_proto::v1::{ClusterInfo, GossipRep, GossipReq, StoreBeat, StoreInfo};
+use parking_lot::Mutex;
 use prost::Message;
 use rand::TryRng;
 use rand::rngs::SysRng;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -27,7 +28,11 @@ const ANSWER: Duration = Duration::from_secs(5);
 const CLUSTER: &str = "cluster";
 
 /// A store's view of the cluster membership.
-pub struct ClusterView(Mutex<Known>);
+pub struct ClusterView {
+    /// The address of this store.
+    pub address: String,
+    known: Mutex<Known>,
+}
 
 struct Known {
     /// As last reported by a leader; `id` is 0 if none has reported yet.
@@ -53,28 +58,32 @@ impl ClusterView {
         let info = ClusterInfo::decode(&noted.unwrap_or_default()[..]).unwrap_or_default();
         let mut members = Members::new(address);
         members.list(stores_of(&info), now());
-        ClusterView(Mutex::new(Known { info, members, led: now() }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        ClusterView {
+            address: address.into(),
+            known: Mutex::new(Known { info, members, led: now() }),
+        }
     }
 
     /// The file system ID that the last name server reported; 0 if none has.
     pub fn id(&self) -> u64 {
-        self.lock().info.id
+        self.known.lock().info.id
+    }
+
+    /// The cluster as a leader last reported it.
+    pub fn info(&self) -> ClusterInfo {
+        self.known.lock().info.clone()
     }
 
     /// Forgets the cluster.
-    pub fn clear(&self, address: &str) {
-        let (info, members) = (ClusterInfo::default(), Members::new(address));
-        *self.lock() = Known { info, members, led: now() };
+    pub fn clear(&self) {
+        let (info, members) = (ClusterInfo::default(), Members::new(&self.address));
+        *self.known.lock() = Known { info, members, led: now() };
     }
 
     /// The live stores, the replication factor and the stripe width; `None` while there is a
     /// leader.
     pub fn leaderless_view(&self) -> Option<(Vec<Store>, usize, u32)> {
-        let known = self.lock();
+        let known = self.known.lock();
         let is_left = known.info.id != 0 && now().since(known.led) >= MEMBER_TIMEOUT;
         let ClusterInfo { replicas, width, .. } = known.info;
         is_left.then(|| (known.members.alive(now()), replicas as usize, width))
@@ -82,26 +91,49 @@ impl ClusterView {
 
     /// Whether stores are down, and the last leader had all of them in maintenance.
     pub fn defers_repair(&self) -> bool {
-        let (alive, known) = (self.alive(), self.lock());
-        let windows = known.info.maintenance.iter().map(|its| (its.store.clone(), its.until_s));
+        let (alive, known) = (self.alive(), self.known.lock());
+        let windows = known.info.maintenance.iter().map(|it| (it.store.clone(), it.until_s));
         let mut windows = Maintenance(windows.collect());
         windows.expire(SystemClock.wall().seconds);
         let all = known.info.stores.iter().map(|store| &store.address).chain(&known.info.absent);
         windows.explains(all.filter(|store| !alive.contains(store)))
     }
 
+    /// Builds this store's gossip message.
+    fn message(&self, copies: &ReplicaIndex) -> Result<GossipReq> {
+        let (cluster, told) = {
+            let mut known = self.known.lock();
+            (known.info.id, known.members.gossip(now()))
+        };
+        Ok(GossipReq {
+            cluster,
+            leader: copies.leader()?,
+            minver: copies.minver()?,
+            members: told.into_iter().map(beat_to).collect(),
+            digest: copies.digest().root(),
+            ..GossipReq::default()
+        })
+    }
+
     /// The addresses of all live stores.
     pub fn alive(&self) -> Vec<String> {
-        self.lock().members.alive(now()).into_iter().map(|store| store.address).collect()
+        self.known.lock().members.alive(now()).into_iter().map(|store| store.address).collect()
     }
 }
 
-impl FileStore {
+/// Updates the view and the tombstones from the leader and from the other stores.
+pub(super) struct Gossip {
+    pub(super) local: Arc<LocalReplicas>,
+    pub(super) view: Arc<ClusterView>,
+    pub(super) peers: Peers,
+}
+
+impl Gossip {
     /// Records a leader's reply. `info` is `None` from an earlier release or a server without other
     /// stores.
-    pub(super) async fn led(self: &Arc<Self>, info: Option<ClusterInfo>) -> Result<()> {
+    pub(super) async fn led(&self, info: Option<ClusterInfo>) -> Result<()> {
         let is_new = {
-            let mut known = self.cluster_view.lock();
+            let mut known = self.view.known.lock();
             known.led = now();
             let Some(info) = &info else { return Ok(()) };
             known.members.list(stores_of(info), now());
@@ -110,31 +142,20 @@ impl FileStore {
             is_new
         };
         let Some(info) = info.filter(|_| is_new) else { return Ok(()) };
-        self.spawn_blocking(move |its| {
-            its.copies.follow(info.leader)?;
-            its.copies.note(CLUSTER, &info.encode_to_vec())
-        })
-        .await
-    }
-
-    /// What the first reply of a full listing says about this store and its cluster.
-    pub fn describe(&self) -> Result<ListCopiesRep> {
-        let mut cluster = self.cluster_view.lock().info.clone();
-        // The object directory still names the file system if the replica index was lost.
-        cluster.id = self.identity().map_or(cluster.id, |identity| identity.id.0);
-        let cluster = Some(cluster);
-        let (address, highest) = (self.address.clone(), self.copies.highest()?);
-        let seq = self.identity().map_or(0, |identity| identity.position.seq);
-        let epoch = dfs_core::Seq(seq).epoch().into();
-        Ok(ListCopiesRep { cluster, address, highest, epoch, ..ListCopiesRep::default() })
+        self.local
+            .spawn_blocking(move |local| {
+                local.copies.follow(info.leader)?;
+                local.copies.note(CLUSTER, &info.encode_to_vec())
+            })
+            .await
     }
 
     /// Gossips with the other stores until the process ends.
-    pub(super) async fn keep_talking(self: &Arc<Self>) {
+    pub(super) async fn keep_talking(&self) {
         loop {
             // Without randomness the same peer is always picked, which still works.
             let random = SysRng.try_next_u32().unwrap_or_default() as usize;
-            let other = self.cluster_view.lock().members.other(random).map(str::to_owned);
+            let other = self.view.known.lock().members.other(random).map(str::to_owned);
             sleep(if other.is_some() { EVERY } else { ALONE }).await;
             let Some(other) = other else { continue };
             if let Err(error) = self.talk(&other).await {
@@ -144,82 +165,66 @@ impl FileStore {
         }
     }
 
-    async fn talk(self: &Arc<Self>, other: &str) -> Result<()> {
-        let mut store = FileStoreClient::new(self.peers.to(other)?);
-        let request = self.spawn_blocking(|its| its.message()).await?;
+    async fn talk(&self, other: &str) -> Result<()> {
+        let mut store = self.peers.store(other)?;
+        let view = self.view.clone();
+        let request = self.local.spawn_blocking(move |local| view.message(&local.copies)).await?;
         let (minver, own) = (request.minver, request.digest);
         let rep = answer(ANSWER, store.gossip(request.clone())).await?;
-        self.hear((rep.leader, rep.minver), rep.members).await?;
+        self.hear(rep.leader, rep.minver, rep.members).await?;
         if rep.parts.is_empty() || rep.minver != minver {
             // If `minver` differs, one side is about to drop tombstones.
             return Ok(());
         }
-        let differing = self.copies.digest().differing(&rep.parts);
+        let differing = self.local.copies.digest().differing(&rep.parts);
         let (parts, deleted) =
-            self.spawn_blocking(move |its| its.copies.deleted(&differing)).await?;
+            self.local.spawn_blocking(move |local| local.copies.deleted(&differing)).await?;
         tracing::debug!(store = other, own, parts = parts.len(), "deletions differ");
         let parts = parts.into_iter().map(|part| part as u32).collect();
         let request = GossipReq { parts, deleted, members: Vec::new(), ..request };
         let rep = answer(ANSWER, store.gossip(request)).await?;
-        self.spawn_blocking(move |its| its.bury(&rep.deleted)).await.map(drop)
+        self.local.spawn_blocking(move |local| local.bury(&rep.deleted)).await.map(drop)
     }
 
-    /// Builds this store's gossip message.
-    fn message(&self) -> Result<GossipReq> {
-        let (cluster, told) = {
-            let mut known = self.cluster_view.lock();
-            (known.info.id, known.members.gossip(now()))
-        };
-        Ok(GossipReq {
-            cluster,
-            leader: self.copies.leader()?,
-            minver: self.copies.minver()?,
-            members: told.into_iter().map(beat_to).collect(),
-            digest: self.copies.digest().root(),
-            ..GossipReq::default()
-        })
-    }
-
-    async fn hear(
-        self: &Arc<Self>,
-        (leader, minver): (u64, u64),
-        members: Vec<StoreBeat>,
-    ) -> Result<()> {
+    async fn hear(&self, leader: u64, minver: u64, members: Vec<StoreBeat>) -> Result<()> {
         let told = members.into_iter().filter_map(beat_from).collect();
-        self.cluster_view.lock().members.merge(told, now());
-        self.spawn_blocking(move |its| {
-            if leader > its.copies.leader()? {
-                its.copies.follow(leader)?;
-            }
-            its.raise(minver).map(drop)
-        })
-        .await
+        self.view.known.lock().members.merge(told, now());
+        self.local
+            .spawn_blocking(move |local| {
+                if leader > local.copies.leader()? {
+                    local.copies.follow(leader)?;
+                }
+                local.raise(minver).map(drop)
+            })
+            .await
     }
 
-    /// See `FileStore.Gossip`. Fails with `Invalid` if the sender belongs to another cluster.
-    pub async fn gossip(self: &Arc<Self>, req: GossipReq) -> Result<GossipRep> {
-        let own = self.cluster_view.lock().info.id;
+    pub(super) async fn answer(&self, req: GossipReq) -> Result<GossipRep> {
+        let own = self.view.id();
         if own == 0 || own != req.cluster {
-            let text = format!("{} is not a store of this cluster", self.address);
+            let text = format!("{} is not a store of this cluster", self.view.address);
             return Err(FsError::new(Code::Invalid, text));
         }
         for deleted in &req.deleted {
             Name::parse(&deleted.name)?;
         }
-        self.hear((req.leader, req.minver), req.members).await?;
-        self.spawn_blocking(move |its| {
-            its.bury(&req.deleted)?;
-            let GossipReq { leader, minver, members, digest, .. } = its.message()?;
-            let (mut parts, mut deleted) = (Vec::new(), Vec::new());
-            if !req.parts.is_empty() {
-                let wanted: Vec<_> = req.parts.iter().map(|part| *part as usize).collect();
-                deleted = its.copies.deleted(&wanted)?.1;
-            } else if digest != req.digest {
-                parts = its.copies.digest().parts().to_vec();
-            }
-            Ok(GossipRep { fail: None, leader, minver, members, parts, deleted })
-        })
-        .await
+        self.hear(req.leader, req.minver, req.members).await?;
+        let view = self.view.clone();
+        self.local
+            .spawn_blocking(move |local| {
+                local.bury(&req.deleted)?;
+                let GossipReq { leader, minver, members, digest, .. } =
+                    view.message(&local.copies)?;
+                let (mut parts, mut deleted) = (Vec::new(), Vec::new());
+                if !req.parts.is_empty() {
+                    let wanted: Vec<_> = req.parts.iter().map(|part| *part as usize).collect();
+                    deleted = local.copies.deleted(&wanted)?.1;
+                } else if digest != req.digest {
+                    parts = local.copies.digest().parts().to_vec();
+                }
+                Ok(GossipRep { fail: None, leader, minver, members, parts, deleted })
+            })
+            .await
     }
 }
 

@@ -6,7 +6,8 @@ use crate::auth::{Peer, StoreRole};
 use dfs_core::stores::{Capability, Right};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Trust;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The retry delay for requests that arrive before the authorization data.
@@ -27,26 +28,25 @@ impl Guard {
     /// Stores new authorization data.
     pub fn update(&self, trust: Option<Trust>) {
         if let Some(trust) = trust {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(Authorization { trust, at: Instant::now(), is_revoked: false });
+            *self.0.lock() = Some(Authorization { trust, at: Instant::now(), is_revoked: false });
         }
     }
 
     /// The name server refuses this store, so no reader would find new data here.
     pub(super) fn revoke(&self) {
-        if let Some(data) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(data) = &mut *self.0.lock() {
             data.is_revoked = true;
         }
     }
 
     /// Time until the name server may be asked again; zero if it may be asked now.
     pub fn refresh_delay(&self) -> Duration {
-        let data = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let data = self.0.lock();
         data.as_ref().map_or(Duration::ZERO, |data| SOON.saturating_sub(data.at.elapsed()))
     }
 
     fn ask<T>(&self, question: impl FnOnce(&Authorization) -> Result<T>) -> Result<T> {
-        let data = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let data = self.0.lock();
         let text = "this file store has not heard from the name server yet";
         question(data.as_ref().ok_or_else(|| FsError::new(Code::Grace(SOON), text))?)
     }

@@ -2,7 +2,7 @@
 //! a version that identifies obsolete replicas.
 //!
 //! A write is pipelined along a chain of stores and is durable on all of them before it is
-//! acknowledged (`receive`). `copies` indexes versions and tombstones, `reporter` reports them to
+//! acknowledged (`receive`). `replica_index` holds versions and tombstones, `reporter` reports them to
 //! the name server and `gossip` to the other stores. `scrub` finds corrupt replicas, and
 //! `substitute` re-replicates while there is no leader.
 
@@ -11,15 +11,15 @@ mod binding;
 mod bump;
 mod condition;
 mod deletions;
+mod fetch;
 mod gossip;
 mod guard;
-mod hash;
+mod local;
 pub mod names;
 mod order;
 mod peers;
 mod quarantine;
 mod receive;
-mod renewal;
 mod replica_index;
 mod reporter;
 mod scrub;
@@ -29,27 +29,33 @@ mod substitute;
 mod verify;
 mod watch;
 
-use gossip::ClusterView;
+use crate::timers::timers;
+use announce::Announcer;
+use binding::Binding;
+use fetch::Fetcher;
+use gossip::{ClusterView, Gossip};
 pub use guard::Guard;
+use local::LocalReplicas;
 pub use order::execute;
 pub use peers::Peers;
-use replica_index::PAGE;
 pub use replica_index::ReplicaIndex;
 pub use reporter::{LeaderDiscovery, Reporter};
+use scrub::Scrubber;
+use store_id::StoreId;
+use substitute::LeaderlessRepair;
 pub use verify::VERIFY_BATCH_MAX;
 
 use crate::auth::Peer;
 use crate::clock::{Clock, SystemClock};
-use crate::storage::objects::{Entry, ObjectStore};
+use crate::storage::identity::Abandon;
+use crate::storage::objects::ObjectStore;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::object_to;
-use dfs_proto::objects::ObjectReader;
 use dfs_proto::v1;
 use dfs_threads::Threads;
-use names::{Name, objects_of};
-use std::sync::{Arc, Mutex, OnceLock};
-use tokio::runtime::Handle;
+use names::Name;
+use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
 
 /// A file store: its objects, its replica index and its connections to the cluster.
@@ -58,15 +64,14 @@ pub struct FileStore {
     pub address: String,
     /// Its objects.
     pub objects: ObjectStore,
-    copies: ReplicaIndex,
+    local: Arc<LocalReplicas>,
     peers: Peers,
-    reporter: Reporter,
-    cluster_view: ClusterView,
-    binding: Mutex<binding::Binding>,
-    store_id: OnceLock<store_id::StoreId>,
-    /// Signals that the index may have files without a directory entry.
-    unannounced: Notify,
-    threads: Threads,
+    view: Arc<ClusterView>,
+    binding: Binding,
+    store_id: StoreId,
+    announcer: Announcer,
+    fetcher: Fetcher,
+    gossip: Gossip,
 }
 
 impl FileStore {
@@ -78,25 +83,26 @@ impl FileStore {
         reporter: Reporter,
         threads: Threads,
     ) -> Arc<FileStore> {
-        let cluster_view = ClusterView::open(&address, &copies);
+        let view = Arc::new(ClusterView::open(&address, &copies));
         let peers = reporter.peers().clone();
+        let local = Arc::new(LocalReplicas { objects: objects.clone(), copies, reporter, threads });
         Arc::new(FileStore {
+            binding: Binding::new(local.clone(), view.clone()),
+            store_id: StoreId::default(),
+            announcer: Announcer { local: local.clone(), unannounced: Notify::new() },
+            fetcher: Fetcher { local: local.clone(), view: view.clone(), peers: peers.clone() },
+            gossip: Gossip { local: local.clone(), view: view.clone(), peers: peers.clone() },
             address,
             objects,
-            copies,
+            local,
             peers,
-            reporter,
-            cluster_view,
-            binding: Mutex::default(),
-            store_id: OnceLock::new(),
-            unannounced: Notify::new(),
-            threads,
+            view,
         })
     }
 
     /// The name server that answered last.
     pub fn leader(&self) -> Option<String> {
-        self.reporter.leader()
+        self.local.reporter.leader()
     }
 
     /// Refuses a peer that is not a server of this cluster.
@@ -110,7 +116,7 @@ impl FileStore {
         if is_unknown() {
             tokio::time::sleep(self.guard().refresh_delay()).await;
             if is_unknown() && self.guard().refresh_delay().is_zero() {
-                self.reporter.hear(self).await?;
+                self.local.reporter.hear(self).await?;
             }
         }
         self.guard().is_server(peer)
@@ -118,71 +124,26 @@ impl FileStore {
 
     /// The store's authorization state.
     pub fn guard(&self) -> &Guard {
-        self.reporter.guard()
+        self.local.reporter.guard()
     }
 
     /// Loads the identity of this store, and indexes the objects that the index lacks.
     pub fn load_index(&self) -> Result<()> {
         // The store of a name server shares that server's identity record.
-        if !self.is_embedded() {
-            self.bind()?;
+        if !self.binding.is_embedded {
+            self.binding.bind()?;
         }
-        let version = self.copies.minver()?.max(1);
-        let mut found = Vec::new();
-        for entry in self.objects.list() {
-            let Entry::Object { name, .. } = entry? else { continue };
-            if let Some(copy) = self.copies.get(&Name::Object(name))? {
-                if copy.tombstone {
-                    // The previous process died between the tombstone and the removal, or the index
-                    // is wrong.
-                    self.objects.quarantine(name, now_s())?;
-                }
-                continue;
-            }
-            let len = match self.objects.content_len(name) {
-                // One corrupt file must not keep the store from starting.
-                Err(error) if error.code == Code::BadChecksum => {
-                    self.objects.quarantine(name, now_s()).map(|()| None)
-                }
-                len => len,
-            };
-            let Some(len) = len? else { continue };
-            found.push(copy_of(name, version, len));
-            if found.len() == PAGE {
-                self.copies.add(&std::mem::take(&mut found))?;
-            }
-        }
-        self.copies.add(&found)
-    }
-
-    /// Streams all replicas and tombstones in pages. The last page is empty, or an error.
-    pub fn pages(self: &Arc<Self>) -> mpsc::Receiver<Result<Vec<v1::Copy>>> {
-        let (tx, rx) = mpsc::channel(1);
-        let me = self.clone();
-        tokio::spawn(async move {
-            let mut after = String::new();
-            loop {
-                let from = std::mem::take(&mut after);
-                let page = me.spawn_blocking(move |its| its.copies.page(&from)).await;
-                let last = page.as_ref().ok().and_then(|page| page.last());
-                let last = last.map(|copy| copy.name.clone());
-                if tx.send(page).await.is_err() {
-                    return;
-                }
-                let Some(last) = last else { return };
-                after = last;
-            }
-        });
-        rx
+        self.local.index_objects()
     }
 
     /// The replicas and tombstones for these names.
     pub async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
-        self.spawn_blocking(move |its| {
-            let known = names.iter().map(|name| its.copies.get(&Name::parse(name)?));
-            known.filter_map(Result::transpose).collect()
-        })
-        .await
+        self.local
+            .spawn_blocking(move |local| {
+                let known = names.iter().map(|name| local.copies.get(&Name::parse(name)?));
+                known.filter_map(Result::transpose).collect()
+            })
+            .await
     }
 
     /// Runs blocking disk work off the async workers.
@@ -191,59 +152,40 @@ impl FileStore {
         work: impl FnOnce(&FileStore) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let me = self.clone();
-        let done = self.threads.blocking(&Handle::current(), async move { work(&me) });
-        done.await.map_err(|_| cut_off())?
+        self.local.spawn_blocking(move |_| work(&me)).await
     }
 
     /// Indexes and reports an object that the name server wrote directly into the object store.
     pub async fn note(self: &Arc<Self>, name: ObjectName, version: u64, len: u64) -> Result<()> {
-        let copy = copy_of(name, version.max(self.copies.minver()?), len);
-        self.put(&copy, false).await?;
-        self.reporter.report(copy);
+        let copy = copy_of(name, version.max(self.local.copies.minver()?), len);
+        self.local.put(&copy, false).await?;
+        self.local.reporter.report(copy);
         Ok(())
-    }
-
-    /// See [`ReplicaIndex::put`].
-    async fn put(self: &Arc<Self>, copy: &v1::Copy, is_new: bool) -> Result<()> {
-        let copy = copy.clone();
-        self.spawn_blocking(move |its| its.copies.put(&copy, is_new)).await
     }
 
     /// Removes a replica that is not newer than `version` and records a tombstone, which spreads to
     /// all stores. Returns whether there was a replica. For `born`, see `v1::Copy`.
     pub async fn delete(self: &Arc<Self>, name: Name, version: u64, born: u64) -> Result<bool> {
-        self.spawn_blocking(move |its| {
-            let has = its.copies.get(&name)?.filter(|copy| !copy.tombstone);
-            let (version, born) = match (version, has) {
-                // The tombstone must last as long as any replica that may have been renewed.
-                (0, Some(has)) => (its.copies.highest()?, has.born),
-                (0, None) => (its.copies.minver()?, 0),
-                _ => (version, born),
-            };
-            let name = name.to_string();
-            let deleted = v1::Copy { name, version, tombstone: true, len: 0, born };
-            match its.bury(std::slice::from_ref(&deleted))?.first() {
-                Some(had) => Ok(*had),
-                None => {
-                    let text = format!("{} is newer than version {version}", deleted.name);
-                    Err(FsError::new(Code::StaleVersion, text))
+        self.local
+            .spawn_blocking(move |local| {
+                let has = local.copies.get(&name)?.filter(|copy| !copy.tombstone);
+                let (version, born) = match (version, has) {
+                    // The tombstone must last as long as any replica that may have been renewed.
+                    (0, Some(has)) => (local.copies.highest()?, has.born),
+                    (0, None) => (local.copies.minver()?, 0),
+                    _ => (version, born),
+                };
+                let name = name.to_string();
+                let deleted = v1::Copy { name, version, tombstone: true, len: 0, born };
+                match local.bury(std::slice::from_ref(&deleted))?.first() {
+                    Some(had) => Ok(*had),
+                    None => {
+                        let text = format!("{} is newer than version {version}", deleted.name);
+                        Err(FsError::new(Code::StaleVersion, text))
+                    }
                 }
-            }
-        })
-        .await
-    }
-
-    /// Records tombstones and removes their replicas. For each new tombstone, returns whether there
-    /// was a replica.
-    fn bury(&self, deleted: &[v1::Copy]) -> Result<Vec<bool>> {
-        let buried = self.copies.delete(deleted)?;
-        buried
-            .into_iter()
-            .map(|(tombstone, had)| {
-                self.reporter.report(tombstone);
-                had.as_ref().map_or(Ok(()), |copy| self.remove(copy)).map(|()| had.is_some())
             })
-            .collect()
+            .await
     }
 
     /// Deletes replicas without leaving tombstones. Fails with `StaleLeader` if a newer leader is
@@ -255,163 +197,136 @@ impl FileStore {
         target: Option<v1::StoreTarget>,
     ) -> Result<()> {
         self.check_target(target.as_ref())?;
-        self.spawn_blocking(move |its| {
-            its.check_leader(leader)?;
-            if leader != 0 && target.is_none() {
-                // A leader of an earlier release deletes whatever its metadata does not mention.
-                return its.take_out_of_service(names.into_iter());
-            }
-            let mut removed = Vec::new();
-            for name in names {
-                // The file first: on a full disk, that makes room for changing the index.
-                if let Some(copy) = its.copies.get(&name)? {
-                    its.remove(&copy)?;
-                    removed.push(copy);
+        self.local
+            .spawn_blocking(move |local| {
+                local.check_leader(leader)?;
+                if leader != 0 && target.is_none() {
+                    // A leader of an earlier release deletes whatever its metadata does not mention.
+                    return local.take_out_of_service(names.into_iter());
                 }
-            }
-            its.copies.forget_all(&removed)
-        })
-        .await
-    }
-
-    /// Fails with `StaleLeader` if a newer leader than this one is known; 0 is not a leader.
-    fn check_leader(&self, leader: u64) -> Result<()> {
-        if leader != 0 && leader < self.copies.leader()? {
-            return Err(FsError::new(Code::StaleLeader, "another name server has taken over"));
-        }
-        Ok(())
-    }
-
-    /// Removes the data of a replica. The objects of a whole file stay until their own versions
-    /// become obsolete, because a mount may use them.
-    fn remove(&self, copy: &v1::Copy) -> Result<()> {
-        match Name::parse(&copy.name)? {
-            Name::Object(name) => self.objects.remove(name).map(drop),
-            Name::File(_) => Ok(()),
-        }
-    }
-
-    /// Forgets tombstones and quarantines replicas with a lower version than `minver`. Returns
-    /// whether there were such replicas.
-    pub fn raise(&self, minver: u64) -> Result<bool> {
-        if minver <= self.copies.minver()? {
-            return Ok(false);
-        }
-        let mut quarantined = 0;
-        for copy in self.copies.raise(minver)? {
-            if self.copies.forget(&copy)?
-                && !copy.tombstone
-                && let Name::Object(name) = Name::parse(&copy.name)?
-            {
-                self.objects.quarantine(name, now_s())?;
-                quarantined += 1;
-            }
-        }
-        tracing::info!(minver, quarantined, "minver was raised");
-        Ok(quarantined > 0)
-    }
-
-    /// Whether a replica's file is on disk with the right length.
-    fn is_there(&self, copy: &v1::Copy) -> bool {
-        match Name::parse(&copy.name) {
-            Ok(Name::Object(name)) => {
-                self.objects.content_len(name).is_ok_and(|len| len == Some(copy.len))
-            }
-            found => found.is_ok(),
-        }
+                let mut removed = Vec::new();
+                for name in names {
+                    // The file first: on a full disk, that makes room for changing the index.
+                    if let Some(copy) = local.copies.get(&name)? {
+                        local.remove(&copy)?;
+                        removed.push(copy);
+                    }
+                }
+                local.copies.forget_all(&removed)
+            })
+            .await
     }
 
     /// Copies a replica from another store. Fails with `NotFound`, `BadChecksum` or that store's
     /// error.
     pub async fn copy(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<()> {
         let wanted = name.clone();
-        let has = self.spawn_blocking(move |its| {
-            let has = its.copies.get(&wanted)?.filter(|has| !has.tombstone);
-            Ok(has.filter(|has| has.version >= version.max(1) && its.is_there(has)))
+        let has = self.local.spawn_blocking(move |local| {
+            let has = local.copies.get(&wanted)?.filter(|has| !has.tombstone);
+            Ok(has.filter(|has| has.version >= version.max(1) && local.is_there(has)))
         });
         if let Some(has) = has.await? {
-            self.reporter.report(has);
+            self.local.reporter.report(has);
             return Ok(());
         }
         // In a task: if the leader fails meanwhile, a written replica must still enter the index.
         let (store, from) = (self.clone(), from.to_owned());
         let task = tokio::spawn(async move {
-            let copy = store.pull(name, &from, version).await?;
-            store.put(&copy, false).await?;
-            store.reporter.report(copy);
+            let copy = store.fetcher.pull(name, &from, version).await?;
+            store.local.put(&copy, false).await?;
+            store.local.reporter.report(copy);
             Ok(())
         });
         task.await.map_err(|_| cut_off())?
     }
 
-    /// Rewrites a corrupt object from another replica. Fails with `BadChecksum` if none is intact.
-    async fn mend(self: &Arc<Self>, object: ObjectName) -> Result<()> {
-        let name = Name::Object(object);
-        let mut last = FsError::new(Code::BadChecksum, format!("{name} is corrupt"));
-        // If the name server cannot be asked, try all live stores.
-        let found = self.reporter.find(object).await.unwrap_or_else(|_| self.cluster_view.alive());
-        for store in found {
-            if store == self.address {
-                continue;
-            }
-            let pulled = match self.require_intact_at(&store, object).await {
-                Ok(()) => self.pull(name.clone(), &store, 0).await,
-                Err(error) => Err(error),
-            };
-            match pulled {
-                Ok(_) => {
-                    tracing::warn!(%name, from = store, "a corrupt replica was repaired");
-                    // It may have been removed meanwhile.
-                    return self
-                        .spawn_blocking(move |its| match its.copies.get(&name)? {
-                            Some(copy) if !copy.tombstone => Ok(()),
-                            _ => its.objects.remove(object).map(drop),
-                        })
-                        .await;
-                }
-                Err(error) => last = FsError::new(Code::BadChecksum, error.message),
-            }
-        }
-        Err(last)
+    /// Streams all replicas and tombstones in pages. The last page is empty, or an error.
+    pub fn pages(self: &Arc<Self>) -> mpsc::Receiver<Result<Vec<v1::Copy>>> {
+        self.local.pages()
     }
 
-    /// Reads a replica from another store and writes it locally.
-    async fn pull(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<v1::Copy> {
-        let request =
-            v1::ReadObjectReq { path: name.to_string(), replica: true, ..Default::default() };
-        let mut reading = ObjectReader::start(self.peers.route(from)?, request).await?;
-        let first = reading.next().await?;
-        let header = reading
-            .header
-            .ok_or_else(|| FsError::new(Code::Io, format!("{from} sent no header for {name}")))?;
-        let mut put =
-            receive::ReplicaWriter::start(self, name, header.len, (header.version, version))?;
-        let mut piece = first;
-        while let Some(data) = piece {
-            let crc = crc32c::crc32c(&data);
-            if !put.take(data, crc).await {
-                break;
-            }
-            piece = reading.next().await?;
-        }
-        put.finish().await
+    /// Forgets tombstones and quarantines replicas with a lower version than `minver`. Returns
+    /// whether there were such replicas.
+    pub fn raise(&self, minver: u64) -> Result<bool> {
+        self.local.raise(minver)
+    }
+
+    /// Executes a request. Fails with `Stale` if it is meant for another store, `StaleLeader` if a
+    /// newer leader is known, or `Invalid`.
+    pub async fn quarantine(
+        self: &Arc<Self>,
+        request: v1::QuarantineReq,
+    ) -> Result<v1::QuarantineRep> {
+        let missing = || FsError::new(Code::Invalid, "a quarantine request must name its target");
+        self.check_target(Some(request.target.as_ref().ok_or_else(missing)?))?;
+        self.local.quarantine(request).await
+    }
+
+    /// Lets this store give up a file system. Must precede [`FileStore::load_index`].
+    pub fn allow_abandon(&self, abandon: Option<Abandon>) {
+        self.binding.allow_abandon(abandon);
+    }
+
+    /// Fails with `Stale` unless a request is meant for this process, in this file system.
+    pub fn check_target(&self, target: Option<&v1::StoreTarget>) -> Result<()> {
+        self.binding.check_target(target)
+    }
+
+    /// What the first reply of a full listing says about this store and its cluster.
+    pub fn describe(&self) -> Result<v1::ListCopiesRep> {
+        let mut cluster = self.view.info();
+        // The object directory still names the file system if the replica index was lost.
+        cluster.id = self.binding.identity().map_or(cluster.id, |identity| identity.id.0);
+        let cluster = Some(cluster);
+        let (address, highest) = (self.address.clone(), self.local.copies.highest()?);
+        let seq = self.binding.identity().map_or(0, |identity| identity.position.seq);
+        let epoch = dfs_core::Seq(seq).epoch().into();
+        Ok(v1::ListCopiesRep { cluster, address, highest, epoch, ..v1::ListCopiesRep::default() })
+    }
+
+    /// See `FileStore.Gossip`. Fails with `Invalid` if the sender belongs to another cluster.
+    pub async fn gossip(self: &Arc<Self>, req: v1::GossipReq) -> Result<v1::GossipRep> {
+        self.gossip.answer(req).await
+    }
+
+    /// Loads or creates the ID in a data directory. Must follow [`FileStore::load_index`].
+    ///
+    /// An empty store gets a new ID, so that machines can be created from one image.
+    pub fn load_store_id(&self, dir: &std::path::Path) -> Result<()> {
+        self.store_id.load(&self.local, dir)
+    }
+
+    /// The usage of this store, and whether it is registered with a leader.
+    pub async fn status(self: &Arc<Self>) -> Result<(v1::StoreInfo, bool)> {
+        let usage = self.local.heartbeat_info().await;
+        Ok((usage, self.local.reporter.is_registered()))
     }
 
     /// Runs reporting, gossip, scrubbing and leaderless repair until the process ends.
     pub async fn keep_reporting(self: Arc<Self>) {
-        let reporting = Box::pin(self.reporter.clone().run(self.clone()));
-        let (talking, scrubbing) = (Box::pin(self.keep_talking()), Box::pin(self.keep_scrubbing()));
-        let (announcing, watching) =
-            (Box::pin(self.keep_announcing()), Box::pin(self.keep_watching()));
-        let (substituting, checking) =
-            (Box::pin(self.keep_substituting()), Box::pin(self.keep_checking_disk()));
-        tokio::join!(reporting, talking, scrubbing, substituting, announcing, watching, checking);
+        let reporting = Box::pin(self.local.reporter.clone().run(self.clone()));
+        let FileStore { local, peers, view, fetcher, .. } = &*self;
+        let scrubber = Scrubber { local, view, fetcher };
+        let repair = LeaderlessRepair { local, view, peers };
+        tokio::join!(
+            reporting,
+            Box::pin(self.gossip.keep_talking()),
+            Box::pin(scrubber.keep_scrubbing()),
+            Box::pin(repair.keep_substituting()),
+            Box::pin(self.announcer.keep_announcing()),
+            Box::pin(watch::keep_watching(local, &self.binding)),
+            Box::pin(self.keep_checking_disk()),
+        );
     }
 
-    /// The objects of a whole file, with their lengths.
-    fn parts(&self, copy: &v1::Copy) -> Vec<(ObjectName, u64)> {
-        let parts = objects_of(&copy.name, copy.born, copy.len);
-        parts.map(|(name, range)| (name, range.len())).collect()
+    /// Checks the disk until the process ends. A name server notices the failure of its own disk.
+    async fn keep_checking_disk(&self) {
+        if !self.binding.is_embedded {
+            self.objects
+                .clone()
+                .keep_checking_disk(self.local.threads, timers().disk_check())
+                .await;
+        }
     }
 }
 

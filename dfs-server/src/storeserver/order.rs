@@ -4,7 +4,6 @@ use super::Peers;
 use dfs_core::Result;
 use dfs_core::stores::Order;
 use dfs_proto::call::answer;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::{CopyFileReq, DeleteCopyReq};
 use std::time::Duration;
 
@@ -15,11 +14,11 @@ const LIMIT: Duration = Duration::from_secs(60);
 pub async fn execute(peers: &Peers, name: String, order: Order) -> Result<()> {
     match order {
         Order::Copy { from, to, version } => {
-            let mut store = FileStoreClient::new(peers.to(&to)?);
+            let mut store = peers.store(&to)?;
             answer(LIMIT, store.copy_file(CopyFileReq { name, from, version })).await.map(drop)
         }
         Order::Delete { to, tombstone } => {
-            let mut store = FileStoreClient::new(peers.to(&to)?);
+            let mut store = peers.store(&to)?;
             let (version, born) = (tombstone.version, tombstone.born);
             let request = DeleteCopyReq { name, version, born, ..DeleteCopyReq::default() };
             answer(LIMIT, store.delete(request)).await.map(drop)

@@ -1,10 +1,11 @@
 //! `FileStore.Quarantine`: the name server's requests about replicas that are out of service.
 
+use super::local::LocalReplicas;
 use super::names::Name;
-use super::{FileStore, copy_of, now_s};
+use super::{copy_of, now_s};
 use crate::storage::objects::QuarantineEntry;
+use dfs_core::Result;
 use dfs_core::extent::ObjectName;
-use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::{object_from, object_to};
 use dfs_proto::v1::{QuarantineAction, QuarantineRep, QuarantineReq, QuarantinedObject};
 use std::sync::Arc;
@@ -12,32 +13,32 @@ use std::sync::Arc;
 /// Most objects in a listing.
 const PAGE: usize = 50_000;
 
-impl FileStore {
-    /// Executes a request. Fails with `Stale` if it is meant for another store, `StaleLeader` if a
-    /// newer leader is known, or `Invalid`.
-    pub async fn quarantine(self: &Arc<Self>, request: QuarantineReq) -> Result<QuarantineRep> {
-        let missing = || FsError::new(Code::Invalid, "a quarantine request must name its target");
-        self.check_target(Some(request.target.as_ref().ok_or_else(missing)?))?;
+impl LocalReplicas {
+    /// Executes a request whose target has been checked.
+    pub(super) async fn quarantine(
+        self: &Arc<Self>,
+        request: QuarantineReq,
+    ) -> Result<QuarantineRep> {
         let key = |object: &QuarantinedObject| Ok((object_from(object.name)?, object.since_s));
         let keys = request.objects.iter().map(key).collect::<Result<Vec<_>>>()?;
-        self.spawn_blocking(move |store| {
+        self.spawn_blocking(move |local| {
             let mut reply = QuarantineRep::default();
             match request.action() {
                 QuarantineAction::Unspecified => return Ok(reply),
-                QuarantineAction::List => reply.objects = store.list_quarantine(keys.last())?,
+                QuarantineAction::List => reply.objects = local.list_quarantine(keys.last())?,
                 QuarantineAction::Add => {
-                    store.check_leader(request.leader)?;
-                    store.take_out_of_service(keys.iter().map(|(name, _)| Name::Object(*name)))?;
+                    local.check_leader(request.leader)?;
+                    local.take_out_of_service(keys.iter().map(|(name, _)| Name::Object(*name)))?;
                 }
                 QuarantineAction::Restore => {
                     for (name, since_s) in keys {
-                        reply.restored.extend(store.restore(name, since_s, request.version)?);
+                        reply.restored.extend(local.restore(name, since_s, request.version)?);
                     }
                 }
                 QuarantineAction::Purge => {
-                    store.check_leader(request.leader)?;
+                    local.check_leader(request.leader)?;
                     for (name, since_s) in keys {
-                        store.objects.purge(name, since_s)?;
+                        local.objects.purge(name, since_s)?;
                     }
                 }
             }

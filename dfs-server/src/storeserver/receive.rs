@@ -1,5 +1,6 @@
 //! Writes an object or a whole file locally while forwarding it along the chain.
 
+use super::local::LocalReplicas;
 use super::names::{Name, VERSION_MAX, object_of};
 use super::{FileStore, copy_of, cut_off};
 use bytes::{Bytes, BytesMut};
@@ -29,19 +30,19 @@ impl FileStore {
     ) -> Result<()> {
         let header = first.header.clone().unwrap_or_default();
         let name = name_of(&header)?;
-        self.reporter.make_room(self, header.len).await;
+        self.local.reporter.make_room(self, header.len).await;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
-        let mut writing = ReplicaWriter::start(self, name, header.len, (version, 0))?;
-        let is_complete = match self.take_all(first, stream, (&mut writing, is_file)).await {
+        let mut writing = ReplicaWriter::start(&self.local, name, header.len, version, 0)?;
+        let is_complete = match self.take_all(first, stream, &mut writing, is_file).await {
             Ok(is_complete) => is_complete,
             Err(error) => {
                 // An object may be whole nonetheless. Outside the index it would never be collected.
                 if !is_file
                     && let Ok(copy) = writing.finish().await
-                    && self.put(&copy, false).await.is_ok()
+                    && self.local.put(&copy, false).await.is_ok()
                 {
-                    self.reporter.report(copy);
+                    self.local.reporter.report(copy);
                 }
                 return Err(error);
             }
@@ -53,11 +54,11 @@ impl FileStore {
         }
         // Only the first store of the chain asks for the file's directory entry.
         let is_new = is_file && !passed_on;
-        self.put(&copy, is_new).await?;
+        self.local.put(&copy, is_new).await?;
         match is_new {
-            true => Box::pin(self.announce(&copy)).await,
+            true => Box::pin(self.announcer.announce(&copy)).await,
             false => {
-                self.reporter.report(copy);
+                self.local.reporter.report(copy);
                 Ok(())
             }
         }
@@ -68,7 +69,8 @@ impl FileStore {
         &self,
         first: CreateObjectReq,
         stream: &mut MessageReader<CreateObjectReq>,
-        (writing, is_file): (&mut ReplicaWriter, bool),
+        writing: &mut ReplicaWriter,
+        is_file: bool,
     ) -> Result<bool> {
         let header = first.header.clone().unwrap_or_default();
         let chain: Vec<_> =
@@ -147,7 +149,7 @@ fn name_of(header: &ObjectHeader) -> Result<Name> {
 }
 
 /// A replica that is being written on a separate thread.
-pub struct ReplicaWriter {
+pub(super) struct ReplicaWriter {
     chunks: Option<mpsc::Sender<(Bytes, u32)>>,
     disk: JoinHandle<Result<v1::Copy>>,
 }
@@ -156,25 +158,24 @@ impl ReplicaWriter {
     /// Starts writing `len` bytes. For a file, 0 means the length of the stream. A replica that
     /// is copied after a renewal gets the `renewed` version, as its own may be below `minver`.
     pub fn start(
-        file_store: &Arc<FileStore>,
+        local: &Arc<LocalReplicas>,
         name: Name,
         len: u64,
-        (version, renewed): (u64, u64),
+        version: u64,
+        renewed: u64,
     ) -> Result<ReplicaWriter> {
         if matches!(name, Name::Object(_)) && !(1..=STRIPE_UNIT).contains(&len) {
             return Err(FsError::new(Code::Invalid, format!("invalid object length {len}")));
         }
         let (chunks, rx) = mpsc::channel(QUEUE);
-        let (threads, file_store) = (file_store.threads, file_store.clone());
+        let (threads, local) = (local.threads, local.clone());
         let disk = threads.blocking(&Handle::current(), async move {
             let copy = match name {
                 Name::Object(name) => {
-                    write_object(&file_store, name, len, rx).await?;
+                    write_object(&local, name, len, rx).await?;
                     copy_of(name, version, len)
                 }
-                Name::File(path) => {
-                    write_file(&file_store, path, len, (version, renewed), rx).await?
-                }
+                Name::File(path) => write_file(&local, path, len, version, renewed, rx).await?,
             };
             Ok(v1::Copy { version: version.max(renewed), ..copy })
         });
@@ -197,12 +198,12 @@ impl ReplicaWriter {
 }
 
 async fn write_object(
-    file_store: &FileStore,
+    local: &LocalReplicas,
     name: dfs_core::extent::ObjectName,
     len: u64,
     mut chunks: mpsc::Receiver<(Bytes, u32)>,
 ) -> Result<()> {
-    let mut writer = file_store.objects.create(name, len)?;
+    let mut writer = local.objects.create(name, len)?;
     while let Some((data, crc)) = chunks.recv().await {
         writer.write(&data, crc)?;
     }
@@ -211,10 +212,11 @@ async fn write_object(
 
 /// Writes a whole file as the same objects that a mount would create.
 async fn write_file(
-    file_store: &FileStore,
+    local: &LocalReplicas,
     path: String,
     announced: u64,
-    (born, renewed): (u64, u64),
+    born: u64,
+    renewed: u64,
     mut chunks: mpsc::Receiver<(Bytes, u32)>,
 ) -> Result<v1::Copy> {
     let (mut part, mut n, mut len) = (BytesMut::new(), 0, 0);
@@ -222,13 +224,13 @@ async fn write_file(
         let bytes = std::mem::take(part);
         let object = object_of(&path, born, n);
         n += 1;
-        let mut writer = file_store.objects.create(object, bytes.len() as u64)?;
+        let mut writer = local.objects.create(object, bytes.len() as u64)?;
         writer.write(&bytes, crc32c::crc32c(&bytes))?;
         writer.finish()?;
         let copy = copy_of(object, born, bytes.len() as u64);
         let copy = v1::Copy { version: born.max(renewed), ..copy };
-        file_store.copies.put(&copy, false)?;
-        file_store.reporter.report(copy);
+        local.copies.put(&copy, false)?;
+        local.reporter.report(copy);
         Ok(())
     };
     while let Some((mut data, crc)) = chunks.recv().await {

@@ -12,7 +12,7 @@ use dfs_core::stores::{Digest, ReplicaRecord, later, merged};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
-use rusqlite::{Connection, OptionalExtension, Row, params};
+use rusqlite::{Connection, OptionalExtension, Params, Row, params};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use watermark::{LEGACY_MINVER, MINVER};
@@ -142,6 +142,14 @@ impl ReplicaIndex {
         self.lock().execute(write, (name, value)).map(drop).map_err(failed)
     }
 
+    /// The entries that `rest`, the end of a query of the table `copy`, selects.
+    fn select(&self, rest: &str, params: impl Params) -> Result<Vec<v1::Copy>> {
+        let (table, read) = (self.lock(), format!("SELECT {COLUMNS} FROM copy {rest}"));
+        let mut read = table.prepare_cached(&read).map_err(failed)?;
+        let found = read.query_map(params, copy_of).map_err(failed)?;
+        found.collect::<rusqlite::Result<_>>().map_err(failed)
+    }
+
     /// Raises `minver` and returns the entries below it.
     pub fn raise(&self, minver: u64) -> Result<Vec<v1::Copy>> {
         self.raise_number(MINVER, minver)?;
@@ -227,11 +235,7 @@ impl ReplicaIndex {
 
     /// The files that have no directory entry yet.
     pub fn unnamed(&self) -> Result<Vec<v1::Copy>> {
-        let table = self.lock();
-        let read = format!("SELECT {COLUMNS} FROM copy WHERE is_new ORDER BY version");
-        let mut read = table.prepare_cached(&read).map_err(failed)?;
-        let found = read.query_map((), copy_of).map_err(failed)?;
-        found.collect::<rusqlite::Result<_>>().map_err(failed)
+        self.select("WHERE is_new ORDER BY version", ())
     }
 
     /// Removes an entry unless it was written with a higher version since.
@@ -285,11 +289,7 @@ impl ReplicaIndex {
 
     /// The next page of entries after a name, in name order.
     pub fn page(&self, after: &str) -> Result<Vec<v1::Copy>> {
-        let table = self.lock();
-        let read = format!("SELECT {COLUMNS} FROM copy WHERE name > ?1 ORDER BY name LIMIT {PAGE}");
-        let mut read = table.prepare_cached(&read).map_err(failed)?;
-        let found = read.query_map([after], copy_of).map_err(failed)?;
-        found.collect::<rusqlite::Result<_>>().map_err(failed)
+        self.select(&format!("WHERE name > ?1 ORDER BY name LIMIT {PAGE}"), [after])
     }
 
     /// The number and total size of the replicas. Whole files count through their objects.

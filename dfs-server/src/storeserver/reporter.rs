@@ -2,6 +2,7 @@
 //! heartbeats.
 
 use super::binding::leader_identity;
+use super::peers::Names;
 use super::{FileStore, Guard, Peers};
 use crate::auth::LOGIN_HINT;
 use crate::timers::timers;
@@ -11,10 +12,11 @@ use dfs_oracle::LeaderLookup;
 use dfs_proto::call::{Reply, answer};
 use dfs_proto::convert::{identity_to, object_to};
 use dfs_proto::v1;
+use parking_lot::Mutex;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -118,7 +120,7 @@ impl Reporter {
     /// ZooKeeper has changed: sends a heartbeat now, and gives up requests to another leader.
     pub(super) fn published(&self, leader: Option<String>) {
         {
-            let mut news = self.news();
+            let mut news = self.0.news.lock();
             news.is_beat_due = true;
             news.leader.clone_from(&leader);
         }
@@ -150,16 +152,17 @@ impl Reporter {
 
     /// The name server that answered last.
     pub fn leader(&self) -> Option<String> {
-        self.news().leader.clone()
+        self.0.news.lock().leader.clone()
     }
 
-    fn news(&self) -> std::sync::MutexGuard<'_, PendingReport> {
-        self.0.news.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Whether the store has registered with a leader.
+    pub(super) fn is_registered(&self) -> bool {
+        self.0.news.lock().is_registered
     }
 
     /// Queues a report of a new replica or tombstone.
     pub fn report(&self, copy: v1::Copy) {
-        let mut news = self.news();
+        let mut news = self.0.news.lock();
         news.is_lost |= news.copies.len() >= NEWS_MAX;
         if !news.is_lost {
             news.copies.push_back(copy);
@@ -169,7 +172,12 @@ impl Reporter {
     }
 
     /// Sends a request to the leader. Fails with `Unavailable` if no candidate replies.
-    async fn ask<T, A>(&self, limit: Duration, ask: impl Fn(super::peers::Names) -> A) -> Result<T>
+    async fn ask<R: Clone, T, A>(
+        &self,
+        limit: Duration,
+        request: R,
+        send: impl Fn(Names, R) -> A,
+    ) -> Result<T>
     where
         T: Reply,
         A: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
@@ -188,7 +196,7 @@ impl Reporter {
                 left.make_contiguous().sort_by_key(|other| Some(other) == failed.as_ref());
                 continue;
             };
-            let call = answer(limit, ask(self.0.peers.names(&leader)?));
+            let call = answer(limit, send(self.0.peers.names(&leader)?, request.clone()));
             let answered = tokio::select! {
                 biased;
                 answered = call => answered,
@@ -196,11 +204,11 @@ impl Reporter {
             };
             match answered {
                 Err(error) if error.code == Code::Unavailable => {
-                    self.news().leader.take_if(|known| *known == leader);
+                    self.0.news.lock().leader.take_if(|known| *known == leader);
                     (last, failed) = (error, Some(leader));
                 }
                 answered => {
-                    self.news().leader = Some(leader);
+                    self.0.news.lock().leader = Some(leader);
                     return answered;
                 }
             }
@@ -213,9 +221,8 @@ impl Reporter {
         loop {
             let off = all.extents.last().map_or(0, |extent| extent.off + extent.len);
             let request = v1::DoReadReq { path: path.into(), off };
-            let rep = self.ask(ANSWER, |mut names| {
-                let request = request.clone();
-                async move { names.do_read(request).await }
+            let rep = self.ask(ANSWER, request, |mut names, request| async move {
+                names.do_read(request).await
             });
             let rep = rep.await?;
             if off != 0 && rep.version != all.version {
@@ -234,10 +241,8 @@ impl Reporter {
     /// The stores that hold an object.
     pub async fn find(&self, object: ObjectName) -> Result<Vec<String>> {
         let request = v1::FindReq { objects: vec![object_to(object)] };
-        let rep = self.ask(ANSWER, |mut names| {
-            let request = request.clone();
-            async move { names.find(request).await }
-        });
+        let rep = self
+            .ask(ANSWER, request, |mut names, request| async move { names.find(request).await });
         Ok(rep.await?.found.pop().unwrap_or_default().stores)
     }
 
@@ -245,37 +250,37 @@ impl Reporter {
     pub(super) async fn add(&self, copy: v1::Copy, is_new: bool, limit: Duration) -> Result<()> {
         let request =
             v1::AddCopyReq { store: self.0.store.address.clone(), copy: Some(copy), is_new };
-        let told = self.ask(limit, |mut names| {
-            let request = request.clone();
-            async move { names.add_file_or_tombstone(request).await }
+        let told = self.ask(limit, request, |mut names, request| async move {
+            names.add_file_or_tombstone(request).await
         });
         told.await.map(drop)
     }
 
     /// Registers and reports until the process ends, or until the store turns out to be a copy.
-    pub(super) async fn run(self, file_store: Arc<FileStore>) {
+    pub(super) async fn run(self, store: Arc<FileStore>) {
         let mut refusal = None;
         loop {
-            match Box::pin(self.register(&file_store)).await {
+            match Box::pin(self.register(&store)).await {
                 Err(error) if error.code == Code::Invalid => {
                     if refusal.as_ref() != Some(&error) {
                         tracing::error!(%error, "cannot register with the name server");
                     }
                     refusal = Some(error);
                     // Another name server in the list may be the right one.
-                    self.news().leader = None;
+                    self.0.news.lock().leader = None;
                     sleep(BEAT).await;
                 }
                 // No retry: a copy must not take the original's place while that one restarts.
                 Err(error) if error.code == Code::Exists => {
-                    return Box::pin(file_store.stay_unused(&error.message)).await;
+                    return Box::pin(store.store_id.stay_unused(&store.local, &error.message))
+                        .await;
                 }
                 Ok(minver) => {
                     refusal = None;
                     tracing::info!("registered with the name server");
-                    self.news().is_registered = true;
-                    file_store.unannounced.notify_one();
-                    let error = Box::pin(self.go_on(&file_store, minver)).await;
+                    self.0.news.lock().is_registered = true;
+                    store.announcer.unannounced.notify_one();
+                    let error = Box::pin(self.go_on(&store, minver)).await;
                     tracing::info!(why = %error, "registering with the name server again");
                 }
                 Err(error) if error.code == Code::NotPermitted => tracing::warn!(
@@ -295,101 +300,103 @@ impl Reporter {
     }
 
     /// Returns this store's `minver`.
-    async fn register(&self, file_store: &Arc<FileStore>) -> Result<u64> {
+    async fn register(&self, store: &Arc<FileStore>) -> Result<u64> {
         {
-            let mut news = self.news();
+            let mut news = self.0.news.lock();
             *news = PendingReport { leader: news.leader.take(), ..PendingReport::default() };
         }
         let refused = || FsError::new(Code::Exists, "it was refused as a copy of another store");
-        let store_id = file_store.store_id().ok_or_else(refused)?;
-        let minver = self.hear(file_store).await?.minver;
-        let info = file_store.heartbeat_info().await;
+        let store_id = store.store_id.get().ok_or_else(refused)?;
+        let minver = self.hear(store).await?.minver;
+        let info = store.local.heartbeat_info().await;
         if info.condition() == v1::StoreCondition::Failed {
             return Err(FsError::new(Code::Io, info.fault));
         }
-        let recorded = file_store.identity().map(identity_to);
+        let recorded = store.binding.identity().map(identity_to);
         if recorded.is_some() {
             // First, so that the name server does not count on replicas that leave service.
-            file_store.spawn_blocking(move |its| its.raise(minver)).await?;
+            store.local.spawn_blocking(move |local| local.raise(minver)).await?;
         }
-        let own = file_store.spawn_blocking(|its| its.copies.minver()).await?;
-        let store = Some(file_store.heartbeat_info().await);
-        let highest = file_store.spawn_blocking(|its| its.copies.highest()).await?;
-        let first =
-            v1::RegisterReq { store, highest, identity: recorded, store_id, copies: Vec::new() };
-        let rep = self.ask(REGISTER, |mut names| {
-            let all = all_of(file_store, first.clone());
+        let own = store.local.spawn_blocking(|local| local.copies.minver()).await?;
+        let info = Some(store.local.heartbeat_info().await);
+        let highest = store.local.spawn_blocking(|local| local.copies.highest()).await?;
+        let first = v1::RegisterReq {
+            store: info,
+            highest,
+            identity: recorded,
+            store_id,
+            copies: Vec::new(),
+        };
+        let rep = self.ask(REGISTER, first, |mut names, first| {
+            let all = all_of(store, first);
             async move { names.register_files_and_tombstones(all).await }
         });
         let v1::RegisterRep { minver, cluster, trust, identity, .. } = rep.await?;
         let leader = leader_identity(identity, cluster.as_ref());
-        file_store.admit_leader(leader).await?;
+        store.binding.admit_leader(leader).await?;
         self.0.guard.update(trust);
-        let recorded = file_store.record_leader(leader).await;
-        let recorded = recorded.and(file_store.led(cluster).await);
+        let recorded = store.binding.record_leader(leader).await;
+        let recorded = recorded.and(store.gossip.led(cluster).await);
         // A store that cannot write still serves its replicas.
-        if file_store.condition().0 == v1::StoreCondition::ReadOnly {
+        if store.local.condition().0 == v1::StoreCondition::ReadOnly {
             return Ok(own);
         }
         recorded?;
-        if file_store.spawn_blocking(move |its| its.raise(minver)).await? {
+        if store.local.spawn_blocking(move |local| local.raise(minver)).await? {
             return Err(FsError::new(Code::Stale, "replicas were quarantined while registering"));
         }
         Ok(own)
     }
 
     /// Has the name server collect garbage if `bytes` more do not fit on this store.
-    pub(super) async fn make_room(&self, file_store: &Arc<FileStore>, bytes: u64) {
-        if file_store.objects.room().is_ok_and(|room| room < bytes) {
+    pub(super) async fn make_room(&self, store: &FileStore, bytes: u64) {
+        if store.objects.room().is_ok_and(|room| room < bytes) {
             // Without a reply the write fails for lack of space, as it would have anyway.
-            let _ = Box::pin(self.heartbeat(file_store, true)).await;
+            let _ = Box::pin(self.heartbeat(store, true)).await;
         }
     }
 
     /// Sends a heartbeat and returns the reply.
-    pub(super) async fn hear(&self, file_store: &Arc<FileStore>) -> Result<v1::HeartBeatRep> {
-        self.heartbeat(file_store, false).await
+    pub(super) async fn hear(&self, store: &FileStore) -> Result<v1::HeartBeatRep> {
+        self.heartbeat(store, false).await
     }
 
     /// Fails with `Invalid` if the name server is of another file system.
-    async fn heartbeat(
-        &self,
-        file_store: &Arc<FileStore>,
-        needs_space: bool,
-    ) -> Result<v1::HeartBeatRep> {
+    async fn heartbeat(&self, store: &FileStore, needs_space: bool) -> Result<v1::HeartBeatRep> {
         let request =
-            v1::HeartBeatReq { store: Some(file_store.heartbeat_info().await), needs_space };
-        let rep = self.ask(if needs_space { RECLAIM } else { ANSWER }, |mut names| {
-            let request = request.clone();
-            async move { names.heart_beat(request).await }
-        });
+            v1::HeartBeatReq { store: Some(store.local.heartbeat_info().await), needs_space };
+        let rep = self.ask(
+            if needs_space { RECLAIM } else { ANSWER },
+            request,
+            |mut names, request| async move { names.heart_beat(request).await },
+        );
         let mut rep = rep.await.inspect_err(|error| {
             if error.code == Code::NotPermitted {
                 self.0.guard.revoke();
             }
         })?;
-        file_store.admit_leader(leader_identity(rep.identity, rep.cluster.as_ref())).await?;
+        store.binding.admit_leader(leader_identity(rep.identity, rep.cluster.as_ref())).await?;
         self.0.guard.update(rep.trust.take());
         Ok(rep)
     }
 
     /// Sends reports and heartbeats until the store must register again, and returns the reason.
     /// `registered` is the store's `minver` at its registration.
-    async fn go_on(&self, file_store: &Arc<FileStore>, registered: u64) -> FsError {
+    async fn go_on(&self, store: &Arc<FileStore>, registered: u64) -> FsError {
         loop {
-            self.news().is_beat_due = false;
+            self.0.news.lock().is_beat_due = false;
             // Before the request: the leader raises its own `minver` at about the same time.
-            let own = file_store.spawn_blocking(|its| its.copies.minver()).await.unwrap_or(0);
-            match self.hear(file_store).await {
+            let own = store.local.spawn_blocking(|local| local.copies.minver()).await.unwrap_or(0);
+            match self.hear(store).await {
                 Ok(rep) if rep.registered && own > rep.minver.max(registered) => {
                     let text = "the name server does not know that minver was raised";
                     return FsError::new(Code::Stale, text);
                 }
                 Ok(rep) if rep.registered => {
                     let heard = async {
-                        file_store.record_leader(leader_identity(rep.identity, None)).await?;
-                        file_store.led(rep.cluster).await?;
-                        file_store.spawn_blocking(move |its| its.raise(rep.minver)).await
+                        store.binding.record_leader(leader_identity(rep.identity, None)).await?;
+                        store.gossip.led(rep.cluster).await?;
+                        store.local.spawn_blocking(move |local| local.raise(rep.minver)).await
                     };
                     if let Err(error) = heard.await {
                         tracing::error!(%error, "cannot record the reply of the name server");
@@ -399,7 +406,7 @@ impl Reporter {
                 Err(error) => return error,
             }
             // A name server in the same process does not fail on its own.
-            let interval = if file_store.is_embedded() { timers().store_wait() / 2 } else { BEAT };
+            let interval = if store.binding.is_embedded { timers().store_wait() / 2 } else { BEAT };
             if let Err(error) = self.send_reports(Instant::now() + interval).await {
                 return error;
             }
@@ -411,7 +418,7 @@ impl Reporter {
     async fn send_reports(&self, due: Instant) -> Result<()> {
         while Instant::now() < due {
             let next = {
-                let mut news = self.news();
+                let mut news = self.0.news.lock();
                 if news.is_lost {
                     return Err(FsError::new(Code::NoMemory, "the report queue overflowed"));
                 }
@@ -429,19 +436,11 @@ impl Reporter {
     }
 }
 
-impl FileStore {
-    /// The usage of this store, and whether it is registered with a leader.
-    pub async fn status(self: &Arc<Self>) -> Result<(v1::StoreInfo, bool)> {
-        let usage = self.heartbeat_info().await;
-        Ok((usage, self.reporter.news().is_registered))
-    }
-}
-
 /// The registration stream: the store's identity, then all replicas. After a read error the stream
 /// never ends, because unlisted replicas would count as lost.
-fn all_of(file_store: &Arc<FileStore>, first: v1::RegisterReq) -> ReceiverStream<v1::RegisterReq> {
+fn all_of(store: &Arc<FileStore>, first: v1::RegisterReq) -> ReceiverStream<v1::RegisterReq> {
     let (tx, rx) = mpsc::channel(1);
-    let mut pages = file_store.pages();
+    let mut pages = store.pages();
     tokio::spawn(async move {
         let mut first = Some(first);
         while let Some(page) = pages.recv().await {
@@ -450,11 +449,8 @@ fn all_of(file_store: &Arc<FileStore>, first: v1::RegisterReq) -> ReceiverStream
             else {
                 return tx.closed().await;
             };
-            if tx
-                .send(v1::RegisterReq { copies, ..first.take().unwrap_or_default() })
-                .await
-                .is_err()
-            {
+            let request = v1::RegisterReq { copies, ..first.take().unwrap_or_default() };
+            if tx.send(request).await.is_err() {
                 return;
             }
         }

@@ -1,7 +1,9 @@
 //! Background scrubbing: finds corrupt replicas before a reader does and repairs them from intact
 //! ones.
 
-use super::FileStore;
+use super::fetch::Fetcher;
+use super::gossip::ClusterView;
+use super::local::LocalReplicas;
 use super::names::Name;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -22,12 +24,19 @@ const CORRUPT_MAX: usize = 10_000;
 /// The key under which the scrub position is persisted.
 const PLACE: &str = "scrubbed";
 
-impl FileStore {
+/// Reads all replicas at a limited rate.
+pub(super) struct Scrubber<'a> {
+    pub(super) local: &'a Arc<LocalReplicas>,
+    pub(super) view: &'a ClusterView,
+    pub(super) fetcher: &'a Fetcher,
+}
+
+impl Scrubber<'_> {
     /// Scrubs all replicas repeatedly until the process ends.
-    pub(super) async fn keep_scrubbing(self: &Arc<Self>) {
+    pub(super) async fn keep_scrubbing(&self) {
         let mut hurt = Vec::new();
         // A store that never had peers removes objects differently and has no source for repairs.
-        while self.cluster_view.alive().is_empty() {
+        while self.view.alive().is_empty() {
             sleep(AGAIN).await;
         }
         loop {
@@ -46,13 +55,13 @@ impl FileStore {
     }
 
     /// Scrubs from the persisted position to the end.
-    async fn scrub(self: &Arc<Self>, hurt: &mut Vec<ObjectName>) -> Result<()> {
-        let (count, bytes) = self.spawn_blocking(|its| its.copies.totals()).await?;
+    async fn scrub(&self, hurt: &mut Vec<ObjectName>) -> Result<()> {
+        let (count, bytes) = self.local.spawn_blocking(|local| local.copies.totals()).await?;
         let rate = RATE.max((bytes + count * REPLICA_COST_MIN) / ROUND.as_secs());
         loop {
-            let page = self.spawn_blocking(|its| {
-                let after = String::from_utf8(its.copies.noted(PLACE)?).unwrap_or_default();
-                its.copies.page(&after)
+            let page = self.local.spawn_blocking(|local| {
+                let after = String::from_utf8(local.copies.noted(PLACE)?).unwrap_or_default();
+                local.copies.page(&after)
             });
             let page = page.await?;
             let last = page.last().map(|copy| copy.name.clone()).unwrap_or_default();
@@ -62,10 +71,10 @@ impl FileStore {
                 sleep(Duration::from_secs_f64(copy.len.max(REPLICA_COST_MIN) as f64 / rate as f64))
                     .await;
             }
-            let is_over = self.spawn_blocking(move |its| {
+            let is_over = self.local.spawn_blocking(move |local| {
                 // A restart that resumed behind the last replica would skip a whole round.
-                let is_over = last.is_empty() || its.copies.page(&last)?.is_empty();
-                its.copies.note(PLACE, if is_over { &[] } else { last.as_bytes() })?;
+                let is_over = last.is_empty() || local.copies.page(&last)?.is_empty();
+                local.copies.note(PLACE, if is_over { &[] } else { last.as_bytes() })?;
                 Ok(is_over)
             });
             if is_over.await? {
@@ -74,17 +83,16 @@ impl FileStore {
         }
     }
 
-    async fn look_at(self: &Arc<Self>, name: ObjectName, hurt: &mut Vec<ObjectName>) {
-        let looked = self.spawn_blocking(move |its| {
-            let is_here = its.copies.get(&Name::Object(name))?.is_some_and(|copy| !copy.tombstone);
-            if is_here { its.objects.verify(name) } else { Ok(()) }
+    async fn look_at(&self, name: ObjectName, hurt: &mut Vec<ObjectName>) {
+        let looked = self.local.spawn_blocking(move |local| {
+            if local.holds(name)? { local.objects.verify(name) } else { Ok(()) }
         });
         match looked.await {
             Err(FsError { code: Code::BadChecksum | Code::NotFound, .. }) => {}
             Err(error) => return tracing::error!(%error, "cannot read a replica"),
             Ok(()) => return,
         }
-        if let Err(error) = self.mend(name).await {
+        if let Err(error) = self.fetcher.mend(name).await {
             tracing::error!(%error, "cannot repair a corrupt replica: no intact replica is available");
             if hurt.len() < CORRUPT_MAX {
                 hurt.push(name);

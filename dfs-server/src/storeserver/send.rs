@@ -31,7 +31,7 @@ impl FileStore {
             0 => Range::new(off.min(whole), whole),
             len => Range::of_len(off, len).intersect(Range::new(0, whole)),
         };
-        let known = self.copies.get(name)?;
+        let known = self.local.copies.get(name)?;
         let was_deleted = known.as_ref().is_some_and(|copy| copy.tombstone);
         let copy = known.filter(|copy| !copy.tombstone);
         match (name, copy) {
@@ -45,7 +45,7 @@ impl FileStore {
                 self.send_replica(&copy, part(copy.len), to).await
             }
             // Only the name server knows whether the file has changed since.
-            (Name::File(path), copy) => match self.reporter.locate(path).await {
+            (Name::File(path), copy) => match self.local.reporter.locate(path).await {
                 Ok(file) => {
                     head(to, file.version, file.size).await;
                     let extents = extents_from(file.extents)?;
@@ -62,7 +62,7 @@ impl FileStore {
     }
 
     fn has_all_parts(&self, file: &v1::Copy) -> Result<bool> {
-        for (object, _) in self.parts(file) {
+        for (object, _) in objects_of(&file.name, file.born, file.len) {
             if self.objects.content_len(object)?.is_none() {
                 return Ok(false);
             }
@@ -71,19 +71,14 @@ impl FileStore {
     }
 
     /// Sends a range of a file as it was written here.
-    async fn send_replica(self: &Arc<Self>, file: &v1::Copy, range: Range, to: &To) -> Result<()> {
+    async fn send_replica(&self, file: &v1::Copy, range: Range, to: &To) -> Result<()> {
         head(to, file.born, file.len).await;
         let extent = |(object, range)| Extent { range, source: Source::Object(object, 0) };
         let extents: Vec<_> = objects_of(&file.name, file.born, file.len).map(extent).collect();
         self.send_extents(&extents, range, to).await
     }
 
-    async fn send_extents(
-        self: &Arc<Self>,
-        extents: &[Extent],
-        range: Range,
-        to: &To,
-    ) -> Result<()> {
+    async fn send_extents(&self, extents: &[Extent], range: Range, to: &To) -> Result<()> {
         for extent in plan(extents, range) {
             let len = extent.range.len();
             match extent.source {
@@ -101,14 +96,9 @@ impl FileStore {
     }
 
     /// Sends a part of a local object. Returns the number of bytes sent before any corruption.
-    async fn send_own(
-        self: &Arc<Self>,
-        object: ObjectName,
-        (off, len): (u64, u64),
-        to: &To,
-    ) -> Result<u64> {
+    async fn send_own(&self, object: ObjectName, off: u64, len: u64, to: &To) -> Result<u64> {
         let (objects, to) = (self.objects.clone(), to.clone());
-        let read = self.threads.blocking(&Handle::current(), async move {
+        let read = self.local.threads.blocking(&Handle::current(), async move {
             let mut sent = 0;
             let send = |data: Bytes, crc| {
                 sent += data.len() as u64;
@@ -125,23 +115,17 @@ impl FileStore {
     }
 
     /// Sends a part of an object, from here or from another store.
-    async fn send_object(
-        self: &Arc<Self>,
-        object: ObjectName,
-        off: u64,
-        len: u64,
-        to: &To,
-    ) -> Result<()> {
+    async fn send_object(&self, object: ObjectName, off: u64, len: u64, to: &To) -> Result<()> {
         if self.objects.content_len(object)?.is_some() {
-            let sent = self.send_own(object, (off, len), to).await?;
+            let sent = self.send_own(object, off, len, to).await?;
             if sent == len {
                 return Ok(());
             }
             // The rest is corrupt here: repair it from another replica.
-            self.mend(object).await?;
-            return self.send_own(object, (off + sent, len - sent), to).await.map(drop);
+            self.fetcher.mend(object).await?;
+            return self.send_own(object, off + sent, len - sent, to).await.map(drop);
         }
-        let found = self.reporter.find(object).await?;
+        let found = self.local.reporter.find(object).await?;
         let mut last = absent(&Name::Object(object));
         for store in found.iter().filter(|store| **store != self.address) {
             let mut pieces = Vec::new();

@@ -1,12 +1,13 @@
 //! Leaderless repair: while there is no leader, the stores replace the replicas of a failed store
 //! themselves. They reach the same result as a leader, because both use `dfs_core::stores`.
 
+use super::gossip::ClusterView;
+use super::local::LocalReplicas;
 use super::names::Name;
-use super::{FileStore, execute};
+use super::{Peers, execute};
 use dfs_core::Result;
 use dfs_core::stores::{Holders, Order, Store, can_await_return, repair};
 use dfs_proto::convert::held_from;
-use dfs_proto::v1::file_store_client::FileStoreClient;
 use dfs_proto::v1::{Copy, ListCopiesReq};
 use dfs_proto::{call::Reply, status};
 use std::collections::BTreeMap;
@@ -17,18 +18,25 @@ use tokio::time::sleep;
 /// The interval between checks for a missing leader.
 const EVERY: Duration = Duration::from_secs(5);
 
-impl FileStore {
+/// Creates the missing replicas for which this store is the source.
+pub(super) struct LeaderlessRepair<'a> {
+    pub(super) local: &'a Arc<LocalReplicas>,
+    pub(super) view: &'a ClusterView,
+    pub(super) peers: &'a Peers,
+}
+
+impl LeaderlessRepair<'_> {
     /// Runs leaderless repair until the process ends.
-    pub(super) async fn keep_substituting(self: &Arc<Self>) {
+    pub(super) async fn keep_substituting(&self) {
         // The live stores at the last complete pass, and whether it waited for a maintenance.
         let mut done = None;
         loop {
             sleep(EVERY).await;
-            let Some((stores, replicas, width)) = self.cluster_view.leaderless_view() else {
+            let Some((stores, replicas, width)) = self.view.leaderless_view() else {
                 done = None;
                 continue;
             };
-            let is_deferred = self.cluster_view.defers_repair();
+            let is_deferred = self.view.defers_repair();
             let state = Some((stores.clone(), is_deferred));
             if state == done {
                 continue;
@@ -45,13 +53,13 @@ impl FileStore {
 
     /// Re-replicates the local replicas that have too few copies. Returns the number created.
     async fn look_after(
-        self: &Arc<Self>,
+        &self,
         stores: &[Store],
         replicas: usize,
         width: u32,
         is_deferred: bool,
     ) -> Result<usize> {
-        let (mut pages, mut made) = (self.pages(), 0);
+        let (mut pages, mut made) = (self.local.pages(), 0);
         while let Some(page) = pages.recv().await {
             let mut things = BTreeMap::<String, Holders>::new();
             let page: Vec<Copy> = page?.into_iter().filter(|copy| !copy.tombstone).collect();
@@ -60,8 +68,8 @@ impl FileStore {
                 let holders = things.entry(copy.name.clone()).or_default();
                 holders.insert(store.to_owned(), held_from(&copy));
             };
-            page.into_iter().for_each(|copy| add(&self.address, copy));
-            for store in stores.iter().filter(|store| store.address != self.address) {
+            page.into_iter().for_each(|copy| add(&self.view.address, copy));
+            for store in stores.iter().filter(|store| store.address != self.view.address) {
                 let copies = self.having(&store.address, &names).await?;
                 copies.into_iter().for_each(|copy| add(&store.address, copy));
             }
@@ -70,11 +78,11 @@ impl FileStore {
                 let waits = is_deferred && can_await_return(stores, &holders, replicas);
                 for order in repair(stores, key, &holders, replicas, !waits).orders {
                     // Only the store chosen as the source acts.
-                    if matches!(&order, Order::Copy { from, .. } if *from == self.address) {
-                        if self.cluster_view.leaderless_view().is_none() {
+                    if matches!(&order, Order::Copy { from, .. } if *from == self.view.address) {
+                        if self.view.leaderless_view().is_none() {
                             return Ok(made);
                         }
-                        execute(&self.peers, name.clone(), order).await?;
+                        execute(self.peers, name.clone(), order).await?;
                         made += 1;
                     }
                 }
@@ -88,7 +96,7 @@ impl FileStore {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let mut client = FileStoreClient::new(self.peers.to(store)?);
+        let mut client = self.peers.store(store)?;
         let request = ListCopiesReq { names: names.to_vec() };
         let listed = client.list_files_and_tombstones(request).await;
         let mut listed = listed.map_err(|refused| status::to_error(&refused))?.into_inner();

@@ -5,7 +5,7 @@
 //! objects. It only does so after raising the number `minver`. This release therefore keeps its own
 //! under another name, and a trigger on the old name writes the watermark into the rows first.
 
-use super::{COLUMNS, PAGE, ReplicaIndex, copy_of, failed};
+use super::{PAGE, ReplicaIndex, failed};
 use dfs_core::Result;
 use dfs_proto::v1;
 
@@ -39,15 +39,12 @@ impl ReplicaIndex {
 
     /// The next page, by name, of the uncovered entries below `version`.
     pub fn uncovered(&self, version: u64, after: &str) -> Result<Vec<v1::Copy>> {
-        let table = self.lock();
-        let read = format!(
-            "SELECT {COLUMNS} FROM copy INDEXED BY copy_uncovered \
+        let rest = format!(
+            "INDEXED BY copy_uncovered \
              WHERE (tombstone OR version <= born) AND version < ?1 AND name > ?2 \
              ORDER BY name LIMIT {PAGE}"
         );
-        let mut read = table.prepare_cached(&read).map_err(failed)?;
-        let found = read.query_map((version as i64, after), copy_of).map_err(failed)?;
-        found.collect::<rusqlite::Result<_>>().map_err(failed)
+        self.select(&rest, (version as i64, after))
     }
 
     /// Forgets these files, except those that were written again or deleted. Their objects stay.
@@ -67,11 +64,7 @@ impl ReplicaIndex {
             true => "INDEXED BY copy_uncovered WHERE (tombstone OR version <= born) AND",
             false => "WHERE",
         };
-        let table = self.lock();
-        let read = format!("SELECT {COLUMNS} FROM copy {rows} version < ?1");
-        let mut read = table.prepare_cached(&read).map_err(failed)?;
-        let found = read.query_map([minver as i64], copy_of).map_err(failed)?;
-        found.collect::<rusqlite::Result<_>>().map_err(failed)
+        self.select(&format!("{rows} version < ?1"), [minver as i64])
     }
 }
 
