@@ -35,6 +35,7 @@ pub mod paths;
 mod request_memory;
 pub mod storage;
 pub mod storeserver;
+mod tasks;
 pub mod timers;
 
 #[doc(hidden)]

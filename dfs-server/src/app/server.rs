@@ -12,11 +12,13 @@ mod roles;
 mod signals;
 mod standby;
 
+use crate::tasks::Tasks;
 use admission::Admission;
 pub use connections::grpc;
+use sd_notify::NotifyState;
 
 use advertise::{address, reached};
-use connections::{WorkerPool, bind};
+use connections::{Listeners, WorkerPool, bind};
 use election::Term;
 use fitness::Fitness;
 use signals::Signals;
@@ -40,14 +42,12 @@ use crate::storage::metadata::{self, Batch, Durability, MetaStore, Recent};
 use crate::storage::objects::{self, ObjectStore, Objects};
 use anyhow::Result;
 use dfs_threads::Threads;
-use futures_util::FutureExt;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::runtime::{Handle, Runtime};
+use tokio::time::Instant;
 
 /// Smallest reserve in bytes, for small disks.
 const RESERVE_MIN: u64 = 4 << 20;
@@ -59,6 +59,8 @@ const START_TERM: Duration = Duration::from_secs(60);
 const DRAIN: Duration = Duration::from_secs(5);
 /// The same if a standby takes over, which then gets the calls that are left.
 const HANDOVER_DRAIN: Duration = Duration::from_millis(100);
+/// The wait for cancelled background tasks. Only one that blocks its thread takes this long.
+const CANCEL_WAIT: Duration = Duration::from_secs(1);
 
 /// A name server that is ready to serve.
 struct Started {
@@ -73,23 +75,25 @@ struct Started {
 pub fn run(options: &Options) -> Result<()> {
     let options = &roles::joined(options)?;
     let (runtime, threads) = database::runtime(options)?;
-    let mut signals = runtime.block_on(async { Signals::install() })?;
+    let tasks = &Tasks::default();
+    let mut signals = runtime.block_on(async { Signals::install(tasks) })?;
     roles::check(options)?;
     ballast::make_room_to_start(&options.data);
     let data = Arc::new(DataDir::open(&options.data)?);
     let (objects, reserve) = open_objects(&data)?;
-    runtime.spawn(ballast::keep_adjusting(options.data.clone()));
+    let entered = runtime.enter();
+    tasks.spawn("ballast", ballast::keep_adjusting(options.data.clone()));
+    drop(entered);
     let crew = WorkerPool::start(runtime.handle(), threads)?;
     if options.cluster.role == Role::Store {
-        runtime.block_on(roles::store(options, &crew, &data, objects, &mut signals))?;
-        crew.end();
-        runtime.shutdown_timeout(DRAIN);
+        runtime.block_on(roles::store(options, &crew, &data, objects, &mut signals, tasks))?;
+        end_runtime(runtime, crew, tasks);
         tracing::info!("stopped");
         return Ok(());
     }
     let started = runtime.block_on(async {
         tokio::select! {
-            started = Box::pin(start(options, &data, objects, reserve)) => Some(started),
+            started = Box::pin(start(options, &data, objects, reserve, tasks)) => Some(started),
             () = signals.stop() => None,
         }
     });
@@ -101,14 +105,21 @@ pub fn run(options: &Options) -> Result<()> {
     };
     let started = started.inspect_err(|error| election::restart_after_outage(options, error))?;
     let server = started.server.clone();
-    runtime.block_on(serve(options, &crew, started, &mut signals))?;
-    crew.end();
-    runtime.shutdown_timeout(DRAIN);
+    runtime.block_on(serve(options, &crew, started, &mut signals, tasks))?;
+    end_runtime(runtime, crew, tasks);
     // Tasks that hold the server end with the runtime; the last batch is flushed here.
     server.finish();
     drop(data);
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Ends the workers, then the background tasks, then the rest. The last two share one `DRAIN`.
+fn end_runtime(runtime: Runtime, crew: WorkerPool, tasks: &Tasks) {
+    crew.end();
+    let began = Instant::now();
+    runtime.block_on(tasks.shut_down(began + CANCEL_WAIT));
+    runtime.shutdown_timeout(DRAIN.saturating_sub(began.elapsed()));
 }
 
 /// Waits for the leadership and the metadata, and starts the name server.
@@ -117,17 +128,18 @@ async fn start(
     data: &Arc<DataDir>,
     objects: ObjectStore,
     reserve: u64,
+    tasks: &Tasks,
 ) -> Result<Started> {
-    let standby = Standby::start(options).await?;
+    let standby = Standby::start(options, tasks).await?;
     let mut fitness = database::wait_until_available(options, &objects).await?;
     // Only now: a name server that has lost its keys must not replace the CA of its cluster.
     if options.secure && !data.is_secured()? {
         enrollment::secure(data)?;
     }
     if options.cluster.oracle.is_some() {
-        fitness.check_disk(&objects);
+        fitness.check_disk(&objects, tasks);
     }
-    let leading = Box::pin(election::lead(options, data, &standby, &fitness)).await?;
+    let leading = Box::pin(election::lead(options, data, &standby, &fitness, tasks)).await?;
     let settings = Settings {
         durability: options.durability,
         root_squash: options.root_squash,
@@ -143,22 +155,23 @@ async fn start(
     let replicated = replicas.is_shared().then(|| replicas.clone() as _);
     let objects = Objects::new(objects, replicated, settings.threads);
     let (cluster, dir) = (options.cluster.clone(), data.clone());
-    let checks = admission.clone();
+    let (checks, background) = (admission.clone(), tasks.clone());
     // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
     let opened = tokio::task::spawn_blocking(move || {
-        open((&cluster, &fitness), &dir, &checks, objects, settings)
+        open(&cluster, &fitness, &dir, &checks, objects, settings, &background)
     });
     let server = extend_start(opened).await??;
-    tokio::spawn(server.clone().run_timers());
+    tasks.spawn("timers", server.clone().run_timers());
     admission.apply(&server).await?;
     record_authentication(&server, data).await?;
     if options.history {
         server.timeline.enable_if_new().await?;
     }
-    take_in(options, &server, data).await?;
+    extend_start(Box::pin(import::run(&server, data, options.import.as_deref()))).await?;
     let security = security(options, &server, data).await?;
     let sharing =
-        roles::sharing(options, &server, data, security.as_deref(), &leading, replicas).await?;
+        roles::sharing(options, &server, data, security.as_deref(), &leading, replicas, tasks)
+            .await?;
     let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
     let collector = admission.collector(options, &server, cluster).await?;
     standby.end().await;
@@ -167,15 +180,19 @@ async fn start(
 
 /// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
 fn open(
-    (cluster, fitness): (&Cluster, &Fitness),
+    cluster: &Cluster,
+    fitness: &Fitness,
     data: &DataDir,
     admission: &Admission,
     objects: Objects,
     settings: Settings,
+    tasks: &Tasks,
 ) -> Result<Arc<NameServer>> {
     let store: Arc<dyn MetaStore> = match &cluster.metadata {
         None => Arc::new(metadata::open(&data.meta_db())?),
-        Some(url) => Arc::new(Recent::new(database::open(url, cluster.oracle.is_some(), fitness)?)),
+        Some(url) => {
+            Arc::new(Recent::new(database::open(url, cluster.oracle.is_some(), fitness, tasks)?))
+        }
     };
     moving::check_not_moved(&*store)?;
     requirement::check(&*store, data.path())?;
@@ -196,22 +213,14 @@ fn open_objects(data: &DataDir) -> Result<(ObjectStore, u64)> {
     Ok((objects, reserve))
 }
 
-/// Runs `--import` before serving starts.
-async fn take_in(options: &Options, server: &Arc<NameServer>, data: &DataDir) -> Result<()> {
-    Ok(extend_start(Box::pin(import::run(server, data, options.import.as_deref()))).await?)
-}
-
 /// Awaits a step of the start that can take longer than a service manager would wait.
 async fn extend_start<T>(step: impl Future<Output = T>) -> T {
     let mut step = pin!(step);
     loop {
         match tokio::time::timeout(START_TERM / 2, step.as_mut()).await {
             Ok(done) => return done,
-            // Keep the service manager from assuming a hang. Without one, this does nothing.
-            Err(_) => {
-                let term = START_TERM.as_micros() as u32;
-                let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(term)]);
-            }
+            // Keep the service manager from assuming a hang.
+            Err(_) => notify(NotifyState::ExtendTimeoutUsec(START_TERM.as_micros() as u32)),
         }
     }
 }
@@ -253,11 +262,12 @@ async fn serve(
     crew: &WorkerPool,
     Started { server, security, sharing, collector, term }: Started,
     signals: &mut Signals,
+    tasks: &Tasks,
 ) -> Result<()> {
     let metrics = Arc::new(Metrics::new().with_collector(collector.clone()));
-    let (stop, stopped) = watch::channel(false);
+    let mut listeners = Listeners::default();
     let mut services =
-        Services::new(server.clone(), metrics.clone(), collector.clone(), stopped.clone());
+        Services::new(server.clone(), metrics.clone(), collector.clone(), listeners.stopped());
     let cluster = sharing.as_ref().map(|sharing| sharing.cluster.clone());
     if let Some(sharing) = sharing {
         services = services.with_stores(sharing);
@@ -271,54 +281,48 @@ async fn serve(
         }
         None => services.routes(),
     };
-    let mut tasks = JoinSet::new();
     let paths = services.paths().clone();
-    let http = Http::new(paths, metrics, options.http_user.clone(), stopped.clone());
+    let http = Http::new(paths, metrics, options.http_user.clone(), listeners.stopped());
     let http =
         http.secured(security.clone()).of_cluster(cluster).with_monitor(services.monitor.clone());
     let http = http.with_collector(collector.clone()).behind(options.http_public_url.clone());
     if let Some(address) = options.metrics {
         let (listener, router) = (bind(address).await?, http.clone().counters());
-        tasks.spawn(http::serve(listener, router, None, stopped.clone()).map(Ok));
+        listeners.spawn(http::serve(listener, router, None, listeners.stopped()));
     }
     if let Some(address) = options.http {
         let listener = bind(address).await?;
         let address = listener.local_addr()?;
         let encrypted = page(options, address, security.as_ref(), &acceptor)?;
-        let served = http::serve(listener, http.router(address), encrypted, stopped.clone());
-        tasks.spawn(served.map(Ok));
+        let served = http::serve(listener, http.router(address), encrypted, listeners.stopped());
+        listeners.spawn(served);
     }
     // Last, so that everything else is up once a client is served.
     for listen in &options.listen {
         if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
             security.announce_owner(*address);
         }
-        crew.listen(&mut tasks, listen, (&acceptor, &routes), &stopped).await?;
+        crew.listen(&mut listeners, listen, &acceptor, &routes).await?;
     }
-    tokio::spawn(server.clone().run_compaction());
-    tokio::spawn(server.timeline.clone().run());
-    tokio::spawn(collector.run());
+    tasks.spawn("compaction", server.clone().run_compaction());
+    tasks.spawn("history", server.timeline.clone().run());
+    tasks.spawn("garbage collection", collector.run());
     ballast::adjust(&options.data);
     announce(options, security.is_some());
-    until_stopped(&mut tasks, signals).await?;
-    shut_down(&server, term, stop, tasks).await;
+    listeners.until_stopped(signals).await?;
+    shut_down(&server, term, listeners).await;
     Ok(())
 }
 
 /// Ends the service of a name server, and hands the leadership over.
-async fn shut_down(
-    server: &NameServer,
-    term: Option<Term>,
-    stop: watch::Sender<bool>,
-    tasks: JoinSet<Result<()>>,
-) {
+async fn shut_down(server: &NameServer, term: Option<Term>, listeners: Listeners) {
     election::note_stop();
     let has_successor = match &term {
         Some(term) => term.has_successor().await,
         None => false,
     };
     server.sessions.close_streams();
-    drain(stop, tasks, if has_successor { HANDOVER_DRAIN } else { DRAIN }).await;
+    listeners.drain(if has_successor { HANDOVER_DRAIN } else { DRAIN }).await;
     if let Some(term) = term {
         Box::pin(term.end(server)).await;
     }
@@ -358,27 +362,6 @@ fn page(
     Ok(encrypted)
 }
 
-/// Serves until a stop signal arrives or a listener fails.
-async fn until_stopped(tasks: &mut JoinSet<Result<()>>, signals: &mut Signals) -> Result<()> {
-    tokio::select! {
-        () = signals.stop() => {}
-        Some(ended) = tasks.join_next() => ended??,
-    }
-    // Without a service manager, this does nothing.
-    let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-    Ok(())
-}
-
-/// Stops accepting calls and waits at most `limit` for those in flight.
-async fn drain(stop: watch::Sender<bool>, mut tasks: JoinSet<Result<()>>, limit: Duration) {
-    // Fails only if every task has already ended.
-    let _ = stop.send(true);
-    let drained = async { while tasks.join_next().await.is_some() {} };
-    if tokio::time::timeout(limit, drained).await.is_err() && limit == DRAIN {
-        tracing::warn!("timed out waiting for calls in flight");
-    }
-}
-
 fn announce(options: &Options, secured: bool) {
     let places: Vec<String> = options.listen.iter().map(place).collect();
     for listen in &options.listen {
@@ -393,13 +376,12 @@ fn announce(options: &Options, secured: bool) {
         }
     }
     println!("dfs-server ready on {}, data in {}", places.join(", "), options.data.display());
-    ready();
+    notify(NotifyState::Ready);
 }
 
-/// Tells the service manager that startup is complete.
-fn ready() {
-    // Without a service manager, this does nothing.
-    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+/// Tells the service manager about a new state. Without one, this does nothing.
+fn notify(state: NotifyState<'_>) {
+    let _ = sd_notify::notify(&[state]);
 }
 
 fn place(listen: &Listen) -> String {

@@ -3,12 +3,14 @@
 //! Each worker has its own runtime, which drives a connection and all its calls for its whole life.
 //! State that calls share is behind locks.
 
+use super::{DRAIN, Signals};
 use crate::app::cli::Listen;
 use crate::auth::{Acceptor, Connection, KEEPALIVE};
 use anyhow::{Context as _, Result};
 use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, SERVER_STREAM_WINDOW};
 use dfs_proto::link::PING_TIMEOUT_DISABLED;
 use dfs_threads::{Service, Threads};
+use futures_util::FutureExt;
 use rand::seq::SliceRandom;
 use std::fs::Permissions;
 use std::future::poll_fn;
@@ -45,6 +47,45 @@ pub fn grpc() -> Server {
         .max_concurrent_streams(CALLS_PER_CONNECTION)
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(PING_TIMEOUT_DISABLED))
+}
+
+/// The tasks that serve calls. Unlike background tasks they are drained, and a failure ends the
+/// server. Dropping this aborts them.
+#[derive(Default)]
+pub struct Listeners {
+    tasks: JoinSet<Result<()>>,
+    stop: watch::Sender<bool>,
+}
+
+impl Listeners {
+    /// Becomes true when the server stops accepting calls.
+    pub fn stopped(&self) -> watch::Receiver<bool> {
+        self.stop.subscribe()
+    }
+
+    /// Adds an HTTP server.
+    pub fn spawn(&mut self, served: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(served.map(Ok));
+    }
+
+    /// Serves until a stop signal arrives or a listener fails.
+    pub async fn until_stopped(&mut self, signals: &mut Signals) -> Result<()> {
+        tokio::select! {
+            () = signals.stop() => {}
+            Some(ended) = self.tasks.join_next() => ended??,
+        }
+        super::notify(super::NotifyState::Stopping);
+        Ok(())
+    }
+
+    /// Stops accepting calls and waits at most `limit` for those in flight.
+    pub async fn drain(mut self, limit: Duration) {
+        self.stop.send_replace(true);
+        let drained = async { while self.tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(limit, drained).await.is_err() && limit == DRAIN {
+            tracing::warn!("timed out waiting for calls in flight");
+        }
+    }
 }
 
 /// The pool of worker threads that serve connections.
@@ -87,20 +128,20 @@ impl WorkerPool {
         }
     }
 
-    /// Accepts and serves connections until `stopped` becomes true.
+    /// Accepts and serves connections until `listeners` are drained.
     pub async fn listen(
         &self,
-        tasks: &mut JoinSet<Result<()>>,
+        listeners: &mut Listeners,
         listen: &Listen,
-        (acceptor, routes): (&Acceptor, &Routes),
-        stopped: &watch::Receiver<bool>,
+        acceptor: &Acceptor,
+        routes: &Routes,
     ) -> Result<()> {
-        let (acceptor, over) = (acceptor.clone(), until(stopped.clone()));
+        let (acceptor, over) = (acceptor.clone(), until(listeners.stopped()));
         match listen {
             Listen::Tcp(address) => {
                 let listener = bind(*address).await?;
-                let lines = self.serve(tasks, routes, stopped);
-                tasks.spawn(async move {
+                let lines = self.serve(listeners, routes);
+                listeners.tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
                     let meet = |(stream, address): (TcpStream, SocketAddr)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
@@ -123,8 +164,8 @@ impl WorkerPool {
                         format!("cannot open unix:{} to all users", path.display())
                     })?;
                 }
-                let (lines, path) = (self.serve(tasks, routes, stopped), path.clone());
-                tasks.spawn(async move {
+                let (lines, path) = (self.serve(listeners, routes), path.clone());
+                listeners.tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
                     let meet = |(stream, _): (UnixStream, _)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
@@ -143,19 +184,14 @@ impl WorkerPool {
     }
 
     /// Starts a gRPC server on every worker and returns their connection queues.
-    fn serve(
-        &self,
-        tasks: &mut JoinSet<Result<()>>,
-        routes: &Routes,
-        stopped: &watch::Receiver<bool>,
-    ) -> Vec<Line> {
+    fn serve(&self, listeners: &mut Listeners, routes: &Routes) -> Vec<Line> {
         let line = |runtime: &Handle| {
             let (let_in, guests) = mpsc::channel(QUEUE);
             let router = grpc().add_routes(routes.clone());
             let guests = ReceiverStream::new(guests);
-            let served = router.serve_with_incoming_shutdown(guests, until(stopped.clone()));
+            let served = router.serve_with_incoming_shutdown(guests, until(listeners.stopped()));
             let served = runtime.spawn(served);
-            tasks.spawn(async move { Ok(served.await??) });
+            listeners.tasks.spawn(async move { Ok(served.await??) });
             Line { runtime: runtime.clone(), let_in }
         };
         self.runtimes.iter().map(line).collect()

@@ -10,6 +10,7 @@ use crate::identity::{IdentityRecords, RecordedIdentities};
 use crate::maintenance::moving;
 use crate::storage::metadata::{Divergence, PostgresControl, PostgresStore};
 use crate::storage::objects::ObjectStore;
+use crate::tasks::Tasks;
 use anyhow::Result;
 use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
@@ -17,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 /// Threads that may wait for the database. Only calls that began before an outage was noticed do.
 const WAITING_MAX: usize = 4096;
 
-/// The runtime of the process, and the number of threads for `Crew`.
+/// The runtime of the process, and the number of threads for the worker pool.
 ///
 /// A read of PostgreSQL blocks its thread. Only a multi-threaded runtime can move the other tasks
 /// (session renewals, the leadership check) away from that thread, so it serves all connections.
@@ -56,11 +57,16 @@ async fn recorded(options: &Options, objects: &ObjectStore) -> RecordedIdentitie
 }
 
 /// Opens the database, and restarts or ends the process if the database ever diverges from it.
-pub fn open(url: &str, has_standbys: bool, watched: &Fitness) -> Result<PostgresStore> {
+pub fn open(
+    url: &str,
+    has_standbys: bool,
+    watched: &Fitness,
+    tasks: &Tasks,
+) -> Result<PostgresStore> {
     let store = PostgresStore::open_when_available(url)?;
     watched.follow(store.control());
     let supervisor = Supervisor(store.control());
-    tokio::spawn(async move {
+    tasks.spawn("database supervision", async move {
         if supervisor.0.diverged().await == Divergence::Superseded && !has_standbys {
             // After a restart, the two servers would take the database from each other forever.
             tracing::error!("stopping: name servers that share a database need --oracle");
@@ -73,7 +79,7 @@ pub fn open(url: &str, has_standbys: bool, watched: &Fitness) -> Result<Postgres
     Ok(store)
 }
 
-/// Is dropped when the runtime shuts down, and then limits the wait for the last flush.
+/// Is dropped when the tasks shut down, and then limits the wait for the last flush.
 struct Supervisor(PostgresControl);
 
 impl Drop for Supervisor {

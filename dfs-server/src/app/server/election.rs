@@ -8,6 +8,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::coordination::{Key, LeaderLease, Oracle};
 use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
+use crate::tasks::Tasks;
 use anyhow::Result;
 use dfs_core::{Code, FsError};
 use dfs_oracle::ZooKeeper;
@@ -19,7 +20,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 /// The interval between attempts to reach ZooKeeper, and between checks for a handover.
@@ -61,24 +62,29 @@ pub struct Leadership {
 pub struct Term {
     pub lease: Arc<LeaderLease>,
     zookeeper: Arc<ZooKeeper>,
-    keeper: AbortHandle,
+    renewal: JoinHandle<()>,
 }
 
 impl Term {
-    fn begin(zookeeper: Arc<ZooKeeper>, lease: LeaderLease, fitness: Fitness) -> Term {
+    fn begin(
+        zookeeper: Arc<ZooKeeper>,
+        lease: LeaderLease,
+        fitness: Fitness,
+        tasks: &Tasks,
+    ) -> Term {
         let lease = Arc::new(lease);
-        let (its_lease, session) = (lease.clone(), zookeeper.clone());
-        let keeper = tokio::spawn(async move {
+        let (held, session) = (lease.clone(), zookeeper.clone());
+        let renewal = tasks.spawn("leadership", async move {
             tokio::select! {
-                () = its_lease.lost() => {}
+                () = held.lost() => {}
                 cause = Box::pin(unfit_alone(&session, &fitness)) => {
                     tracing::error!(cause, "this name server hands over to a standby");
-                    resign(&its_lease, &session).await;
+                    resign(&held, &session).await;
                 }
             }
             step_down();
         });
-        Term { lease, zookeeper, keeper: keeper.abort_handle() }
+        Term { lease, zookeeper, renewal }
     }
 
     /// Whether a standby can take over now.
@@ -88,7 +94,7 @@ impl Term {
 
     /// Makes the last commits durable and gives up the leadership, before the process exits.
     pub async fn end(self, server: &NameServer) {
-        self.keeper.abort();
+        self.renewal.abort();
         self.lease.end();
         if timeout(LAST_FLUSH, server.flush()).await == Ok(Ok(())) {
             resign(&self.lease, &self.zookeeper).await;
@@ -126,6 +132,7 @@ pub async fn lead(
     data: &DataDir,
     standby: &Standby,
     fitness: &Fitness,
+    tasks: &Tasks,
 ) -> Result<Leadership> {
     if data.security().is_dir() {
         failover::record_oracle(data.path(), options.cluster.oracle.as_deref())?;
@@ -140,7 +147,7 @@ pub async fn lead(
         println!("dfs-server stands by on {service}, {leader} leads");
         tracing::info!(leader, "standing by for the leader");
         standby.follows(Some(leader));
-        super::ready();
+        super::notify(super::NotifyState::Ready);
     };
     loop {
         fitness.until(true).await;
@@ -172,7 +179,7 @@ pub async fn lead(
         match Box::pin(confirmed).await {
             Ok(true) => {
                 let lease = LeaderLease::new(zookeeper.clone(), clock, asked);
-                let term = Some(Term::begin(zookeeper.clone(), lease, fitness.clone()));
+                let term = Some(Term::begin(zookeeper.clone(), lease, fitness.clone(), tasks));
                 return Ok(Leadership { oracle: Oracle::Shared(zookeeper), term });
             }
             Ok(false) => {}

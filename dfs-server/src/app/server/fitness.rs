@@ -2,8 +2,10 @@
 
 use crate::storage::metadata::{PostgresControl, PostgresStore};
 use crate::storage::objects::ObjectStore;
+use crate::tasks::Tasks;
 use dfs_threads::Threads;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -36,22 +38,18 @@ impl Fitness {
 
     /// Watches the leader's store from now on.
     pub fn follow(&self, control: PostgresControl) {
-        *self.witness() = Some(Witness::Leader(control));
+        *self.database.lock() = Some(Witness::Leader(control));
     }
 
     /// Checks the disk of the data directory until the process ends. Call it before any `clone`.
-    pub fn check_disk(&mut self, objects: &ObjectStore) {
-        tokio::spawn(objects.clone().keep_checking_disk(Threads::Many, DISK_CHECK));
+    pub fn check_disk(&mut self, objects: &ObjectStore, tasks: &Tasks) {
+        tasks.spawn("disk check", objects.clone().keep_checking_disk(Threads::Many, DISK_CHECK));
         self.disk = Some(objects.clone());
-    }
-
-    fn witness(&self) -> MutexGuard<'_, Option<Witness>> {
-        self.database.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why this process cannot lead now, if so.
     pub fn obstacle(&self) -> Option<&'static str> {
-        let is_reachable = match &*self.witness() {
+        let is_reachable = match &*self.database.lock() {
             None => true,
             Some(Witness::Standby(store)) => store.control().is_reachable(),
             Some(Witness::Leader(control)) => control.is_reachable(),

@@ -1,8 +1,8 @@
 //! The process roles of a cluster: file store and leading name server.
 
-use super::connections::{WorkerPool, bind};
+use super::connections::{Listeners, WorkerPool, bind};
 use super::election::Leadership;
-use super::{DRAIN, Signals, address, advertise, announce, ballast, drain, until_stopped};
+use super::{DRAIN, Signals, address, advertise, announce, ballast};
 use crate::api::grpc::{ClusterState, StoreService};
 use crate::api::http;
 use crate::app::cli::{Options, Role};
@@ -14,17 +14,15 @@ use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::{FileStore, LeaderDiscovery, Peers, ReplicaIndex, Reporter};
+use crate::tasks::Tasks;
 use crate::timers::timers;
 use anyhow::Result;
 use dfs_core::{Code, FsError};
 use dfs_oracle::{Access, LeaderLookup};
 use dfs_proto::v1::StoreInfo;
 use dfs_threads::Threads;
-use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The delay between attempts to join a cluster.
@@ -106,6 +104,7 @@ pub async fn store(
     data: &DataDir,
     objects: ObjectStore,
     signals: &mut Signals,
+    tasks: &Tasks,
 ) -> Result<()> {
     anyhow::ensure!(!address(options).is_empty(), "a file store must listen on HOST:PORT");
     let leaders = match &options.cluster.oracle {
@@ -118,26 +117,27 @@ pub async fn store(
     };
     let encrypted = joined.as_ref().map(|joined| joined.encrypted()).transpose()?;
     let keeper = keeper(options, data, objects, leaders, Peers::new(encrypted))?;
-    let (mut tasks, (stop, stopped)) = (JoinSet::new(), watch::channel(false));
+    let mut listeners = Listeners::default();
     let service = StoreService(keeper.clone());
     let routes = if joined.is_some() { service.guarded() } else { service.routes() };
     let acceptor = Acceptor::new(joined.clone().map(|joined| joined as Arc<dyn Authenticator>));
     if let Some(address) = options.metrics {
         let keeper = keeper.clone();
         let router = http::metrics_router(move || store_metrics(keeper.clone()));
-        tasks.spawn(http::serve(bind(address).await?, router, None, stopped.clone()).map(Ok));
+        let listener = bind(address).await?;
+        listeners.spawn(http::serve(listener, router, None, listeners.stopped()));
     }
     for listen in &options.listen {
-        crew.listen(&mut tasks, listen, (&acceptor, &routes), &stopped).await?;
+        crew.listen(&mut listeners, listen, &acceptor, &routes).await?;
     }
     if let Some(joined) = &joined {
-        tokio::spawn(keep_certified(joined.clone(), keeper.clone()));
+        tasks.spawn("certificate renewal", keep_certified(joined.clone(), keeper.clone()));
     }
-    tokio::spawn(keeper.keep_reporting());
+    tasks.spawn("file store", keeper.keep_reporting());
     ballast::adjust(&options.data);
     announce(options, joined.is_some());
-    until_stopped(&mut tasks, signals).await?;
-    drain(stop, tasks, DRAIN).await;
+    listeners.until_stopped(signals).await?;
+    listeners.drain(DRAIN).await;
     Ok(())
 }
 
@@ -174,6 +174,7 @@ pub async fn sharing(
     security: Option<&Security>,
     leading: &Leadership,
     replicas: Arc<Replicas>,
+    tasks: &Tasks,
 ) -> Result<Option<ClusterState>> {
     let address = address(options);
     if address.is_empty() {
@@ -191,14 +192,14 @@ pub async fn sharing(
         let objects = server.objects.local().clone();
         let keeper = keeper(options, data, objects, leaders, peers)?;
         cluster.has(keeper.clone());
-        tokio::spawn(keeper.clone().keep_reporting());
+        tasks.spawn("file store", keeper.clone().keep_reporting());
         own = Some(keeper);
     }
-    tokio::spawn(cluster.clone().keep_naming());
+    tasks.spawn("naming", cluster.clone().keep_naming());
     if cluster.is_shared() {
-        tokio::spawn(cluster.clone().keep());
-        tokio::spawn(cluster.clone().keep_records());
-        tokio::spawn(cluster.clone().keep_balanced());
+        tasks.spawn("repair", cluster.clone().keep());
+        tasks.spawn("metadata records", cluster.clone().keep_records());
+        tasks.spawn("rebalancing", cluster.clone().keep_balanced());
     }
     let lead = leading.term.as_ref().map(|term| term.lease.clone());
     Ok(Some(ClusterState { cluster, keeper: own, lead }))

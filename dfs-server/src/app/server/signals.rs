@@ -1,5 +1,6 @@
 //! The signals of a server, handled in every role and from the start of the process.
 
+use crate::tasks::Tasks;
 use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -12,9 +13,9 @@ pub struct Signals {
 impl Signals {
     /// From now on SIGHUP reopens the log file, and SIGTERM and SIGINT are queued for
     /// [`Signals::stop`]. Must be called inside the runtime.
-    pub fn install() -> Result<Signals> {
+    pub fn install(tasks: &Tasks) -> Result<Signals> {
         let mut hangups = signal(SignalKind::hangup())?;
-        tokio::spawn(async move {
+        tasks.spawn("log reopening", async move {
             while hangups.recv().await.is_some() {
                 dfs_logs::reopen();
             }

@@ -4,6 +4,7 @@ use super::connections::bind;
 use crate::api::http;
 use crate::app::cli::{Options, Role};
 use crate::metrics;
+use crate::tasks::Tasks;
 use anyhow::Result;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -17,13 +18,14 @@ pub struct Standby {
 
 impl Standby {
     /// Starts the endpoint if this role can wait for other services.
-    pub async fn start(options: &Options) -> Result<Standby> {
+    pub async fn start(options: &Options, tasks: &Tasks) -> Result<Standby> {
         let ((leader, seen), (stop, stopped)) = (watch::channel(None), watch::channel(false));
         let mut endpoint = None;
         if let Some(address) = options.metrics.filter(|_| options.cluster.role == Role::Name) {
             let text = move || std::future::ready(Ok(metrics::standby_text(seen.borrow().clone())));
             let router = http::metrics_router(text);
-            endpoint = Some(tokio::spawn(http::serve(bind(address).await?, router, None, stopped)));
+            let served = http::serve(bind(address).await?, router, None, stopped);
+            endpoint = Some(tasks.spawn("standby metrics", served));
         }
         Ok(Standby { leader, stop, endpoint })
     }
