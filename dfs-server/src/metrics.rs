@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// The state that is sampled for each scrape.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct MetricsSample {
     /// The live sessions.
     pub sessions: Vec<SessionInfo>,
     /// The time spent in each serialized section; see `NameServer::serial`.
@@ -34,6 +34,9 @@ pub struct Seen {
     /// The bytes of objects that the name server itself has read and written.
     pub object_bytes: (u64, u64),
 }
+
+#[doc(hidden)]
+pub use MetricsSample as Seen;
 
 /// All metrics of one name server.
 pub struct Metrics {
@@ -76,27 +79,27 @@ impl Metrics {
         self.latencies.observe(op, took);
     }
 
-    /// The counters and `seen` in the Prometheus text format. See also [`Metrics::scrape`].
-    pub fn text(&self, seen: &Seen) -> String {
-        self.page(seen, &Membership::default()).text()
+    /// The counters and `sample` in the Prometheus text format. See also [`Metrics::scrape`].
+    pub fn text(&self, sample: &MetricsSample) -> String {
+        self.page(sample, &Membership::default()).text()
     }
 
-    fn page(&self, seen: &Seen, membership: &Membership) -> Page {
+    fn page(&self, sample: &MetricsSample, membership: &Membership) -> Page {
         let mut page = Page::new("dfs");
         page.counters("rpc", "Calls received, by operation", &self.rpcs);
         page.counters("rpc_refused", "Calls refused, by operation", &self.refusals);
         page.latencies("rpc_duration_seconds", "Time until the reply to a call", &self.latencies);
-        page.gauge("sessions", "Live sessions", seen.sessions.len());
-        let promises: i64 = seen.sessions.iter().map(|session| session.promises as i64).sum();
+        page.gauge("sessions", "Live sessions", sample.sessions.len());
+        let promises: i64 = sample.sessions.iter().map(|session| session.promises as i64).sum();
         page.gauge("promises", "Callback promises of all sessions", promises);
         let help = "Time in serialized sections, by part; at a rate of 1, more threads do not help";
-        page.times("serial_seconds", help, "part", &seen.serial);
+        page.times("serial_seconds", help, "part", &sample.serial);
         let help = "File data that the name server itself read or wrote, excluding inline data";
-        page.totals("object_io_bytes", help, ["op"], by_direction(seen.object_bytes));
+        page.totals("object_io_bytes", help, ["op"], by_direction(sample.object_bytes));
         let help = "Rows read from the metadata database";
         page.total("metadata_rows_read", help, METADATA_READ.get());
-        stores::add(&mut page, &seen.stores, membership);
-        add_scan(&mut page, seen.scan.as_deref());
+        stores::add(&mut page, &sample.stores, membership);
+        add_scan(&mut page, sample.scan.as_deref());
         process::add_replica_rows(&mut page);
         process::add_faults(&mut page);
         page
@@ -175,8 +178,8 @@ mod tests {
         metrics.rpc("lookup");
         metrics.refused("lookup");
         let serial = vec![("rules", Duration::from_millis(1500))];
-        let seen = Seen { serial, object_bytes: (3, 4), ..Seen::default() };
-        let text = metrics.text(&seen);
+        let sample = MetricsSample { serial, object_bytes: (3, 4), ..MetricsSample::default() };
+        let text = metrics.text(&sample);
         assert!(text.contains("dfs_rpc_total{op=\"lookup\"} 2"), "{text}");
         assert!(text.contains("dfs_rpc_refused_total{op=\"lookup\"} 1"), "{text}");
         assert!(text.contains("dfs_serial_seconds_total{part=\"rules\"} 1.5"), "{text}");
@@ -196,7 +199,7 @@ mod tests {
             let stores = stores.iter().map(|address| store(address)).collect();
             let stores =
                 StoresRep { stores, missing: 3, leader: "n:1".into(), ..StoresRep::default() };
-            metrics.text(&Seen { stores, ..Seen::default() })
+            metrics.text(&MetricsSample { stores, ..MetricsSample::default() })
         };
         let both = text(&["a:1", "b:1"]);
         for line in [

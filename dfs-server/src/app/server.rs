@@ -63,7 +63,7 @@ const HANDOVER_DRAIN: Duration = Duration::from_millis(100);
 const CANCEL_WAIT: Duration = Duration::from_secs(1);
 
 /// A name server that is ready to serve.
-struct Started {
+struct StartedServer {
     server: Arc<NameServer>,
     security: Option<Arc<Security>>,
     sharing: Option<ClusterState>,
@@ -84,10 +84,17 @@ pub fn run(options: &Options) -> Result<()> {
     let entered = runtime.enter();
     tasks.spawn("ballast", ballast::keep_adjusting(options.data.clone()));
     drop(entered);
-    let crew = WorkerPool::start(runtime.handle(), threads)?;
+    let workers = WorkerPool::start(runtime.handle(), threads)?;
     if options.cluster.role == Role::Store {
-        runtime.block_on(roles::store(options, &crew, &data, objects, &mut signals, tasks))?;
-        end_runtime(runtime, crew, tasks);
+        runtime.block_on(roles::run_store(
+            options,
+            &workers,
+            &data,
+            objects,
+            &mut signals,
+            tasks,
+        ))?;
+        end_runtime(runtime, workers, tasks);
         tracing::info!("stopped");
         return Ok(());
     }
@@ -105,8 +112,8 @@ pub fn run(options: &Options) -> Result<()> {
     };
     let started = started.inspect_err(|error| election::restart_after_outage(options, error))?;
     let server = started.server.clone();
-    runtime.block_on(serve(options, &crew, started, &mut signals, tasks))?;
-    end_runtime(runtime, crew, tasks);
+    runtime.block_on(serve(options, &workers, started, &mut signals, tasks))?;
+    end_runtime(runtime, workers, tasks);
     // Tasks that hold the server end with the runtime; the last batch is flushed here.
     server.finish();
     drop(data);
@@ -115,8 +122,8 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 /// Ends the workers, then the background tasks, then the rest. The last two share one `DRAIN`.
-fn end_runtime(runtime: Runtime, crew: WorkerPool, tasks: &Tasks) {
-    crew.end();
+fn end_runtime(runtime: Runtime, workers: WorkerPool, tasks: &Tasks) {
+    workers.end();
     let began = Instant::now();
     runtime.block_on(tasks.shut_down(began + CANCEL_WAIT));
     runtime.shutdown_timeout(DRAIN.saturating_sub(began.elapsed()));
@@ -129,7 +136,7 @@ async fn start(
     objects: ObjectStore,
     reserve: u64,
     tasks: &Tasks,
-) -> Result<Started> {
+) -> Result<StartedServer> {
     let standby = Standby::start(options, tasks).await?;
     let mut fitness = database::wait_until_available(options, &objects).await?;
     // Only now: a name server that has lost its keys must not replace the CA of its cluster.
@@ -169,13 +176,20 @@ async fn start(
     }
     extend_start(Box::pin(import::run(&server, data, options.import.as_deref()))).await?;
     let security = security(options, &server, data).await?;
-    let sharing =
-        roles::sharing(options, &server, data, security.as_deref(), &leading, replicas, tasks)
-            .await?;
+    let sharing = roles::start_cluster(
+        options,
+        &server,
+        data,
+        security.as_deref(),
+        &leading,
+        replicas,
+        tasks,
+    )
+    .await?;
     let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
     let collector = admission.collector(options, &server, cluster).await?;
     standby.end().await;
-    Ok(Started { server, security, sharing, collector, term: leading.term })
+    Ok(StartedServer { server, security, sharing, collector, term: leading.term })
 }
 
 /// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
@@ -249,9 +263,9 @@ async fn security(
         );
         return Ok(None);
     }
-    let folder = check_directory(data)?;
+    let dir = check_directory(data)?;
     let (address, audit) = (address(options), options.audit.clone());
-    let security = Security::open(server.clone(), &folder, &address, &options.given, audit)?;
+    let security = Security::open(server.clone(), &dir, &address, &options.given, audit)?;
     let (merging, rows, runtime) = (security.clone(), server.clone(), Handle::current());
     tokio::task::spawn_blocking(move || merging.store_members_in(rows, runtime)).await??;
     Ok(Some(security))
@@ -259,8 +273,8 @@ async fn security(
 
 async fn serve(
     options: &Options,
-    crew: &WorkerPool,
-    Started { server, security, sharing, collector, term }: Started,
+    workers: &WorkerPool,
+    StartedServer { server, security, sharing, collector, term }: StartedServer,
     signals: &mut Signals,
     tasks: &Tasks,
 ) -> Result<()> {
@@ -293,7 +307,7 @@ async fn serve(
     if let Some(address) = options.http {
         let listener = bind(address).await?;
         let address = listener.local_addr()?;
-        let encrypted = page(options, address, security.as_ref(), &acceptor)?;
+        let encrypted = console_tls(options, address, security.as_ref(), &acceptor)?;
         let served = http::serve(listener, http.router(address), encrypted, listeners.stopped());
         listeners.spawn(served);
     }
@@ -302,7 +316,7 @@ async fn serve(
         if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
             security.announce_owner(*address);
         }
-        crew.listen(&mut listeners, listen, &acceptor, &routes).await?;
+        workers.listen(&mut listeners, listen, &acceptor, &routes).await?;
     }
     tasks.spawn("compaction", server.clone().run_compaction());
     tasks.spawn("history", server.timeline.clone().run());
@@ -329,7 +343,7 @@ async fn shut_down(server: &NameServer, term: Option<Term>, listeners: Listeners
 }
 
 /// Logs the address of the console, and returns the TLS settings for a non-loopback address.
-fn page(
+fn console_tls(
     options: &Options,
     address: SocketAddr,
     security: Option<&Arc<Security>>,

@@ -1,7 +1,7 @@
 //! The whole-file API, for programs that read and write directly at the file stores.
 
 use super::naming::{place_of, written_with};
-use super::{COPY, Cluster, server_user};
+use super::{Cluster, TIMEOUT, server_user};
 use crate::paths::{Filter, Place};
 use crate::storeserver::names::object_of;
 use dfs_core::attr::Kind;
@@ -51,14 +51,14 @@ impl Cluster {
         if found.kind == Kind::Directory {
             return Err(FsError::new(Code::IsDirectory, format!("{path} is a directory")));
         }
-        let holders = self.senders(&path, &place).await?;
+        let holders = self.stores_for(&path, &place).await?;
         self.namer.paths.remove(&server_user(), &place, false).await?;
         let version = self.number().await?;
         for store in holders {
             let request =
                 v1::DeleteCopyReq { name: path.clone(), version, ..v1::DeleteCopyReq::default() };
             let mut client = self.client.peers.store(&store)?;
-            if let Err(error) = self.reply_of(&store, COPY, client.delete(request)).await {
+            if let Err(error) = self.reply_of(&store, TIMEOUT, client.delete(request)).await {
                 // Another store gets the tombstone instead.
                 tracing::info!(store, %error, "cannot send a deletion to a file store");
             }
@@ -74,7 +74,7 @@ impl Cluster {
         let written = written_with(&path, &self.namer.path_record(&path).await?, &file);
         let (attr, extents) = file;
         let stores = match off {
-            0 => self.readers(&path, self.senders(&path, &place).await?, written)?,
+            0 => self.readers(&path, self.stores_for(&path, &place).await?, written)?,
             _ => Vec::new(),
         };
         let own = object_of(&path, 0, 0).ino;
@@ -121,7 +121,7 @@ impl Cluster {
     }
 
     /// The stores that hold the file or its first object. If none does, its replica set.
-    async fn senders(&self, path: &str, place: &Place) -> Result<Vec<String>> {
+    async fn stores_for(&self, path: &str, place: &Place) -> Result<Vec<String>> {
         let mut stores: BTreeSet<String> = self.holders(path)?.into_iter().collect();
         let (_, extents) = self.namer.paths.layout(&server_user(), place, 0).await?;
         let object = extents.iter().find_map(|extent| match extent.source {

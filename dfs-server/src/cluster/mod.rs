@@ -54,7 +54,7 @@ use store_lists::StoreLists;
 use surplus::SurplusDropper;
 
 /// The timeout for any request to a store, including copying an object.
-const COPY: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry delay for requests that arrive before the cluster is ready.
 const SOON: Duration = Duration::from_millis(500);
 
@@ -197,7 +197,7 @@ impl Cluster {
     pub fn beat(&self, info: v1::StoreInfo) -> v1::HeartBeatRep {
         let now = self.now();
         let info = self.with_count(info);
-        let registered = self.registry().seen(info, now);
+        let registered = self.registry().record_heartbeat(info, now);
         let minver = self.minver();
         let cluster = self.info();
         let identity = Some(identity_to(self.server.history.identity()));
@@ -238,7 +238,12 @@ impl Cluster {
 
     /// Records a replica or tombstone that a store reports. With `is_new`, succeeds only once the
     /// file has its directory entry, and fails with `Grace` if the store is not registered.
-    pub async fn got(self: &Arc<Self>, store: &str, copy: v1::Copy, is_new: bool) -> Result<()> {
+    pub async fn record_replica(
+        self: &Arc<Self>,
+        store: &str,
+        copy: v1::Copy,
+        is_new: bool,
+    ) -> Result<()> {
         self.namer.record_replica(store, copy, is_new).await
     }
 

@@ -52,7 +52,7 @@ struct Pass {
 }
 
 /// The state of the stores when a pass moved nothing.
-struct Standstill {
+struct StalledPass {
     balance: Balance,
     /// Set if moves failed.
     retry_at: Option<Instant>,
@@ -61,7 +61,7 @@ struct Standstill {
 struct Rebalancer<'a> {
     cluster: &'a Cluster,
     pass: Pass,
-    standstill: Option<Standstill>,
+    stalled: Option<StalledPass>,
     /// Full stores that replicas were moved from.
     relieved: BTreeSet<String>,
     /// The bytes moved in this run, and in the last one that moved any.
@@ -71,9 +71,9 @@ struct Rebalancer<'a> {
 
 /// Rebalances until the process ends.
 pub(super) async fn run(cluster: &Cluster) {
-    let (pass, standstill, relieved, moved_bytes, last_moved_bytes) = Default::default();
+    let (pass, stalled, relieved, moved_bytes, last_moved_bytes) = Default::default();
     let mut rebalancer =
-        Rebalancer { cluster, pass, standstill, relieved, moved_bytes, last_moved_bytes };
+        Rebalancer { cluster, pass, stalled, relieved, moved_bytes, last_moved_bytes };
     loop {
         sleep(INTERVAL).await;
         if let Err(error) = Box::pin(rebalancer.step()).await {
@@ -128,18 +128,18 @@ impl Rebalancer<'_> {
 
     /// Starts, pauses or ends a run. Returns whether replicas are to be moved now.
     fn update_progress(&mut self, balance: &Balance) -> bool {
-        self.standstill.take_if(|standstill| {
-            !balance.resembles(&standstill.balance)
-                || standstill.retry_at.is_some_and(|at| at <= Instant::now())
+        self.stalled.take_if(|stalled| {
+            !balance.resembles(&stalled.balance)
+                || stalled.retry_at.is_some_and(|at| at <= Instant::now())
         });
-        let obstacle = match &self.standstill {
+        let obstacle = match &self.stalled {
             Some(_) => Some("moves have failed; see the name server's log"),
             None => self.obstacle(),
         };
         let mut progress = self.cluster.rebalance.lock();
         let has_begun = progress.active && self.moved_bytes > 0;
         let is_active = progress.rate_bytes > 0
-            && self.standstill.as_ref().is_none_or(|standstill| standstill.retry_at.is_some())
+            && self.stalled.as_ref().is_none_or(|stalled| stalled.retry_at.is_some())
             && if has_begun { !balance.is_level() } else { balance.is_uneven() };
         if is_active && !progress.active {
             self.moved_bytes = 0;
@@ -189,7 +189,7 @@ impl Rebalancer<'_> {
     fn finish_pass(&mut self, balance: Balance) {
         let Pass { has_moved, has_failed, .. } = std::mem::take(&mut self.pass);
         let retry_at = has_failed.then(|| Instant::now() + timers().full_repair());
-        self.standstill = (!has_moved).then_some(Standstill { balance, retry_at });
+        self.stalled = (!has_moved).then_some(StalledPass { balance, retry_at });
     }
 
     /// The names of a page, with the holders of those that may move: objects in use that have

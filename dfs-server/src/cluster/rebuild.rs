@@ -16,7 +16,7 @@ use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Ino, Result, Seq, extent};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use survey::{Highest, Survey};
+use survey::{HighestNumbers, Survey};
 use target::Target;
 
 /// Inode and version numbers that were allocated after the last record are skipped by this margin.
@@ -148,7 +148,7 @@ async fn newest_rows(
 }
 
 /// Makes the rows of a record fit for the new store, and notes the numbers they use.
-fn prepare(rows: &mut Batch, highest: &mut Highest) {
+fn prepare(rows: &mut Batch, highest: &mut HighestNumbers) {
     let epoch = rows.numbers.get(EPOCH).and_then(|epoch| u16::try_from(*epoch).ok());
     highest.epoch = highest.epoch.max(epoch.unwrap_or(0));
     rows.numbers.clear();
@@ -185,7 +185,7 @@ impl Output {
     }
 
     /// Moves all counters above `highest` and returns the number of inodes.
-    fn finish(mut self, highest: Highest) -> Result<u64> {
+    fn finish(mut self, highest: HighestNumbers) -> Result<u64> {
         let mut batch = Batch::default();
         batch.numbers.insert("ino_limit".into(), highest.ino + MARGIN);
         batch.numbers.insert("maxver".into(), highest.content_version.saturating_add(MARGIN));

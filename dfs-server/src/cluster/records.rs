@@ -31,14 +31,14 @@ const MEMBERS_GROUP: u64 = 0;
 /// The number in a record that holds the leader epoch of its writer.
 pub(super) const EPOCH: &str = "leader_epoch";
 /// A new leader rewrites groups changed within this many seconds: its predecessor may not have.
-const LATELY: i64 = 3600;
+const RECENT_S: i64 = 3600;
 /// A new leader writes its first records this soon after the stores have registered.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// Which groups a scan of the metadata selects, apart from those without a complete record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scan {
-    /// Those that changed within [`LATELY`].
+    /// Those that changed within [`RECENT_S`].
     Recent,
     All,
 }
@@ -69,7 +69,7 @@ impl Records {
             let found = found.entry((group, name.born)).or_default();
             *found += 1;
             if *found == count {
-                self.saw(group, name.born);
+                self.note_complete(group, name.born);
             }
         }
         let newest = self.0.lock();
@@ -78,7 +78,7 @@ impl Records {
     }
 
     /// A group has a complete record with this version.
-    fn saw(&self, group: u64, born: u64) {
+    fn note_complete(&self, group: u64, born: u64) {
         let mut newest = self.0.lock();
         let newest = newest.entry(group).or_default();
         *newest = born.max(*newest);
@@ -116,9 +116,9 @@ impl RecordWriter {
         let mut is_behind = self.server.leader_epoch > 1;
         loop {
             let until = Instant::now() + if is_behind { CATCH_UP } else { timers().repair };
-            while let Ok(told) = timeout_at(until, changes.next()).await {
-                match told {
-                    Some(told) => told.iter().flat_map(|told| told.iter()).for_each(|item| {
+            while let Ok(items) = timeout_at(until, changes.next()).await {
+                match items {
+                    Some(items) => items.iter().flat_map(|items| items.iter()).for_each(|item| {
                         groups.extend(self.inodes_of(item).map(|ino| ino.0 / GROUP));
                     }),
                     None => {
@@ -173,7 +173,7 @@ impl RecordWriter {
     /// The groups whose records have to be written.
     async fn stale_groups(&self, scan: Scan) -> Result<BTreeSet<u64>> {
         let me = self.clone();
-        let looked = self.server.spawn_blocking(async move {
+        let scanned = self.server.spawn_blocking(async move {
             let (mut after, mut parts) = (String::new(), Vec::new());
             loop {
                 let page = me.replicas.table.page(&after)?;
@@ -185,20 +185,20 @@ impl RecordWriter {
             }
             let interrupted = me.records.load(&parts);
             me.server.store.index_names()?;
-            let lately = me.server.clock.wall().seconds - LATELY;
+            let recent_since = me.server.clock.wall().seconds - RECENT_S;
             let (known, mut stale) = (me.records.0.lock().clone(), interrupted);
             stale.extend(known.keys().filter(|_| scan == Scan::All));
             me.server.store.each_row(&mut |row| {
                 if let Ok(Row::Inode(row)) = row {
                     let group = row.attr.ino.0 / GROUP;
-                    if row.attr.ctime.seconds >= lately || !known.contains_key(&group) {
+                    if row.attr.ctime.seconds >= recent_since || !known.contains_key(&group) {
                         stale.insert(group);
                     }
                 }
             })?;
             Ok(stale)
         });
-        looked.await.map_err(|_| FsError::new(Code::Io, "the metadata scan was interrupted"))?
+        scanned.await.map_err(|_| FsError::new(Code::Io, "the metadata scan was interrupted"))?
     }
 
     async fn record(&self, group: u64) -> Result<()> {
@@ -217,7 +217,7 @@ impl RecordWriter {
             let name = ObjectName { ino: Ino(RECORDS + group), born, n };
             self.replicas.write(name, born, bytes.clone().into()).await?;
         }
-        self.records.saw(group, born);
+        self.records.note_complete(group, born);
         Ok(())
     }
 }
@@ -228,8 +228,8 @@ fn record_is_obsolete_when_its_group_has_a_newer_one() {
     assert_eq!(place_of(name(RECORDS + 7, 1)), Some((7, 2, 3)));
     assert_eq!((place_of(name(7, 1)), place_of(name(END, 1))), (None, None));
     let records = Records::default();
-    records.saw(7, 5);
-    records.saw(7, 4);
+    records.note_complete(7, 5);
+    records.note_complete(7, 4);
     let old = |born| records.is_old(name(RECORDS + 7, born));
     assert_eq!((old(4), old(5), old(6)), (Some(true), Some(false), Some(false)));
     assert_eq!(records.is_old(name(RECORDS + 8, 1)), Some(false), "nothing newer is known");

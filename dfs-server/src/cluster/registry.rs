@@ -178,7 +178,7 @@ impl StoreRegistry {
     }
 
     /// Records a heartbeat. Returns false if this store instance is not registered.
-    pub fn seen(&mut self, info: StoreInfo, now: BootTime) -> bool {
+    pub fn record_heartbeat(&mut self, info: StoreInfo, now: BootTime) -> bool {
         let member = self.members.get_mut(&info.address);
         let Some(member) = member.filter(|member| member.info.instance == info.instance) else {
             if self.absent.contains(&info.address) {
@@ -225,7 +225,7 @@ impl StoreRegistry {
     }
 
     /// Removes and returns the stores whose heartbeats have timed out, or whose disks stay failed.
-    pub fn gone(&mut self, now: BootTime) -> Vec<String> {
+    pub fn remove_expired(&mut self, now: BootTime) -> Vec<String> {
         let is_gone = |member: &Member| {
             now.since(member.seen) >= timers().store_timeout()
                 || member.condition() == StoreCondition::Failed && member.stays_impaired(now)

@@ -12,7 +12,7 @@
 use super::inventory::{Demand, Inventory, Page};
 use super::store_client::StoreClient;
 use super::table::{CHANGED_MAX, Holders, PAGE, held};
-use super::{COPY, Replicas};
+use super::{Replicas, TIMEOUT};
 use crate::coordination::Key;
 use crate::nameserver::NameServer;
 use crate::storage::objects::ObjectStore;
@@ -317,7 +317,8 @@ impl Renewer<'_> {
             let request = v1::BumpVersionReq { copies, version, ..v1::BumpVersionReq::default() };
             let mut client = self.client.peers.store(&store)?;
             // The replicas of an unreachable store do not count as renewed.
-            let Ok(rep) = self.replicas.reply_of(&store, COPY, client.bump_version(request)).await
+            let Ok(rep) =
+                self.replicas.reply_of(&store, TIMEOUT, client.bump_version(request)).await
             else {
                 continue;
             };

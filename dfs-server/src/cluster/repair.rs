@@ -125,7 +125,7 @@ impl Cluster {
     /// Forgets the replicas of silent stores; whether there were any.
     fn expire_stores(&self) -> bool {
         let now = self.now();
-        let gone = self.registry().gone(now);
+        let gone = self.registry().remove_expired(now);
         for store in &gone {
             tracing::warn!(
                 store,
@@ -194,7 +194,7 @@ impl Cluster {
             let (key, held) = (parsed.key(self.plan.stripes.width), held(holders));
             match (&parsed, newest(&held)) {
                 (Name::File(path), Some(last)) if last.tombstone && demand.is_referenced => {
-                    if let Err(error) = self.namer.was_deleted(path, last.born).await {
+                    if let Err(error) = self.namer.apply_tombstone(path, last.born).await {
                         tracing::info!(path, %error, "cannot remove the name of a deleted file");
                     }
                 }

@@ -131,7 +131,7 @@ impl Replicas {
     }
 
     /// Sets the file store of this process.
-    pub fn has(&self, own: Arc<FileStore>) {
+    pub fn set_own_store(&self, own: Arc<FileStore>) {
         // There is at most one.
         let _ = self.own.set(own);
     }

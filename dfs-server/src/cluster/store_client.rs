@@ -1,6 +1,6 @@
 //! The leader's requests to the file stores, with the target and the fencing token that they need.
 
-use super::{COPY, Replicas};
+use super::{Replicas, TIMEOUT};
 use crate::nameserver::NameServer;
 use crate::storage::objects::{Depth, Health, ObjectStore};
 use crate::storeserver::Peers;
@@ -53,7 +53,7 @@ impl StoreClient {
         let request = QuarantineReq { target, ..QuarantineReq::default() };
         let probe = async {
             let mut client = self.peers.store(store)?;
-            Box::pin(answer(COPY, client.quarantine(request))).await
+            Box::pin(answer(TIMEOUT, client.quarantine(request))).await
         };
         tokio::time::timeout(PROBE_TIMEOUT, probe).await.ok().map(|reply| reply.is_ok())
     }
@@ -84,7 +84,7 @@ impl StoreClient {
         let (target, leader) = (self.target(store), self.leader.load(Ordering::Acquire));
         let request = QuarantineReq { target, leader, action: action.into(), objects, version };
         let mut client = self.peers.store(store)?;
-        self.replicas.reply_of(store, COPY, client.quarantine(request)).await
+        self.replicas.reply_of(store, TIMEOUT, client.quarantine(request)).await
     }
 
     pub(super) async fn read_replica(
@@ -129,7 +129,7 @@ impl StoreClient {
             repair_from: repair_from.into(),
         };
         let mut client = self.peers.store(store)?;
-        match self.replicas.reply_of(store, COPY, client.verify(request)).await {
+        match self.replicas.reply_of(store, TIMEOUT, client.verify(request)).await {
             Ok(reply) => Ok(reply.replicas.into_iter().map(health_from).collect()),
             // A store of an earlier release cannot verify on request: trust its report.
             Err(error) if error.code == Code::TooOld && depth == Depth::Footers => {
@@ -188,7 +188,7 @@ impl StoreClient {
         let watermark = Some(v1::Watermark { target, leader, ..request });
         let request = v1::BumpVersionReq { watermark, ..v1::BumpVersionReq::default() };
         let mut client = self.peers.store(store)?;
-        self.replicas.reply_of(store, COPY, client.bump_version(request)).await
+        self.replicas.reply_of(store, TIMEOUT, client.bump_version(request)).await
     }
 }
 

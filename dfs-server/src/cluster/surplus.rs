@@ -5,7 +5,7 @@
 
 use super::store_client::StoreClient;
 use super::table::{Holders, held};
-use super::{COPY, Replicas};
+use super::{Replicas, TIMEOUT};
 use crate::storage::objects::{Depth, ObjectStore};
 use crate::timers::timers;
 use dfs_core::planted::{Fault, planted};
@@ -130,7 +130,7 @@ impl SurplusDropper {
             v1::BumpVersionReq { copies: copies.to_vec(), version: 0, ..Default::default() };
         let mut client = self.client.peers.store(store)?;
         let present =
-            self.replicas.reply_of(store, COPY, client.bump_version(request)).await?.names;
+            self.replicas.reply_of(store, TIMEOUT, client.bump_version(request)).await?.names;
         let mut intact: BTreeSet<String> = present.into_iter().collect();
         for copy in copies.iter().filter(|copy| !intact.contains(&copy.name)) {
             self.replicas.table.lost(store, copy)?;

@@ -1,6 +1,7 @@
 //! The old names of renamed methods.
 
 use crate::auth::{Acceptor, Connection, Member, Peer, Security, UnauthenticatedSlot};
+use crate::cluster::{Cluster, Replicas};
 use crate::coordination::LeaderLease;
 use crate::nameserver::coherence::holders::Watching;
 use crate::nameserver::session::ephemeral::EphemeralSession;
@@ -32,6 +33,7 @@ forward! { Member: fn is_vouched_for() -> bool = is_external; }
 forward! { Peer: fn is_to_be_noted() -> bool = should_audit; }
 forward! { LeaderLease: fn is_sure() -> bool = is_valid; }
 forward! { FileStore: fn take_stock() -> Result<()> = load_index; }
+forward! { Replicas: fn has(own: Arc<FileStore>) -> () = set_own_store; }
 forward! { Guard: fn told(trust: Option<v1::Trust>) -> () = update; }
 forward! { Reporter: fn tell(copy: v1::Copy) -> () = report; }
 forward! { Reporter: async fn where_is(path: &str) -> Result<v1::DoReadRep> = locate; }
@@ -64,6 +66,19 @@ impl FileStore {
         work: impl FnOnce(&FileStore) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         self.spawn_blocking(work).await
+    }
+
+    #[deprecated]
+    pub async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
+        self.entries(names).await
+    }
+}
+
+#[doc(hidden)]
+impl Cluster {
+    #[deprecated]
+    pub async fn got(self: &Arc<Self>, store: &str, copy: v1::Copy, is_new: bool) -> Result<()> {
+        self.record_replica(store, copy, is_new).await
     }
 }
 

@@ -83,11 +83,11 @@ impl Oracle {
 
     /// Reads a text; `None` if it is unset.
     pub async fn read(&self, key: Key) -> Result<Option<String>> {
-        let folder = match self {
-            Oracle::Alone(folder) => folder,
+        let dir = match self {
+            Oracle::Alone(dir) => dir,
             Oracle::Shared(zookeeper) => return zookeeper.get_value(key.name()).await,
         };
-        match std::fs::read_to_string(folder.join(key.name())) {
+        match std::fs::read_to_string(dir.join(key.name())) {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => {
@@ -99,9 +99,7 @@ impl Oracle {
     /// Stores a text durably.
     pub async fn write(&self, key: Key, text: &str) -> Result<()> {
         match self {
-            Oracle::Alone(folder) => {
-                datadir::replace(folder, key.name(), format!("{text}\n").as_bytes())
-            }
+            Oracle::Alone(dir) => datadir::replace(dir, key.name(), format!("{text}\n").as_bytes()),
             Oracle::Shared(zookeeper) => zookeeper.set_value(key.name(), text).await,
         }
     }
@@ -122,7 +120,7 @@ mod tests {
 
     #[tokio::test]
     async fn single_server_oracle_stores_numbers() {
-        let folder = tempfile::tempdir().unwrap();
-        keeps_numbers(Oracle::Alone(folder.path().into())).await;
+        let dir = tempfile::tempdir().unwrap();
+        keeps_numbers(Oracle::Alone(dir.path().into())).await;
     }
 }

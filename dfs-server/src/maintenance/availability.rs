@@ -66,12 +66,12 @@ pub struct Scan {
     /// When it started.
     pub began: Instant,
     took: Duration,
-    circumstances: Circumstances,
+    replica_summary: ReplicaSummary,
 }
 
 /// What the server knows about the replicas without a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Circumstances {
+struct ReplicaSummary {
     /// The membership, and the number of replicas that the repair loop misses.
     cluster: Option<(Membership, u64)>,
     corrupt: BTreeSet<ObjectName>,
@@ -79,7 +79,7 @@ struct Circumstances {
 
 impl Scan {
     /// Whether it is a large scan without findings that is not yet due to be repeated.
-    fn is_lasting(&self) -> bool {
+    fn is_reusable(&self) -> bool {
         self.report.as_ref().is_ok_and(|report| {
             report.objects >= LARGE_SCAN_OBJECTS
                 && report.missing_replicas == 0
@@ -108,9 +108,9 @@ impl Monitor {
         self.corrupt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn circumstances(&self, cluster: Option<&Arc<Cluster>>) -> Circumstances {
+    fn replica_summary(&self, cluster: Option<&Arc<Cluster>>) -> ReplicaSummary {
         let cluster = cluster.map(|cluster| (cluster.membership(), cluster.known().missing));
-        Circumstances { cluster, corrupt: self.corrupt().clone() }
+        ReplicaSummary { cluster, corrupt: self.corrupt().clone() }
     }
 
     /// Like [`scan`](Monitor::scan), but regular scrapes do not keep a healthy server scanning.
@@ -120,8 +120,8 @@ impl Monitor {
         cluster: Option<&Arc<Cluster>>,
         wait: Duration,
     ) -> Option<Arc<Scan>> {
-        let last = self.last.borrow().clone().filter(|scan| scan.is_lasting());
-        match last.filter(|scan| scan.circumstances == self.circumstances(cluster)) {
+        let last = self.last.borrow().clone().filter(|scan| scan.is_reusable());
+        match last.filter(|scan| scan.replica_summary == self.replica_summary(cluster)) {
             Some(scan) => Some(scan),
             None => self.scan(server, cluster, wait).await,
         }
@@ -149,19 +149,19 @@ impl Monitor {
                 return;
             }
             let (monitor, store) = (self.clone(), server.store.clone());
-            let (storage, circumstances) =
-                (Storage::of(server, cluster), self.circumstances(cluster));
+            let (storage, replica_summary) =
+                (Storage::of(server, cluster), self.replica_summary(cluster));
             let task = server.spawn_blocking(async move {
                 let began = Instant::now();
-                let report = scan(&*store, storage, &circumstances.corrupt).await;
-                let scan = Scan { report, began, took: began.elapsed(), circumstances };
+                let report = scan(&*store, storage, &replica_summary.corrupt).await;
+                let scan = Scan { report, began, took: began.elapsed(), replica_summary };
                 monitor.last.send_replace(Some(Arc::new(scan)));
                 drop(exclusive);
             });
             if task.await.is_err() {
                 let report = Err(FsError::new(Code::Io, "the scan was interrupted"));
-                let circumstances = self.circumstances(cluster);
-                let scan = Scan { report, began: requested, took: Duration::ZERO, circumstances };
+                let replica_summary = self.replica_summary(cluster);
+                let scan = Scan { report, began: requested, took: Duration::ZERO, replica_summary };
                 self.last.send_replace(Some(Arc::new(scan)));
             }
         };

@@ -34,13 +34,13 @@ pub struct Backup {
     metadata: Temp,
     /// With the lengths of their files.
     objects: Vec<(ObjectName, u64)>,
-    others: Vec<Other>,
+    others: Vec<NonObjectFile>,
     /// Corrupt metadata and missing objects, as `BackupRep.damaged` describes them.
     pub damaged: Vec<String>,
 }
 
 /// A file that is not an object.
-enum Other {
+enum NonObjectFile {
     Metadata,
     Text(&'static str, &'static str),
     /// A file whose transfer fails. See [`Backup::prevent_pruning`].
@@ -71,11 +71,14 @@ impl Backup {
         });
         let (_snapshot, (metadata, names, (damaged, needed))) = copy.await?;
         let others = match secured {
-            false => vec![Other::Metadata, Other::Text(layout::FORMAT, layout::FORMAT_OPEN)],
+            false => vec![
+                NonObjectFile::Metadata,
+                NonObjectFile::Text(layout::FORMAT, layout::FORMAT_OPEN),
+            ],
             true => vec![
-                Other::Text(layout::SECURED_MARKER, layout::SECURED_MARKER_TEXT),
-                Other::Metadata,
-                Other::Text(layout::FORMAT, layout::FORMAT_SECURED),
+                NonObjectFile::Text(layout::SECURED_MARKER, layout::SECURED_MARKER_TEXT),
+                NonObjectFile::Metadata,
+                NonObjectFile::Text(layout::FORMAT, layout::FORMAT_SECURED),
             ],
         };
         let objects = Vec::with_capacity(names.len());
@@ -113,7 +116,7 @@ impl Backup {
     /// last copy of a missing one. Such a client installs files one by one and deletes only after
     /// the last, so a final file that fails leaves the backup updated and complete.
     pub fn prevent_pruning(&mut self) {
-        self.others.push(Other::Stop);
+        self.others.push(NonObjectFile::Stop);
     }
 
     /// All files, in the order of their numbers.
@@ -123,12 +126,12 @@ impl Backup {
             bytes: *bytes,
             fixed: true,
         });
-        let metadata = std::fs::metadata(self.metadata.path()).map_err(|e| unread(&e))?.len();
+        let metadata = std::fs::metadata(self.metadata.path()).map_err(|e| read_error(&e))?.len();
         let others = self.others.iter().map(move |other| {
             let (path, bytes) = match other {
-                Other::Metadata => (layout::METADATA, metadata),
-                Other::Text(path, text) => (*path, text.len() as u64),
-                Other::Stop => ("incomplete", 0),
+                NonObjectFile::Metadata => (layout::METADATA, metadata),
+                NonObjectFile::Text(path, text) => (*path, text.len() as u64),
+                NonObjectFile::Stop => ("incomplete", 0),
             };
             BackupFile { path: path.into(), bytes, fixed: false }
         });
@@ -154,11 +157,11 @@ impl Backup {
             }));
         }
         match self.others.get(number - self.objects.len()) {
-            Some(Other::Metadata) => {
-                Ok((Box::new(File::open(self.metadata.path()).map_err(|e| unread(&e))?), None))
+            Some(NonObjectFile::Metadata) => {
+                Ok((Box::new(File::open(self.metadata.path()).map_err(|e| read_error(&e))?), None))
             }
-            Some(Other::Text(_, text)) => Ok((Box::new(Cursor::new(*text)), None)),
-            Some(Other::Stop) => {
+            Some(NonObjectFile::Text(_, text)) => Ok((Box::new(Cursor::new(*text)), None)),
+            Some(NonObjectFile::Stop) => {
                 let text = "data is missing or corrupt at the server (see `dfs fsck`); the rest \
                             was copied, and nothing was removed from the backup";
                 Err(FsError::new(Code::Io, text))
@@ -215,7 +218,7 @@ fn describe(name: ObjectName, fault: &str) -> String {
     format!("{} {fault}", ObjectStore::place(name))
 }
 
-fn unread(error: &io::Error) -> FsError {
+fn read_error(error: &io::Error) -> FsError {
     crate::storage::disk::failed("read the copy of the metadata", error)
 }
 

@@ -165,7 +165,7 @@ fn quotas(context: &Context<'_>) -> Option<HealthCheck> {
 /// Warns of users whose snapshots retain more than their quota.
 fn snapshots(context: &Context<'_>) -> Option<HealthCheck> {
     let over = context.server.timeline.last_retained().into_iter().filter(|it| it.exceeds_quota());
-    let users = Vec::from_iter(over.map(|its| its.uid.to_string()));
+    let users = Vec::from_iter(over.map(|quota| quota.uid.to_string()));
     let (effect, hint) = match context.server.catalog.settings().ok()?.limits_snapshots {
         true => (", and no further ones are taken", "see `dfs history`, and delete snapshots"),
         false => ("", "see `dfs history`; delete snapshots, or set `--snapshot-limit on`"),

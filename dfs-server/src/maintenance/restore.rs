@@ -170,7 +170,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
     // Anything else in a backup is the operator's own, or a previous generation.
     let is_backup = from.join(BACKUP).is_dir();
     let is_data = |path: &Path| [METADATA, OBJECTS, SECURITY].iter().any(|n| path.starts_with(n));
-    let mut folders = vec![to.to_path_buf()];
+    let mut dirs = vec![to.to_path_buf()];
     datadir::each_file(from, &mut |path, is_dir| {
         if is_backup && !is_data(path) {
             return Ok(());
@@ -180,12 +180,12 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
             true => make_dir(&new),
             false => copy_file(&old, &new).and_then(|()| File::open(&new)?.sync_all()),
         };
-        folders.extend(is_dir.then(|| new.clone()));
+        dirs.extend(is_dir.then(|| new.clone()));
         copied.map_err(|e| {
             disk::failed(format_args!("copy {} to {}", old.display(), new.display()), &e)
         })
     })?;
-    folders.iter().try_for_each(|folder| disk::sync_directory(folder))
+    dirs.iter().try_for_each(|dir| disk::sync_directory(dir))
 }
 
 /// The copy is writable even if the backup was made read-only.

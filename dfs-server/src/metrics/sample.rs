@@ -1,7 +1,7 @@
 //! Samples the state of a name server for a scrape. A scrape must answer even if the metadata
 //! database does not, so every wait is bounded and falls back to the previous result.
 
-use super::{Metrics, Seen, add_usage};
+use super::{Metrics, MetricsSample, add_usage};
 use crate::cluster::Cluster;
 use crate::maintenance::availability::Monitor;
 use crate::maintenance::last_run::Task;
@@ -60,7 +60,7 @@ impl Metrics {
             Box::pin(monitor.scan_for_metrics(server, shared, WAIT)),
             self.metadata.refresh(server)
         );
-        let seen = Seen {
+        let sample = MetricsSample {
             sessions: server.sessions.session_list(),
             serial: server.serial().into(),
             stores: cluster.map(|cluster| cluster.known()).unwrap_or_default(),
@@ -68,7 +68,7 @@ impl Metrics {
             object_bytes: server.objects.transferred(),
         };
         let membership = shared.map(|cluster| cluster.membership()).unwrap_or_default();
-        let mut page = self.page(&seen, &membership);
+        let mut page = self.page(&sample, &membership);
         add_usage(&mut page, &self.usage(server, is_metadata_up));
         page.text()
     }

@@ -63,7 +63,7 @@ impl Announcer {
     }
 
     /// Announces the marked files for which no `Create` waits, until the process ends.
-    pub(super) async fn keep_announcing(&self) {
+    pub(super) async fn run(&self) {
         loop {
             self.unannounced.notified().await;
             while let Err(error) = self.announce_marked().await {

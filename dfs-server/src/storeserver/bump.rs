@@ -77,5 +77,5 @@ impl FileStore {
 /// The replica that a request names, if it is in the expected state and on disk.
 fn matching(local: &LocalReplicas, expected: &Copy) -> Result<Option<Copy>> {
     let Ok(name) = Name::parse(&expected.name) else { return Ok(None) };
-    Ok(local.copies.get(&name)?.filter(|has| is_expected(has, expected) && local.is_there(has)))
+    Ok(local.copies.get(&name)?.filter(|has| is_expected(has, expected) && local.is_on_disk(has)))
 }

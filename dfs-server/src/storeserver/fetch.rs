@@ -26,7 +26,7 @@ pub(super) struct Fetcher {
 
 impl Fetcher {
     /// Rewrites a corrupt object from another replica. Fails with `BadChecksum` if none is intact.
-    pub(super) async fn mend(&self, object: ObjectName) -> Result<()> {
+    pub(super) async fn repair_object(&self, object: ObjectName) -> Result<()> {
         let name = Name::Object(object);
         let mut last = FsError::new(Code::BadChecksum, format!("{name} is corrupt"));
         // If the name server cannot be asked, try all live stores.

@@ -19,11 +19,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The gossip interval.
-const EVERY: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while no other store is known.
-const ALONE: Duration = Duration::from_secs(15);
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 /// The request timeout.
-const ANSWER: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The key under which the cluster membership is persisted.
 const CLUSTER: &str = "cluster";
 
@@ -31,15 +31,15 @@ const CLUSTER: &str = "cluster";
 pub struct ClusterView {
     /// The address of this store.
     pub address: String,
-    known: Mutex<Known>,
+    state: Mutex<ViewState>,
 }
 
-struct Known {
+struct ViewState {
     /// As last reported by a leader; `id` is 0 if none has reported yet.
     info: ClusterInfo,
     members: Members,
     /// When a leader last replied.
-    led: BootTime,
+    leader_replied: BootTime,
 }
 
 fn now() -> BootTime {
@@ -60,56 +60,56 @@ impl ClusterView {
         members.list(stores_of(&info), now());
         ClusterView {
             address: address.into(),
-            known: Mutex::new(Known { info, members, led: now() }),
+            state: Mutex::new(ViewState { info, members, leader_replied: now() }),
         }
     }
 
     /// The file system ID that the last name server reported; 0 if none has.
     pub fn id(&self) -> u64 {
-        self.known.lock().info.id
+        self.state.lock().info.id
     }
 
     /// The cluster as a leader last reported it.
     pub fn info(&self) -> ClusterInfo {
-        self.known.lock().info.clone()
+        self.state.lock().info.clone()
     }
 
     /// Forgets the cluster.
     pub fn clear(&self) {
         let (info, members) = (ClusterInfo::default(), Members::new(&self.address));
-        *self.known.lock() = Known { info, members, led: now() };
+        *self.state.lock() = ViewState { info, members, leader_replied: now() };
     }
 
     /// The live stores, the replication factor and the stripe width; `None` while there is a
     /// leader.
     pub fn leaderless_view(&self) -> Option<(Vec<Store>, usize, u32)> {
-        let known = self.known.lock();
-        let is_left = known.info.id != 0 && now().since(known.led) >= MEMBER_TIMEOUT;
-        let ClusterInfo { replicas, width, .. } = known.info;
-        is_left.then(|| (known.members.alive(now()), replicas as usize, width))
+        let state = self.state.lock();
+        let is_left = state.info.id != 0 && now().since(state.leader_replied) >= MEMBER_TIMEOUT;
+        let ClusterInfo { replicas, width, .. } = state.info;
+        is_left.then(|| (state.members.alive(now()), replicas as usize, width))
     }
 
     /// Whether stores are down, and the last leader had all of them in maintenance.
     pub fn defers_repair(&self) -> bool {
-        let (alive, known) = (self.alive(), self.known.lock());
-        let windows = known.info.maintenance.iter().map(|it| (it.store.clone(), it.until_s));
+        let (alive, state) = (self.alive(), self.state.lock());
+        let windows = state.info.maintenance.iter().map(|it| (it.store.clone(), it.until_s));
         let mut windows = Maintenance(windows.collect());
         windows.expire(SystemClock.wall().seconds);
-        let all = known.info.stores.iter().map(|store| &store.address).chain(&known.info.absent);
+        let all = state.info.stores.iter().map(|store| &store.address).chain(&state.info.absent);
         windows.explains(all.filter(|store| !alive.contains(store)))
     }
 
     /// Builds this store's gossip message.
     fn message(&self, copies: &ReplicaIndex) -> Result<GossipReq> {
-        let (cluster, told) = {
-            let mut known = self.known.lock();
-            (known.info.id, known.members.gossip(now()))
+        let (cluster, reports) = {
+            let mut state = self.state.lock();
+            (state.info.id, state.members.gossip(now()))
         };
         Ok(GossipReq {
             cluster,
             leader: copies.leader()?,
             minver: copies.minver()?,
-            members: told.into_iter().map(beat_to).collect(),
+            members: reports.into_iter().map(beat_to).collect(),
             digest: copies.digest().root(),
             ..GossipReq::default()
         })
@@ -117,7 +117,7 @@ impl ClusterView {
 
     /// The addresses of all live stores.
     pub fn alive(&self) -> Vec<String> {
-        self.known.lock().members.alive(now()).into_iter().map(|store| store.address).collect()
+        self.state.lock().members.alive(now()).into_iter().map(|store| store.address).collect()
     }
 }
 
@@ -131,14 +131,14 @@ pub(super) struct Gossip {
 impl Gossip {
     /// Records a leader's reply. `info` is `None` from an earlier release or a server without other
     /// stores.
-    pub(super) async fn led(&self, info: Option<ClusterInfo>) -> Result<()> {
+    pub(super) async fn record_leader_reply(&self, info: Option<ClusterInfo>) -> Result<()> {
         let is_new = {
-            let mut known = self.view.known.lock();
-            known.led = now();
+            let mut state = self.view.state.lock();
+            state.leader_replied = now();
             let Some(info) = &info else { return Ok(()) };
-            known.members.list(stores_of(info), now());
-            let is_new = known.info != *info;
-            known.info.clone_from(info);
+            state.members.list(stores_of(info), now());
+            let is_new = state.info != *info;
+            state.info.clone_from(info);
             is_new
         };
         let Some(info) = info.filter(|_| is_new) else { return Ok(()) };
@@ -151,27 +151,27 @@ impl Gossip {
     }
 
     /// Gossips with the other stores until the process ends.
-    pub(super) async fn keep_talking(&self) {
+    pub(super) async fn run_gossip(&self) {
         loop {
             // Without randomness the same peer is always picked, which still works.
             let random = SysRng.try_next_u32().unwrap_or_default() as usize;
-            let other = self.view.known.lock().members.other(random).map(str::to_owned);
-            sleep(if other.is_some() { EVERY } else { ALONE }).await;
+            let other = self.view.state.lock().members.other(random).map(str::to_owned);
+            sleep(if other.is_some() { INTERVAL } else { IDLE_INTERVAL }).await;
             let Some(other) = other else { continue };
-            if let Err(error) = self.talk(&other).await {
+            if let Err(error) = self.exchange(&other).await {
                 tracing::debug!(store = other, %error, "cannot gossip with another store");
                 self.peers.note_failure(&other, &error);
             }
         }
     }
 
-    async fn talk(&self, other: &str) -> Result<()> {
+    async fn exchange(&self, other: &str) -> Result<()> {
         let mut store = self.peers.store(other)?;
         let view = self.view.clone();
         let request = self.local.spawn_blocking(move |local| view.message(&local.copies)).await?;
         let (minver, own) = (request.minver, request.digest);
-        let rep = answer(ANSWER, store.gossip(request.clone())).await?;
-        self.hear(rep.leader, rep.minver, rep.members).await?;
+        let rep = answer(TIMEOUT, store.gossip(request.clone())).await?;
+        self.merge(rep.leader, rep.minver, rep.members).await?;
         if rep.parts.is_empty() || rep.minver != minver {
             // If `minver` differs, one side is about to drop tombstones.
             return Ok(());
@@ -182,13 +182,16 @@ impl Gossip {
         tracing::debug!(store = other, own, parts = parts.len(), "deletions differ");
         let parts = parts.into_iter().map(|part| part as u32).collect();
         let request = GossipReq { parts, deleted, members: Vec::new(), ..request };
-        let rep = answer(ANSWER, store.gossip(request)).await?;
-        self.local.spawn_blocking(move |local| local.bury(&rep.deleted)).await.map(drop)
+        let rep = answer(TIMEOUT, store.gossip(request)).await?;
+        self.local
+            .spawn_blocking(move |local| local.record_tombstones(&rep.deleted))
+            .await
+            .map(drop)
     }
 
-    async fn hear(&self, leader: u64, minver: u64, members: Vec<StoreBeat>) -> Result<()> {
-        let told = members.into_iter().filter_map(beat_from).collect();
-        self.view.known.lock().members.merge(told, now());
+    async fn merge(&self, leader: u64, minver: u64, members: Vec<StoreBeat>) -> Result<()> {
+        let reports = members.into_iter().filter_map(beat_from).collect();
+        self.view.state.lock().members.merge(reports, now());
         self.local
             .spawn_blocking(move |local| {
                 if leader > local.copies.leader()? {
@@ -208,11 +211,11 @@ impl Gossip {
         for deleted in &req.deleted {
             Name::parse(&deleted.name)?;
         }
-        self.hear(req.leader, req.minver, req.members).await?;
+        self.merge(req.leader, req.minver, req.members).await?;
         let view = self.view.clone();
         self.local
             .spawn_blocking(move |local| {
-                local.bury(&req.deleted)?;
+                local.record_tombstones(&req.deleted)?;
                 let GossipReq { leader, minver, members, digest, .. } =
                     view.message(&local.copies)?;
                 let (mut parts, mut deleted) = (Vec::new(), Vec::new());
@@ -228,8 +231,8 @@ impl Gossip {
     }
 }
 
-fn beat_to(told: MemberReport) -> StoreBeat {
-    let MemberReport { store: Store { address, group, weight, is_leaving }, beat, silent } = told;
+fn beat_to(report: MemberReport) -> StoreBeat {
+    let MemberReport { store: Store { address, group, weight, is_leaving }, beat, silent } = report;
     let store = StoreInfo { address, group, weight, draining: is_leaving, ..StoreInfo::default() };
     StoreBeat { store: Some(store), beat, silent_ms: silent.as_millis() as u64 }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The retry delay for requests that arrive before the authorization data.
-const SOON: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// The latest authorization data from the name server. Clones share it.
 #[derive(Clone, Default)]
@@ -42,24 +42,24 @@ impl Guard {
     /// Time until the name server may be asked again; zero if it may be asked now.
     pub fn refresh_delay(&self) -> Duration {
         let data = self.0.lock();
-        data.as_ref().map_or(Duration::ZERO, |data| SOON.saturating_sub(data.at.elapsed()))
+        data.as_ref().map_or(Duration::ZERO, |data| RETRY_DELAY.saturating_sub(data.at.elapsed()))
     }
 
-    fn ask<T>(&self, question: impl FnOnce(&Authorization) -> Result<T>) -> Result<T> {
+    fn with_data<T>(&self, check: impl FnOnce(&Authorization) -> Result<T>) -> Result<T> {
         let data = self.0.lock();
         let text = "this file store has not heard from the name server yet";
-        question(data.as_ref().ok_or_else(|| FsError::new(Code::Grace(SOON), text))?)
+        check(data.as_ref().ok_or_else(|| FsError::new(Code::Grace(RETRY_DELAY), text))?)
     }
 
     /// Fails unless the peer is a server of this cluster.
     pub fn is_server(&self, peer: &Peer) -> Result<()> {
         match peer.at_store() {
             StoreRole::Trusted => Ok(()),
-            StoreRole::Store(pin) => self.ask(|data| {
+            StoreRole::Store(pin) => self.with_data(|data| {
                 let is_known = data.trust.stores.iter().any(|one| **one == pin.0);
                 // A store that has just joined becomes known soon; a revoked one never does.
                 let text = "the name server does not list this file store";
-                is_known.then_some(()).ok_or_else(|| FsError::new(Code::Grace(SOON), text))
+                is_known.then_some(()).ok_or_else(|| FsError::new(Code::Grace(RETRY_DELAY), text))
             }),
             StoreRole::Client(_) | StoreRole::Nobody => {
                 Err(FsError::new(Code::NotPermitted, "for other servers only"))
@@ -69,11 +69,11 @@ impl Guard {
 
     /// Fails unless the peer has `right` on `name`; `shown` is its capability.
     pub fn admit(&self, peer: &Peer, right: Right, name: &str, shown: &[u8]) -> Result<()> {
-        if right == Right::Create && self.ask(|data| Ok(data.is_revoked)) == Ok(true) {
+        if right == Right::Create && self.with_data(|data| Ok(data.is_revoked)) == Ok(true) {
             return Err(FsError::new(Code::Io, "the name server refuses this file store"));
         }
         let StoreRole::Client(holder) = peer.at_store() else { return self.is_server(peer) };
-        self.ask(|data| {
+        self.with_data(|data| {
             let Trust { now, keys, ended, .. } = &data.trust;
             let text = dfs_tls::opened(keys.iter().map(|key| &**key), shown).ok_or_else(|| {
                 let text = format!("{holder} has no capability from the name server for {name}");

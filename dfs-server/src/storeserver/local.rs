@@ -2,7 +2,7 @@
 
 use super::names::Name;
 use super::replica_index::PAGE;
-use super::{ReplicaIndex, Reporter, copy_of, cut_off, now_s};
+use super::{ReplicaIndex, Reporter, copy_of, interrupted, now_s};
 use crate::storage::objects::{Depth, Entry, Health, ObjectStore};
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -28,7 +28,7 @@ impl LocalReplicas {
     ) -> Result<T> {
         let me = self.clone();
         let done = self.threads.blocking(&Handle::current(), async move { work(&me) });
-        done.await.map_err(|_| cut_off())?
+        done.await.map_err(|_| interrupted())?
     }
 
     /// Indexes the objects that the index lacks.
@@ -107,9 +107,9 @@ impl LocalReplicas {
 
     /// Records tombstones and removes their replicas. For each new tombstone, returns whether there
     /// was a replica.
-    pub(super) fn bury(&self, deleted: &[v1::Copy]) -> Result<Vec<bool>> {
-        let buried = self.copies.delete(deleted)?;
-        buried
+    pub(super) fn record_tombstones(&self, deleted: &[v1::Copy]) -> Result<Vec<bool>> {
+        let recorded = self.copies.delete(deleted)?;
+        recorded
             .into_iter()
             .map(|(tombstone, had)| {
                 self.reporter.report(tombstone);
@@ -136,7 +136,7 @@ impl LocalReplicas {
     }
 
     /// Whether a replica's file is on disk with the right length.
-    pub(super) fn is_there(&self, copy: &v1::Copy) -> bool {
+    pub(super) fn is_on_disk(&self, copy: &v1::Copy) -> bool {
         match Name::parse(&copy.name) {
             Ok(Name::Object(name)) => {
                 self.objects.content_len(name).is_ok_and(|len| len == Some(copy.len))

@@ -4,7 +4,7 @@
 //! A write is pipelined along a chain of stores and is durable on all of them before it is
 //! acknowledged (`receive`). `replica_index` holds versions and tombstones, `reporter` reports them to
 //! the name server and `gossip` to the other stores. `scrub` finds corrupt replicas, and
-//! `substitute` re-replicates while there is no leader.
+//! `leaderless` re-replicates while there is no leader.
 
 mod announce;
 mod binding;
@@ -14,6 +14,7 @@ mod deletions;
 mod fetch;
 mod gossip;
 mod guard;
+mod leaderless;
 mod local;
 pub mod names;
 mod order;
@@ -25,7 +26,6 @@ mod reporter;
 mod scrub;
 mod send;
 mod store_id;
-mod substitute;
 mod verify;
 mod watch;
 
@@ -35,6 +35,7 @@ use binding::Binding;
 use fetch::Fetcher;
 use gossip::{ClusterView, Gossip};
 pub use guard::Guard;
+use leaderless::LeaderlessRepair;
 use local::LocalReplicas;
 pub use order::execute;
 pub use peers::Peers;
@@ -42,7 +43,6 @@ pub use replica_index::ReplicaIndex;
 pub use reporter::{LeaderDiscovery, Reporter};
 use scrub::Scrubber;
 use store_id::StoreId;
-use substitute::LeaderlessRepair;
 pub use verify::VERIFY_BATCH_MAX;
 
 use crate::auth::Peer;
@@ -116,7 +116,7 @@ impl FileStore {
         if is_unknown() {
             tokio::time::sleep(self.guard().refresh_delay()).await;
             if is_unknown() && self.guard().refresh_delay().is_zero() {
-                self.local.reporter.hear(self).await?;
+                self.local.reporter.send_heartbeat(self).await?;
             }
         }
         self.guard().is_server(peer)
@@ -137,7 +137,7 @@ impl FileStore {
     }
 
     /// The replicas and tombstones for these names.
-    pub async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
+    pub async fn entries(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
         self.local
             .spawn_blocking(move |local| {
                 let known = names.iter().map(|name| local.copies.get(&Name::parse(name)?));
@@ -177,7 +177,7 @@ impl FileStore {
                 };
                 let name = name.to_string();
                 let deleted = v1::Copy { name, version, tombstone: true, len: 0, born };
-                match local.bury(std::slice::from_ref(&deleted))?.first() {
+                match local.record_tombstones(std::slice::from_ref(&deleted))?.first() {
                     Some(had) => Ok(*had),
                     None => {
                         let text = format!("{} is newer than version {version}", deleted.name);
@@ -223,7 +223,7 @@ impl FileStore {
         let wanted = name.clone();
         let has = self.local.spawn_blocking(move |local| {
             let has = local.copies.get(&wanted)?.filter(|has| !has.tombstone);
-            Ok(has.filter(|has| has.version >= version.max(1) && local.is_there(has)))
+            Ok(has.filter(|has| has.version >= version.max(1) && local.is_on_disk(has)))
         });
         if let Some(has) = has.await? {
             self.local.reporter.report(has);
@@ -237,7 +237,7 @@ impl FileStore {
             store.local.reporter.report(copy);
             Ok(())
         });
-        task.await.map_err(|_| cut_off())?
+        task.await.map_err(|_| interrupted())?
     }
 
     /// Streams all replicas and tombstones in pages. The last page is empty, or an error.
@@ -310,10 +310,10 @@ impl FileStore {
         let repair = LeaderlessRepair { local, view, peers };
         tokio::join!(
             reporting,
-            Box::pin(self.gossip.keep_talking()),
-            Box::pin(scrubber.keep_scrubbing()),
-            Box::pin(repair.keep_substituting()),
-            Box::pin(self.announcer.keep_announcing()),
+            Box::pin(self.gossip.run_gossip()),
+            Box::pin(scrubber.run()),
+            Box::pin(repair.run()),
+            Box::pin(self.announcer.run()),
             Box::pin(watch::keep_watching(local, &self.binding)),
             Box::pin(self.keep_checking_disk()),
         );
@@ -344,6 +344,6 @@ pub fn part_of(name: ObjectName, off: u64, len: u64) -> v1::ReadObjectReq {
     v1::ReadObjectReq { name: Some(object_to(name)), off, len, ..v1::ReadObjectReq::default() }
 }
 
-fn cut_off() -> FsError {
+fn interrupted() -> FsError {
     FsError::new(Code::Io, "the disk task was interrupted")
 }

@@ -2,7 +2,7 @@
 
 use super::local::LocalReplicas;
 use super::names::{Name, VERSION_MAX, object_of};
-use super::{FileStore, copy_of, cut_off};
+use super::{FileStore, copy_of, interrupted};
 use bytes::{Bytes, BytesMut};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Result};
@@ -34,7 +34,7 @@ impl FileStore {
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
         let mut writing = ReplicaWriter::start(&self.local, name, header.len, version, 0)?;
-        let is_complete = match self.take_all(first, stream, &mut writing, is_file).await {
+        let is_complete = match self.write_all(first, stream, &mut writing, is_file).await {
             Ok(is_complete) => is_complete,
             Err(error) => {
                 // An object may be whole nonetheless. Outside the index it would never be collected.
@@ -65,7 +65,7 @@ impl FileStore {
     }
 
     /// Passes all messages to the disk and to the next store. Returns whether the stream has ended.
-    async fn take_all(
+    async fn write_all(
         &self,
         first: CreateObjectReq,
         stream: &mut MessageReader<CreateObjectReq>,
@@ -77,7 +77,7 @@ impl FileStore {
             header.chain.iter().filter(|to| **to != self.address).cloned().collect();
         // An object announces its length, so the next store notices an early end by itself.
         let is_complete = Arc::new(AtomicBool::new(!is_file));
-        let mut next = chain.first().map(|to| self.pass_on(to, is_complete.clone())).transpose()?;
+        let mut next = chain.first().map(|to| self.forward(to, is_complete.clone())).transpose()?;
         let (mut chunk, mut is_kept) = (Some(first), true);
         while let Some(mut piece) = chunk {
             if let Some((pass, _)) = &next {
@@ -100,7 +100,7 @@ impl FileStore {
         }
         if let Some((pass, passed)) = next.take() {
             drop(pass);
-            let passed = passed.await.map_err(|_| cut_off())?;
+            let passed = passed.await.map_err(|_| interrupted())?;
             // Report the first failure: it kept the other side from getting all the data.
             if is_kept {
                 passed.map_err(|error| {
@@ -114,7 +114,7 @@ impl FileStore {
 
     /// Starts forwarding messages to the next store. Unless `is_complete` is set when they end, a
     /// last one with a wrong checksum keeps that store from taking a part of a file for the whole.
-    fn pass_on(
+    fn forward(
         &self,
         to: &str,
         is_complete: Arc<AtomicBool>,
@@ -193,7 +193,7 @@ impl ReplicaWriter {
     /// Completes the write and returns the new replica.
     pub async fn finish(mut self) -> Result<v1::Copy> {
         self.chunks = None;
-        self.disk.await.map_err(|_| cut_off())?
+        self.disk.await.map_err(|_| interrupted())?
     }
 }
 

@@ -187,7 +187,7 @@ impl ReplicaIndex {
         let minver = self.minver()?;
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
-        let (mut changes, mut buried) = (Vec::new(), Vec::new());
+        let (mut changes, mut recorded) = (Vec::new(), Vec::new());
         for tombstone in deleted {
             let (name, new) =
                 (&tombstone.name, ReplicaRecord { tombstone: true, ..held_from(tombstone) });
@@ -197,13 +197,13 @@ impl ReplicaIndex {
                 write(&change, &v1::Copy { len: 0, ..tombstone.clone() }, held, false)?;
                 let ReplicaRecord { version, tombstone, born } = held;
                 let now = v1::Copy { name: name.clone(), version, tombstone, len: 0, born };
-                buried.push((now, has.filter(|has| !has.tombstone)));
+                recorded.push((now, has.filter(|has| !has.tombstone)));
             }
         }
         change.commit().map_err(failed)?;
         let mut digest = self.digest();
         changes.iter().for_each(|(name, noted)| noted.note(name, &mut digest));
-        Ok(buried)
+        Ok(recorded)
     }
 
     /// The tombstones in some parts of the digest, and the parts covered, which may be fewer than
@@ -326,8 +326,8 @@ mod tests {
 
     #[test]
     fn deleted_and_obsolete_replicas_cannot_return() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let open = || ReplicaIndex::open(&dir.path().join("copies.db")).unwrap();
         let copies = open();
         let put =
             |copies: &ReplicaIndex, copy: v1::Copy| copies.put(&copy, false).map_err(|e| e.code);
@@ -358,8 +358,8 @@ mod tests {
 
     #[test]
     fn tombstones_of_an_earlier_release_are_loaded() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("copies.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("copies.db");
         let old = Connection::open(&path).unwrap();
         // The schema of the first release.
         let schema = "CREATE TABLE copy (name TEXT PRIMARY KEY, version INTEGER NOT NULL, tombstone INTEGER NOT NULL, \
@@ -380,8 +380,8 @@ mod tests {
 
     #[test]
     fn totals_follow_every_change_and_survive_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let open = || ReplicaIndex::open(&dir.path().join("copies.db")).unwrap();
         let copies = open();
         copies.add(&["1.1.1", "1.1.2", "1.1.3", "1.1.1"].map(|name| copy(name, 1))).unwrap();
         assert_eq!(copies.totals(), Ok((3, 15)));
@@ -396,8 +396,8 @@ mod tests {
 
     #[test]
     fn files_are_pending_until_they_have_a_directory_entry() {
-        let folder = tempfile::tempdir().unwrap();
-        let copies = ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let copies = ReplicaIndex::open(&dir.path().join("copies.db")).unwrap();
         copies.put(&copy("/a", 1), true).unwrap();
         copies.put(&copy("1.2.3", 1), false).unwrap();
         assert_eq!(copies.unnamed().unwrap(), [copy("/a", 1)]);

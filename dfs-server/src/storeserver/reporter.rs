@@ -24,9 +24,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// The heartbeat interval. It is far below the store timeout, so that a new leader is found
 /// quickly.
-const BEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT: Duration = Duration::from_secs(2);
 /// The request timeout.
-const ANSWER: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a registration, which lists all replicas.
 const REGISTER: Duration = Duration::from_secs(600);
 /// The timeout for a heartbeat that triggers garbage collection.
@@ -34,7 +34,7 @@ const RECLAIM: Duration = Duration::from_secs(15);
 /// The delay between registration attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 /// The limit on queued reports. Beyond it, the store registers again.
-const NEWS_MAX: usize = 100_000;
+const QUEUE_MAX: usize = 100_000;
 
 /// The store's client of the name server. Clones share their state.
 #[derive(Clone)]
@@ -66,7 +66,7 @@ struct Inner {
     store: v1::StoreInfo,
     peers: Peers,
     guard: Guard,
-    news: Mutex<PendingReport>,
+    pending: Mutex<PendingReport>,
     /// Signals a queued report, or that a heartbeat is due early.
     more: Notify,
     /// The leader that ZooKeeper last announced.
@@ -88,10 +88,10 @@ struct PendingReport {
 impl Reporter {
     /// Creates a reporter for `store` that reaches the leader through `peers`.
     pub fn new(leaders: LeaderDiscovery, store: v1::StoreInfo, peers: Peers) -> Reporter {
-        let (guard, news, more, announced) = Default::default();
+        let (guard, pending, more, announced) = Default::default();
         let instance = SysRng.try_next_u64().unwrap_or_else(|_| std::process::id().into()).max(1);
         let store = v1::StoreInfo { instance, ..store };
-        Reporter(Arc::new(Inner { leaders, store, peers, guard, news, more, announced }))
+        Reporter(Arc::new(Inner { leaders, store, peers, guard, pending, more, announced }))
     }
 
     /// The address, failure domain and instance number of the store.
@@ -120,9 +120,9 @@ impl Reporter {
     /// ZooKeeper has changed: sends a heartbeat now, and gives up requests to another leader.
     pub(super) fn published(&self, leader: Option<String>) {
         {
-            let mut news = self.0.news.lock();
-            news.is_beat_due = true;
-            news.leader.clone_from(&leader);
+            let mut pending = self.0.pending.lock();
+            pending.is_beat_due = true;
+            pending.leader.clone_from(&leader);
         }
         self.0.announced.send_replace(leader);
         self.0.more.notify_one();
@@ -152,27 +152,27 @@ impl Reporter {
 
     /// The name server that answered last.
     pub fn leader(&self) -> Option<String> {
-        self.0.news.lock().leader.clone()
+        self.0.pending.lock().leader.clone()
     }
 
     /// Whether the store has registered with a leader.
     pub(super) fn is_registered(&self) -> bool {
-        self.0.news.lock().is_registered
+        self.0.pending.lock().is_registered
     }
 
     /// Queues a report of a new replica or tombstone.
     pub fn report(&self, copy: v1::Copy) {
-        let mut news = self.0.news.lock();
-        news.is_lost |= news.copies.len() >= NEWS_MAX;
-        if !news.is_lost {
-            news.copies.push_back(copy);
+        let mut pending = self.0.pending.lock();
+        pending.is_lost |= pending.copies.len() >= QUEUE_MAX;
+        if !pending.is_lost {
+            pending.copies.push_back(copy);
         }
-        drop(news);
+        drop(pending);
         self.0.more.notify_one();
     }
 
     /// Sends a request to the leader. Fails with `Unavailable` if no candidate replies.
-    async fn ask<R: Clone, T, A>(
+    async fn call_leader<R: Clone, T, A>(
         &self,
         limit: Duration,
         request: R,
@@ -204,11 +204,11 @@ impl Reporter {
             };
             match answered {
                 Err(error) if error.code == Code::Unavailable => {
-                    self.0.news.lock().leader.take_if(|known| *known == leader);
+                    self.0.pending.lock().leader.take_if(|known| *known == leader);
                     (last, failed) = (error, Some(leader));
                 }
                 answered => {
-                    self.0.news.lock().leader = Some(leader);
+                    self.0.pending.lock().leader = Some(leader);
                     return answered;
                 }
             }
@@ -221,7 +221,7 @@ impl Reporter {
         loop {
             let off = all.extents.last().map_or(0, |extent| extent.off + extent.len);
             let request = v1::DoReadReq { path: path.into(), off };
-            let rep = self.ask(ANSWER, request, |mut names, request| async move {
+            let rep = self.call_leader(TIMEOUT, request, |mut names, request| async move {
                 names.do_read(request).await
             });
             let rep = rep.await?;
@@ -241,8 +241,9 @@ impl Reporter {
     /// The stores that hold an object.
     pub async fn find(&self, object: ObjectName) -> Result<Vec<String>> {
         let request = v1::FindReq { objects: vec![object_to(object)] };
-        let rep = self
-            .ask(ANSWER, request, |mut names, request| async move { names.find(request).await });
+        let rep = self.call_leader(TIMEOUT, request, |mut names, request| async move {
+            names.find(request).await
+        });
         Ok(rep.await?.found.pop().unwrap_or_default().stores)
     }
 
@@ -250,10 +251,10 @@ impl Reporter {
     pub(super) async fn add(&self, copy: v1::Copy, is_new: bool, limit: Duration) -> Result<()> {
         let request =
             v1::AddCopyReq { store: self.0.store.address.clone(), copy: Some(copy), is_new };
-        let told = self.ask(limit, request, |mut names, request| async move {
+        let reply = self.call_leader(limit, request, |mut names, request| async move {
             names.add_file_or_tombstone(request).await
         });
-        told.await.map(drop)
+        reply.await.map(drop)
     }
 
     /// Registers and reports until the process ends, or until the store turns out to be a copy.
@@ -267,20 +268,20 @@ impl Reporter {
                     }
                     refusal = Some(error);
                     // Another name server in the list may be the right one.
-                    self.0.news.lock().leader = None;
-                    sleep(BEAT).await;
+                    self.0.pending.lock().leader = None;
+                    sleep(HEARTBEAT).await;
                 }
                 // No retry: a copy must not take the original's place while that one restarts.
                 Err(error) if error.code == Code::Exists => {
-                    return Box::pin(store.store_id.stay_unused(&store.local, &error.message))
+                    return Box::pin(store.store_id.record_refusal(&store.local, &error.message))
                         .await;
                 }
                 Ok(minver) => {
                     refusal = None;
                     tracing::info!("registered with the name server");
-                    self.0.news.lock().is_registered = true;
+                    self.0.pending.lock().is_registered = true;
                     store.announcer.unannounced.notify_one();
-                    let error = Box::pin(self.go_on(&store, minver)).await;
+                    let error = Box::pin(self.run_heartbeats(&store, minver)).await;
                     tracing::info!(why = %error, "registering with the name server again");
                 }
                 Err(error) if error.code == Code::NotPermitted => tracing::warn!(
@@ -290,7 +291,7 @@ impl Reporter {
                 ),
                 Err(error) if error.code == Code::Io => {
                     tracing::debug!(%error, "cannot register with the name server");
-                    sleep(BEAT).await;
+                    sleep(HEARTBEAT).await;
                 }
                 Err(error) => tracing::debug!(%error, "no name server yet"),
             }
@@ -302,12 +303,12 @@ impl Reporter {
     /// Returns this store's `minver`.
     async fn register(&self, store: &Arc<FileStore>) -> Result<u64> {
         {
-            let mut news = self.0.news.lock();
-            *news = PendingReport { leader: news.leader.take(), ..PendingReport::default() };
+            let mut pending = self.0.pending.lock();
+            *pending = PendingReport { leader: pending.leader.take(), ..PendingReport::default() };
         }
         let refused = || FsError::new(Code::Exists, "it was refused as a copy of another store");
         let store_id = store.store_id.get().ok_or_else(refused)?;
-        let minver = self.hear(store).await?.minver;
+        let minver = self.send_heartbeat(store).await?.minver;
         let info = store.local.heartbeat_info().await;
         if info.condition() == v1::StoreCondition::Failed {
             return Err(FsError::new(Code::Io, info.fault));
@@ -327,8 +328,8 @@ impl Reporter {
             store_id,
             copies: Vec::new(),
         };
-        let rep = self.ask(REGISTER, first, |mut names, first| {
-            let all = all_of(store, first);
+        let rep = self.call_leader(REGISTER, first, |mut names, first| {
+            let all = registration_stream(store, first);
             async move { names.register_files_and_tombstones(all).await }
         });
         let v1::RegisterRep { minver, cluster, trust, identity, .. } = rep.await?;
@@ -336,7 +337,7 @@ impl Reporter {
         store.binding.admit_leader(leader).await?;
         self.0.guard.update(trust);
         let recorded = store.binding.record_leader(leader).await;
-        let recorded = recorded.and(store.gossip.led(cluster).await);
+        let recorded = recorded.and(store.gossip.record_leader_reply(cluster).await);
         // A store that cannot write still serves its replicas.
         if store.local.condition().0 == v1::StoreCondition::ReadOnly {
             return Ok(own);
@@ -357,7 +358,7 @@ impl Reporter {
     }
 
     /// Sends a heartbeat and returns the reply.
-    pub(super) async fn hear(&self, store: &FileStore) -> Result<v1::HeartBeatRep> {
+    pub(super) async fn send_heartbeat(&self, store: &FileStore) -> Result<v1::HeartBeatRep> {
         self.heartbeat(store, false).await
     }
 
@@ -365,8 +366,8 @@ impl Reporter {
     async fn heartbeat(&self, store: &FileStore, needs_space: bool) -> Result<v1::HeartBeatRep> {
         let request =
             v1::HeartBeatReq { store: Some(store.local.heartbeat_info().await), needs_space };
-        let rep = self.ask(
-            if needs_space { RECLAIM } else { ANSWER },
+        let rep = self.call_leader(
+            if needs_space { RECLAIM } else { TIMEOUT },
             request,
             |mut names, request| async move { names.heart_beat(request).await },
         );
@@ -382,23 +383,23 @@ impl Reporter {
 
     /// Sends reports and heartbeats until the store must register again, and returns the reason.
     /// `registered` is the store's `minver` at its registration.
-    async fn go_on(&self, store: &Arc<FileStore>, registered: u64) -> FsError {
+    async fn run_heartbeats(&self, store: &Arc<FileStore>, registered: u64) -> FsError {
         loop {
-            self.0.news.lock().is_beat_due = false;
+            self.0.pending.lock().is_beat_due = false;
             // Before the request: the leader raises its own `minver` at about the same time.
             let own = store.local.spawn_blocking(|local| local.copies.minver()).await.unwrap_or(0);
-            match self.hear(store).await {
+            match self.send_heartbeat(store).await {
                 Ok(rep) if rep.registered && own > rep.minver.max(registered) => {
                     let text = "the name server does not know that minver was raised";
                     return FsError::new(Code::Stale, text);
                 }
                 Ok(rep) if rep.registered => {
-                    let heard = async {
+                    let recorded = async {
                         store.binding.record_leader(leader_identity(rep.identity, None)).await?;
-                        store.gossip.led(rep.cluster).await?;
+                        store.gossip.record_leader_reply(rep.cluster).await?;
                         store.local.spawn_blocking(move |local| local.raise(rep.minver)).await
                     };
-                    if let Err(error) = heard.await {
+                    if let Err(error) = recorded.await {
                         tracing::error!(%error, "cannot record the reply of the name server");
                     }
                 }
@@ -406,7 +407,8 @@ impl Reporter {
                 Err(error) => return error,
             }
             // A name server in the same process does not fail on its own.
-            let interval = if store.binding.is_embedded { timers().store_wait() / 2 } else { BEAT };
+            let interval =
+                if store.binding.is_embedded { timers().store_wait() / 2 } else { HEARTBEAT };
             if let Err(error) = self.send_reports(Instant::now() + interval).await {
                 return error;
             }
@@ -418,17 +420,17 @@ impl Reporter {
     async fn send_reports(&self, due: Instant) -> Result<()> {
         while Instant::now() < due {
             let next = {
-                let mut news = self.0.news.lock();
-                if news.is_lost {
+                let mut pending = self.0.pending.lock();
+                if pending.is_lost {
                     return Err(FsError::new(Code::NoMemory, "the report queue overflowed"));
                 }
-                if news.is_beat_due {
+                if pending.is_beat_due {
                     break;
                 }
-                news.copies.pop_front()
+                pending.copies.pop_front()
             };
             match next {
-                Some(copy) => self.add(copy, false, ANSWER).await?,
+                Some(copy) => self.add(copy, false, TIMEOUT).await?,
                 None => drop(timeout_at(due, self.0.more.notified()).await),
             }
         }
@@ -438,7 +440,10 @@ impl Reporter {
 
 /// The registration stream: the store's identity, then all replicas. After a read error the stream
 /// never ends, because unlisted replicas would count as lost.
-fn all_of(store: &Arc<FileStore>, first: v1::RegisterReq) -> ReceiverStream<v1::RegisterReq> {
+fn registration_stream(
+    store: &Arc<FileStore>,
+    first: v1::RegisterReq,
+) -> ReceiverStream<v1::RegisterReq> {
     let (tx, rx) = mpsc::channel(1);
     let mut pages = store.pages();
     tokio::spawn(async move {

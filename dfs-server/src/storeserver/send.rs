@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// The reply stream of a read.
-pub type To = mpsc::Sender<ReadObjectRep>;
+pub type ReadSender = mpsc::Sender<ReadObjectRep>;
 
 impl FileStore {
     /// Sends a header and then `len` bytes from `off`; 0 means to the end. For `replica`, see
@@ -25,7 +25,7 @@ impl FileStore {
         name: &Name,
         (off, len): (u64, u64),
         replica: bool,
-        to: &To,
+        to: &ReadSender,
     ) -> Result<()> {
         let part = |whole: u64| match len {
             0 => Range::new(off.min(whole), whole),
@@ -36,7 +36,7 @@ impl FileStore {
         let copy = known.filter(|copy| !copy.tombstone);
         match (name, copy) {
             (Name::Object(object), Some(copy)) => {
-                head(to, copy.version, copy.len).await;
+                send_header(to, copy.version, copy.len).await;
                 let range = part(copy.len);
                 self.send_object(*object, range.start, range.len(), to).await
             }
@@ -47,7 +47,7 @@ impl FileStore {
             // Only the name server knows whether the file has changed since.
             (Name::File(path), copy) => match self.local.reporter.locate(path).await {
                 Ok(file) => {
-                    head(to, file.version, file.size).await;
+                    send_header(to, file.version, file.size).await;
                     let extents = extents_from(file.extents)?;
                     self.send_extents(&extents, part(file.size), to).await
                 }
@@ -71,14 +71,14 @@ impl FileStore {
     }
 
     /// Sends a range of a file as it was written here.
-    async fn send_replica(&self, file: &v1::Copy, range: Range, to: &To) -> Result<()> {
-        head(to, file.born, file.len).await;
+    async fn send_replica(&self, file: &v1::Copy, range: Range, to: &ReadSender) -> Result<()> {
+        send_header(to, file.born, file.len).await;
         let extent = |(object, range)| Extent { range, source: Source::Object(object, 0) };
         let extents: Vec<_> = objects_of(&file.name, file.born, file.len).map(extent).collect();
         self.send_extents(&extents, range, to).await
     }
 
-    async fn send_extents(&self, extents: &[Extent], range: Range, to: &To) -> Result<()> {
+    async fn send_extents(&self, extents: &[Extent], range: Range, to: &ReadSender) -> Result<()> {
         for extent in plan(extents, range) {
             let len = extent.range.len();
             match extent.source {
@@ -96,7 +96,13 @@ impl FileStore {
     }
 
     /// Sends a part of a local object. Returns the number of bytes sent before any corruption.
-    async fn send_own(&self, object: ObjectName, off: u64, len: u64, to: &To) -> Result<u64> {
+    async fn send_own(
+        &self,
+        object: ObjectName,
+        off: u64,
+        len: u64,
+        to: &ReadSender,
+    ) -> Result<u64> {
         let (objects, to) = (self.objects.clone(), to.clone());
         let read = self.local.threads.blocking(&Handle::current(), async move {
             let mut sent = 0;
@@ -111,18 +117,24 @@ impl FileStore {
                 read => read.map(|()| len),
             }
         });
-        read.await.map_err(|_| super::cut_off())?
+        read.await.map_err(|_| super::interrupted())?
     }
 
     /// Sends a part of an object, from here or from another store.
-    async fn send_object(&self, object: ObjectName, off: u64, len: u64, to: &To) -> Result<()> {
+    async fn send_object(
+        &self,
+        object: ObjectName,
+        off: u64,
+        len: u64,
+        to: &ReadSender,
+    ) -> Result<()> {
         if self.objects.content_len(object)?.is_some() {
             let sent = self.send_own(object, off, len, to).await?;
             if sent == len {
                 return Ok(());
             }
             // The rest is corrupt here: repair it from another replica.
-            self.fetcher.mend(object).await?;
+            self.fetcher.repair_object(object).await?;
             return self.send_own(object, off + sent, len - sent, to).await.map(drop);
         }
         let found = self.local.reporter.find(object).await?;
@@ -148,13 +160,13 @@ fn absent(name: &Name) -> FsError {
     FsError::new(Code::NotFound, format!("{name} is not on this file store"))
 }
 
-async fn head(to: &To, version: u64, len: u64) {
+async fn send_header(to: &ReadSender, version: u64, len: u64) {
     let header = Some(CopyHeader { version, len });
     // The client may have disconnected.
     let _ = to.send(v1::ReadObjectRep { header, ..ReadObjectRep::default() }).await;
 }
 
-async fn send_bytes(bytes: Bytes, to: &To) {
+async fn send_bytes(bytes: Bytes, to: &ReadSender) {
     for data in objects::chunks(bytes) {
         let crc = crc32c::crc32c(&data);
         // The client may have disconnected.

@@ -44,7 +44,7 @@ impl StoreId {
     }
 
     /// Records and reports that another store uses a copy of the same data directory.
-    pub(super) async fn stay_unused(&self, local: &Arc<LocalReplicas>, reason: &str) {
+    pub(super) async fn record_refusal(&self, local: &Arc<LocalReplicas>, reason: &str) {
         let dir = self.0.get().map(|file| file.dir.clone());
         let record = move |_: &LocalReplicas| {
             dir.inspect(|dir| write(dir, REFUSED));

@@ -83,7 +83,7 @@ async fn make_files(data: &Path) -> BTreeMap<&'static str, u64> {
     inos
 }
 
-fn hurt(data: &Path, inos: &BTreeMap<&str, u64>) {
+fn corrupt(data: &Path, inos: &BTreeMap<&str, u64>) {
     let open = |name| {
         let path = object_of(data, inos[name]);
         (OpenOptions::new().write(true).open(&path).unwrap(), path)
@@ -114,7 +114,7 @@ fn check_reports_corruption_and_repairs_what_it_can() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         let inos = make_files(&data).await;
-        hurt(&data, &inos);
+        corrupt(&data, &inos);
         let (_process, server) = Process::start(&data);
         let nowhere =
             format!("entry nowhere refers to inode {}, which does not exist", inos["nowhere"]);

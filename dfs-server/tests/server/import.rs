@@ -119,9 +119,9 @@ fn killed_import_resumes_and_runs_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let (data, source) = (dir.path().join("data"), dir.path().join("source"));
         for n in 0..FILES {
-            let folder = source.join((n % 20).to_string());
-            fs::create_dir_all(&folder).unwrap();
-            fs::write(folder.join(n.to_string()), n.to_string()).unwrap();
+            let subdir = source.join((n % 20).to_string());
+            fs::create_dir_all(&subdir).unwrap();
+            fs::write(subdir.join(n.to_string()), n.to_string()).unwrap();
         }
         fs::hard_link(source.join("1/1"), source.join("2/1")).unwrap();
         let flag = format!("--import={}", source.display());

@@ -21,7 +21,7 @@ impl Admin for Services {
         self.metrics.rpc("sessions");
         let cursor = req.into_inner().page;
         let Page { entries, next } = self.server.sessions.session_page(page_from(cursor));
-        let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
+        let next = next_cursor(cursor, next).map_err(|error| status::malformed(&error))?;
         Ok(Response::new(SessionsRep { sessions: entries, next }))
     }
 
@@ -29,7 +29,7 @@ impl Admin for Services {
         self.metrics.rpc("grants");
         let cursor = req.into_inner().page;
         let Page { entries, next } = self.server.lock_list.grant_page(page_from(cursor));
-        let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
+        let next = next_cursor(cursor, next).map_err(|error| status::malformed(&error))?;
         Ok(Response::new(GrantsRep { grants: entries, next }))
     }
 
@@ -48,7 +48,7 @@ impl Admin for Services {
             Ok(page) => page,
             Err(error) => return Ok(Response::new(LocksRep::refuse(&error))),
         };
-        let next = next_to(cursor, next).map_err(|error| status::malformed(&error))?;
+        let next = next_cursor(cursor, next).map_err(|error| status::malformed(&error))?;
         Ok(Response::new(LocksRep { locks: entries, next, fail: None }))
     }
 
@@ -86,7 +86,7 @@ impl Admin for Services {
             let dir = self.paths.stat(&user, &Place::Path(above)).await?;
             let (ver, page) =
                 self.server.coherence.who_has(found.ino, dir.ino, page_from(req.page))?;
-            let next = next_to(req.page, page.next)?;
+            let next = next_cursor(req.page, page.next)?;
             let is_first = req.page.unwrap_or_default() == Cursor::default();
             let locks =
                 if is_first { self.server.lock_list.blockers(found.ino)? } else { Vec::new() };
@@ -120,7 +120,7 @@ fn page_from(cursor: Option<Cursor>) -> PageRequest {
 }
 
 /// Fails if a caller that does not page would take a part of the list for all of it.
-fn next_to(requested: Option<Cursor>, next: Option<Key>) -> dfs_core::Result<Option<Cursor>> {
+fn next_cursor(requested: Option<Cursor>, next: Option<Key>) -> dfs_core::Result<Option<Cursor>> {
     if requested.is_none() && next.is_some() {
         let text = "the list is too long for one message: request pages, or upgrade dfs";
         return Err(FsError::new(Code::ArgumentsTooLong, text));

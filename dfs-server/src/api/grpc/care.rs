@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 type Answer<T> = Result<Response<T>, Status>;
-type Sent<T> = Result<T, Status>;
+type StreamItem<T> = Result<T, Status>;
 
 /// Messages that may wait for the network.
 const QUEUE: usize = 4;
@@ -30,7 +30,7 @@ const QUEUE: usize = 4;
 const FINDINGS_PAGE: usize = 100;
 
 /// The sending side of a reply stream.
-struct Replies<T>(mpsc::Sender<Sent<T>>);
+struct Replies<T>(mpsc::Sender<StreamItem<T>>);
 
 impl<T> Replies<T> {
     /// Fails if the client has disconnected.
@@ -70,7 +70,7 @@ impl Services {
         &self,
         verb: &'static str,
         work: impl FnOnce(Services, Replies<T>) -> Work,
-    ) -> Answer<ReceiverStream<Sent<T>>> {
+    ) -> Answer<ReceiverStream<StreamItem<T>>> {
         self.metrics.rpc(verb);
         let (tx, rx) = mpsc::channel(QUEUE);
         let (work, mut stopped) = (work(self.clone(), Replies(tx.clone())), self.stopped.clone());
@@ -192,7 +192,9 @@ impl Services {
                     counts.push(("usage", self.recount_usage().await));
                 }
                 let is_explained = check.has_unreadable_rows();
-                findings.extend(counts.into_iter().filter_map(|its| of_recount(its, is_explained)));
+                findings.extend(
+                    counts.into_iter().filter_map(|count| recount_finding(count, is_explained)),
+                );
             }
             if end && data {
                 Task::Scrub.record(&self.server, self.server.clock.wall().seconds).await;
@@ -247,7 +249,7 @@ impl Services {
 
 /// The finding of a recount. A failure is one too, unless `is_explained`: the tree check has
 /// reported unreadable rows, which make every recount fail.
-fn of_recount(
+fn recount_finding(
     (counted, recount): (&str, Result<Option<Finding>>),
     is_explained: bool,
 ) -> Option<Finding> {
@@ -311,13 +313,13 @@ async fn send_file(backup: &Backup, number: u64, replies: &Replies<BackupRep>) -
 
 #[tonic::async_trait]
 impl Care for Services {
-    type CheckStream = ReceiverStream<Sent<CheckRep>>;
+    type CheckStream = ReceiverStream<StreamItem<CheckRep>>;
 
     async fn check(&self, req: Request<CheckReq>) -> Answer<Self::CheckStream> {
         self.stream("check", |services, replies| services.check_all(req.into_inner(), replies))
     }
 
-    type BackupStream = ReceiverStream<Sent<BackupRep>>;
+    type BackupStream = ReceiverStream<StreamItem<BackupRep>>;
 
     async fn backup(&self, req: Request<Streaming<BackupReq>>) -> Answer<Self::BackupStream> {
         self.stream("backup", |services, replies| services.back_up(req.into_inner(), replies))
@@ -331,9 +333,9 @@ impl Care for Services {
 #[test]
 fn failed_recount_is_a_finding_unless_the_tree_check_explains_it() {
     let failed = || ("usage", Err(FsError::new(Code::NoSpace, "the disk is full")));
-    let found = of_recount(failed(), false).unwrap();
+    let found = recount_finding(failed(), false).unwrap();
     assert!(found.what.starts_with("cannot recount the usage: ") && found.repair.is_empty());
     assert!(found.what.contains("the disk is full"));
-    assert_eq!(of_recount(failed(), true), None);
-    assert_eq!(of_recount(("usage", Ok(None)), false), None);
+    assert_eq!(recount_finding(failed(), true), None);
+    assert_eq!(recount_finding(("usage", Ok(None)), false), None);
 }

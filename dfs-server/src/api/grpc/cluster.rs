@@ -22,7 +22,7 @@ fn store_of(store: Option<StoreInfo>) -> Result<StoreInfo> {
 }
 
 impl Services {
-    async fn registering(&self, mut stream: Streaming<RegisterReq>) -> Result<RegisterRep> {
+    async fn register_store(&self, mut stream: Streaming<RegisterReq>) -> Result<RegisterRep> {
         let cluster = &self.cluster()?.cluster;
         let mut next = async || stream.message().await.map_err(|status| to_error(&status));
         let first = next().await?.unwrap_or_default();
@@ -139,7 +139,7 @@ impl NameServer for Services {
         &self,
         req: Request<Streaming<RegisterReq>>,
     ) -> Answer<RegisterRep> {
-        self.answer("store_register", NOBODY, Box::pin(self.registering(req.into_inner()))).await
+        self.answer("store_register", NOBODY, Box::pin(self.register_store(req.into_inner()))).await
     }
 
     async fn heart_beat(&self, req: Request<HeartBeatReq>) -> Answer<HeartBeatRep> {
@@ -160,7 +160,7 @@ impl NameServer for Services {
         let work = async {
             let copy =
                 copy.ok_or_else(|| FsError::new(Code::Invalid, "the report names no replica"))?;
-            self.cluster()?.cluster.got(&store, copy, is_new).await?;
+            self.cluster()?.cluster.record_replica(&store, copy, is_new).await?;
             Ok(AddCopyRep::default())
         };
         self.answer("store_add", NOBODY, Box::pin(work)).await

@@ -105,7 +105,7 @@ pub fn listed(
     let store = store.clone();
     tokio::spawn(async move {
         let mut first = match req.names.is_empty() {
-            true => Some(store.spawn_blocking(|its| its.describe()).await),
+            true => Some(store.spawn_blocking(|store| store.describe()).await),
             false => None,
         };
         let mut pages = match req.names.is_empty() {
@@ -113,7 +113,7 @@ pub fn listed(
             false => {
                 let (only, pages) = mpsc::channel(1);
                 // The queue is new and holds one page.
-                let _ = only.try_send(store.some(req.names).await);
+                let _ = only.try_send(store.entries(req.names).await);
                 pages
             }
         };

@@ -92,37 +92,37 @@ impl Listeners {
 pub struct WorkerPool {
     runtimes: Vec<Handle>,
     threads: Vec<Service>,
-    over: watch::Sender<()>,
+    stopping: watch::Sender<()>,
 }
 
 impl WorkerPool {
     /// Starts `count` workers. With 1, no thread is started and the runtime `own` serves.
     pub fn start(own: &Handle, count: usize) -> Result<WorkerPool> {
-        let (over, _) = watch::channel(());
-        let mut crew = WorkerPool { runtimes: Vec::new(), threads: Vec::new(), over };
+        let (stopping, _) = watch::channel(());
+        let mut workers = WorkerPool { runtimes: Vec::new(), threads: Vec::new(), stopping };
         if count == 1 {
-            crew.runtimes.push(own.clone());
-            return Ok(crew);
+            workers.runtimes.push(own.clone());
+            return Ok(workers);
         }
         for number in 0..count {
-            let (tell, told) = sync_channel(1);
-            let mut over = crew.over.subscribe();
+            let (sender, receiver) = sync_channel(1);
+            let mut stopping = workers.stopping.subscribe();
             let thread = async move {
                 // The receiver is waiting below.
-                let _ = tell.send(Handle::current());
+                let _ = sender.send(Handle::current());
                 // Returns an error when the pool drops the sender.
-                let _ = over.changed().await;
+                let _ = stopping.changed().await;
             };
             let name = format!("calls-{number}");
-            crew.threads.push(Threads::Many.serve_connected(&name, thread)?);
-            crew.runtimes.push(told.recv()?);
+            workers.threads.push(Threads::Many.serve_connected(&name, thread)?);
+            workers.runtimes.push(receiver.recv()?);
         }
-        Ok(crew)
+        Ok(workers)
     }
 
     /// Stops the workers and cancels their tasks.
     pub fn end(self) {
-        drop(self.over);
+        drop(self.stopping);
         if !self.threads.into_iter().all(Service::join) {
             tracing::error!("a thread that served connections panicked");
         }
@@ -136,21 +136,21 @@ impl WorkerPool {
         acceptor: &Acceptor,
         routes: &Routes,
     ) -> Result<()> {
-        let (acceptor, over) = (acceptor.clone(), until(listeners.stopped()));
+        let (acceptor, stopping) = (acceptor.clone(), until(listeners.stopped()));
         match listen {
             Listen::Tcp(address) => {
                 let listener = bind(*address).await?;
-                let lines = self.serve(listeners, routes);
+                let queues = self.serve(listeners, routes);
                 listeners.tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
-                    let meet = |(stream, address): (TcpStream, SocketAddr)| {
+                    let authenticate = |(stream, address): (TcpStream, SocketAddr)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
                         async move {
                             let stream = TcpStream::from_std(stream.ok()?).ok()?;
                             acceptor.accept(stream, address.ip().to_canonical()).await
                         }
                     };
-                    take(accept, meet, lines, over).await;
+                    accept_all(accept, authenticate, queues, stopping).await;
                     Ok(())
                 });
             }
@@ -164,16 +164,16 @@ impl WorkerPool {
                         format!("cannot open unix:{} to all users", path.display())
                     })?;
                 }
-                let (lines, path) = (self.serve(listeners, routes), path.clone());
+                let (queues, path) = (self.serve(listeners, routes), path.clone());
                 listeners.tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
-                    let meet = |(stream, _): (UnixStream, _)| {
+                    let authenticate = |(stream, _): (UnixStream, _)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
                         async move {
                             acceptor.accept_local(UnixStream::from_std(stream.ok()?).ok()?).await
                         }
                     };
-                    take(accept, meet, lines, over).await;
+                    accept_all(accept, authenticate, queues, stopping).await;
                     // The socket may already have been removed.
                     let _ = std::fs::remove_file(&path);
                     Ok(())
@@ -184,36 +184,36 @@ impl WorkerPool {
     }
 
     /// Starts a gRPC server on every worker and returns their connection queues.
-    fn serve(&self, listeners: &mut Listeners, routes: &Routes) -> Vec<Line> {
-        let line = |runtime: &Handle| {
-            let (let_in, guests) = mpsc::channel(QUEUE);
+    fn serve(&self, listeners: &mut Listeners, routes: &Routes) -> Vec<WorkerQueue> {
+        let queue = |runtime: &Handle| {
+            let (sender, incoming) = mpsc::channel(QUEUE);
             let router = grpc().add_routes(routes.clone());
-            let guests = ReceiverStream::new(guests);
-            let served = router.serve_with_incoming_shutdown(guests, until(listeners.stopped()));
+            let incoming = ReceiverStream::new(incoming);
+            let served = router.serve_with_incoming_shutdown(incoming, until(listeners.stopped()));
             let served = runtime.spawn(served);
             listeners.tasks.spawn(async move { Ok(served.await??) });
-            Line { runtime: runtime.clone(), let_in }
+            WorkerQueue { runtime: runtime.clone(), sender }
         };
-        self.runtimes.iter().map(line).collect()
+        self.runtimes.iter().map(queue).collect()
     }
 }
 
 /// The connection queue of a worker.
-struct Line {
+struct WorkerQueue {
     runtime: Handle,
-    let_in: mpsc::Sender<io::Result<Connection>>,
+    sender: mpsc::Sender<io::Result<Connection>>,
 }
 
 /// Picks the worker for each connection. Every worker is picked once per round, which separates a
 /// mount's bulk data from its small calls. The order is random, or one worker would get the bulk
 /// connections of all mounts.
-struct Turns {
+struct WorkerPicker {
     count: usize,
     /// The workers not yet picked in this round.
     left: Vec<usize>,
 }
 
-impl Turns {
+impl WorkerPicker {
     fn next(&mut self) -> usize {
         if self.left.is_empty() {
             self.left.extend(0..self.count);
@@ -223,31 +223,31 @@ impl Turns {
     }
 }
 
-/// Accepts connections until `over` completes, and authenticates each on the worker that will serve
-/// it. `meet` detaches the stream from this runtime immediately; its future runs on the worker's.
-async fn take<S, M>(
+/// Accepts connections until `stopping` completes, and authenticates each on the worker that will serve
+/// it. `authenticate` detaches the stream from this runtime immediately; its future runs on the worker's.
+async fn accept_all<S, M>(
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<S>>,
-    meet: impl Fn(S) -> M,
-    lines: Vec<Line>,
-    over: impl Future<Output = ()>,
+    authenticate: impl Fn(S) -> M,
+    queues: Vec<WorkerQueue>,
+    stopping: impl Future<Output = ()>,
 ) where
     M: Future<Output = Option<Connection>> + Send + 'static,
 {
-    let mut turns = Turns { count: lines.len(), left: Vec::new() };
-    let mut over = pin!(over);
+    let mut picker = WorkerPicker { count: queues.len(), left: Vec::new() };
+    let mut stopping = pin!(stopping);
     loop {
         let accepted = tokio::select! {
             accepted = poll_fn(&mut accept) => accepted,
-            () = &mut over => return,
+            () = &mut stopping => return,
         };
         match accepted {
             Ok(connection) => {
-                let (met, line) = (meet(connection), &lines[turns.next()]);
-                let let_in = line.let_in.clone();
-                line.runtime.spawn(async move {
-                    if let Some(connection) = met.await {
+                let (authenticated, queue) = (authenticate(connection), &queues[picker.next()]);
+                let sender = queue.sender.clone();
+                queue.runtime.spawn(async move {
+                    if let Some(connection) = authenticated.await {
                         // Fails only if the server is stopping.
-                        let _ = let_in.send(Ok(connection)).await;
+                        let _ = sender.send(Ok(connection)).await;
                     }
                 });
             }
@@ -288,9 +288,9 @@ fn bind_unix(path: &Path) -> Result<UnixListener> {
 
 #[test]
 fn consecutive_connections_go_to_different_threads() {
-    let mut turns = Turns { count: 4, left: Vec::new() };
+    let mut picker = WorkerPicker { count: 4, left: Vec::new() };
     for _ in 0..100 {
-        let mut round = [0; 4].map(|_| turns.next());
+        let mut round = [0; 4].map(|_| picker.next());
         round.sort_unstable();
         assert_eq!(round, [0, 1, 2, 3]);
     }

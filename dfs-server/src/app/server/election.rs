@@ -77,7 +77,7 @@ impl Term {
         let renewal = tasks.spawn("leadership", async move {
             tokio::select! {
                 () = held.lost() => {}
-                cause = Box::pin(unfit_alone(&session, &fitness)) => {
+                cause = Box::pin(until_handover_due(&session, &fitness)) => {
                     tracing::error!(cause, "this name server hands over to a standby");
                     resign(&held, &session).await;
                 }
@@ -110,7 +110,7 @@ async fn resign(lease: &LeaderLease, zookeeper: &ZooKeeper) {
 }
 
 /// Returns the cause once this server is unable to lead and a standby is able to.
-async fn unfit_alone(zookeeper: &ZooKeeper, fitness: &Fitness) -> &'static str {
+async fn until_handover_due(zookeeper: &ZooKeeper, fitness: &Fitness) -> &'static str {
     let mut checks = 0;
     loop {
         sleep(PAUSE).await;
@@ -152,7 +152,7 @@ pub async fn lead(
     loop {
         fitness.until(true).await;
         let zookeeper = Arc::new(zookeeper(cluster).await);
-        Box::pin(enlist(&zookeeper, &service)).await;
+        Box::pin(record_address(&zookeeper, &service)).await;
         let led = tokio::select! {
             led = zookeeper.lead(&service, &host, stands_by) => led,
             // Ending the session withdraws the candidacy and the announcement.
@@ -192,16 +192,16 @@ pub async fn lead(
 
 /// Adds this server to the name servers that a login covers and that health names. A standby
 /// repeats this, because another one may overwrite the list.
-async fn enlist(zookeeper: &Arc<ZooKeeper>, own: &str) {
+async fn record_address(zookeeper: &Arc<ZooKeeper>, own: &str) {
     let oracle = Oracle::Shared(zookeeper.clone());
-    let enlisted = async {
+    let recorded = async {
         let mut servers = oracle.stores(Key::NameServers).await?;
         match servers.insert(own.to_owned()) {
             true => oracle.set_stores(Key::NameServers, &servers).await,
             false => Ok(()),
         }
     };
-    if let Err(error) = enlisted.await {
+    if let Err(error) = recorded.await {
         tracing::debug!(%error, "cannot record the address of this name server");
     }
 }
@@ -213,7 +213,7 @@ async fn stand_ready(zookeeper: &Arc<ZooKeeper>, own: &str) -> Infallible {
             if let Err(error) = zookeeper.stand_ready().await {
                 tracing::debug!(%error, "cannot announce this standby");
             }
-            enlist(zookeeper, own).await;
+            record_address(zookeeper, own).await;
         }
         sleep(PAUSE).await;
     }

@@ -18,11 +18,11 @@ const POLL: Duration = Duration::from_millis(250);
 /// The state of what this process needs in order to lead. Clones share it.
 #[derive(Clone, Default)]
 pub struct Fitness {
-    database: Arc<Mutex<Option<Witness>>>,
+    database: Arc<Mutex<Option<DatabaseProbe>>>,
     disk: Option<ObjectStore>,
 }
 
-enum Witness {
+enum DatabaseProbe {
     /// A connection for this purpose.
     Standby(PostgresStore),
     /// The store that the leader serves from.
@@ -32,13 +32,13 @@ enum Witness {
 impl Fitness {
     /// Watches the database through a store that serves nothing.
     pub fn of(store: PostgresStore) -> Fitness {
-        let database = Arc::new(Mutex::new(Some(Witness::Standby(store))));
+        let database = Arc::new(Mutex::new(Some(DatabaseProbe::Standby(store))));
         Fitness { database, ..Fitness::default() }
     }
 
     /// Watches the leader's store from now on.
     pub fn follow(&self, control: PostgresControl) {
-        *self.database.lock() = Some(Witness::Leader(control));
+        *self.database.lock() = Some(DatabaseProbe::Leader(control));
     }
 
     /// Checks the disk of the data directory until the process ends. Call it before any `clone`.
@@ -51,8 +51,8 @@ impl Fitness {
     pub fn obstacle(&self) -> Option<&'static str> {
         let is_reachable = match &*self.database.lock() {
             None => true,
-            Some(Witness::Standby(store)) => store.control().is_reachable(),
-            Some(Witness::Leader(control)) => control.is_reachable(),
+            Some(DatabaseProbe::Standby(store)) => store.control().is_reachable(),
+            Some(DatabaseProbe::Leader(control)) => control.is_reachable(),
         };
         match is_reachable {
             true => self.disk.as_ref()?.disk_fault().map(|_| "its disk has failed"),

@@ -77,7 +77,7 @@ pub fn check(options: &Options) -> Result<()> {
 }
 
 /// Opens the file store of this process, which reports its replicas to the leader.
-fn keeper(
+fn open_store(
     options: &Options,
     data: &DataDir,
     objects: ObjectStore,
@@ -86,21 +86,21 @@ fn keeper(
 ) -> Result<Arc<FileStore>> {
     let address = address(options);
     let (group, copies) = (options.cluster.group.clone(), ReplicaIndex::open(&data.copies())?);
-    let store = StoreInfo { address: address.clone(), group, ..StoreInfo::default() };
-    let reporter = Reporter::new(leaders, store, peers);
-    let keeper = FileStore::new(address, objects, copies, reporter, Threads::Many);
-    keeper.allow_abandon(options.abandon);
+    let info = StoreInfo { address: address.clone(), group, ..StoreInfo::default() };
+    let reporter = Reporter::new(leaders, info, peers);
+    let store = FileStore::new(address, objects, copies, reporter, Threads::Many);
+    store.allow_abandon(options.abandon);
     if options.cluster.role == Role::Store || options.cluster.plan.is_shared {
-        keeper.load_index()?;
-        keeper.load_store_id(data.path())?;
+        store.load_index()?;
+        store.load_store_id(data.path())?;
     }
-    Ok(keeper)
+    Ok(store)
 }
 
 /// Runs a dedicated file store until a stop signal arrives.
-pub async fn store(
+pub async fn run_store(
     options: &Options,
-    crew: &WorkerPool,
+    workers: &WorkerPool,
     data: &DataDir,
     objects: ObjectStore,
     signals: &mut Signals,
@@ -116,24 +116,24 @@ pub async fn store(
         false => None,
     };
     let encrypted = joined.as_ref().map(|joined| joined.encrypted()).transpose()?;
-    let keeper = keeper(options, data, objects, leaders, Peers::new(encrypted))?;
+    let store = open_store(options, data, objects, leaders, Peers::new(encrypted))?;
     let mut listeners = Listeners::default();
-    let service = StoreService(keeper.clone());
+    let service = StoreService(store.clone());
     let routes = if joined.is_some() { service.guarded() } else { service.routes() };
     let acceptor = Acceptor::new(joined.clone().map(|joined| joined as Arc<dyn Authenticator>));
     if let Some(address) = options.metrics {
-        let keeper = keeper.clone();
-        let router = http::metrics_router(move || store_metrics(keeper.clone()));
+        let store = store.clone();
+        let router = http::metrics_router(move || store_metrics(store.clone()));
         let listener = bind(address).await?;
         listeners.spawn(http::serve(listener, router, None, listeners.stopped()));
     }
     for listen in &options.listen {
-        crew.listen(&mut listeners, listen, &acceptor, &routes).await?;
+        workers.listen(&mut listeners, listen, &acceptor, &routes).await?;
     }
     if let Some(joined) = &joined {
-        tasks.spawn("certificate renewal", keep_certified(joined.clone(), keeper.clone()));
+        tasks.spawn("certificate renewal", keep_certified(joined.clone(), store.clone()));
     }
-    tasks.spawn("file store", keeper.keep_reporting());
+    tasks.spawn("file store", store.keep_reporting());
     ballast::adjust(&options.data);
     announce(options, joined.is_some());
     listeners.until_stopped(signals).await?;
@@ -141,15 +141,15 @@ pub async fn store(
     Ok(())
 }
 
-async fn store_metrics(keeper: Arc<FileStore>) -> dfs_core::Result<String> {
-    let (store, is_registered) = keeper.status().await?;
-    Ok(metrics::store_text(&store, is_registered))
+async fn store_metrics(store: Arc<FileStore>) -> dfs_core::Result<String> {
+    let (info, is_registered) = store.status().await?;
+    Ok(metrics::store_text(&info, is_registered))
 }
 
 /// Renews the certificate of a file store whenever it is due.
-async fn keep_certified(joined: Arc<StoreIdentity>, keeper: Arc<FileStore>) {
+async fn keep_certified(joined: Arc<StoreIdentity>, store: Arc<FileStore>) {
     loop {
-        if let Some(names) = keeper.leader() {
+        if let Some(names) = store.leader() {
             match joined.renew(&names).await {
                 Ok(true) => tracing::info!("the certificate was renewed"),
                 Ok(false) => {}
@@ -167,7 +167,7 @@ pub async fn replicas(options: &Options, leading: &Leadership) -> Result<Arc<Rep
 }
 
 /// Starts the name server's cluster tasks; `None` if it does not listen on TCP.
-pub async fn sharing(
+pub async fn start_cluster(
     options: &Options,
     server: &Arc<NameServer>,
     data: &DataDir,
@@ -190,10 +190,10 @@ pub async fn sharing(
     if options.cluster.role == Role::All {
         let leaders = LeaderDiscovery::Listed(vec![address]);
         let objects = server.objects.local().clone();
-        let keeper = keeper(options, data, objects, leaders, peers)?;
-        cluster.has(keeper.clone());
-        tasks.spawn("file store", keeper.clone().keep_reporting());
-        own = Some(keeper);
+        let store = open_store(options, data, objects, leaders, peers)?;
+        cluster.set_own_store(store.clone());
+        tasks.spawn("file store", store.clone().keep_reporting());
+        own = Some(store);
     }
     tasks.spawn("naming", cluster.clone().keep_naming());
     if cluster.is_shared() {

@@ -96,7 +96,7 @@ pub(super) struct Namer {
 }
 
 impl Namer {
-    /// See [`Cluster::got`](super::Cluster::got).
+    /// See [`Cluster::record_replica`](super::Cluster::record_replica).
     pub(super) async fn record_replica(
         self: &Arc<Self>,
         store: &str,
@@ -289,7 +289,7 @@ impl Namer {
     }
 
     /// Applies a tombstone to the namespace, unless the file has been changed since it was written.
-    pub(super) async fn was_deleted(&self, path: &str, deleted: u64) -> Result<()> {
+    pub(super) async fn apply_tombstone(&self, path: &str, deleted: u64) -> Result<()> {
         let _alone = self.queue.lock(path).await;
         self.remove_deleted(path, deleted).await
     }

@@ -20,7 +20,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The highest numbers in use.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Highest {
+pub struct HighestNumbers {
     pub ino: u64,
     pub content_version: u64,
     pub replica_version: u64,
@@ -49,7 +49,7 @@ struct Listing {
     /// The parts of records, with their lengths.
     parts: Vec<(ObjectName, u64)>,
     has_replicas: bool,
-    highest: Highest,
+    highest: HighestNumbers,
 }
 
 /// The state of all stores that could be reached.
@@ -57,7 +57,7 @@ pub struct Survey {
     peers: Peers,
     /// `None` if no store knows its file system.
     pub id: Option<FileSystemId>,
-    pub highest: Highest,
+    pub highest: HighestNumbers,
     records: Records,
     /// The membership as of the latest leader that any store has heard of. Older lists may name
     /// stores that were decommissioned since.

@@ -10,7 +10,7 @@ fn silent_stores_expire_and_weights_follow_free_space() {
         ..StoreInfo::default()
     };
     let mut registry = StoreRegistry::default();
-    assert!(!registry.seen(info("a", 1), at(0)));
+    assert!(!registry.record_heartbeat(info("a", 1), at(0)));
     registry.enter(info("a", 800), at(0));
     registry.enter(info("b", 200), at(0));
     registry.enter(info("c", 0), at(0));
@@ -19,10 +19,10 @@ fn silent_stores_expire_and_weights_follow_free_space() {
     assert_eq!(weights(&registry), [8, 2, 0]);
     registry.draining.insert("a".into());
     assert_eq!(weights(&registry), [0, 2, 0]);
-    assert!(registry.seen(info("a", 800), at(20)));
+    assert!(registry.record_heartbeat(info("a", 800), at(20)));
     assert!(!registry.is_settled(at(299)) && registry.is_settled(at(300)));
     assert_eq!(
-        (registry.gone(at(31)), registry.count()),
+        (registry.remove_expired(at(31)), registry.count()),
         (vec!["b".to_owned(), "c".to_owned()], 1)
     );
     assert!(!registry.is_settled(at(300)), "two stores expired");
@@ -43,7 +43,7 @@ fn any_other_failure_overrides_maintenance_until_the_store_returns() {
         registry.enter(info("a", 9), at(0));
         registry.enter(info("b", 9), at(20));
         assert!(!registry.defers_repair(), "no store is down");
-        assert!(registry.gone(at(31)) == ["a"] && registry.defers_repair());
+        assert!(registry.remove_expired(at(31)) == ["a"] && registry.defers_repair());
         registry
     };
     for (copies, is_deferred) in [(9, true), (0, false)] {
@@ -53,13 +53,13 @@ fn any_other_failure_overrides_maintenance_until_the_store_returns() {
         assert_eq!(registry.defers_repair(), is_deferred);
     }
     let mut registry = during_downtime();
-    assert_eq!(registry.gone(at(51)), ["b"]);
+    assert_eq!(registry.remove_expired(at(51)), ["b"]);
     registry.abandon("b");
     registry.forget_failure();
     assert!(registry.is_maintenance_overridden());
     registry.enter(info("a", 9), at(60));
     registry.forget_failure();
-    assert!(registry.gone(at(91)) == ["a"] && registry.defers_repair());
+    assert!(registry.remove_expired(at(91)) == ["a"] && registry.defers_repair());
 }
 
 #[test]
@@ -96,12 +96,12 @@ fn regression_replicas_of_a_store_with_a_faulty_disk_stop_counting() {
     let mut registry = three_stores();
     for now in [30, 31] {
         assert!(registry.stores_for_repair(seconds(now - 1)).iter().all(|it| !it.is_leaving));
-        assert_eq!(registry.gone(seconds(now - 1)), [""; 0]);
-        registry.seen(reporting("a", StoreCondition::Healthy), seconds(now));
-        registry.seen(reporting("b", StoreCondition::ReadOnly), seconds(now));
-        registry.seen(reporting("c", StoreCondition::Failed), seconds(now));
+        assert_eq!(registry.remove_expired(seconds(now - 1)), [""; 0]);
+        registry.record_heartbeat(reporting("a", StoreCondition::Healthy), seconds(now));
+        registry.record_heartbeat(reporting("b", StoreCondition::ReadOnly), seconds(now));
+        registry.record_heartbeat(reporting("c", StoreCondition::Failed), seconds(now));
     }
-    assert_eq!(registry.gone(seconds(31)), ["c"]);
+    assert_eq!(registry.remove_expired(seconds(31)), ["c"]);
     let stores = registry.stores_for_repair(seconds(31));
     assert_eq!(
         Vec::from_iter(stores.iter().map(|it| (it.weight, it.is_leaving))),
@@ -119,7 +119,7 @@ fn impaired_store_loses_its_weight_only_while_enough_others_work() {
         Vec::from_iter(registry.infos().iter().map(|info| info.weight))
     };
     assert_eq!([weights(&["a"]), weights(&["a", "b"])], [[0, 8, 8], [8, 8, 8]]);
-    registry.seen(reporting("a", StoreCondition::Healthy), seconds(6));
+    registry.record_heartbeat(reporting("a", StoreCondition::Healthy), seconds(6));
     registry.mark_unresponsive(&[], "c", seconds(7));
     assert_eq!(["a", "b", "c"].map(|store| registry.is_down(store)), [false, true, false]);
 }

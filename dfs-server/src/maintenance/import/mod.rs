@@ -4,7 +4,7 @@
 //! partial file and the next start resumes with the missing ones. Directory attributes are set
 //! last, because creating entries changes their times.
 
-mod note;
+mod record;
 mod source;
 
 use crate::nameserver::NameServer;
@@ -16,7 +16,7 @@ use dfs_core::attr::{Attr, Kind, SetTime};
 use dfs_core::name::Name;
 use dfs_core::{Code, FsError, Result};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use note::Note;
+use record::ImportRecord;
 use source::{Content, Item, attributes, failed};
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::ffi::OsStrExt;
@@ -25,34 +25,34 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Files imported concurrently, so that they share disk flushes. Each uses up to 8 MiB of memory.
-const AT_ONCE: usize = 48;
+const CONCURRENT_FILES: usize = 48;
 /// Directories whose listings are held in memory at a time.
 const DIRECTORIES: usize = 256;
 /// Progress is logged after this many files.
 const REPORT: u64 = 10_000;
 
-/// Imports `wanted` unless it was imported before. Fails as [`note::imports`], or with the path of
+/// Imports `wanted` unless it was imported before. Fails as [`record::imports`], or with the path of
 /// a file that cannot be read or stored.
 pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>) -> Result<()> {
-    let note = data.import()?.map(|bytes| Note::decode(&bytes)).transpose()?;
+    let record = data.import()?.map(|bytes| ImportRecord::decode(&bytes)).transpose()?;
     let absolute = |path| std::path::absolute(path).map_err(|error| failed(path, &error));
     let wanted = wanted.map(absolute).transpose()?;
     let user = User { who: Credentials::root(), client: "import".into() };
     let import = Import { paths: Paths::own(server.clone()), user };
-    let is_empty = wanted.is_none() || import.inside(&Vec::new()).await?.is_empty();
-    let imports = note::imports(note.as_ref(), wanted.as_deref(), is_empty)?;
+    let is_empty = wanted.is_none() || import.existing_entries(&Vec::new()).await?.is_empty();
+    let imports = record::imports(record.as_ref(), wanted.as_deref(), is_empty)?;
     let Some(source) = wanted.filter(|_| imports) else { return Ok(()) };
     check_apart(&source, data.path())?;
-    let mut note = Note { done: false, source };
-    data.note_import(&note.encode())?;
-    tracing::info!("importing the files of {}", note.source.display());
-    let files = import.all(&note.source).await?;
+    let mut record = ImportRecord { done: false, source };
+    data.note_import(&record.encode())?;
+    tracing::info!("importing the files of {}", record.source.display());
+    let files = import.import_tree(&record.source).await?;
     let session =
         EphemeralSession::open_unsquashed(server, import.user.who.clone(), &import.user.client)?;
     server.flush_for(&session.caller()).await?;
-    note.done = true;
-    data.note_import(&note.encode())?;
-    tracing::info!(files, "imported the files of {}", note.source.display());
+    record.done = true;
+    data.note_import(&record.encode())?;
+    tracing::info!(files, "imported the files of {}", record.source.display());
     Ok(())
 }
 
@@ -79,7 +79,7 @@ struct Import {
 }
 
 /// An entry to import.
-struct Offer {
+struct ImportEntry {
     from: PathBuf,
     to: Vec<Name>,
     item: Item,
@@ -87,13 +87,13 @@ struct Offer {
     there: Option<Attr>,
 }
 
-impl Offer {
+impl ImportEntry {
     fn place(&self) -> Place {
         Place::Path(self.to.clone())
     }
 
     /// Whether the file or link is already imported, ignoring extended attributes.
-    fn is_there(&self) -> bool {
+    fn is_imported(&self) -> bool {
         let Some(there) = &self.there else { return false };
         let (meta, set) = (&self.item.meta, attributes(&self.item.meta));
         let kind = if meta.is_symlink() { Kind::Symlink } else { Kind::File };
@@ -106,31 +106,31 @@ impl Offer {
 
 impl Import {
     /// Imports a tree and returns the number of files.
-    async fn all(&self, source: &Path) -> Result<u64> {
+    async fn import_tree(&self, source: &Path) -> Result<u64> {
         let (mut left, mut files) = (vec![(source.to_path_buf(), Vec::new())], 0);
-        let (mut dirs, mut linked) = (Vec::new(), BTreeMap::<_, Vec<Offer>>::new());
+        let (mut dirs, mut linked) = (Vec::new(), BTreeMap::<_, Vec<ImportEntry>>::new());
         while !left.is_empty() {
             let some = left.split_off(left.len().saturating_sub(DIRECTORIES));
-            let found: Vec<Vec<Offer>> = stream::iter(some)
-                .map(|(from, to)| self.offers(from, to))
-                .buffered(AT_ONCE)
+            let found: Vec<Vec<ImportEntry>> = stream::iter(some)
+                .map(|(from, to)| self.entries(from, to))
+                .buffered(CONCURRENT_FILES)
                 .try_collect()
                 .await?;
-            let (links, others): (Vec<Offer>, Vec<Offer>) = found
+            let (links, others): (Vec<ImportEntry>, Vec<ImportEntry>) = found
                 .into_iter()
                 .flatten()
-                .partition(|offer| offer.item.meta.is_file() && offer.item.meta.nlink() > 1);
-            for offer in links {
-                let file = (offer.item.meta.dev(), offer.item.meta.ino());
-                linked.entry(file).or_default().push(offer);
+                .partition(|entry| entry.item.meta.is_file() && entry.item.meta.nlink() > 1);
+            for entry in links {
+                let file = (entry.item.meta.dev(), entry.item.meta.ino());
+                linked.entry(file).or_default().push(entry);
             }
             let mut taken = stream::iter(others)
-                .map(async |offer| self.take(&offer).await.map(|()| offer))
-                .buffer_unordered(AT_ONCE);
-            while let Some(offer) = taken.next().await.transpose()? {
-                if offer.item.meta.is_dir() {
-                    left.push((offer.from.clone(), offer.to.clone()));
-                    dirs.push(offer);
+                .map(async |entry| self.import_entry(&entry).await.map(|()| entry))
+                .buffer_unordered(CONCURRENT_FILES);
+            while let Some(entry) = taken.next().await.transpose()? {
+                if entry.item.meta.is_dir() {
+                    left.push((entry.from.clone(), entry.to.clone()));
+                    dirs.push(entry);
                 } else {
                     files += 1;
                     if files % REPORT == 0 {
@@ -140,38 +140,39 @@ impl Import {
             }
         }
         let mut taken = stream::iter(linked.into_values())
-            .map(async |names| self.take_linked(&names).await)
-            .buffer_unordered(AT_ONCE);
+            .map(async |names| self.import_linked(&names).await)
+            .buffer_unordered(CONCURRENT_FILES);
         while taken.next().await.transpose()?.is_some() {
             files += 1;
         }
-        let dirs = stream::iter(dirs).map(Ok).try_for_each_concurrent(AT_ONCE, async |dir| {
-            self.dress(&dir.from, &dir.place(), &dir.item).await
-        });
+        let dirs =
+            stream::iter(dirs).map(Ok).try_for_each_concurrent(CONCURRENT_FILES, async |dir| {
+                self.set_directory_attrs(&dir.from, &dir.place(), &dir.item).await
+            });
         dirs.await?;
         let meta = source.metadata().map_err(|error| failed(source, &error))?;
         let xattrs = source::xattrs(source).map_err(|error| failed(source, &error))?;
         let root = Item { name: Default::default(), meta, xattrs };
-        self.dress(source, &Place::Path(Vec::new()), &root).await?;
+        self.set_directory_attrs(source, &Place::Path(Vec::new()), &root).await?;
         Ok(files)
     }
 
     /// The entries of a source directory, each with its existing counterpart.
-    async fn offers(&self, from: PathBuf, to: Vec<Name>) -> Result<Vec<Offer>> {
+    async fn entries(&self, from: PathBuf, to: Vec<Name>) -> Result<Vec<ImportEntry>> {
         let dir = from.clone();
         let items = self.paths.server().spawn_blocking(async move { source::inside(&dir) });
         let cut = |_| FsError::new(Code::Io, "reading a directory was interrupted");
-        let (items, mut there) = (items.await.map_err(cut)??, self.inside(&to).await?);
-        let offer = |item: Item| {
+        let (items, mut there) = (items.await.map_err(cut)??, self.existing_entries(&to).await?);
+        let entry = |item: Item| {
             let (mut to, name) = (to.clone(), item.name.as_bytes());
             to.push(Name::new(name)?);
-            Ok(Offer { from: from.join(&item.name), to, there: there.remove(name), item })
+            Ok(ImportEntry { from: from.join(&item.name), to, there: there.remove(name), item })
         };
-        items.into_iter().map(offer).collect()
+        items.into_iter().map(entry).collect()
     }
 
     /// The entries of a destination directory.
-    async fn inside(&self, dir: &[Name]) -> Result<HashMap<Vec<u8>, Attr>> {
+    async fn existing_entries(&self, dir: &[Name]) -> Result<HashMap<Vec<u8>, Attr>> {
         let (place, filter) = (Place::Path(dir.to_vec()), Filter::new(false, "")?);
         let (mut found, mut after) = (HashMap::new(), Vec::new());
         loop {
@@ -186,52 +187,52 @@ impl Import {
     }
 
     /// Imports one entry. A directory is only created, without contents or attributes.
-    async fn take(&self, offer: &Offer) -> Result<()> {
-        let (kind, place) = (offer.item.meta.file_type(), offer.place());
+    async fn import_entry(&self, entry: &ImportEntry) -> Result<()> {
+        let (kind, place) = (entry.item.meta.file_type(), entry.place());
         let taken = async {
             if kind.is_dir() {
-                if offer.there.as_ref().is_none_or(|there| there.kind != Kind::Directory) {
+                if entry.there.as_ref().is_none_or(|there| there.kind != Kind::Directory) {
                     self.paths.make_dir(&self.user, &place, 0o700, false).await?;
                 }
             } else if kind.is_symlink() {
-                if offer.there.is_none() {
-                    let target = offer.from.read_link().map_err(|e| failed(&offer.from, &e))?;
+                if entry.there.is_none() {
+                    let target = entry.from.read_link().map_err(|e| failed(&entry.from, &e))?;
                     let target = target.as_os_str().as_bytes().to_vec();
                     self.paths.make_link(&self.user, &place, target).await?;
                 }
-                if !offer.is_there() {
-                    let set = attributes(&offer.item.meta);
+                if !entry.is_imported() {
+                    let set = attributes(&entry.item.meta);
                     self.paths.set(&self.user, &place, set).await?;
                 }
             } else if kind.is_file() {
-                self.store(offer, &place).await?;
+                self.store(entry, &place).await?;
             } else {
-                tracing::warn!("skipping the special file {}", offer.from.display());
+                tracing::warn!("skipping the special file {}", entry.from.display());
             }
             Ok(())
         };
-        taken.await.map_err(|error| about(&offer.from, error))
+        taken.await.map_err(|error| with_path(&entry.from, error))
     }
 
-    async fn store(&self, offer: &Offer, place: &Place) -> Result<()> {
-        if !offer.is_there() {
-            let (server, meta) = (self.paths.server().clone(), &offer.item.meta);
+    async fn store(&self, entry: &ImportEntry, place: &Place) -> Result<()> {
+        if !entry.is_imported() {
+            let (server, meta) = (self.paths.server().clone(), &entry.item.meta);
             let set = attributes(meta);
             let mtime = match set.mtime {
                 Some(SetTime::To(mtime)) => Some(mtime),
                 _ => None,
             };
             let how = StoreOptions { mode: 0o600, mtime, set, ..StoreOptions::default() };
-            let mut content = Content::new(server, offer.from.clone(), meta.len());
+            let mut content = Content::new(server, entry.from.clone(), meta.len());
             Box::pin(self.paths.store(&self.user, place, how, &mut content)).await?;
         }
-        self.set_xattrs(place, &offer.item).await
+        self.set_xattrs(place, &entry.item).await
     }
 
     /// Imports a file with several hard links.
-    async fn take_linked(&self, names: &[Offer]) -> Result<()> {
+    async fn import_linked(&self, names: &[ImportEntry]) -> Result<()> {
         let Some((first, others)) = names.split_first() else { return Ok(()) };
-        self.take(first).await?;
+        self.import_entry(first).await?;
         let file = first.place();
         let ino = self.paths.stat(&self.user, &file).await?.ino;
         for other in others {
@@ -244,18 +245,18 @@ impl Import {
                 }
                 self.paths.link(&self.user, &file, &place).await.map(drop)
             };
-            linked.await.map_err(|error| about(&other.from, error))?;
+            linked.await.map_err(|error| with_path(&other.from, error))?;
         }
         Ok(())
     }
 
     /// Sets the attributes of a directory.
-    async fn dress(&self, from: &Path, place: &Place, item: &Item) -> Result<()> {
+    async fn set_directory_attrs(&self, from: &Path, place: &Place, item: &Item) -> Result<()> {
         let dressed = async {
             self.paths.set(&self.user, place, attributes(&item.meta)).await?;
             self.set_xattrs(place, item).await
         };
-        dressed.await.map_err(|error| about(from, error))
+        dressed.await.map_err(|error| with_path(from, error))
     }
 
     async fn set_xattrs(&self, place: &Place, item: &Item) -> Result<()> {
@@ -267,7 +268,7 @@ impl Import {
 }
 
 /// Adds the path to an error message that lacks it.
-fn about(path: &Path, error: FsError) -> FsError {
+fn with_path(path: &Path, error: FsError) -> FsError {
     let named = path.display().to_string();
     if error.message.contains(&named) {
         return error;

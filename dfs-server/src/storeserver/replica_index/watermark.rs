@@ -95,8 +95,8 @@ mod tests {
 
     #[test]
     fn watermark_keeps_covered_replicas_only_up_to_its_own_version() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("copies.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("copies.db");
         drop(index(&path));
         let index = ReplicaIndex::open(&path).unwrap();
         assert_eq!(versions(index.page("")), ["/gone 6", "/new 5", "/renewed 9", "1.2.3 9"]);
@@ -111,8 +111,8 @@ mod tests {
 
     #[test]
     fn expiry_spares_objects_tombstones_and_rewritten_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let index = index(&folder.path().join("copies.db"));
+        let dir = tempfile::tempdir().unwrap();
+        let index = index(&dir.path().join("copies.db"));
         let names = [("1.2.3", 0), ("/renewed", 3), ("/new", 4), ("/gone", 6)];
         index.expire(&names.map(|(name, born)| entry(name, 9, born))).unwrap();
         assert_eq!(versions(index.page("")), ["/gone 6", "/new 5", "1.2.3 9"]);
@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn earlier_release_finds_no_covered_replica_below_minver() {
         for has_minver in [false, true] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("copies.db");
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("copies.db");
             if has_minver {
                 ReplicaIndex::open(&path).unwrap().raise_number(LEGACY_MINVER, 1).unwrap();
             }

@@ -56,8 +56,8 @@ async fn write(names: &Server, store: &Server, name: Option<ObjectName>, len: u6
 
 #[tokio::test]
 async fn upload_commits_only_its_own_complete_objects() {
-    let folder = tempfile::tempdir().unwrap();
-    let (names, stores) = site(folder.path(), 3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (names, stores) = site(dir.path(), 3).await;
     let begin = async || {
         let mut upload = Upload::start(names.channel(), header("f")).await.unwrap();
         let object = upload.reserve(LEN).await.unwrap().object;
@@ -96,8 +96,8 @@ async fn upload_commits_only_its_own_complete_objects() {
 
 #[tokio::test]
 async fn objects_of_an_upload_are_kept_until_it_is_abandoned() {
-    let folder = tempfile::tempdir().unwrap();
-    let (names, stores) = site(folder.path(), 3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (names, stores) = site(dir.path(), 3).await;
     let mut upload = Upload::start(names.channel(), header("f")).await.unwrap();
     let object = upload.reserve(LEN).await.unwrap().object;
     write(&names, &stores[0], object, LEN).await;

@@ -1,6 +1,6 @@
 //! What file stores do on their own while there is no leader.
 
-use super::site::{Server, get, have_made_up_for, put, site, until};
+use super::site::{Server, get, put, site, until, until_rereplicated};
 use super::{bytes, object_files};
 use dfs_core::Code;
 use dfs_core::limits::STRIPE_UNIT;
@@ -10,8 +10,8 @@ use std::path::Path;
 
 /// A cluster in which every store knows all others. A store learns of those that registered after
 /// it only with its next heartbeat.
-async fn converged_site(folder: &Path, count: usize) -> (Server, Vec<Server>) {
-    let (names, stores) = site(folder, count).await;
+async fn converged_site(dir: &Path, count: usize) -> (Server, Vec<Server>) {
+    let (names, stores) = site(dir, count).await;
     for store in &stores {
         until("the store knows its peers", async || {
             let listed = store.store().list_files_and_tombstones(ListCopiesReq::default()).await;
@@ -29,8 +29,8 @@ async fn knows_deletion(store: &Server, path: &str) -> bool {
 
 #[tokio::test]
 async fn deletion_reaches_all_stores_while_no_name_server_leads() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut names, mut stores) = converged_site(folder.path(), 4).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut names, mut stores) = converged_site(dir.path(), 4).await;
     let place = put(&names, "/f", b"deleted").await;
     put(&names, "/g", b"kept").await;
     let at = |address: &str| stores.iter().position(|store| store.address == address).unwrap();
@@ -69,23 +69,23 @@ async fn deletion_reaches_all_stores_while_no_name_server_leads() {
 
 #[tokio::test]
 async fn replicas_are_restored_while_no_name_server_leads() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut names, mut stores) = converged_site(folder.path(), 4).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut names, mut stores) = converged_site(dir.path(), 4).await;
     let written = bytes(STRIPE_UNIT + 3, 9);
     let place = put(&names, "/kept", &written).await;
     names.kill();
     let lost = stores.iter().position(|store| store.address == place.stores[0]).unwrap();
     stores[lost].kill();
-    have_made_up_for(&place.stores[0], &stores, &written).await;
+    until_rereplicated(&place.stores[0], &stores, &written).await;
 }
 
 #[tokio::test]
 async fn corrupt_and_lost_replicas_are_repaired_without_a_reader() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut names, mut stores) = converged_site(folder.path(), 3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut names, mut stores) = converged_site(dir.path(), 3).await;
     put(&names, "/f", &bytes(STRIPE_UNIT, 5)).await;
     put(&names, "/g", &bytes(100, 6)).await;
-    let files = object_files(&folder.path().join("store1/objects"));
+    let files = object_files(&dir.path().join("store1/objects"));
     let whole: Vec<_> = files.iter().map(|file| std::fs::read(file).unwrap()).collect();
     let large = whole.iter().position(|whole| whole.len() > 1000).unwrap();
     for without_names in [false, true] {

@@ -9,7 +9,7 @@ use dfs_core::Code;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_proto::call::Reply;
 use dfs_proto::v1::*;
-use site::{get, have_made_up_for, put, site, until};
+use site::{get, put, site, until, until_rereplicated};
 use std::path::{Path, PathBuf};
 
 fn bytes(len: u64, seed: u8) -> Vec<u8> {
@@ -18,8 +18,8 @@ fn bytes(len: u64, seed: u8) -> Vec<u8> {
 
 #[tokio::test]
 async fn file_is_on_every_store_of_its_chain_and_is_listed() {
-    let folder = tempfile::tempdir().unwrap();
-    let (names, stores) = site(folder.path(), 4).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (names, stores) = site(dir.path(), 4).await;
     for (path, len) in [("/a/b.txt", 5), ("/large", STRIPE_UNIT * 2 + 7), ("/empty", 0)] {
         let written = bytes(len, 1);
         let place = put(&names, path, &written).await;
@@ -49,8 +49,8 @@ async fn file_is_on_every_store_of_its_chain_and_is_listed() {
 
 #[tokio::test]
 async fn deleted_file_is_gone_everywhere_and_stays_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let (names, mut stores) = site(folder.path(), 3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (names, mut stores) = site(dir.path(), 3).await;
     put(&names, "/f", b"one").await;
     put(&names, "/f", b"two!").await;
     assert_eq!(get(&stores[0].address, "/f").await.unwrap().1, b"two!");
@@ -74,8 +74,8 @@ async fn deleted_file_is_gone_everywhere_and_stays_so() {
 
 #[tokio::test]
 async fn lost_replicas_are_restored_and_names_outlive_the_name_server() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut names, mut stores) = site(folder.path(), 4).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut names, mut stores) = site(dir.path(), 4).await;
     let written = bytes(STRIPE_UNIT + 3, 9);
     let place = put(&names, "/kept", &written).await;
     names.kill();
@@ -84,24 +84,24 @@ async fn lost_replicas_are_restored_and_names_outlive_the_name_server() {
     assert_eq!(get(&place.stores[1], "/kept").await.unwrap().1, written);
     stores[lost].kill();
     names.begin();
-    have_made_up_for(&place.stores[0], &stores, &written).await;
+    until_rereplicated(&place.stores[0], &stores, &written).await;
 }
 
 /// The files of a store's objects.
-fn object_files(folder: &Path) -> Vec<PathBuf> {
-    let below = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn object_files(dir: &Path) -> Vec<PathBuf> {
+    let below = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let below = below.filter(|path| !path.ends_with("identity"));
     below.flat_map(|path| if path.is_dir() { object_files(&path) } else { vec![path] }).collect()
 }
 
 #[tokio::test]
 async fn corrupt_replica_is_repaired_and_a_drained_store_is_emptied() {
-    let folder = tempfile::tempdir().unwrap();
-    let (names, stores) = site(folder.path(), 4).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (names, stores) = site(dir.path(), 4).await;
     let written = bytes(STRIPE_UNIT, 5);
     let place = put(&names, "/f", &written).await;
     let bad = stores.iter().position(|store| store.address == place.stores[1]).unwrap();
-    let files = object_files(&folder.path().join(format!("store{bad}/objects")));
+    let files = object_files(&dir.path().join(format!("store{bad}/objects")));
     let [object] = &files[..] else { panic!("{files:?}") };
     let whole = std::fs::read(object).unwrap();
     let mut damaged = whole.clone();
@@ -135,11 +135,11 @@ async fn find(names: &site::Server) -> Result<Vec<Holders>, Code> {
 
 #[tokio::test]
 async fn object_is_missing_only_after_all_stores_have_reported() {
-    let folder = tempfile::tempdir().unwrap();
-    let (names, _stores) = site(folder.path(), 2).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (names, _stores) = site(dir.path(), 2).await;
     assert!(matches!(find(&names).await, Err(Code::Grace(_))));
     let args = ["--role", "store", "--name-server", &names.address];
-    let _third = site::Server::start(folder.path().join("third"), &args);
+    let _third = site::Server::start(dir.path().join("third"), &args);
     until("no store has the object", async || {
         (find(&names).await == Ok(vec![Holders::default()])).then_some(())
     })
@@ -148,9 +148,9 @@ async fn object_is_missing_only_after_all_stores_have_reported() {
 
 #[tokio::test]
 async fn regression_next_name_server_waits_for_the_last_members_and_keeps_draining() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // One store more than the configured number.
-    let (mut names, mut stores) = site(folder.path(), 4).await;
+    let (mut names, mut stores) = site(dir.path(), 4).await;
     let request = DrainReq { store: stores[0].address.clone(), undo: false };
     names.names().drain(request).await.unwrap().into_inner().into_result().unwrap();
     names.kill();
@@ -170,8 +170,8 @@ async fn regression_next_name_server_waits_for_the_last_members_and_keeps_draini
 
 #[tokio::test]
 async fn regression_object_whose_chain_fails_is_listed_so_that_it_can_be_collected() {
-    let folder = tempfile::tempdir().unwrap();
-    let (names, stores) = site(folder.path(), 3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (names, stores) = site(dir.path(), 3).await;
     let version = put(&names, "/f", b"one").await.version;
     // The next store fails only after the data has arrived at the first.
     let next = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

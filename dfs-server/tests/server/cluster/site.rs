@@ -18,7 +18,7 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 pub struct Server {
     pub address: String,
     pub args: Vec<String>,
-    pub folder: PathBuf,
+    pub data_dir: PathBuf,
     /// The value of `DFS_TEST_TIMERS`.
     timers: Option<&'static str>,
     child: Option<Child>,
@@ -36,25 +36,26 @@ pub fn free_address() -> String {
 }
 
 impl Server {
-    /// Starts a server on the data directory `folder`, which may have been used before.
-    pub fn start(folder: PathBuf, args: &[&str]) -> Server {
-        Server::with_timers(folder, args, None)
+    /// Starts a server on the data directory `data_dir`, which may have been used before.
+    pub fn start(data_dir: PathBuf, args: &[&str]) -> Server {
+        Server::with_timers(data_dir, args, None)
     }
 
     /// Like [`Server::start`], with shortened timers.
-    pub fn with_timers(folder: PathBuf, args: &[&str], timers: Option<&'static str>) -> Server {
+    pub fn with_timers(data_dir: PathBuf, args: &[&str], timers: Option<&'static str>) -> Server {
         let args = args.iter().map(|arg| arg.to_string()).collect();
-        let mut server = Server { address: free_address(), args, folder, timers, child: None };
+        let mut server = Server { address: free_address(), args, data_dir, timers, child: None };
         server.begin();
         server
     }
 
     /// Starts the process, with the same address and directory as before.
     pub fn begin(&mut self) {
-        let log = File::options().create(true).append(true).open(self.folder.with_extension("log"));
+        let log =
+            File::options().create(true).append(true).open(self.data_dir.with_extension("log"));
         let child = Command::new(env!("CARGO_BIN_EXE_dfs-server"))
             .arg("--data")
-            .arg(&self.folder)
+            .arg(&self.data_dir)
             .args(["--listen", &self.address])
             .args(&self.args)
             .envs(self.timers.map(|timers| ("DFS_TEST_TIMERS", timers)))
@@ -71,7 +72,7 @@ impl Server {
 
     /// Everything that it has logged.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.with_extension("log")).unwrap_or_default()
+        std::fs::read_to_string(self.data_dir.with_extension("log")).unwrap_or_default()
     }
 
     /// Starts it again, requires that it exits with 1, and returns the last line of its log.
@@ -137,11 +138,11 @@ pub async fn until<T, A: Future<Output = Option<T>>>(what: &str, mut ask: impl F
 }
 
 /// Starts a name server that is configured for three stores, and `count` registered stores.
-pub async fn site(folder: &std::path::Path, count: usize) -> (Server, Vec<Server>) {
-    let names = Server::start(folder.join("names"), &["--role", "name", "--num-file-servers", "3"]);
+pub async fn site(dir: &std::path::Path, count: usize) -> (Server, Vec<Server>) {
+    let names = Server::start(dir.join("names"), &["--role", "name", "--num-file-servers", "3"]);
     let store = |i| {
         let args = ["--role", "store", "--name-server", &names.address];
-        Server::start(folder.join(format!("store{i}")), &args)
+        Server::start(dir.join(format!("store{i}")), &args)
     };
     let stores: Vec<_> = (0..count).map(store).collect();
     until("all stores are registered", async || {
@@ -184,7 +185,7 @@ pub async fn get(store: &str, path: &str) -> dfs_core::Result<(CopyHeader, Vec<u
 
 /// Waits until the surviving stores have three replicas of the two-object file `/kept`, and reads
 /// each.
-pub async fn have_made_up_for(lost: &str, stores: &[Server], written: &[u8]) {
+pub async fn until_rereplicated(lost: &str, stores: &[Server], written: &[u8]) {
     let others: Vec<_> = stores.iter().filter(|store| store.address != lost).collect();
     until("three other stores have it", async || {
         let mut copies = 0;

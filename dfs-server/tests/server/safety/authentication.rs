@@ -13,7 +13,7 @@ async fn served_with_authentication(dir: &Path) -> Server {
     let mut server = start(dir, "data", &[]);
     write(&server, &["a"]).await;
     server.kill();
-    assert!(administer("secure", &server.folder).status.success());
+    assert!(administer("secure", &server.data_dir).status.success());
     server.begin();
     assert_requires_authentication(&server).await;
     server.kill();
@@ -29,10 +29,10 @@ async fn assert_requires_authentication(server: &Server) {
 async fn regression_metadata_is_not_served_from_a_directory_without_keys() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = served_with_authentication(dir.path()).await;
-    let (keys, saved) = (server.folder.join("security"), dir.path().join("saved"));
+    let (keys, saved) = (server.data_dir.join("security"), dir.path().join("saved"));
     // As `dfs-server metadata --from` leaves a new directory.
     fs::rename(&keys, &saved).unwrap();
-    fs::write(server.folder.join("format"), "dfs 1\n").unwrap();
+    fs::write(server.data_dir.join("format"), "dfs 1\n").unwrap();
     let refusal = server.refusal().await;
     assert!(refusal.contains("has no directory 'security'"), "{refusal}");
     fs::rename(&saved, &keys).unwrap();
@@ -44,10 +44,10 @@ async fn regression_metadata_is_not_served_from_a_directory_without_keys() {
 async fn new_keys_replace_lost_ones() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = served_with_authentication(dir.path()).await;
-    fs::remove_dir_all(server.folder.join("security")).unwrap();
-    fs::write(server.folder.join("format"), "dfs 1\n").unwrap();
+    fs::remove_dir_all(server.data_dir.join("security")).unwrap();
+    fs::write(server.data_dir.join("format"), "dfs 1\n").unwrap();
     assert!(server.refusal().await.contains("`dfs-server secure`"));
-    assert!(administer("secure", &server.folder).status.success());
+    assert!(administer("secure", &server.data_dir).status.success());
     server.begin();
     assert_requires_authentication(&server).await;
 }

@@ -47,7 +47,7 @@ pub(super) async fn drain(names: &Server, store: &Server) {
 
 fn remove_index(store: &Server) {
     for suffix in ["", "-wal", "-shm"] {
-        let _ = fs::remove_file(store.folder.join(format!("copies.db{suffix}")));
+        let _ = fs::remove_file(store.data_dir.join(format!("copies.db{suffix}")));
     }
 }
 
@@ -60,8 +60,8 @@ async fn stores_refuse_a_name_server_of_another_file_system() {
     two.kill();
     // Without any record, only its contents tell where it belongs.
     remove_index(&two);
-    fs::remove_file(two.folder.join("objects/identity")).unwrap();
-    let right = std::mem::replace(&mut names.folder, dir.path().join("empty"));
+    fs::remove_file(two.data_dir.join("objects/identity")).unwrap();
+    let right = std::mem::replace(&mut names.data_dir, dir.path().join("empty"));
     names.begin();
     two.begin();
     until_logged(&one, &format!("--abandon {own_id}")).await;
@@ -75,7 +75,7 @@ async fn stores_refuse_a_name_server_of_another_file_system() {
     one.args[5] = id(&names).await;
     names.kill();
     one.kill();
-    names.folder = right;
+    names.data_dir = right;
     names.begin();
     until_registered(&names, 1).await;
     two.kill();
@@ -98,7 +98,7 @@ async fn returning_store_restores_needed_replicas_and_quarantines_deleted_ones()
         .await;
         two.kill();
         names.kill();
-        fs::copy(names.folder.join("maxver"), names.folder.join("minver")).unwrap();
+        fs::copy(names.data_dir.join("maxver"), names.data_dir.join("minver")).unwrap();
         if loses_index {
             remove_index(&one);
         }
@@ -108,7 +108,7 @@ async fn returning_store_restores_needed_replicas_and_quarantines_deleted_ones()
         assert_eq!(objects(&one).len(), 2);
         assert_readable(&names, &FILES[..2]).await;
         assert!(client(&names).await.stat("c").await.is_err());
-        assert!(fs::read_dir(one.folder.join("objects/quarantine")).unwrap().count() >= 1);
+        assert!(fs::read_dir(one.data_dir.join("objects/quarantine")).unwrap().count() >= 1);
     }
 }
 
@@ -119,7 +119,12 @@ async fn drain_drops_a_replica_only_after_another_was_verified() {
     // The table still lists these replicas.
     let corrupt = r#"for f in "$1"/objects/*/*/*; do printf X | dd of="$f" bs=1 seek=9 conv=notrunc status=none; done"#;
     assert!(
-        Command::new("sh").args(["-c", corrupt, "sh"]).arg(&two.folder).status().unwrap().success()
+        Command::new("sh")
+            .args(["-c", corrupt, "sh"])
+            .arg(&two.data_dir)
+            .status()
+            .unwrap()
+            .success()
     );
     drain(&names, &one).await;
     until_holds(&one, 0).await;
@@ -142,7 +147,7 @@ async fn stores_reveal_a_rollback_of_the_whole_name_server() {
     until_registered(&names, 2).await;
     write(&names, &["new"]).await;
     names.kill();
-    let newer = std::mem::replace(&mut names.folder, older);
+    let newer = std::mem::replace(&mut names.data_dir, older);
     names.begin();
     until_registered(&names, 2).await;
     client(&names).await.delete("a", false).await.unwrap();
@@ -151,7 +156,7 @@ async fn stores_reveal_a_rollback_of_the_whole_name_server() {
     assert!(!reply.suspended.is_empty() && reply.purged == 0);
     assert!(stores.iter().all(|store| objects(store).len() == FILES.len()));
     names.kill();
-    names.folder = newer;
+    names.data_dir = newer;
     names.begin();
     until_registered(&names, 2).await;
     assert_readable(&names, &["a", "b", "c", "new"]).await;
@@ -178,7 +183,7 @@ async fn restart(store: &mut Server) {
 }
 
 fn copy_directory(from: &Server, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([&from.folder, to]).status().unwrap().success());
+    assert!(Command::new("cp").arg("-a").args([&from.data_dir, to]).status().unwrap().success());
 }
 
 #[tokio::test]
@@ -207,7 +212,7 @@ async fn regression_copy_of_a_running_store_does_not_join() {
     assert!(stores.contains(&moved.address) && !stores.contains(&one.address), "{stores:?}");
     one.begin();
     until_logged(&one, "remove the file 'store-id'").await;
-    fs::remove_file(one.folder.join("store-id")).unwrap();
+    fs::remove_file(one.data_dir.join("store-id")).unwrap();
     restart(&mut one).await;
     assert_eq!(registered(&names).await.len(), 3);
     assert_readable(&names, &FILES).await;
@@ -219,7 +224,8 @@ async fn copy_of_an_empty_store_is_a_new_store() {
     let mut names = start(dir.path(), "names", &["--role=name", "--num-file-servers=2"]);
     names.kill();
     let mut one = store(dir.path(), "one", &names);
-    until("the store has an ID", async || one.folder.join("store-id").exists().then_some(())).await;
+    until("the store has an ID", async || one.data_dir.join("store-id").exists().then_some(()))
+        .await;
     one.kill();
     copy_directory(&one, &dir.path().join("two"));
     let _two = store(dir.path(), "two", &names);

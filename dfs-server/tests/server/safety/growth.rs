@@ -70,7 +70,8 @@ async fn new_store_gets_its_share_at_the_set_rate_and_across_a_restart() {
     let (mut names, mut stores) = cluster(dir.path(), 2, &flags).await;
     write_large(&names, 40).await;
     // The estimate of the remaining bytes comes from heartbeats.
-    let is_current = |all: &StoresRep| all.stores.iter().all(|its| its.stored_bytes >= 40 << 20);
+    let is_current =
+        |all: &StoresRep| all.stores.iter().all(|store| store.stored_bytes >= 40 << 20);
     until_stores(&names, "the stores report all their data", is_current).await;
     stores.push(store(dir.path(), "new", &names));
     let is_moving = |stores: &StoresRep| progress(stores).moved_bytes > 0;
@@ -96,7 +97,7 @@ async fn move_keeps_the_old_replica_if_another_one_is_missing_on_disk() {
     write_large(&names, 40).await;
     // The table still lists these replicas. An obsolete metadata record may vanish meanwhile.
     let mut removal = Command::new("sh");
-    removal.args(["-c", r#"rm -f "$1"/objects/*/*/*"#, "sh"]).arg(&stores[1].folder);
+    removal.args(["-c", r#"rm -f "$1"/objects/*/*/*"#, "sh"]).arg(&stores[1].data_dir);
     assert!(removal.status().unwrap().success() && objects(&stores[1]).is_empty());
     stores.push(store(dir.path(), "new", &names));
     let has_moved = |stores: &StoresRep| progress(stores).moved_bytes >= MIB as u64;

@@ -73,7 +73,7 @@ async fn until_quarantined(server: &Server, count: u64) {
 fn objects(server: &Server) -> Vec<String> {
     let list =
         |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let files = list(server.folder.join("objects")).flat_map(list).flat_map(list);
+    let files = list(server.data_dir.join("objects")).flat_map(list).flat_map(list);
     let names = files.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
     names.filter(|name| name.split('.').next().is_some_and(|ino| ino.len() < 12)).collect()
 }

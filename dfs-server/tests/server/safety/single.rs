@@ -12,14 +12,14 @@ async fn missing_empty_or_foreign_metadata_is_refused_and_changes_nothing() {
     let (own_id, other_id) = (id(&server).await, id(&other).await);
     server.kill();
     other.kill();
-    let (saved, meta) = (dir.path().join("saved"), server.folder.join("meta.db"));
-    copy_metadata(&server.folder, &saved);
+    let (saved, meta) = (dir.path().join("saved"), server.data_dir.join("meta.db"));
+    copy_metadata(&server.data_dir, &saved);
     for has_record in [true, false] {
         fs::remove_file(&meta).unwrap();
         assert!(server.refusal().await.contains("its meta.db is missing"));
         fs::write(&meta, "").unwrap();
         assert!(server.refusal().await.contains("its meta.db is empty"));
-        copy_metadata(&other.folder, &server.folder);
+        copy_metadata(&other.data_dir, &server.data_dir);
         let refusal = server.refusal().await;
         match has_record {
             true => assert!(
@@ -28,9 +28,9 @@ async fn missing_empty_or_foreign_metadata_is_refused_and_changes_nothing() {
             false => assert!(refusal.contains("--abandon unknown"), "{refusal}"),
         }
         // As an earlier release leaves the directory.
-        let _ = fs::remove_file(server.folder.join("objects/identity"));
+        let _ = fs::remove_file(server.data_dir.join("objects/identity"));
     }
-    copy_metadata(&saved, &server.folder);
+    copy_metadata(&saved, &server.data_dir);
     server.begin();
     assert_readable(&server, &["a"]).await;
     assert_eq!(gc(&server, CleanReq::default()).await.suspended, "");
@@ -43,8 +43,8 @@ async fn abandoned_file_system_is_quarantined_and_can_come_back() {
     write(&server, &["a"]).await;
     let (first, saved) = (id(&server).await, dir.path().join("saved"));
     server.kill();
-    copy_metadata(&server.folder, &saved);
-    fs::remove_file(server.folder.join("meta.db")).unwrap();
+    copy_metadata(&server.data_dir, &saved);
+    fs::remove_file(server.data_dir.join("meta.db")).unwrap();
     server.args = vec!["--abandon".into(), "0000000000000001".into()];
     server.refusal().await;
     server.args[1].clone_from(&first);
@@ -52,7 +52,7 @@ async fn abandoned_file_system_is_quarantined_and_can_come_back() {
     until_quarantined(&server, 1).await;
     server.args[1] = id(&server).await;
     server.kill();
-    copy_metadata(&saved, &server.folder);
+    copy_metadata(&saved, &server.data_dir);
     server.begin();
     assert_eq!(client(&server).await.get("a", None).await, Ok(content("a")));
 }
@@ -65,11 +65,11 @@ async fn older_metadata_deletes_nothing_and_newer_metadata_finds_its_data() {
     for (name, saved) in [("old", &older), ("new", &newer)] {
         write(&server, &[name]).await;
         server.kill();
-        copy_metadata(&server.folder, saved);
+        copy_metadata(&server.data_dir, saved);
         server.begin();
     }
     server.kill();
-    copy_metadata(&older, &server.folder);
+    copy_metadata(&older, &server.data_dir);
     server.begin();
     client(&server).await.delete("old", false).await.unwrap();
     until_quarantined(&server, 1).await;
@@ -79,7 +79,7 @@ async fn older_metadata_deletes_nothing_and_newer_metadata_finds_its_data() {
     assert!(reply.suspended.contains("--accept-history"), "a restart does not lift it");
     assert_eq!((reply.removed, reply.purged, status(&server).await.quarantined), (0, 0, 1));
     server.kill();
-    copy_metadata(&newer, &server.folder);
+    copy_metadata(&newer, &server.data_dir);
     server.begin();
     assert_readable(&server, &["old", "new"]).await;
     let reply = gc(&server, CleanReq { accept_history: true, ..CleanReq::default() }).await;

@@ -72,7 +72,7 @@ async fn until_applied(cluster: &Populated) {
 }
 
 fn quarantined(store: &Server) -> usize {
-    fs::read_dir(store.folder.join("objects/quarantine")).map_or(0, Iterator::count)
+    fs::read_dir(store.data_dir.join("objects/quarantine")).map_or(0, Iterator::count)
 }
 
 #[tokio::test]
@@ -136,20 +136,20 @@ async fn rolled_back_store_keeps_its_old_watermark_and_brings_nothing_back() {
     let mut cluster = start(dir.path(), 100).await;
     put(&cluster.names, "/gone", b"data").await;
     renew(&cluster).await;
-    let (current, older) = (cluster.stores[0].folder.clone(), dir.path().join("older"));
+    let (current, older) = (cluster.stores[0].data_dir.clone(), dir.path().join("older"));
     cluster.stores[0].kill();
     assert!(Command::new("cp").arg("-a").args([&current, &older]).status().unwrap().success());
     cluster.stores[0].begin();
     cluster.client().await.delete("gone", false).await.unwrap();
     renew(&cluster).await;
     cluster.stores[0].kill();
-    cluster.stores[0].folder = older;
+    cluster.stores[0].data_dir = older;
     cluster.stores[0].begin();
     renew(&cluster).await;
     let store = &cluster.stores[0];
     assert!(!lists(store, "/gone").await && cluster.client().await.stat("gone").await.is_err());
     assert!(quarantined(store) >= 1, "the object of the deleted file");
-    assert!((0..100).all(|n| object_path(&store.folder, object(0, n)).exists()));
+    assert!((0..100).all(|n| object_path(&store.data_dir, object(0, n)).exists()));
 }
 
 #[tokio::test]
@@ -159,7 +159,7 @@ async fn regression_whole_file_is_replicated_after_minver_has_passed_its_version
     put(&cluster.names, "/kept", b"data").await;
     renew(&cluster).await;
     cluster.stores[0].kill();
-    cluster.stores[0].folder = dir.path().join("new-disk");
+    cluster.stores[0].data_dir = dir.path().join("new-disk");
     cluster.stores[0].begin();
     until("the new disk has the file", async || {
         lists(&cluster.stores[0], "/kept").await.then_some(())
@@ -172,7 +172,7 @@ async fn regression_whole_file_is_replicated_after_minver_has_passed_its_version
 async fn minver_waits_while_a_referenced_object_has_no_replica() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = start(dir.path(), 1000).await;
-    let paths = cluster.stores.each_ref().map(|store| object_path(&store.folder, object(0, 0)));
+    let paths = cluster.stores.each_ref().map(|store| object_path(&store.data_dir, object(0, 0)));
     let content = fs::read(&paths[0]).unwrap();
     cluster.stores.iter_mut().for_each(Server::kill);
     paths.iter().for_each(|path| fs::remove_file(path).unwrap());

@@ -148,7 +148,7 @@ impl Populated {
         client_of(&names).await.admin.status(v1::StatusReq {}).await.unwrap();
         names.kill();
         let files = Vec::from_iter(0..objects / FILE_OBJECTS);
-        fill_metadata(&names.folder, &files);
+        fill_metadata(&names.data_dir, &files);
         fill_store(&dir.join("one"), &files, None);
         fill_store(&dir.join("two"), &files, Some(&dir.join("one")));
         let stores = ["one", "two"]
@@ -183,7 +183,7 @@ impl Populated {
     }
 
     pub fn minver(&self) -> u64 {
-        let text = fs::read_to_string(self.names.folder.join("minver"));
+        let text = fs::read_to_string(self.names.data_dir.join("minver"));
         text.map_or(0, |text| text.trim().parse().unwrap())
     }
 

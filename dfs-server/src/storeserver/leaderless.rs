@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The interval between checks for a missing leader.
-const EVERY: Duration = Duration::from_secs(5);
+const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Creates the missing replicas for which this store is the source.
 pub(super) struct LeaderlessRepair<'a> {
@@ -27,11 +27,11 @@ pub(super) struct LeaderlessRepair<'a> {
 
 impl LeaderlessRepair<'_> {
     /// Runs leaderless repair until the process ends.
-    pub(super) async fn keep_substituting(&self) {
+    pub(super) async fn run(&self) {
         // The live stores at the last complete pass, and whether it waited for a maintenance.
         let mut done = None;
         loop {
-            sleep(EVERY).await;
+            sleep(INTERVAL).await;
             let Some((stores, replicas, width)) = self.view.leaderless_view() else {
                 done = None;
                 continue;
@@ -41,7 +41,7 @@ impl LeaderlessRepair<'_> {
             if state == done {
                 continue;
             }
-            match self.look_after(&stores, replicas, width, is_deferred).await {
+            match self.rereplicate(&stores, replicas, width, is_deferred).await {
                 Ok(made) => {
                     tracing::info!(made, "created replicas without a leader");
                     done = state;
@@ -52,7 +52,7 @@ impl LeaderlessRepair<'_> {
     }
 
     /// Re-replicates the local replicas that have too few copies. Returns the number created.
-    async fn look_after(
+    async fn rereplicate(
         &self,
         stores: &[Store],
         replicas: usize,
@@ -61,19 +61,19 @@ impl LeaderlessRepair<'_> {
     ) -> Result<usize> {
         let (mut pages, mut made) = (self.local.pages(), 0);
         while let Some(page) = pages.recv().await {
-            let mut things = BTreeMap::<String, Holders>::new();
+            let mut by_name = BTreeMap::<String, Holders>::new();
             let page: Vec<Copy> = page?.into_iter().filter(|copy| !copy.tombstone).collect();
             let names: Vec<String> = page.iter().map(|copy| copy.name.clone()).collect();
             let mut add = |store: &str, copy: Copy| {
-                let holders = things.entry(copy.name.clone()).or_default();
+                let holders = by_name.entry(copy.name.clone()).or_default();
                 holders.insert(store.to_owned(), held_from(&copy));
             };
             page.into_iter().for_each(|copy| add(&self.view.address, copy));
             for store in stores.iter().filter(|store| store.address != self.view.address) {
-                let copies = self.having(&store.address, &names).await?;
+                let copies = self.replicas_at(&store.address, &names).await?;
                 copies.into_iter().for_each(|copy| add(&store.address, copy));
             }
-            for (name, holders) in things {
+            for (name, holders) in by_name {
                 let key = Name::parse(&name)?.key(width);
                 let waits = is_deferred && can_await_return(stores, &holders, replicas);
                 for order in repair(stores, key, &holders, replicas, !waits).orders {
@@ -92,7 +92,7 @@ impl LeaderlessRepair<'_> {
     }
 
     /// Another store's replicas and tombstones of these names.
-    async fn having(&self, store: &str, names: &[String]) -> Result<Vec<Copy>> {
+    async fn replicas_at(&self, store: &str, names: &[String]) -> Result<Vec<Copy>> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
