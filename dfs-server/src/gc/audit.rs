@@ -43,7 +43,7 @@ impl Collector {
         });
         let tally = read.await.inspect_err(|error| {
             if matches!(error.code, Code::Io | Code::BadChecksum) {
-                *self.lock_counts() = Counts::Failed(error.clone());
+                *self.counts.lock() = Counts::Failed(error.clone());
             }
         })?;
         // Counts of metadata from an earlier release or an import are incomplete, not wrong.
@@ -65,14 +65,14 @@ impl Collector {
         let wrong = if is_first { 0 } else { differing };
         if wrong > 0 && !repair {
             tracing::error!(wrong, "reference counts disagree with a recount; collection stops");
-            *self.lock_counts() = Counts::Wrong(wrong);
+            *self.counts.lock() = Counts::Wrong(wrong);
             return Ok(Census { tally, wrong });
         }
         if is_first {
             self.server.references.set_counted().await?;
             tracing::info!(objects, "reference counts were computed");
         }
-        if std::mem::replace(&mut *self.lock_counts(), Counts::Verified) != Counts::Verified {
+        if std::mem::replace(&mut *self.counts.lock(), Counts::Verified) != Counts::Verified {
             self.server.activity.expect_garbage();
         }
         Ok(Census { tally, wrong })

@@ -25,7 +25,8 @@ use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
 use dfs_core::collect::Suspects;
 use dfs_core::{FsError, Result};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long objects stay in quarantine by default.
@@ -139,7 +140,7 @@ impl Collector {
 
     /// The result of the last recount.
     pub fn counts(&self) -> Counts {
-        self.lock_counts().clone()
+        self.counts.lock().clone()
     }
 
     /// Why nothing may be deleted until an administrator acts, with the remedy.
@@ -171,10 +172,6 @@ impl Collector {
 
     fn is_ready(&self) -> Result<()> {
         self.server.uploads.knows_uploads().and_then(|()| self.storage.is_ready())
-    }
-
-    fn lock_counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes all commits durable, and tells the witnesses. A leader that was fenced fails here,

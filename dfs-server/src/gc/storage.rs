@@ -5,7 +5,8 @@ use crate::storage::objects::{Entry, ObjectStore, QuarantineEntry, Totals};
 use dfs_core::Result;
 use dfs_core::extent::ObjectName;
 use futures_util::future::BoxFuture;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A disk is short of space when less than this share of it is free.
@@ -69,12 +70,8 @@ pub trait Storage: Send + Sync {
 pub(crate) async fn collect(storage: &dyn Storage) -> Result<Vec<(ObjectName, u64)>> {
     let found = Arc::new(Mutex::new(Vec::new()));
     let shared = found.clone();
-    storage.list(Box::new(move |name, bytes| lock(&shared).push((name, bytes)))).await?;
-    Ok(std::mem::take(&mut *lock(&found)))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    storage.list(Box::new(move |name, bytes| shared.lock().push((name, bytes)))).await?;
+    Ok(std::mem::take(&mut *found.lock()))
 }
 
 /// Whether a disk with this much used and free space is short of space.

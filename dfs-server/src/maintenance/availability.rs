@@ -15,8 +15,9 @@ use crate::storeserver::VERIFY_BATCH_MAX;
 use crate::timers::timers;
 use dfs_core::extent::{ObjectName, Source};
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -101,16 +102,12 @@ impl Monitor {
     /// Records the objects in which the last scrub found corrupt data without an intact replica. A
     /// scan reads no data, so it would miss them.
     pub fn set_corrupt(&self, objects: BTreeSet<ObjectName>) {
-        *self.corrupt() = objects;
-    }
-
-    fn corrupt(&self) -> MutexGuard<'_, BTreeSet<ObjectName>> {
-        self.corrupt.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.corrupt.lock() = objects;
     }
 
     fn replica_summary(&self, cluster: Option<&Arc<Cluster>>) -> ReplicaSummary {
         let cluster = cluster.map(|cluster| (cluster.membership(), cluster.known().missing));
-        ReplicaSummary { cluster, corrupt: self.corrupt().clone() }
+        ReplicaSummary { cluster, corrupt: self.corrupt.lock().clone() }
     }
 
     /// Like [`scan`](Monitor::scan), but regular scrapes do not keep a healthy server scanning.
