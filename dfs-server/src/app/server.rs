@@ -86,14 +86,8 @@ pub fn run(options: &Options) -> Result<()> {
     drop(entered);
     let workers = WorkerPool::start(runtime.handle(), threads)?;
     if options.cluster.role == Role::Store {
-        runtime.block_on(roles::run_store(
-            options,
-            &workers,
-            &data,
-            objects,
-            &mut signals,
-            tasks,
-        ))?;
+        let store = roles::run_store(options, &workers, &data, objects, &mut signals, tasks);
+        runtime.block_on(store)?;
         end_runtime(runtime, workers, tasks);
         tracing::info!("stopped");
         return Ok(());
@@ -176,16 +170,9 @@ async fn start(
     }
     extend_start(Box::pin(import::run(&server, data, options.import.as_deref()))).await?;
     let security = security(options, &server, data).await?;
-    let sharing = roles::start_cluster(
-        options,
-        &server,
-        data,
-        security.as_deref(),
-        &leading,
-        replicas,
-        tasks,
-    )
-    .await?;
+    let auth = security.as_deref();
+    let sharing =
+        roles::start_cluster(options, &server, data, auth, &leading, replicas, tasks).await?;
     let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
     let collector = admission.collector(options, &server, cluster).await?;
     standby.end().await;

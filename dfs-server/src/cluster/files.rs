@@ -36,11 +36,8 @@ impl Cluster {
         // The first store of an earlier release forwards an interrupted stream as a complete one.
         let is_current = |first: &String| self.registry().instance(first).is_some();
         let doubtful = stores.split_first().filter(|(first, _)| !is_current(first));
-        self.namer.queue.expect(
-            &path,
-            version,
-            doubtful.map_or(Vec::new(), |(_, rest)| rest.to_vec()),
-        );
+        let doubtful = doubtful.map_or(Vec::new(), |(_, rest)| rest.to_vec());
+        self.namer.queue.expect(&path, version, doubtful);
         Ok(v1::DoCreateRep { stores, version, ..v1::DoCreateRep::default() })
     }
 

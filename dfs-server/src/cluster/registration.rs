@@ -145,10 +145,8 @@ impl Registration {
 
     async fn enter_replicas(&mut self) -> Result<()> {
         let (store, copies) = (self.info.address.clone(), std::mem::take(&mut self.withheld));
-        self.cluster
-            .inventory
-            .spawn_blocking(move |it| it.replicas.table.add(&store, &copies))
-            .await
+        let inventory = &self.cluster.inventory;
+        inventory.spawn_blocking(move |it| it.replicas.table.add(&store, &copies)).await
     }
 
     /// Completes the registration; `highest` is the highest replica version that the store knows.

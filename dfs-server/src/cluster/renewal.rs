@@ -124,7 +124,7 @@ impl Renewer<'_> {
     }
 
     /// Raises the watermark of a store, and learns the entries that stay below it. False if the
-    /// store does not support a watermark. `generation` is that of the table when the renewal began.
+    /// store has no watermark. `generation` is that of the table when the renewal began.
     async fn raise_watermark(&self, store: &str, version: u64, generation: u64) -> Result<bool> {
         if self.client.target(store).is_none() {
             return Ok(false);
@@ -196,23 +196,22 @@ impl Renewer<'_> {
 
     /// The names whose replicas or references have changed since the last call; `None` if unknown.
     async fn take_changed(&self) -> Result<Option<BTreeSet<String>>> {
-        self.inventory
-            .spawn_blocking(|it| {
-                let objects = it.server.activity.take_recounted();
-                let (Some(mut names), Some(objects)) = (it.replicas.table.take_changed(), objects)
-                else {
-                    return Ok(None);
-                };
-                for object in objects {
-                    names.insert(ObjectStore::text(object));
-                    // A file is needed as long as its first object is.
-                    if is_of_path(object) && object.n == 0 {
-                        names.extend(it.replicas.table.names_born(object.born)?);
-                    }
+        let done = self.inventory.spawn_blocking(|it| {
+            let objects = it.server.activity.take_recounted();
+            let (Some(mut names), Some(objects)) = (it.replicas.table.take_changed(), objects)
+            else {
+                return Ok(None);
+            };
+            for object in objects {
+                names.insert(ObjectStore::text(object));
+                // A file is needed as long as its first object is.
+                if is_of_path(object) && object.n == 0 {
+                    names.extend(it.replicas.table.names_born(object.born)?);
                 }
-                Ok(Some(names))
-            })
-            .await
+            }
+            Ok(Some(names))
+        });
+        done.await
     }
 
     async fn referenced(&self) -> Result<Tally> {
@@ -235,12 +234,11 @@ impl Renewer<'_> {
             count += page.len() as u64;
             let seen = Vec::from_iter(page.iter().filter_map(|(name, _)| ObjectStore::named(name)));
             let (tally, stored) = (tally.clone(), Facts { bytes: Some(0), ..Facts::default() });
-            self.inventory
-                .spawn_blocking(move |_| {
-                    seen.into_iter().for_each(|name| tally.add(name, stored));
-                    Ok(())
-                })
-                .await?;
+            let done = self.inventory.spawn_blocking(move |_| {
+                seen.into_iter().for_each(|name| tally.add(name, stored));
+                Ok(())
+            });
+            done.await?;
             self.renew_page(page, pass).await?;
             if pass.blockers.len() > CHANGED_MAX {
                 return Ok(None);

@@ -25,7 +25,7 @@ pub fn storage(server: &Arc<NameServer>, cluster: Option<&Arc<Cluster>>) -> Arc<
     }
 }
 
-fn quarantined_object(name: ObjectName, since_s: i64) -> QuarantinedObject {
+fn to_wire(name: ObjectName, since_s: i64) -> QuarantinedObject {
     QuarantinedObject { name: Some(object_to(name)), since_s, ..QuarantinedObject::default() }
 }
 
@@ -95,7 +95,7 @@ impl Storage for Arc<Cluster> {
                 // A store of an earlier release has no quarantine and keeps its replicas.
                 for held in held.chunks(NAMES_MAX).filter(|_| self.client.target(&store).is_some())
                 {
-                    let objects = held.iter().map(|name| quarantined_object(*name, 0)).collect();
+                    let objects = held.iter().map(|name| to_wire(*name, 0)).collect();
                     if let Err(error) =
                         self.client.quarantine(&store, QuarantineAction::Add, objects, 0).await
                     {
@@ -166,16 +166,11 @@ impl Storage for Arc<Cluster> {
         entries: Vec<QuarantineEntry>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let version = self.number().await?;
+            let (version, action) = (self.number().await?, QuarantineAction::Restore);
             for entries in entries.chunks(NAMES_MAX) {
-                let objects = entries
-                    .iter()
-                    .map(|entry| quarantined_object(entry.name, entry.since_s))
-                    .collect();
-                let reply = self
-                    .client
-                    .quarantine(store, QuarantineAction::Restore, objects, version)
-                    .await?;
+                let objects =
+                    entries.iter().map(|entry| to_wire(entry.name, entry.since_s)).collect();
+                let reply = self.client.quarantine(store, action, objects, version).await?;
                 self.table.add(store, &reply.restored)?;
             }
             self.changed.notify_one();
@@ -188,8 +183,7 @@ impl Storage for Arc<Cluster> {
         store: &'a str,
         entries: Vec<QuarantineEntry>,
     ) -> BoxFuture<'a, Result<()>> {
-        let objects =
-            entries.iter().map(|entry| quarantined_object(entry.name, entry.since_s)).collect();
+        let objects = entries.iter().map(|entry| to_wire(entry.name, entry.since_s)).collect();
         Box::pin(self.client.quarantine(store, QuarantineAction::Purge, objects, 0).map_ok(drop))
     }
 }

@@ -25,33 +25,32 @@ impl FileStore {
             let text = format!("cannot bump to version {version}: the limit is {VERSION_MAX}");
             return Err(FsError::new(Code::Invalid, text));
         }
-        self.local
-            .spawn_blocking(move |local| {
-                let found =
-                    copies.iter().map(|copy| matching(local, copy)).collect::<Result<Vec<_>>>()?;
-                let mut all: Vec<Copy> = found.iter().flatten().cloned().collect();
-                for file in found.iter().flatten().filter(|has| has.name.starts_with('/')) {
-                    for (object, _) in objects_of(&file.name, file.born, file.len) {
-                        let part = local.copies.get(&Name::Object(object))?;
-                        all.extend(part.filter(|part| !part.tombstone));
-                    }
+        let done = self.local.spawn_blocking(move |local| {
+            let found =
+                copies.iter().map(|copy| matching(local, copy)).collect::<Result<Vec<_>>>()?;
+            let mut all: Vec<Copy> = found.iter().flatten().cloned().collect();
+            for file in found.iter().flatten().filter(|has| has.name.starts_with('/')) {
+                for (object, _) in objects_of(&file.name, file.born, file.len) {
+                    let part = local.copies.get(&Name::Object(object))?;
+                    all.extend(part.filter(|part| !part.tombstone));
                 }
-                let bumped = BTreeSet::from_iter(local.copies.bump(&all, version)?);
-                let mut reply = BumpVersionRep::default();
-                for (Copy { name, .. }, has) in copies.into_iter().zip(found) {
-                    let has = has.filter(|has| bumped.contains(&has.name));
-                    if has.as_ref().is_none_or(|has| has.version >= version) {
-                        reply.unchanged.push(name.clone());
-                    }
-                    reply.names.extend(has.map(|_| name));
+            }
+            let bumped = BTreeSet::from_iter(local.copies.bump(&all, version)?);
+            let mut reply = BumpVersionRep::default();
+            for (Copy { name, .. }, has) in copies.into_iter().zip(found) {
+                let has = has.filter(|has| bumped.contains(&has.name));
+                if has.as_ref().is_none_or(|has| has.version >= version) {
+                    reply.unchanged.push(name.clone());
                 }
-                Ok(reply)
-            })
-            .await
+                reply.names.extend(has.map(|_| name));
+            }
+            Ok(reply)
+        });
+        done.await
     }
 
-    /// Executes a request. Fails with `Stale` if it is meant for another store, `StaleLeader` if a
-    /// newer leader is known, or `Invalid`.
+    /// Raises the watermark. Fails with `Stale` if the request is meant for another store,
+    /// `StaleLeader` if a newer leader is known, or `Invalid`.
     pub async fn raise_watermark(self: &Arc<Self>, request: Watermark) -> Result<BumpVersionRep> {
         let invalid = |text| Err(FsError::new(Code::Invalid, text));
         if request.target.is_none() {
@@ -61,16 +60,15 @@ impl FileStore {
             return invalid("a watermark must be below 2^63");
         }
         self.check_target(request.target.as_ref())?;
-        self.local
-            .spawn_blocking(move |local| {
-                local.check_leader(request.leader)?;
-                local.copies.expire(&request.expired)?;
-                // First, so that a replica deleted after the listing passes it on to its tombstone.
-                let watermark = local.copies.raise_watermark(request.version)?;
-                let uncovered = local.copies.uncovered(request.version, &request.after)?;
-                Ok(BumpVersionRep { watermark, uncovered, ..BumpVersionRep::default() })
-            })
-            .await
+        let done = self.local.spawn_blocking(move |local| {
+            local.check_leader(request.leader)?;
+            local.copies.expire(&request.expired)?;
+            // First, so that a replica deleted after the listing passes it on to its tombstone.
+            let watermark = local.copies.raise_watermark(request.version)?;
+            let uncovered = local.copies.uncovered(request.version, &request.after)?;
+            Ok(BumpVersionRep { watermark, uncovered, ..BumpVersionRep::default() })
+        });
+        done.await
     }
 }
 

@@ -142,12 +142,11 @@ impl Gossip {
             is_new
         };
         let Some(info) = info.filter(|_| is_new) else { return Ok(()) };
-        self.local
-            .spawn_blocking(move |local| {
-                local.copies.follow(info.leader)?;
-                local.copies.note(CLUSTER, &info.encode_to_vec())
-            })
-            .await
+        let done = self.local.spawn_blocking(move |local| {
+            local.copies.follow(info.leader)?;
+            local.copies.note(CLUSTER, &info.encode_to_vec())
+        });
+        done.await
     }
 
     /// Gossips with the other stores until the process ends.
@@ -183,23 +182,20 @@ impl Gossip {
         let parts = parts.into_iter().map(|part| part as u32).collect();
         let request = GossipReq { parts, deleted, members: Vec::new(), ..request };
         let rep = answer(TIMEOUT, store.gossip(request)).await?;
-        self.local
-            .spawn_blocking(move |local| local.record_tombstones(&rep.deleted))
-            .await
-            .map(drop)
+        self.local.spawn_blocking(move |local| local.record_tombstones(&rep.deleted)).await?;
+        Ok(())
     }
 
     async fn merge(&self, leader: u64, minver: u64, members: Vec<StoreBeat>) -> Result<()> {
         let reports = members.into_iter().filter_map(beat_from).collect();
         self.view.state.lock().members.merge(reports, now());
-        self.local
-            .spawn_blocking(move |local| {
-                if leader > local.copies.leader()? {
-                    local.copies.follow(leader)?;
-                }
-                local.raise(minver).map(drop)
-            })
-            .await
+        let done = self.local.spawn_blocking(move |local| {
+            if leader > local.copies.leader()? {
+                local.copies.follow(leader)?;
+            }
+            local.raise(minver).map(drop)
+        });
+        done.await
     }
 
     pub(super) async fn answer(&self, req: GossipReq) -> Result<GossipRep> {
@@ -213,21 +209,19 @@ impl Gossip {
         }
         self.merge(req.leader, req.minver, req.members).await?;
         let view = self.view.clone();
-        self.local
-            .spawn_blocking(move |local| {
-                local.record_tombstones(&req.deleted)?;
-                let GossipReq { leader, minver, members, digest, .. } =
-                    view.message(&local.copies)?;
-                let (mut parts, mut deleted) = (Vec::new(), Vec::new());
-                if !req.parts.is_empty() {
-                    let wanted: Vec<_> = req.parts.iter().map(|part| *part as usize).collect();
-                    deleted = local.copies.deleted(&wanted)?.1;
-                } else if digest != req.digest {
-                    parts = local.copies.digest().parts().to_vec();
-                }
-                Ok(GossipRep { fail: None, leader, minver, members, parts, deleted })
-            })
-            .await
+        let done = self.local.spawn_blocking(move |local| {
+            local.record_tombstones(&req.deleted)?;
+            let GossipReq { leader, minver, members, digest, .. } = view.message(&local.copies)?;
+            let (mut parts, mut deleted) = (Vec::new(), Vec::new());
+            if !req.parts.is_empty() {
+                let wanted: Vec<_> = req.parts.iter().map(|part| *part as usize).collect();
+                deleted = local.copies.deleted(&wanted)?.1;
+            } else if digest != req.digest {
+                parts = local.copies.digest().parts().to_vec();
+            }
+            Ok(GossipRep { fail: None, leader, minver, members, parts, deleted })
+        });
+        done.await
     }
 }
 

@@ -2,9 +2,9 @@
 //! a version that identifies obsolete replicas.
 //!
 //! A write is pipelined along a chain of stores and is durable on all of them before it is
-//! acknowledged (`receive`). `replica_index` holds versions and tombstones, `reporter` reports them to
-//! the name server and `gossip` to the other stores. `scrub` finds corrupt replicas, and
-//! `leaderless` re-replicates while there is no leader.
+//! acknowledged (`receive`). `local` keeps the objects and their index, `reporter` reports them to
+//! the name server and `gossip` to the other stores. `scrub` finds corrupt replicas, `fetch`
+//! repairs them, and `leaderless` re-replicates while there is no leader.
 
 mod announce;
 mod binding;
@@ -29,7 +29,6 @@ mod store_id;
 mod verify;
 mod watch;
 
-use crate::timers::timers;
 use announce::Announcer;
 use binding::Binding;
 use fetch::Fetcher;
@@ -49,6 +48,7 @@ use crate::auth::Peer;
 use crate::clock::{Clock, SystemClock};
 use crate::storage::identity::Abandon;
 use crate::storage::objects::ObjectStore;
+use crate::timers::timers;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::object_to;
@@ -138,12 +138,11 @@ impl FileStore {
 
     /// The replicas and tombstones for these names.
     pub async fn entries(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
-        self.local
-            .spawn_blocking(move |local| {
-                let known = names.iter().map(|name| local.copies.get(&Name::parse(name)?));
-                known.filter_map(Result::transpose).collect()
-            })
-            .await
+        let done = self.local.spawn_blocking(move |local| {
+            let known = names.iter().map(|name| local.copies.get(&Name::parse(name)?));
+            known.filter_map(Result::transpose).collect()
+        });
+        done.await
     }
 
     /// Runs blocking disk work off the async workers.
@@ -166,26 +165,25 @@ impl FileStore {
     /// Removes a replica that is not newer than `version` and records a tombstone, which spreads to
     /// all stores. Returns whether there was a replica. For `born`, see `v1::Copy`.
     pub async fn delete(self: &Arc<Self>, name: Name, version: u64, born: u64) -> Result<bool> {
-        self.local
-            .spawn_blocking(move |local| {
-                let has = local.copies.get(&name)?.filter(|copy| !copy.tombstone);
-                let (version, born) = match (version, has) {
-                    // The tombstone must last as long as any replica that may have been renewed.
-                    (0, Some(has)) => (local.copies.highest()?, has.born),
-                    (0, None) => (local.copies.minver()?, 0),
-                    _ => (version, born),
-                };
-                let name = name.to_string();
-                let deleted = v1::Copy { name, version, tombstone: true, len: 0, born };
-                match local.record_tombstones(std::slice::from_ref(&deleted))?.first() {
-                    Some(had) => Ok(*had),
-                    None => {
-                        let text = format!("{} is newer than version {version}", deleted.name);
-                        Err(FsError::new(Code::StaleVersion, text))
-                    }
+        let done = self.local.spawn_blocking(move |local| {
+            let has = local.copies.get(&name)?.filter(|copy| !copy.tombstone);
+            let (version, born) = match (version, has) {
+                // The tombstone must last as long as any replica that may have been renewed.
+                (0, Some(has)) => (local.copies.highest()?, has.born),
+                (0, None) => (local.copies.minver()?, 0),
+                _ => (version, born),
+            };
+            let name = name.to_string();
+            let deleted = v1::Copy { name, version, tombstone: true, len: 0, born };
+            match local.record_tombstones(std::slice::from_ref(&deleted))?.first() {
+                Some(had) => Ok(*had),
+                None => {
+                    let text = format!("{} is newer than version {version}", deleted.name);
+                    Err(FsError::new(Code::StaleVersion, text))
                 }
-            })
-            .await
+            }
+        });
+        done.await
     }
 
     /// Deletes replicas without leaving tombstones. Fails with `StaleLeader` if a newer leader is
@@ -197,24 +195,23 @@ impl FileStore {
         target: Option<v1::StoreTarget>,
     ) -> Result<()> {
         self.check_target(target.as_ref())?;
-        self.local
-            .spawn_blocking(move |local| {
-                local.check_leader(leader)?;
-                if leader != 0 && target.is_none() {
-                    // A leader of an earlier release deletes whatever its metadata does not mention.
-                    return local.take_out_of_service(names.into_iter());
+        let done = self.local.spawn_blocking(move |local| {
+            local.check_leader(leader)?;
+            if leader != 0 && target.is_none() {
+                // A leader of an earlier release deletes whatever its metadata does not mention.
+                return local.take_out_of_service(names.into_iter());
+            }
+            let mut removed = Vec::new();
+            for name in names {
+                // The file first: on a full disk, that makes room for changing the index.
+                if let Some(copy) = local.copies.get(&name)? {
+                    local.remove(&copy)?;
+                    removed.push(copy);
                 }
-                let mut removed = Vec::new();
-                for name in names {
-                    // The file first: on a full disk, that makes room for changing the index.
-                    if let Some(copy) = local.copies.get(&name)? {
-                        local.remove(&copy)?;
-                        removed.push(copy);
-                    }
-                }
-                local.copies.forget_all(&removed)
-            })
-            .await
+            }
+            local.copies.forget_all(&removed)
+        });
+        done.await
     }
 
     /// Copies a replica from another store. Fails with `NotFound`, `BadChecksum` or that store's
@@ -251,8 +248,8 @@ impl FileStore {
         self.local.raise(minver)
     }
 
-    /// Executes a request. Fails with `Stale` if it is meant for another store, `StaleLeader` if a
-    /// newer leader is known, or `Invalid`.
+    /// See `FileStore.Quarantine`. Fails with `Stale` if the request is meant for another store,
+    /// `StaleLeader` if a newer leader is known, or `Invalid`.
     pub async fn quarantine(
         self: &Arc<Self>,
         request: v1::QuarantineReq,
@@ -322,10 +319,8 @@ impl FileStore {
     /// Checks the disk until the process ends. A name server notices the failure of its own disk.
     async fn keep_checking_disk(&self) {
         if !self.binding.is_embedded {
-            self.objects
-                .clone()
-                .keep_checking_disk(self.local.threads, timers().disk_check())
-                .await;
+            let interval = timers().disk_check();
+            self.objects.clone().keep_checking_disk(self.local.threads, interval).await;
         }
     }
 }

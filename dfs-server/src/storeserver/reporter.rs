@@ -313,21 +313,16 @@ impl Reporter {
         if info.condition() == v1::StoreCondition::Failed {
             return Err(FsError::new(Code::Io, info.fault));
         }
-        let recorded = store.binding.identity().map(identity_to);
-        if recorded.is_some() {
+        let identity = store.binding.identity().map(identity_to);
+        if identity.is_some() {
             // First, so that the name server does not count on replicas that leave service.
             store.local.spawn_blocking(move |local| local.raise(minver)).await?;
         }
         let own = store.local.spawn_blocking(|local| local.copies.minver()).await?;
         let info = Some(store.local.heartbeat_info().await);
         let highest = store.local.spawn_blocking(|local| local.copies.highest()).await?;
-        let first = v1::RegisterReq {
-            store: info,
-            highest,
-            identity: recorded,
-            store_id,
-            copies: Vec::new(),
-        };
+        let first =
+            v1::RegisterReq { store: info, highest, identity, store_id, copies: Vec::new() };
         let rep = self.call_leader(REGISTER, first, |mut names, first| {
             let all = registration_stream(store, first);
             async move { names.register_files_and_tombstones(all).await }
@@ -366,11 +361,10 @@ impl Reporter {
     async fn heartbeat(&self, store: &FileStore, needs_space: bool) -> Result<v1::HeartBeatRep> {
         let request =
             v1::HeartBeatReq { store: Some(store.local.heartbeat_info().await), needs_space };
-        let rep = self.call_leader(
-            if needs_space { RECLAIM } else { TIMEOUT },
-            request,
-            |mut names, request| async move { names.heart_beat(request).await },
-        );
+        let limit = if needs_space { RECLAIM } else { TIMEOUT };
+        let rep = self.call_leader(limit, request, |mut names, request| async move {
+            names.heart_beat(request).await
+        });
         let mut rep = rep.await.inspect_err(|error| {
             if error.code == Code::NotPermitted {
                 self.0.guard.revoke();

@@ -4,8 +4,7 @@ use super::local::LocalReplicas;
 use crate::storage::datadir;
 use dfs_core::Result;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 const FILE: &str = "store-id";
 /// Replaces the ID of a store that was refused, so that it cannot win a later race with the other.

@@ -223,8 +223,9 @@ impl WorkerPicker {
     }
 }
 
-/// Accepts connections until `stopping` completes, and authenticates each on the worker that will serve
-/// it. `authenticate` detaches the stream from this runtime immediately; its future runs on the worker's.
+/// Accepts connections until `stopping` completes, and authenticates each on the worker that will
+/// serve it. `authenticate` detaches the stream from this runtime immediately; its future runs on
+/// the worker's.
 async fn accept_all<S, M>(
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<S>>,
     authenticate: impl Fn(S) -> M,

@@ -31,8 +31,8 @@ const DIRECTORIES: usize = 256;
 /// Progress is logged after this many files.
 const REPORT: u64 = 10_000;
 
-/// Imports `wanted` unless it was imported before. Fails as [`record::imports`], or with the path of
-/// a file that cannot be read or stored.
+/// Imports `wanted` unless it was imported before. Fails as [`record::imports`], or with the path
+/// of a file that cannot be read or stored.
 pub async fn run(server: &Arc<NameServer>, data: &DataDir, wanted: Option<&Path>) -> Result<()> {
     let record = data.import()?.map(|bytes| ImportRecord::decode(&bytes)).transpose()?;
     let absolute = |path| std::path::absolute(path).map_err(|error| failed(path, &error));
@@ -252,11 +252,11 @@ impl Import {
 
     /// Sets the attributes of a directory.
     async fn set_directory_attrs(&self, from: &Path, place: &Place, item: &Item) -> Result<()> {
-        let dressed = async {
+        let applied = async {
             self.paths.set(&self.user, place, attributes(&item.meta)).await?;
             self.set_xattrs(place, item).await
         };
-        dressed.await.map_err(|error| with_path(from, error))
+        applied.await.map_err(|error| with_path(from, error))
     }
 
     async fn set_xattrs(&self, place: &Place, item: &Item) -> Result<()> {
