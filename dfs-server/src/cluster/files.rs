@@ -30,7 +30,7 @@ impl Cluster {
             Err(error) if error.code == Code::NotFound => {}
             Err(error) => return Err(error),
         }
-        let version = self.number().await?;
+        let version = self.next_version().await?;
         let stores = self.chain(key_of(object_of(&path, 0, 0), 1))?;
         self.server.uploads.expect_file(version);
         // The first store of an earlier release forwards an interrupted stream as a complete one.
@@ -50,7 +50,7 @@ impl Cluster {
         }
         let holders = self.stores_for(&path, &place).await?;
         self.namer.paths.remove(&server_user(), &place, false).await?;
-        let version = self.number().await?;
+        let version = self.next_version().await?;
         for store in holders {
             let request =
                 v1::DeleteCopyReq { name: path.clone(), version, ..v1::DeleteCopyReq::default() };

@@ -56,7 +56,7 @@ use surplus::SurplusDropper;
 /// The timeout for any request to a store, including copying an object.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry delay for requests that arrive before the cluster is ready.
-const SOON: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The cluster configuration from the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl Cluster {
         let version = match shared {
             Some(version) => version,
             None => {
-                let version = self.number().await?;
+                let version = self.next_version().await?;
                 self.clock.lock().await.share(now, version);
                 version
             }

@@ -1,7 +1,7 @@
 //! Reads and writes of the name server itself in the file stores: for the path API, HTTP,
 //! compaction, backups, and clients that cannot reach the stores.
 
-use super::{Replicas, SOON};
+use super::{RETRY_DELAY, Replicas};
 use crate::storage::disk::Space;
 use crate::storage::objects::{ObjectStore, Replicated};
 use crate::storeserver::Peers;
@@ -67,7 +67,7 @@ impl Replicas {
     /// Writes an object with this version to the stores of its replica set.
     pub(super) async fn write(&self, name: ObjectName, version: u64, bytes: Bytes) -> Result<()> {
         let stores = self.with_room(self.key(name))?;
-        self.send((name, version), stores, 0, bytes).await
+        self.send(name, version, stores, 0, bytes).await
     }
 
     async fn replicate(&self, name: ObjectName, bytes: Bytes) -> Result<()> {
@@ -77,26 +77,27 @@ impl Replicas {
             let text = "cannot import file data without a local file store: use --role all";
             return self.has_own_store.then_some(()).ok_or(FsError::new(Code::Invalid, text));
         }
-        let version = self.number().await?;
+        let version = self.next_version().await?;
         let (mut stores, own) = (self.with_room(self.key(name))?, self.own.get());
         if let Some(own) = own {
             own.note(name, version, bytes.len() as u64).await?;
             stores.retain(|store| *store != own.address);
         }
-        self.send((name, version), stores, own.iter().len(), bytes).await
+        self.send(name, version, stores, own.iter().len(), bytes).await
     }
 
-    /// Writes an object to the first of `stores` that accept it; `has` replicas exist already.
+    /// Writes an object to the first of `stores` that accept it; `existing` replicas exist already.
     async fn send(
         &self,
-        (name, version): (ObjectName, u64),
+        name: ObjectName,
+        version: u64,
         stores: Vec<String>,
-        has: usize,
+        existing: usize,
         bytes: Bytes,
     ) -> Result<()> {
-        self.are_enough(has + stores.len())?;
-        let (peers, wanted) = (self.peers()?, self.plan.replicas - has);
-        let least = self.plan.min_write_replicas.clamp(1, self.plan.replicas) - has;
+        self.are_enough(existing + stores.len())?;
+        let (peers, wanted) = (self.peers()?, self.plan.replicas - existing);
+        let least = self.plan.min_write_replicas.clamp(1, self.plan.replicas) - existing;
         let route = |store: String| peers.route(&store).map(|route| (store, route));
         let stores = stores.into_iter().map(route).collect::<Result<_>>()?;
         let (quorum, header) = (Quorum { wanted, least }, objects::header(name, version));
@@ -152,14 +153,14 @@ impl Replicas {
             }
         }
         if let Some(error) = unreachable {
-            return Err(FsError::new(Code::Retry(SOON), error.message));
+            return Err(FsError::new(Code::Retry(RETRY_DELAY), error.message));
         }
         self.is_ready()?;
         // Also counted before the attempts: a store may have registered during them.
         let absent = absent.max(self.absent_count());
         if absent > 0 {
             let text = format!("object {text} may be on one of {absent} unreachable file stores");
-            return Err(FsError::new(Code::Retry(SOON), text));
+            return Err(FsError::new(Code::Retry(RETRY_DELAY), text));
         }
         Err(failed.unwrap_or_else(|| FsError::new(Code::NotFound, format!("object {text}"))))
     }

@@ -121,7 +121,7 @@ impl Prober {
         let holders = objects.iter().map(|name| self.cluster.holders(&ObjectStore::text(*name)));
         let holders = holders.collect::<Result<Vec<_>>>()?;
         let mut found = vec![Vec::new(); objects.len()];
-        self.ask(objects, &holders, depth, &mut found).await;
+        self.verify_at(objects, &holders, depth, &mut found).await;
         // A replica that was just written or moved is not in the table yet.
         let others = |(holders, found): (&Vec<String>, &Vec<Replica>)| -> Vec<String> {
             let intact = found.iter().filter(|replica| replica.health.is_intact()).count();
@@ -129,12 +129,12 @@ impl Prober {
             others.filter(|_| intact < membership.replicas).cloned().collect()
         };
         let others: Vec<_> = holders.iter().zip(&found).map(others).collect();
-        self.ask(objects, &others, depth, &mut found).await;
+        self.verify_at(objects, &others, depth, &mut found).await;
         Ok(found)
     }
 
     /// Asks `stores[i]` about `objects[i]`, all stores concurrently, and adds to `found[i]`.
-    async fn ask(
+    async fn verify_at(
         &mut self,
         objects: &[ObjectName],
         stores: &[Vec<String>],

@@ -210,7 +210,7 @@ impl RecordWriter {
         });
         let cut = |_| FsError::new(Code::Io, "the metadata read was interrupted");
         let packed = packed.await.map_err(cut)??;
-        let born = self.replicas.number().await?;
+        let born = self.replicas.next_version().await?;
         let parts: Vec<_> = packed.chunks(STRIPE_UNIT as usize).map(<[u8]>::to_vec).collect();
         for (part, bytes) in parts.iter().enumerate() {
             let n = (parts.len() as u32) << 16 | part as u32;

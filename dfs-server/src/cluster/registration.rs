@@ -3,7 +3,7 @@
 
 use super::naming::canonical;
 use super::records::place_of;
-use super::{Cluster, SOON};
+use super::{Cluster, RETRY_DELAY};
 use crate::gc::quarantine;
 use crate::identity::{Abandon, rolled_back};
 use crate::storage::objects::ObjectStore;
@@ -107,7 +107,7 @@ impl Cluster {
     /// Waits for the first recount after an upgrade or a rebuild.
     async fn await_counts(&self) {
         while !self.server.references.is_counted() {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -171,7 +171,7 @@ impl Registration {
         }
         let is_behind = cluster.clock.lock().await.saw(highest.clamp(self.highest, VERSION_MAX));
         if is_behind || cluster.client.leader.load(Ordering::Acquire) == 0 {
-            cluster.client.leader.store(cluster.number().await?, Ordering::Release);
+            cluster.client.leader.store(cluster.next_version().await?, Ordering::Release);
         }
         cluster.registry().introduce(&self.info);
         if self.info.quarantined > 0 && cluster.is_shared() {

@@ -156,7 +156,7 @@ impl Renewer<'_> {
 
     /// The version to renew to, if it is time. Sets a number aside for a later renewal.
     async fn due_version(&self) -> Result<Option<u64>> {
-        let (kept, now) = (self.replicas.number().await?, self.replicas.now());
+        let (kept, now) = (self.replicas.next_version().await?, self.replicas.now());
         let mut clock = self.replicas.clock.lock().await;
         let version = clock.renewal(now);
         clock.keep(now, kept);

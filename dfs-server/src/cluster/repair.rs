@@ -12,7 +12,7 @@ use super::renewal::Renewer;
 use super::replica_map::RECENT_MAX;
 use super::surplus::Surplus;
 use super::table::held;
-use super::{Cluster, SOON};
+use super::{Cluster, RETRY_DELAY};
 use crate::storeserver::names::Name;
 use crate::timers::timers;
 use dfs_core::stores::{can_await_return, newest, repair, surplus};
@@ -117,7 +117,9 @@ impl Cluster {
     /// Fails with `Grace` while a known store is registering: its replicas would seem missing.
     fn knows_replicas(&self) -> Result<()> {
         match self.registry().registering(self.now()).next() {
-            Some(store) => Err(FsError::new(Code::Grace(SOON), format!("{store} is registering"))),
+            Some(store) => {
+                Err(FsError::new(Code::Grace(RETRY_DELAY), format!("{store} is registering")))
+            }
             None => Ok(()),
         }
     }

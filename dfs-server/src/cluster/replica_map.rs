@@ -5,7 +5,7 @@
 
 use super::registry::StoreRegistry;
 use super::table::Table;
-use super::{Plan, SOON};
+use super::{Plan, RETRY_DELAY};
 use crate::clock;
 use crate::coordination::{Key, Oracle};
 use crate::storage::objects::ObjectStore;
@@ -105,7 +105,7 @@ impl Replicas {
     }
 
     pub(super) fn peers(&self) -> Result<&Peers> {
-        let early = || FsError::new(Code::Grace(SOON), "the name server is still starting");
+        let early = || FsError::new(Code::Grace(RETRY_DELAY), "the name server is still starting");
         self.connection.get().map(|connection| &connection.peers).ok_or_else(early)
     }
 
@@ -150,7 +150,7 @@ impl Replicas {
     }
 
     /// Allocates a unique replica version.
-    pub(super) async fn number(&self) -> Result<u64> {
+    pub(super) async fn next_version(&self) -> Result<u64> {
         let mut clock = self.clock.lock().await;
         loop {
             match clock.allocate() {
@@ -173,13 +173,13 @@ impl Replicas {
             return Ok(());
         }
         let text = format!("only {count} of {expected} file stores have registered");
-        Err(FsError::new(Code::Grace(SOON), text))
+        Err(FsError::new(Code::Grace(RETRY_DELAY), text))
     }
 
     /// Waits until [`Replicas::is_ready`] succeeds.
     pub(super) async fn await_ready(&self) {
         while self.is_ready().is_err() {
-            tokio::time::sleep(SOON).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -206,7 +206,7 @@ impl Replicas {
             // The store may have recovered since it was marked.
             tokio::time::sleep(FIRST_WAIT).await;
             while !self.registry().is_down(store) {
-                tokio::time::sleep(SOON).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let done = tokio::select! {

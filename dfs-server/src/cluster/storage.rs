@@ -166,7 +166,7 @@ impl Storage for Arc<Cluster> {
         entries: Vec<QuarantineEntry>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (version, action) = (self.number().await?, QuarantineAction::Restore);
+            let (version, action) = (self.next_version().await?, QuarantineAction::Restore);
             for entries in entries.chunks(NAMES_MAX) {
                 let objects =
                     entries.iter().map(|entry| to_wire(entry.name, entry.since_s)).collect();

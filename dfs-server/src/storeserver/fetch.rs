@@ -64,16 +64,17 @@ impl Fetcher {
         let header = reading
             .header
             .ok_or_else(|| FsError::new(Code::Io, format!("{from} sent no header for {name}")))?;
-        let mut put = ReplicaWriter::start(&self.local, name, header.len, header.version, version)?;
+        let mut writer =
+            ReplicaWriter::start(&self.local, name, header.len, header.version, version)?;
         let mut piece = first;
         while let Some(data) = piece {
             let crc = crc32c::crc32c(&data);
-            if !put.take(data, crc).await {
+            if !writer.write(data, crc).await {
                 break;
             }
             piece = reading.next().await?;
         }
-        put.finish().await
+        writer.finish().await
     }
 
     /// Fails unless another store has an intact replica. Reading a corrupt one would make that

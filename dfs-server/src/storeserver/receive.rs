@@ -91,7 +91,7 @@ impl FileStore {
                     break;
                 }
             }
-            is_kept = piece.data.is_empty() || writing.take(piece.data, piece.crc).await;
+            is_kept = piece.data.is_empty() || writing.write(piece.data, piece.crc).await;
             if !is_kept {
                 break;
             }
@@ -183,7 +183,7 @@ impl ReplicaWriter {
     }
 
     /// Queues the next bytes. Returns false if the disk write has failed.
-    pub async fn take(&mut self, data: Bytes, crc: u32) -> bool {
+    pub async fn write(&mut self, data: Bytes, crc: u32) -> bool {
         match &self.chunks {
             Some(chunks) => chunks.send((data, crc)).await.is_ok(),
             None => false,

@@ -118,7 +118,7 @@ impl Reporter {
     }
 
     /// ZooKeeper has changed: sends a heartbeat now, and gives up requests to another leader.
-    pub(super) fn published(&self, leader: Option<String>) {
+    pub(super) fn note_zookeeper_change(&self, leader: Option<String>) {
         {
             let mut pending = self.0.pending.lock();
             pending.is_beat_due = true;
@@ -129,7 +129,7 @@ impl Reporter {
     }
 
     /// Waits until ZooKeeper announces that another name server than `leader` has taken over.
-    async fn replaced(&self, leader: &str) -> FsError {
+    async fn until_replaced(&self, leader: &str) -> FsError {
         let mut announced = self.0.announced.subscribe();
         // The sender lives as long as `self`.
         while announced.changed().await.is_ok() {
@@ -200,7 +200,7 @@ impl Reporter {
             let answered = tokio::select! {
                 biased;
                 answered = call => answered,
-                error = self.replaced(&leader) => Err(error),
+                error = self.until_replaced(&leader) => Err(error),
             };
             match answered {
                 Err(error) if error.code == Code::Unavailable => {

@@ -35,7 +35,7 @@ pub(super) async fn keep_watching(local: &Arc<LocalReplicas>, binding: &Binding)
             tracing::error!(%error, "cannot apply /minver");
         }
         if (&published.leader, published.minver) != (&last.leader, last.minver) {
-            local.reporter.published(published.leader.clone());
+            local.reporter.note_zookeeper_change(published.leader.clone());
         }
         last = published;
         watch.changed().await;

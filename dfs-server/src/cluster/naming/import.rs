@@ -154,7 +154,7 @@ impl Namer {
             }
             let bytes = buffer.split_to(range.len() as usize).freeze();
             if missing.contains(&name) {
-                self.replicas.write(name, self.replicas.number().await?, bytes).await?;
+                self.replicas.write(name, self.replicas.next_version().await?, bytes).await?;
                 missing.remove(&name);
             }
         }

@@ -9,7 +9,7 @@ mod queue;
 
 use super::inventory::Inventory;
 use super::table::{Holders, held};
-use super::{Replicas, SOON, server_user};
+use super::{RETRY_DELAY, Replicas, server_user};
 use crate::nameserver::NameServer;
 use crate::paths::{DIR_MODE, FILE_MODE, Paths, Place, Seen, StoreOptions};
 use crate::storage::metadata::path_records;
@@ -107,7 +107,7 @@ impl Namer {
         let is_file = copy.name.starts_with('/');
         if is_file && !self.is_member(store) {
             let text = format!("file store {store} is not registered");
-            return Err(FsError::new(Code::Grace(SOON), text));
+            return Err(FsError::new(Code::Grace(RETRY_DELAY), text));
         }
         self.replicas.table.add(store, std::slice::from_ref(&copy))?;
         self.replicas.note_recent(&copy.name);
@@ -136,7 +136,7 @@ impl Namer {
     /// Names a file whose writer waits. After a final failure, no other report names it.
     async fn name_new(&self, store: String, copy: v1::Copy) -> Result<()> {
         let _alone = self.queue.lock(&copy.name).await;
-        let named = self.name(&[store], &copy, true).await;
+        let named = self.give_entry(&[store], &copy, true).await;
         match &named {
             Ok(()) => {}
             Err(error) if error.code.is_repeated() => {
@@ -148,7 +148,7 @@ impl Namer {
         }
         named.map_err(|error| match error.code {
             // This code has no wire form that tells the store to retry.
-            Code::Unavailable => FsError::new(Code::Retry(SOON), error.message),
+            Code::Unavailable => FsError::new(Code::Retry(RETRY_DELAY), error.message),
             _ => error,
         })
     }
@@ -177,7 +177,10 @@ impl Namer {
         if copy.tombstone {
             return self.remove_deleted(path, copy.born).await;
         }
-        match self.name(&Vec::from_iter(sources.keys().cloned()), copy, doubtful.is_some()).await {
+        match self
+            .give_entry(&Vec::from_iter(sources.keys().cloned()), copy, doubtful.is_some())
+            .await
+        {
             Err(error) if is_permanent(error.code) => {
                 tracing::debug!(path, %error, "a reported file gets no directory entry");
                 self.refuse(copy).await
@@ -188,7 +191,12 @@ impl Namer {
 
     /// Gives a file that `sources` hold its directory entry. Fails with `StaleVersion` if it must
     /// not get one.
-    async fn name(&self, sources: &[String], copy: &v1::Copy, is_requested: bool) -> Result<()> {
+    async fn give_entry(
+        &self,
+        sources: &[String],
+        copy: &v1::Copy,
+        is_requested: bool,
+    ) -> Result<()> {
         let (path, place) = place_of(&copy.name)?;
         let record = self.path_record(&path).await?;
         let naming = record.judge(&self.report_of(copy, is_requested).await?);
@@ -276,7 +284,7 @@ impl Namer {
         match Box::pin(self.paths.adopt(&user, &place, how, (copy.len, extents))).await {
             // Another client has changed the path meanwhile.
             Err(error) if matches!(error.code, Code::Exists | Code::NotFound) => {
-                Err(FsError::new(Code::Retry(SOON), error.message))
+                Err(FsError::new(Code::Retry(RETRY_DELAY), error.message))
             }
             adopted => Ok(adopted?.content_ver),
         }
