@@ -34,6 +34,7 @@ pub mod nameserver;
 pub mod paths;
 mod request_memory;
 pub mod storeserver;
+mod tasks;
 pub mod timers;
 
 #[doc(hidden)]

@@ -6,7 +6,8 @@
 //! of a newer one of its group exist. While deletion is suspended the stores may hold newer
 //! metadata than this name server, so no record is written and none is obsolete.
 
-use super::Cluster;
+use super::Replicas;
+use crate::nameserver::NameServer;
 use crate::storage::metadata::{self, Batch, MetaStore, Row, records};
 use crate::storage::objects::ObjectStore;
 use crate::timers::timers;
@@ -14,8 +15,9 @@ use dfs_core::callback::Item;
 use dfs_core::extent::ObjectName;
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Ino, Result};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -29,14 +31,14 @@ const MEMBERS_GROUP: u64 = 0;
 /// The number in a record that holds the leader epoch of its writer.
 pub(super) const EPOCH: &str = "leader_epoch";
 /// A new leader rewrites groups changed within this many seconds: its predecessor may not have.
-const LATELY: i64 = 3600;
+const RECENT_S: i64 = 3600;
 /// A new leader writes its first records this soon after the stores have registered.
 const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// Which groups a scan of the metadata selects, apart from those without a complete record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scan {
-    /// Those that changed within [`LATELY`].
+    /// Those that changed within [`RECENT_S`].
     Recent,
     All,
 }
@@ -52,14 +54,10 @@ pub fn place_of(name: ObjectName) -> Option<(u64, u32, u32)> {
 }
 
 impl Records {
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether a newer record has replaced this one; `None` if the object is not a record.
     pub fn is_old(&self, name: ObjectName) -> Option<bool> {
         let (group, ..) = place_of(name)?;
-        Some(self.lock().get(&group).is_some_and(|newest| name.born < *newest))
+        Some(self.0.lock().get(&group).is_some_and(|newest| name.born < *newest))
     }
 
     /// Notes the complete records among these parts. Returns the groups with a newer record that
@@ -71,17 +69,17 @@ impl Records {
             let found = found.entry((group, name.born)).or_default();
             *found += 1;
             if *found == count {
-                self.saw(group, name.born);
+                self.note_complete(group, name.born);
             }
         }
-        let newest = self.lock();
+        let newest = self.0.lock();
         let interrupted = found.into_keys().filter(|(group, born)| newest.get(group) < Some(born));
         interrupted.map(|(group, _)| group).collect()
     }
 
     /// A group has a complete record with this version.
-    fn saw(&self, group: u64, born: u64) {
-        let mut newest = self.lock();
+    fn note_complete(&self, group: u64, born: u64) {
+        let mut newest = self.0.lock();
         let newest = newest.entry(group).or_default();
         *newest = born.max(*newest);
     }
@@ -102,18 +100,25 @@ fn rows_of(store: &dyn MetaStore, cookie_key: [u8; 16], group: u64) -> Result<Ba
     Ok(batch)
 }
 
-impl Cluster {
-    /// Keeps the records up to date until the process ends.
-    pub async fn keep_records(self: Arc<Self>) {
+/// Writes the records of the groups that change.
+#[derive(Clone)]
+pub(super) struct RecordWriter {
+    pub(super) server: Arc<NameServer>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) records: Arc<Records>,
+}
+
+impl RecordWriter {
+    pub(super) async fn run(self) {
         let (mut changes, mut scan) = (self.server.changes.listen(), Some(Scan::Recent));
         let mut groups = BTreeSet::new();
         // The previous leader may have left changes out, and this one may not last long either.
         let mut is_behind = self.server.leader_epoch > 1;
         loop {
             let until = Instant::now() + if is_behind { CATCH_UP } else { timers().repair };
-            while let Ok(told) = timeout_at(until, changes.next()).await {
-                match told {
-                    Some(told) => told.iter().flat_map(|told| told.iter()).for_each(|item| {
+            while let Ok(items) = timeout_at(until, changes.next()).await {
+                match items {
+                    Some(items) => items.iter().flat_map(|items| items.iter()).for_each(|item| {
                         groups.extend(self.inodes_of(item).map(|ino| ino.0 / GROUP));
                     }),
                     None => {
@@ -124,12 +129,12 @@ impl Cluster {
             }
             groups.extend(self.server.activity.take_members_changed().then_some(MEMBERS_GROUP));
             if self.server.history.is_deletion_suspended() {
-                self.records.lock().clear();
+                self.records.0.lock().clear();
                 // Once this history is accepted, any record may be of the abandoned one.
                 (scan, is_behind) = (Some(Scan::All), false);
                 continue;
             }
-            if self.is_ready().is_err() {
+            if self.replicas.is_ready().is_err() {
                 continue;
             }
             is_behind = false;
@@ -166,12 +171,12 @@ impl Cluster {
     }
 
     /// The groups whose records have to be written.
-    async fn stale_groups(self: &Arc<Self>, scan: Scan) -> Result<BTreeSet<u64>> {
+    async fn stale_groups(&self, scan: Scan) -> Result<BTreeSet<u64>> {
         let me = self.clone();
-        let looked = self.server.spawn_blocking(async move {
+        let scanned = self.server.spawn_blocking(async move {
             let (mut after, mut parts) = (String::new(), Vec::new());
             loop {
-                let page = me.table.page(&after)?;
+                let page = me.replicas.table.page(&after)?;
                 let Some((last, _)) = page.last() else { break };
                 after.clone_from(last);
                 let live = page.iter().filter(|(_, all)| all.values().any(|copy| !copy.tombstone));
@@ -180,23 +185,23 @@ impl Cluster {
             }
             let interrupted = me.records.load(&parts);
             me.server.store.index_names()?;
-            let lately = me.server.clock.wall().seconds - LATELY;
-            let (known, mut stale) = (me.records.lock().clone(), interrupted);
+            let recent_since = me.server.clock.wall().seconds - RECENT_S;
+            let (known, mut stale) = (me.records.0.lock().clone(), interrupted);
             stale.extend(known.keys().filter(|_| scan == Scan::All));
             me.server.store.each_row(&mut |row| {
                 if let Ok(Row::Inode(row)) = row {
                     let group = row.attr.ino.0 / GROUP;
-                    if row.attr.ctime.seconds >= lately || !known.contains_key(&group) {
+                    if row.attr.ctime.seconds >= recent_since || !known.contains_key(&group) {
                         stale.insert(group);
                     }
                 }
             })?;
             Ok(stale)
         });
-        looked.await.map_err(|_| FsError::new(Code::Io, "the metadata scan was interrupted"))?
+        scanned.await.map_err(|_| FsError::new(Code::Io, "the metadata scan was interrupted"))?
     }
 
-    async fn record(self: &Arc<Self>, group: u64) -> Result<()> {
+    async fn record(&self, group: u64) -> Result<()> {
         let me = self.clone();
         let packed = self.server.spawn_blocking(async move {
             let mut rows = rows_of(&*me.server.store, me.server.cookie_key(), group)?;
@@ -205,14 +210,14 @@ impl Cluster {
         });
         let cut = |_| FsError::new(Code::Io, "the metadata read was interrupted");
         let packed = packed.await.map_err(cut)??;
-        let born = self.number().await?;
+        let born = self.replicas.next_version().await?;
         let parts: Vec<_> = packed.chunks(STRIPE_UNIT as usize).map(<[u8]>::to_vec).collect();
         for (part, bytes) in parts.iter().enumerate() {
             let n = (parts.len() as u32) << 16 | part as u32;
             let name = ObjectName { ino: Ino(RECORDS + group), born, n };
-            self.write(name, born, bytes.clone().into()).await?;
+            self.replicas.write(name, born, bytes.clone().into()).await?;
         }
-        self.records.saw(group, born);
+        self.records.note_complete(group, born);
         Ok(())
     }
 }
@@ -223,8 +228,8 @@ fn record_is_obsolete_when_its_group_has_a_newer_one() {
     assert_eq!(place_of(name(RECORDS + 7, 1)), Some((7, 2, 3)));
     assert_eq!((place_of(name(7, 1)), place_of(name(END, 1))), (None, None));
     let records = Records::default();
-    records.saw(7, 5);
-    records.saw(7, 4);
+    records.note_complete(7, 5);
+    records.note_complete(7, 4);
     let old = |born| records.is_old(name(RECORDS + 7, born));
     assert_eq!((old(4), old(5), old(6)), (Some(true), Some(false), Some(false)));
     assert_eq!(records.is_old(name(RECORDS + 8, 1)), Some(false), "nothing newer is known");

@@ -5,7 +5,7 @@
 
 use super::registry::StoreRegistry;
 use super::table::Table;
-use super::{Plan, SOON};
+use super::{Plan, RETRY_DELAY};
 use crate::clock;
 use crate::coordination::{Key, Oracle};
 use crate::storage::objects::ObjectStore;
@@ -15,12 +15,18 @@ use dfs_core::extent::ObjectName;
 use dfs_core::stores::{self, Allocation, Clock, key_of};
 use dfs_core::{BootTime, Code, FsError, Result};
 use dfs_proto::call::{Reply, answer};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tonic::{Response, Status};
 
 /// Every request to a store gets at least this long.
 const FIRST_WAIT: Duration = Duration::from_millis(2500);
+/// Most recently written names that are remembered; a full pass follows if there are more.
+pub(super) const RECENT_MAX: usize = 100_000;
 
 /// The file stores that a leader knows, and the replicas that each has reported.
 pub struct Replicas {
@@ -28,7 +34,15 @@ pub struct Replicas {
     pub(super) oracle: Oracle,
     /// Allocates replica versions.
     pub(super) clock: tokio::sync::Mutex<Clock>,
+    /// Replicas with a lower version are obsolete.
+    pub(super) minver: AtomicU64,
     pub(super) table: Table,
+    /// Names that stores have reported since the last check.
+    pub(super) recent: Mutex<BTreeSet<String>>,
+    /// The number of missing replicas at the last full pass.
+    pub(super) missing: AtomicU64,
+    /// Wakes the repair loop.
+    pub(super) changed: Notify,
     registry: Mutex<StoreRegistry>,
     time: Arc<dyn clock::Clock>,
     /// Whether this process runs a file store (`--role all`).
@@ -68,7 +82,11 @@ impl Replicas {
             plan,
             oracle,
             clock: tokio::sync::Mutex::new(clock),
+            minver: AtomicU64::new(0),
             table: Table::new()?,
+            recent: Mutex::default(),
+            missing: AtomicU64::new(0),
+            changed: Notify::new(),
             registry: registry.into(),
             time,
             has_own_store,
@@ -87,7 +105,7 @@ impl Replicas {
     }
 
     pub(super) fn peers(&self) -> Result<&Peers> {
-        let early = || FsError::new(Code::Grace(SOON), "the name server is still starting");
+        let early = || FsError::new(Code::Grace(RETRY_DELAY), "the name server is still starting");
         self.connection.get().map(|connection| &connection.peers).ok_or_else(early)
     }
 
@@ -113,13 +131,13 @@ impl Replicas {
     }
 
     /// Sets the file store of this process.
-    pub fn has(&self, own: Arc<FileStore>) {
+    pub fn set_own_store(&self, own: Arc<FileStore>) {
         // There is at most one.
         let _ = self.own.set(own);
     }
 
     pub(super) fn registry(&self) -> MutexGuard<'_, StoreRegistry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     /// The stores that are not registered and may hold replicas.
@@ -132,7 +150,7 @@ impl Replicas {
     }
 
     /// Allocates a unique replica version.
-    pub(super) async fn number(&self) -> Result<u64> {
+    pub(super) async fn next_version(&self) -> Result<u64> {
         let mut clock = self.clock.lock().await;
         loop {
             match clock.allocate() {
@@ -155,7 +173,26 @@ impl Replicas {
             return Ok(());
         }
         let text = format!("only {count} of {expected} file stores have registered");
-        Err(FsError::new(Code::Grace(SOON), text))
+        Err(FsError::new(Code::Grace(RETRY_DELAY), text))
+    }
+
+    /// Waits until [`Replicas::is_ready`] succeeds.
+    pub(super) async fn await_ready(&self) {
+        while self.is_ready().is_err() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// A store has reported a new replica or tombstone.
+    pub(super) fn note_recent(&self, name: &str) {
+        let mut recent = self.recent.lock();
+        if recent.len() < RECENT_MAX {
+            recent.insert(name.to_owned());
+        }
+    }
+
+    pub(super) fn minver(&self) -> u64 {
+        self.minver.load(Ordering::Acquire)
     }
 
     /// Awaits a request to a store. Fails with `Unavailable` as soon as that store is known to be
@@ -169,7 +206,7 @@ impl Replicas {
             // The store may have recovered since it was marked.
             tokio::time::sleep(FIRST_WAIT).await;
             while !self.registry().is_down(store) {
-                tokio::time::sleep(SOON).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let done = tokio::select! {

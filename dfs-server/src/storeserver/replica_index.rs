@@ -12,7 +12,7 @@ use dfs_core::stores::{Digest, ReplicaRecord, later, merged};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
-use rusqlite::{Connection, OptionalExtension, Row, params};
+use rusqlite::{Connection, OptionalExtension, Params, Row, params};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use watermark::{LEGACY_MINVER, MINVER};
@@ -142,6 +142,14 @@ impl ReplicaIndex {
         self.lock().execute(write, (name, value)).map(drop).map_err(failed)
     }
 
+    /// The entries that `rest`, the end of a query of the table `copy`, selects.
+    fn select(&self, rest: &str, params: impl Params) -> Result<Vec<v1::Copy>> {
+        let (table, read) = (self.lock(), format!("SELECT {COLUMNS} FROM copy {rest}"));
+        let mut read = table.prepare_cached(&read).map_err(failed)?;
+        let found = read.query_map(params, copy_of).map_err(failed)?;
+        found.collect::<rusqlite::Result<_>>().map_err(failed)
+    }
+
     /// Raises `minver` and returns the entries below it.
     pub fn raise(&self, minver: u64) -> Result<Vec<v1::Copy>> {
         self.raise_number(MINVER, minver)?;
@@ -179,7 +187,7 @@ impl ReplicaIndex {
         let minver = self.minver()?;
         let mut table = self.lock();
         let change = table.transaction().map_err(failed)?;
-        let (mut changes, mut buried) = (Vec::new(), Vec::new());
+        let (mut changes, mut recorded) = (Vec::new(), Vec::new());
         for tombstone in deleted {
             let (name, new) =
                 (&tombstone.name, ReplicaRecord { tombstone: true, ..held_from(tombstone) });
@@ -189,13 +197,13 @@ impl ReplicaIndex {
                 write(&change, &v1::Copy { len: 0, ..tombstone.clone() }, held, false)?;
                 let ReplicaRecord { version, tombstone, born } = held;
                 let now = v1::Copy { name: name.clone(), version, tombstone, len: 0, born };
-                buried.push((now, has.filter(|has| !has.tombstone)));
+                recorded.push((now, has.filter(|has| !has.tombstone)));
             }
         }
         change.commit().map_err(failed)?;
         let mut digest = self.digest();
         changes.iter().for_each(|(name, noted)| noted.note(name, &mut digest));
-        Ok(buried)
+        Ok(recorded)
     }
 
     /// The tombstones in some parts of the digest, and the parts covered, which may be fewer than
@@ -227,11 +235,7 @@ impl ReplicaIndex {
 
     /// The files that have no directory entry yet.
     pub fn unnamed(&self) -> Result<Vec<v1::Copy>> {
-        let table = self.lock();
-        let read = format!("SELECT {COLUMNS} FROM copy WHERE is_new ORDER BY version");
-        let mut read = table.prepare_cached(&read).map_err(failed)?;
-        let found = read.query_map((), copy_of).map_err(failed)?;
-        found.collect::<rusqlite::Result<_>>().map_err(failed)
+        self.select("WHERE is_new ORDER BY version", ())
     }
 
     /// Removes an entry unless it was written with a higher version since.
@@ -285,11 +289,7 @@ impl ReplicaIndex {
 
     /// The next page of entries after a name, in name order.
     pub fn page(&self, after: &str) -> Result<Vec<v1::Copy>> {
-        let table = self.lock();
-        let read = format!("SELECT {COLUMNS} FROM copy WHERE name > ?1 ORDER BY name LIMIT {PAGE}");
-        let mut read = table.prepare_cached(&read).map_err(failed)?;
-        let found = read.query_map([after], copy_of).map_err(failed)?;
-        found.collect::<rusqlite::Result<_>>().map_err(failed)
+        self.select(&format!("WHERE name > ?1 ORDER BY name LIMIT {PAGE}"), [after])
     }
 
     /// The number and total size of the replicas. Whole files count through their objects.
@@ -326,8 +326,8 @@ mod tests {
 
     #[test]
     fn deleted_and_obsolete_replicas_cannot_return() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let open = || ReplicaIndex::open(&dir.path().join("copies.db")).unwrap();
         let copies = open();
         let put =
             |copies: &ReplicaIndex, copy: v1::Copy| copies.put(&copy, false).map_err(|e| e.code);
@@ -358,8 +358,8 @@ mod tests {
 
     #[test]
     fn tombstones_of_an_earlier_release_are_loaded() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("copies.db");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("copies.db");
         let old = Connection::open(&path).unwrap();
         // The schema of the first release.
         let schema = "CREATE TABLE copy (name TEXT PRIMARY KEY, version INTEGER NOT NULL, tombstone INTEGER NOT NULL, \
@@ -380,8 +380,8 @@ mod tests {
 
     #[test]
     fn totals_follow_every_change_and_survive_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let open = || ReplicaIndex::open(&dir.path().join("copies.db")).unwrap();
         let copies = open();
         copies.add(&["1.1.1", "1.1.2", "1.1.3", "1.1.1"].map(|name| copy(name, 1))).unwrap();
         assert_eq!(copies.totals(), Ok((3, 15)));
@@ -396,8 +396,8 @@ mod tests {
 
     #[test]
     fn files_are_pending_until_they_have_a_directory_entry() {
-        let folder = tempfile::tempdir().unwrap();
-        let copies = ReplicaIndex::open(&folder.path().join("copies.db")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let copies = ReplicaIndex::open(&dir.path().join("copies.db")).unwrap();
         copies.put(&copy("/a", 1), true).unwrap();
         copies.put(&copy("1.2.3", 1), false).unwrap();
         assert_eq!(copies.unnamed().unwrap(), [copy("/a", 1)]);

@@ -3,12 +3,14 @@
 //! Each worker has its own runtime, which drives a connection and all its calls for its whole life.
 //! State that calls share is behind locks.
 
+use super::{DRAIN, Signals};
 use crate::app::cli::Listen;
 use crate::auth::{Acceptor, Connection, KEEPALIVE};
 use anyhow::{Context as _, Result};
 use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, SERVER_STREAM_WINDOW};
 use dfs_proto::link::PING_TIMEOUT_DISABLED;
 use dfs_threads::{Service, Threads};
+use futures_util::FutureExt;
 use rand::seq::SliceRandom;
 use std::fs::Permissions;
 use std::future::poll_fn;
@@ -47,69 +49,108 @@ pub fn grpc() -> Server {
         .http2_keepalive_timeout(Some(PING_TIMEOUT_DISABLED))
 }
 
+/// The tasks that serve calls. Unlike background tasks they are drained, and a failure ends the
+/// server. Dropping this aborts them.
+#[derive(Default)]
+pub struct Listeners {
+    tasks: JoinSet<Result<()>>,
+    stop: watch::Sender<bool>,
+}
+
+impl Listeners {
+    /// Becomes true when the server stops accepting calls.
+    pub fn stopped(&self) -> watch::Receiver<bool> {
+        self.stop.subscribe()
+    }
+
+    /// Adds an HTTP server.
+    pub fn spawn(&mut self, served: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(served.map(Ok));
+    }
+
+    /// Serves until a stop signal arrives or a listener fails.
+    pub async fn until_stopped(&mut self, signals: &mut Signals) -> Result<()> {
+        tokio::select! {
+            () = signals.stop() => {}
+            Some(ended) = self.tasks.join_next() => ended??,
+        }
+        super::notify(super::NotifyState::Stopping);
+        Ok(())
+    }
+
+    /// Stops accepting calls and waits at most `limit` for those in flight.
+    pub async fn drain(mut self, limit: Duration) {
+        self.stop.send_replace(true);
+        let drained = async { while self.tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(limit, drained).await.is_err() && limit == DRAIN {
+            tracing::warn!("timed out waiting for calls in flight");
+        }
+    }
+}
+
 /// The pool of worker threads that serve connections.
 pub struct WorkerPool {
     runtimes: Vec<Handle>,
     threads: Vec<Service>,
-    over: watch::Sender<()>,
+    stopping: watch::Sender<()>,
 }
 
 impl WorkerPool {
     /// Starts `count` workers. With 1, no thread is started and the runtime `own` serves.
     pub fn start(own: &Handle, count: usize) -> Result<WorkerPool> {
-        let (over, _) = watch::channel(());
-        let mut crew = WorkerPool { runtimes: Vec::new(), threads: Vec::new(), over };
+        let (stopping, _) = watch::channel(());
+        let mut workers = WorkerPool { runtimes: Vec::new(), threads: Vec::new(), stopping };
         if count == 1 {
-            crew.runtimes.push(own.clone());
-            return Ok(crew);
+            workers.runtimes.push(own.clone());
+            return Ok(workers);
         }
         for number in 0..count {
-            let (tell, told) = sync_channel(1);
-            let mut over = crew.over.subscribe();
+            let (sender, receiver) = sync_channel(1);
+            let mut stopping = workers.stopping.subscribe();
             let thread = async move {
                 // The receiver is waiting below.
-                let _ = tell.send(Handle::current());
+                let _ = sender.send(Handle::current());
                 // Returns an error when the pool drops the sender.
-                let _ = over.changed().await;
+                let _ = stopping.changed().await;
             };
             let name = format!("calls-{number}");
-            crew.threads.push(Threads::Many.serve_connected(&name, thread)?);
-            crew.runtimes.push(told.recv()?);
+            workers.threads.push(Threads::Many.serve_connected(&name, thread)?);
+            workers.runtimes.push(receiver.recv()?);
         }
-        Ok(crew)
+        Ok(workers)
     }
 
     /// Stops the workers and cancels their tasks.
     pub fn end(self) {
-        drop(self.over);
+        drop(self.stopping);
         if !self.threads.into_iter().all(Service::join) {
             tracing::error!("a thread that served connections panicked");
         }
     }
 
-    /// Accepts and serves connections until `stopped` becomes true.
+    /// Accepts and serves connections until `listeners` are drained.
     pub async fn listen(
         &self,
-        tasks: &mut JoinSet<Result<()>>,
+        listeners: &mut Listeners,
         listen: &Listen,
-        (acceptor, routes): (&Acceptor, &Routes),
-        stopped: &watch::Receiver<bool>,
+        acceptor: &Acceptor,
+        routes: &Routes,
     ) -> Result<()> {
-        let (acceptor, over) = (acceptor.clone(), until(stopped.clone()));
+        let (acceptor, stopping) = (acceptor.clone(), until(listeners.stopped()));
         match listen {
             Listen::Tcp(address) => {
                 let listener = bind(*address).await?;
-                let lines = self.serve(tasks, routes, stopped);
-                tasks.spawn(async move {
+                let queues = self.serve(listeners, routes);
+                listeners.tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
-                    let meet = |(stream, address): (TcpStream, SocketAddr)| {
+                    let authenticate = |(stream, address): (TcpStream, SocketAddr)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
                         async move {
                             let stream = TcpStream::from_std(stream.ok()?).ok()?;
                             acceptor.accept(stream, address.ip().to_canonical()).await
                         }
                     };
-                    take(accept, meet, lines, over).await;
+                    accept_all(accept, authenticate, queues, stopping).await;
                     Ok(())
                 });
             }
@@ -123,16 +164,16 @@ impl WorkerPool {
                         format!("cannot open unix:{} to all users", path.display())
                     })?;
                 }
-                let (lines, path) = (self.serve(tasks, routes, stopped), path.clone());
-                tasks.spawn(async move {
+                let (queues, path) = (self.serve(listeners, routes), path.clone());
+                listeners.tasks.spawn(async move {
                     let accept = |cx: &mut Context<'_>| listener.poll_accept(cx);
-                    let meet = |(stream, _): (UnixStream, _)| {
+                    let authenticate = |(stream, _): (UnixStream, _)| {
                         let (acceptor, stream) = (acceptor.clone(), stream.into_std());
                         async move {
                             acceptor.accept_local(UnixStream::from_std(stream.ok()?).ok()?).await
                         }
                     };
-                    take(accept, meet, lines, over).await;
+                    accept_all(accept, authenticate, queues, stopping).await;
                     // The socket may already have been removed.
                     let _ = std::fs::remove_file(&path);
                     Ok(())
@@ -143,41 +184,36 @@ impl WorkerPool {
     }
 
     /// Starts a gRPC server on every worker and returns their connection queues.
-    fn serve(
-        &self,
-        tasks: &mut JoinSet<Result<()>>,
-        routes: &Routes,
-        stopped: &watch::Receiver<bool>,
-    ) -> Vec<Line> {
-        let line = |runtime: &Handle| {
-            let (let_in, guests) = mpsc::channel(QUEUE);
+    fn serve(&self, listeners: &mut Listeners, routes: &Routes) -> Vec<WorkerQueue> {
+        let queue = |runtime: &Handle| {
+            let (sender, incoming) = mpsc::channel(QUEUE);
             let router = grpc().add_routes(routes.clone());
-            let guests = ReceiverStream::new(guests);
-            let served = router.serve_with_incoming_shutdown(guests, until(stopped.clone()));
+            let incoming = ReceiverStream::new(incoming);
+            let served = router.serve_with_incoming_shutdown(incoming, until(listeners.stopped()));
             let served = runtime.spawn(served);
-            tasks.spawn(async move { Ok(served.await??) });
-            Line { runtime: runtime.clone(), let_in }
+            listeners.tasks.spawn(async move { Ok(served.await??) });
+            WorkerQueue { runtime: runtime.clone(), sender }
         };
-        self.runtimes.iter().map(line).collect()
+        self.runtimes.iter().map(queue).collect()
     }
 }
 
 /// The connection queue of a worker.
-struct Line {
+struct WorkerQueue {
     runtime: Handle,
-    let_in: mpsc::Sender<io::Result<Connection>>,
+    sender: mpsc::Sender<io::Result<Connection>>,
 }
 
 /// Picks the worker for each connection. Every worker is picked once per round, which separates a
 /// mount's bulk data from its small calls. The order is random, or one worker would get the bulk
 /// connections of all mounts.
-struct Turns {
+struct WorkerPicker {
     count: usize,
     /// The workers not yet picked in this round.
     left: Vec<usize>,
 }
 
-impl Turns {
+impl WorkerPicker {
     fn next(&mut self) -> usize {
         if self.left.is_empty() {
             self.left.extend(0..self.count);
@@ -187,31 +223,32 @@ impl Turns {
     }
 }
 
-/// Accepts connections until `over` completes, and authenticates each on the worker that will serve
-/// it. `meet` detaches the stream from this runtime immediately; its future runs on the worker's.
-async fn take<S, M>(
+/// Accepts connections until `stopping` completes, and authenticates each on the worker that will
+/// serve it. `authenticate` detaches the stream from this runtime immediately; its future runs on
+/// the worker's.
+async fn accept_all<S, M>(
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<S>>,
-    meet: impl Fn(S) -> M,
-    lines: Vec<Line>,
-    over: impl Future<Output = ()>,
+    authenticate: impl Fn(S) -> M,
+    queues: Vec<WorkerQueue>,
+    stopping: impl Future<Output = ()>,
 ) where
     M: Future<Output = Option<Connection>> + Send + 'static,
 {
-    let mut turns = Turns { count: lines.len(), left: Vec::new() };
-    let mut over = pin!(over);
+    let mut picker = WorkerPicker { count: queues.len(), left: Vec::new() };
+    let mut stopping = pin!(stopping);
     loop {
         let accepted = tokio::select! {
             accepted = poll_fn(&mut accept) => accepted,
-            () = &mut over => return,
+            () = &mut stopping => return,
         };
         match accepted {
             Ok(connection) => {
-                let (met, line) = (meet(connection), &lines[turns.next()]);
-                let let_in = line.let_in.clone();
-                line.runtime.spawn(async move {
-                    if let Some(connection) = met.await {
+                let (authenticated, queue) = (authenticate(connection), &queues[picker.next()]);
+                let sender = queue.sender.clone();
+                queue.runtime.spawn(async move {
+                    if let Some(connection) = authenticated.await {
                         // Fails only if the server is stopping.
-                        let _ = let_in.send(Ok(connection)).await;
+                        let _ = sender.send(Ok(connection)).await;
                     }
                 });
             }
@@ -252,9 +289,9 @@ fn bind_unix(path: &Path) -> Result<UnixListener> {
 
 #[test]
 fn consecutive_connections_go_to_different_threads() {
-    let mut turns = Turns { count: 4, left: Vec::new() };
+    let mut picker = WorkerPicker { count: 4, left: Vec::new() };
     for _ in 0..100 {
-        let mut round = [0; 4].map(|_| turns.next());
+        let mut round = [0; 4].map(|_| picker.next());
         round.sort_unstable();
         assert_eq!(round, [0, 1, 2, 3]);
     }

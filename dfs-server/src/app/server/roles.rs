@@ -1,8 +1,8 @@
 //! The process roles of a cluster: file store and leading name server.
 
-use super::connections::{WorkerPool, bind};
+use super::connections::{Listeners, WorkerPool, bind};
 use super::election::Leadership;
-use super::{DRAIN, Signals, address, advertise, announce, ballast, drain, until_stopped};
+use super::{DRAIN, Signals, address, advertise, announce, ballast};
 use crate::api::grpc::{ClusterState, StoreService};
 use crate::api::http;
 use crate::app::cli::{Options, Role};
@@ -14,17 +14,15 @@ use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::{FileStore, LeaderDiscovery, Peers, ReplicaIndex, Reporter};
+use crate::tasks::Tasks;
 use crate::timers::timers;
 use anyhow::Result;
 use dfs_core::{Code, FsError};
 use dfs_oracle::{Access, LeaderLookup};
 use dfs_proto::v1::StoreInfo;
 use dfs_threads::Threads;
-use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The delay between attempts to join a cluster.
@@ -79,7 +77,7 @@ pub fn check(options: &Options) -> Result<()> {
 }
 
 /// Opens the file store of this process, which reports its replicas to the leader.
-fn keeper(
+fn open_store(
     options: &Options,
     data: &DataDir,
     objects: ObjectStore,
@@ -88,24 +86,25 @@ fn keeper(
 ) -> Result<Arc<FileStore>> {
     let address = address(options);
     let (group, copies) = (options.cluster.group.clone(), ReplicaIndex::open(&data.copies())?);
-    let store = StoreInfo { address: address.clone(), group, ..StoreInfo::default() };
-    let reporter = Reporter::new(leaders, store, peers);
-    let keeper = FileStore::new(address, objects, copies, reporter, Threads::Many);
-    keeper.allow_abandon(options.abandon);
+    let info = StoreInfo { address: address.clone(), group, ..StoreInfo::default() };
+    let reporter = Reporter::new(leaders, info, peers);
+    let store = FileStore::new(address, objects, copies, reporter, Threads::Many);
+    store.allow_abandon(options.abandon);
     if options.cluster.role == Role::Store || options.cluster.plan.is_shared {
-        keeper.load_index()?;
-        keeper.load_store_id(data.path())?;
+        store.load_index()?;
+        store.load_store_id(data.path())?;
     }
-    Ok(keeper)
+    Ok(store)
 }
 
 /// Runs a dedicated file store until a stop signal arrives.
-pub async fn store(
+pub async fn run_store(
     options: &Options,
-    crew: &WorkerPool,
+    workers: &WorkerPool,
     data: &DataDir,
     objects: ObjectStore,
     signals: &mut Signals,
+    tasks: &Tasks,
 ) -> Result<()> {
     anyhow::ensure!(!address(options).is_empty(), "a file store must listen on HOST:PORT");
     let leaders = match &options.cluster.oracle {
@@ -117,39 +116,40 @@ pub async fn store(
         false => None,
     };
     let encrypted = joined.as_ref().map(|joined| joined.encrypted()).transpose()?;
-    let keeper = keeper(options, data, objects, leaders, Peers::new(encrypted))?;
-    let (mut tasks, (stop, stopped)) = (JoinSet::new(), watch::channel(false));
-    let service = StoreService(keeper.clone());
+    let store = open_store(options, data, objects, leaders, Peers::new(encrypted))?;
+    let mut listeners = Listeners::default();
+    let service = StoreService(store.clone());
     let routes = if joined.is_some() { service.guarded() } else { service.routes() };
     let acceptor = Acceptor::new(joined.clone().map(|joined| joined as Arc<dyn Authenticator>));
     if let Some(address) = options.metrics {
-        let keeper = keeper.clone();
-        let router = http::metrics_router(move || store_metrics(keeper.clone()));
-        tasks.spawn(http::serve(bind(address).await?, router, None, stopped.clone()).map(Ok));
+        let store = store.clone();
+        let router = http::metrics_router(move || store_metrics(store.clone()));
+        let listener = bind(address).await?;
+        listeners.spawn(http::serve(listener, router, None, listeners.stopped()));
     }
     for listen in &options.listen {
-        crew.listen(&mut tasks, listen, (&acceptor, &routes), &stopped).await?;
+        workers.listen(&mut listeners, listen, &acceptor, &routes).await?;
     }
     if let Some(joined) = &joined {
-        tokio::spawn(keep_certified(joined.clone(), keeper.clone()));
+        tasks.spawn("certificate renewal", keep_certified(joined.clone(), store.clone()));
     }
-    tokio::spawn(keeper.keep_reporting());
+    tasks.spawn("file store", store.keep_reporting());
     ballast::adjust(&options.data);
     announce(options, joined.is_some());
-    until_stopped(&mut tasks, signals).await?;
-    drain(stop, tasks, DRAIN).await;
+    listeners.until_stopped(signals).await?;
+    listeners.drain(DRAIN).await;
     Ok(())
 }
 
-async fn store_metrics(keeper: Arc<FileStore>) -> dfs_core::Result<String> {
-    let (store, is_registered) = keeper.status().await?;
-    Ok(metrics::store_text(&store, is_registered))
+async fn store_metrics(store: Arc<FileStore>) -> dfs_core::Result<String> {
+    let (info, is_registered) = store.status().await?;
+    Ok(metrics::store_text(&info, is_registered))
 }
 
 /// Renews the certificate of a file store whenever it is due.
-async fn keep_certified(joined: Arc<StoreIdentity>, keeper: Arc<FileStore>) {
+async fn keep_certified(joined: Arc<StoreIdentity>, store: Arc<FileStore>) {
     loop {
-        if let Some(names) = keeper.leader() {
+        if let Some(names) = store.leader() {
             match joined.renew(&names).await {
                 Ok(true) => tracing::info!("the certificate was renewed"),
                 Ok(false) => {}
@@ -167,13 +167,14 @@ pub async fn replicas(options: &Options, leading: &Leadership) -> Result<Arc<Rep
 }
 
 /// Starts the name server's cluster tasks; `None` if it does not listen on TCP.
-pub async fn sharing(
+pub async fn start_cluster(
     options: &Options,
     server: &Arc<NameServer>,
     data: &DataDir,
     security: Option<&Security>,
     leading: &Leadership,
     replicas: Arc<Replicas>,
+    tasks: &Tasks,
 ) -> Result<Option<ClusterState>> {
     let address = address(options);
     if address.is_empty() {
@@ -189,16 +190,16 @@ pub async fn sharing(
     if options.cluster.role == Role::All {
         let leaders = LeaderDiscovery::Listed(vec![address]);
         let objects = server.objects.local().clone();
-        let keeper = keeper(options, data, objects, leaders, peers)?;
-        cluster.has(keeper.clone());
-        tokio::spawn(keeper.clone().keep_reporting());
-        own = Some(keeper);
+        let store = open_store(options, data, objects, leaders, peers)?;
+        cluster.set_own_store(store.clone());
+        tasks.spawn("file store", store.clone().keep_reporting());
+        own = Some(store);
     }
-    tokio::spawn(cluster.clone().keep_naming());
+    tasks.spawn("naming", cluster.clone().keep_naming());
     if cluster.is_shared() {
-        tokio::spawn(cluster.clone().keep());
-        tokio::spawn(cluster.clone().keep_records());
-        tokio::spawn(cluster.clone().keep_balanced());
+        tasks.spawn("repair", cluster.clone().keep());
+        tasks.spawn("metadata records", cluster.clone().keep_records());
+        tasks.spawn("rebalancing", cluster.clone().keep_balanced());
     }
     let lead = leading.term.as_ref().map(|term| term.lease.clone());
     Ok(Some(ClusterState { cluster, keeper: own, lead }))
