@@ -12,6 +12,7 @@ mod owners;
 mod rows;
 mod sizes;
 mod source;
+mod types;
 mod wire;
 mod words;
 
