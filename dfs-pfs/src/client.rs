@@ -77,7 +77,7 @@ impl Client {
         if ![READ, READ_WRITE, WRITE_BACK].contains(&mode) {
             return Err(FsError::new(Code::Invalid, format!("invalid mode {mode}")));
         }
-        let attr = self.session.stat_afresh(name)?;
+        let attr = self.session.stat_uncached(name)?;
         if attr.kind != Kind::File {
             return Err(FsError::new(Code::IsDirectory, format!("'{name}' is not a file")));
         }
@@ -137,8 +137,8 @@ impl Client {
     pub fn stat(&self, fd: c_int) -> Result<FileStatus> {
         let open = self.get(fd)?;
         let attr = match &open.file {
-            Ok(file) => file.stat_afresh(),
-            Err(_) => self.session.stat_afresh(&open.name),
+            Ok(file) => file.stat_uncached(),
+            Err(_) => self.session.stat_uncached(&open.name),
         };
         let attr =
             attr.map_err(|error| if error.code == Code::Stale { open.removed() } else { error })?;

@@ -131,6 +131,7 @@ const MOVED: &[(&str, &str)] = &[
     ("security::joined", "auth::store_identity"),
     ("security::news", "auth::member_watch"),
     ("server", "app::server"),
+    ("storeserver::substitute", "storeserver::leaderless"),
     ("stores", "storeserver"),
     ("stores::copies", "storeserver::replica_index"),
 ];

@@ -1,7 +1,7 @@
 //! The dfs server: a name server, a file store, or both in one process.
 //!
 //! `dfs-core` makes the decisions, and this crate executes them. Each layer imports only those
-//! above it in this table, `clock`, `request_memory` and `timers`. `tests/tidy` checks that.
+//! above it in this table, `clock`, `request_memory`, `tasks` and `timers`. `tests/tidy` checks that.
 //!
 //! | Layer | Owns |
 //! |---|---|

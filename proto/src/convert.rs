@@ -3,7 +3,7 @@
 
 use crate::v1;
 use bytes::Bytes;
-use dfs_core::access::{Credentials, Privileges, Realm};
+use dfs_core::access::{Credentials, Privileges, UserNamespace};
 use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr, SetTime};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::identity::{FileSystemId, Identity, Position};
@@ -283,7 +283,7 @@ pub fn credentials_from(caller: &v1::Caller) -> Credentials {
     let Some(capabilities) = caller.capabilities else { return plain };
     let privileges = Privileges::of_capabilities(capabilities);
     let privileges = match &caller.realm {
-        Some(realm) => privileges.within(realm_from(realm)),
+        Some(realm) => privileges.within(namespace_from(realm)),
         None => privileges,
     };
     Credentials { privileges, ..plain }
@@ -297,22 +297,22 @@ pub fn credentials_to(who: &Credentials) -> v1::Caller {
         gid: who.gid,
         groups: who.groups.clone(),
         capabilities: special.then(|| who.privileges.capabilities()),
-        realm: who.privileges.realm().filter(|_| special).map(realm_to),
+        realm: who.privileges.realm().filter(|_| special).map(namespace_to),
         ..v1::Caller::default()
     }
 }
 
-fn realm_from(realm: &v1::Realm) -> Realm {
+fn namespace_from(realm: &v1::UserNamespace) -> UserNamespace {
     let range = |ids: &v1::IdRange| Range::of_len(ids.first.into(), ids.count.into());
     let ranges = |list: &[v1::IdRange]| list.iter().map(range).collect();
-    Realm { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
+    UserNamespace { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
 }
 
-fn realm_to(realm: &Realm) -> v1::Realm {
+fn namespace_to(realm: &UserNamespace) -> v1::UserNamespace {
     // Ranges of users and groups are read as 32 bits each.
     let range = |ids: &Range| v1::IdRange { first: ids.start as u32, count: ids.len() as u32 };
     let ranges = |list: &[Range]| list.iter().map(range).collect();
-    v1::Realm { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
+    v1::UserNamespace { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
 }
 
 /// The wire form of an identity.
@@ -333,7 +333,8 @@ mod tests {
     #[test]
     fn credentials_round_trip() {
         let user = Credentials::new(1000, 7, vec![8, 9]);
-        let realm = Realm { uids: vec![Range::new(5, 7)], gids: vec![Range::new(0, 1 << 31)] };
+        let realm =
+            UserNamespace { uids: vec![Range::new(5, 7)], gids: vec![Range::new(0, 1 << 31)] };
         let some = Privileges::of_capabilities(0b1010);
         for who in [
             Credentials::root(),
@@ -351,7 +352,7 @@ mod tests {
         let root = credentials_to(&Credentials::root());
         assert_eq!((root.capabilities, root.realm.clone()), (None, None));
         assert_eq!(credentials_from(&root), Credentials::root());
-        let strange = v1::Caller { realm: Some(v1::Realm::default()), ..root };
+        let strange = v1::Caller { realm: Some(v1::UserNamespace::default()), ..root };
         assert_eq!(credentials_from(&strange), Credentials::root(), "an empty realm is ignored");
     }
 }

@@ -24,7 +24,7 @@ fn dfs(args: &[&dyn AsRef<OsStr>]) -> Output {
 }
 
 /// Runs `dfs`, asserts success and returns its standard output.
-fn says(args: &[&dyn AsRef<OsStr>]) -> String {
+fn dfs_output(args: &[&dyn AsRef<OsStr>]) -> String {
     let output = dfs(args);
     assert!(output.status.success(), "{}", shell::describe(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -72,12 +72,12 @@ fn asked_mount_reports_unsaved_files_and_what_blocks_a_process() {
         let of_b = b.path().to_string_lossy().into_owned();
         wait::until_true(LIMIT, "the other mount to be reported", || {
             let why = json(&[&"why", &pid]);
-            let said = &why[0];
-            said["waits_for"] == "lease" && said["whom"][0].as_str().unwrap().contains(&of_b)
+            let message = &why[0];
+            message["waits_for"] == "lease" && message["whom"][0].as_str().unwrap().contains(&of_b)
         });
-        let text = says(&[&"why", &a.at("f")]);
+        let text = dfs_output(&[&"why", &a.at("f")]);
         assert!(text.starts_with(&format!("pid {pid} (sh) opens ")), "{text}");
-        assert!(says(&[&"why", &a.at("nothing")]).starts_with("nobody waits for "));
+        assert!(dfs_output(&[&"why", &a.at("nothing")]).starts_with("nobody waits for "));
         // A stopped daemon does not block the caller.
         let stopped = status(&b);
         assert!(stopped["error"].as_str().unwrap().contains("does not answer"), "{stopped}");
@@ -128,8 +128,11 @@ fn asked_mount_replies_only_to_root_and_mount_owner() {
         other.args(["--reuid=12345", "--regid=12345", "--clear-groups"]).arg(copy);
         other.arg("status").arg(mount.path()).current_dir("/");
         let output = shell::output_within(ANSWERED_WITHIN, other);
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(said.contains("only root and the user who mounted may query this mount"), "{said}");
+        let message = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(
+            message.contains("only root and the user who mounted may query this mount"),
+            "{message}"
+        );
 
         // A dead daemon's socket refuses connections and does not obstruct the next daemon.
         mount.kill();

@@ -20,30 +20,30 @@ const DEFERRED_FOR: Duration = Duration::from_millis(10);
 fn prepared(w: &World) -> (Server, Mount, PathBuf) {
     let server = w.server();
     let mount = w.mount(&server, "a");
-    let folder = mount.at("d");
-    std::fs::create_dir(&folder).unwrap();
-    assert!(sys::names(&folder).unwrap().is_empty());
-    (server, mount, folder)
+    let directory = mount.at("d");
+    std::fs::create_dir(&directory).unwrap();
+    assert!(sys::names(&directory).unwrap().is_empty());
+    (server, mount, directory)
 }
 
 /// Creates files until the client has preallocated inode numbers
 /// (`docs/internals/design/delegated-directories.md`).
 pub(crate) fn draw_numbers(server: &Server, mount: &Mount) {
-    let folder = mount.at("drawing");
-    std::fs::create_dir(&folder).unwrap();
+    let directory = mount.at("drawing");
+    std::fs::create_dir(&directory).unwrap();
     wait::until_true(LIMIT, "creates to be deferred", || {
-        let file = folder.join("x");
+        let file = directory.join("x");
         let ((), calls) = budget::of(server, || std::fs::write(&file, b"x").unwrap());
         std::fs::remove_file(&file).unwrap();
         !calls.contains_key("create")
     });
     // The last unlink is asynchronous (`docs/internals/design/delegated-directories.md`).
-    sync(&folder);
+    sync(&directory);
 }
 
 /// Returns when the server has received and counted all changes of names and all new files.
-fn sync(folder: &Path) {
-    std::fs::File::open(folder).unwrap().sync_all().unwrap();
+fn sync(directory: &Path) {
+    std::fs::File::open(directory).unwrap().sync_all().unwrap();
 }
 
 /// Asserts that a small file costs one commit and no other call. `create` creates and closes the
@@ -53,7 +53,7 @@ fn sync(folder: &Path) {
 /// attributes. A hypervisor can pause even a real-time process for that long, so twice as many
 /// `files` are created. Each is checked, and at least `files` must cost exactly one commit.
 pub(crate) fn one_commit_each(
-    (server, folder): (&Server, &Path),
+    (server, directory): (&Server, &Path),
     files: u64,
     create: impl Fn(u64),
 ) {
@@ -63,12 +63,12 @@ pub(crate) fn one_commit_each(
         begun.elapsed() >= DEFERRED_FOR
     };
     let mut exact = 0;
-    sync(folder);
+    sync(directory);
     for first in (0..2 * files).step_by(2) {
         let before = budget::calls(server);
         let slow = (first..first + 2).filter(is_slow).count() as u64;
         assert_eq!(count(&budget::since(server, &before), "flush"), 0);
-        sync(folder);
+        sync(directory);
         let mut calls = budget::since(server, &before);
         calls.remove("flush");
         let commits = calls.remove("commit").unwrap_or(0);
@@ -413,11 +413,11 @@ fn budget_listing_is_kept_while_other_directories_change() {
         std::fs::create_dir(a.at("other")).unwrap();
         (0..entries).for_each(|n| drop(std::fs::File::create(a.at(format!("big/{n}"))).unwrap()));
         let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-        let (folder, done) = (a.at("other"), stop.clone());
+        let (directory, done) = (a.at("other"), stop.clone());
         let busy = dfs_tests::wait::start("changes elsewhere", move || {
             let mut n = 0;
             while !done.load(std::sync::atomic::Ordering::Relaxed) {
-                std::fs::create_dir(folder.join(format!("{n}"))).unwrap();
+                std::fs::create_dir(directory.join(format!("{n}"))).unwrap();
                 n += 1;
             }
             n

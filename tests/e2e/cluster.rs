@@ -97,18 +97,18 @@ fn content(seed: u8, size: usize) -> Vec<u8> {
     tree::repeated(&Vec::from_iter((0..249).map(|byte| byte ^ seed)), size)
 }
 
-fn write(mount: &Mount, folder: &str, seed: u8) {
-    fs::create_dir(mount.at(folder)).unwrap();
+fn write(mount: &Mount, directory: &str, seed: u8) {
+    fs::create_dir(mount.at(directory)).unwrap();
     for size in SIZES {
-        fs::write(mount.at(format!("{folder}/{size}")), content(seed, size)).unwrap();
+        fs::write(mount.at(format!("{directory}/{size}")), content(seed, size)).unwrap();
     }
 }
 
-fn check(mount: &Mount, folder: &str, seed: u8) {
+fn check(mount: &Mount, directory: &str, seed: u8) {
     for size in SIZES {
-        let bytes = fs::read(mount.at(format!("{folder}/{size}"))).unwrap();
+        let bytes = fs::read(mount.at(format!("{directory}/{size}"))).unwrap();
         let good = bytes == content(seed, size);
-        assert!(good, "{folder}/{size}: {} bytes", bytes.len());
+        assert!(good, "{directory}/{size}: {} bytes", bytes.len());
     }
 }
 
@@ -134,8 +134,8 @@ fn cluster_survives_killed_stores_and_name_server() {
         write(&a, "third", 3);
         stores[1].kill();
         let d = w.mount(&names, "d");
-        for (folder, seed) in [("first", 1), ("second", 2), ("third", 3)] {
-            check(&d, folder, seed);
+        for (directory, seed) in [("first", 1), ("second", 2), ("third", 3)] {
+            check(&d, directory, seed);
         }
         w.say("two of four stores and the name server were killed");
     });
@@ -169,10 +169,10 @@ fn cluster_stripes_a_file_at_the_configured_width() {
         for name in ["wide", "narrow"] {
             assert!(fs::read(b.at(name)).unwrap() == bytes, "{name}");
         }
-        let said = ["dfs_stores 3", "dfs_stores_planned 3", "dfs_copies_missing 0"];
+        let message = ["dfs_stores 3", "dfs_stores_planned 3", "dfs_copies_missing 0"];
         wait::until_true(LIMIT / 4, "the metrics show the stores", || {
             let metrics = names.metrics();
-            said.iter().all(|said| metrics.lines().any(|line| line == *said))
+            message.iter().all(|message| metrics.lines().any(|line| line == *message))
         });
         assert!(names.metrics().contains(&format!("dfs_leads{{leader=\"{}\"}} 1", names.source())));
     });
@@ -211,7 +211,7 @@ fn cluster_fails_over_to_the_standby_name_server() {
     world::run(LIMIT, |w| {
         let engines = Engines::start();
         let first = engines.name_server(w, "first").start();
-        let second = engines.name_server(w, "second").stand_by();
+        let second = engines.name_server(w, "second").start_standby();
         let stores = ["store0", "store1", "store2"].map(|name| engines.store(w, name));
         let listed = format!("{},{}", first.source(), second.source());
         let a = w.mount_builder(&first, "a").source(listed).start();
@@ -317,9 +317,9 @@ fn cluster_rebuilds_lost_metadata() {
             let new = w.dir().join(format!("new{tried}"));
             let mut command = Command::new(programs::ours("dfs-server"));
             let output = command.args(rebuild).arg(&new).output().unwrap();
-            let said = String::from_utf8_lossy(&output.stdout);
+            let message = String::from_utf8_lossy(&output.stdout);
             // The root, a directory, and five files.
-            said.starts_with("7 files").then_some(new)
+            message.starts_with("7 files").then_some(new)
         });
         names.kill();
         let again = name_server().data(&new).at(names.address()).start();

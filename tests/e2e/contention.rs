@@ -82,7 +82,7 @@ fn regression_append_racing_a_remote_unlink_does_not_deadlock() {
             let log = a.at("log");
             assert_eq!(std::fs::read(&log).unwrap(), b"old\n");
             let appended = wait::start("append", move || append(&log));
-            appended.let_run(Duration::from_micros(random.random_range(0..2000)));
+            appended.run_for(Duration::from_micros(random.random_range(0..2000)));
             match round % 2 {
                 0 => std::fs::rename(b.at("new"), b.at("log")).unwrap(),
                 _ => std::fs::remove_file(b.at("log")).unwrap(),

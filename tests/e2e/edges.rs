@@ -52,10 +52,10 @@ fn errno(error: std::io::Error) -> String {
 type Group = fn(&Path, &mut CallResults);
 
 /// A known difference: the call and the mount's result.
-type Differs = (&'static str, &'static str);
+type KnownDifference = (&'static str, &'static str);
 
 /// Runs the groups on the local disk and on a mount, and compares the results.
-fn compare(groups: &'static [(&'static str, Group)], known: &'static [Differs]) {
+fn compare(groups: &'static [(&'static str, Group)], known: &'static [KnownDifference]) {
     world::run(Duration::from_secs(300), move |w| {
         let (_server, a) = one_mount(w);
         let local = w.folder("local");

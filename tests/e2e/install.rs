@@ -110,9 +110,9 @@ fn fail(w: &World, line: &str, point: &Point, status: i32, part: &str) {
     let output = run(w, line, point);
     let text = shell::describe(&output);
     assert_eq!(output.status.code(), Some(status), "{line}: {text}");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(said.lines().count(), 1, "{line}: {text}");
-    assert!(said.contains(part), "{line}: {text}");
+    let message = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(message.lines().count(), 1, "{line}: {text}");
+    assert!(message.contains(part), "{line}: {text}");
     assert!(fusectl::mounted(&point.path).is_none(), "{line}: mounted");
 }
 
@@ -331,8 +331,8 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
         let refused = |output: Output, part: &str| {
             let text = shell::describe(&output);
             assert_eq!(output.status.code(), Some(1), "{text}");
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(said.lines().count() == 1 && said.contains(part), "{text}");
+            let message = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(message.lines().count() == 1 && message.contains(part), "{text}");
         };
         // Run as a non-root user, from a copy that the user can read.
         let copy = format!("cp -r '{}' .", programs::workspace().join("scripts").display());
@@ -344,7 +344,7 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
         std::fs::remove_file("/sbin/mount.fuse.dfs").unwrap();
         system.assert_files_are(&before, "a refused installation leaves nothing");
 
-        let said = String::from_utf8(system.run("").stdout).unwrap();
+        let message = String::from_utf8(system.run("").stdout).unwrap();
         let files = [
             "/usr/local/bin/dfs-server",
             "/usr/local/bin/dfs-fuse",
@@ -359,10 +359,10 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
             "/usr/local/share/dfs/dashboard.json",
         ];
         for file in files {
-            assert!(Path::new(file).is_file() && said.contains(file), "{file}: {said}");
+            assert!(Path::new(file).is_file() && message.contains(file), "{file}: {message}");
         }
         for file in ["man/man1/dfs.1", "man/man8/mount.dfs.8", "bash-completion/completions/dfs"] {
-            assert!(Path::new("/usr/local/share").join(file).is_file(), "{file}: {said}");
+            assert!(Path::new("/usr/local/share").join(file).is_file(), "{file}: {message}");
         }
         let verify = "! command -v systemd-analyze || systemd-analyze verify --man=no";
         let found = shell::script(STEP, &system.open, &format!("{verify} {} 2>&1", files[6]));
@@ -377,9 +377,9 @@ fn install_uninstall_leaves_nothing_and_refuses_what_it_must() {
         succeed(w, &format!("umount {path}"), &p);
         refused(shell::try_script(STEP, &system.open, &user), "run this as root");
 
-        let said = String::from_utf8(system.run("--uninstall").stdout).unwrap();
+        let message = String::from_utf8(system.run("--uninstall").stdout).unwrap();
         for file in files {
-            assert!(said.contains(&format!("removed {file}\n")), "{file}: {said}");
+            assert!(message.contains(&format!("removed {file}\n")), "{file}: {message}");
         }
         system.assert_files_are(&before, "left behind");
         let again = system.run("--uninstall");

@@ -34,10 +34,10 @@ fn kills_of_the_server_keep_deferred_creates() {
         let (server, a, b) = w.two_mounts();
         let rounds = sizes::client_kills();
         for round in 0..rounds {
-            let folder = format!("d{round}");
-            std::fs::create_dir(a.at(&folder)).unwrap();
+            let directory = format!("d{round}");
+            std::fs::create_dir(a.at(&directory)).unwrap();
             let made: Vec<_> = (0..3)
-                .map(|n| std::fs::File::create_new(a.at(format!("{folder}/{n}"))).unwrap())
+                .map(|n| std::fs::File::create_new(a.at(format!("{directory}/{n}"))).unwrap())
                 .collect();
             server.kill();
             made[0].write_all_at(b"written while nobody was there", 0).unwrap();
@@ -45,8 +45,8 @@ fn kills_of_the_server_keep_deferred_creates() {
             wait::within(ANSWER_WITHIN, "saving", move || {
                 made.iter().for_each(|file| file.sync_all().unwrap());
             });
-            assert_eq!(sys::names(&b.at(&folder)).unwrap(), ["0", "1", "2"]);
-            let read = std::fs::read(b.at(format!("{folder}/0"))).unwrap();
+            assert_eq!(sys::names(&b.at(&directory)).unwrap(), ["0", "1", "2"]);
+            let read = std::fs::read(b.at(format!("{directory}/0"))).unwrap();
             assert_eq!(read, b"written while nobody was there");
         }
         w.say(format!("{rounds} kills right after 3 files were created, none lost"));
@@ -60,17 +60,17 @@ fn kills_do_not_undo_removals() {
         let (server, mut a, b) = w.two_mounts();
         let rounds = sizes::client_kills();
         for round in 0..rounds {
-            let folder = format!("d{round}");
-            std::fs::create_dir(a.at(&folder)).unwrap();
+            let directory = format!("d{round}");
+            std::fs::create_dir(a.at(&directory)).unwrap();
             for n in 0..20 {
-                std::fs::write(a.at(format!("{folder}/{n}")), b"content").unwrap();
+                std::fs::write(a.at(format!("{directory}/{n}")), b"content").unwrap();
             }
-            std::fs::create_dir(a.at(format!("{folder}/sub"))).unwrap();
+            std::fs::create_dir(a.at(format!("{directory}/sub"))).unwrap();
             for n in 0..20 {
-                std::fs::remove_file(a.at(format!("{folder}/{n}"))).unwrap();
+                std::fs::remove_file(a.at(format!("{directory}/{n}"))).unwrap();
             }
-            std::fs::remove_dir(a.at(format!("{folder}/sub"))).unwrap();
-            let on_b = b.at(&folder);
+            std::fs::remove_dir(a.at(format!("{directory}/sub"))).unwrap();
+            let on_b = b.at(&directory);
             match round % 2 {
                 0 => server.kill_and_restart(),
                 _ => a.kill_and_detach(),
@@ -94,10 +94,10 @@ fn kills_of_the_server_lose_nothing_acknowledged() {
         let workers: Vec<_> = [(&a, 1), (&b, 2), (&a, 3), (&b, 4)]
             .into_iter()
             .map(|(mount, id)| {
-                let (folder, random, stop) =
+                let (directory, random, stop) =
                     (mount.at(format!("worker{id}")), w.random(id), stop.clone());
                 wait::start(format!("worker {id}"), move || {
-                    let mut known = Acknowledged::new(folder, random);
+                    let mut known = Acknowledged::new(directory, random);
                     while !stop.load(Ordering::Relaxed) {
                         known.change();
                     }
@@ -172,7 +172,7 @@ fn kills_of_the_server_during_large_writes_leave_files_intact() {
                 file.write_all_at(&copy, 0).unwrap();
                 file.sync_all().unwrap();
             });
-            write.let_run(Duration::from_millis(150));
+            write.run_for(Duration::from_millis(150));
             server.kill_and_restart();
             write.within(ANSWER_WITHIN);
             let path = b.at("big");

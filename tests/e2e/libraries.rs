@@ -17,9 +17,9 @@ const STEP: Duration = Duration::from_secs(60);
 pub fn compile(w: &World, source: &Path) -> PathBuf {
     dfs_fixtures::require_program("cc");
     let (library, program) = (programs::ours("libdfs_pfs.so"), w.dir().join("program"));
-    let folder = library.parent().expect("a library has a parent directory").display();
+    let directory = library.parent().expect("a library has a parent directory").display();
     let line = format!(
-        "cc -Wall -Wextra -Werror -I '{}' -o '{}' '{}' -L '{folder}' -ldfs_pfs -Wl,-rpath,'{folder}'",
+        "cc -Wall -Wextra -Werror -I '{}' -o '{}' '{}' -L '{directory}' -ldfs_pfs -Wl,-rpath,'{directory}'",
         programs::workspace().join("dfs-pfs/include").display(),
         program.display(),
         source.display(),
@@ -55,8 +55,8 @@ fn c_program_behaves_as_the_header_documents() {
         let server = w.server_builder().long_session().start();
         let mount = w.mount(&server, "a");
         let program = compile(w, &programs::workspace().join("tests/e2e/libraries/pfs.c"));
-        let folder = mount.path().to_str().expect("a plain path");
-        run(command(w, &program, &server), &["all", folder]);
+        let directory = mount.path().to_str().expect("a plain path");
+        run(command(w, &program, &server), &["all", directory]);
         // The program closed its session, so it left no lease that a reader would have to wait for.
         let metrics = server.metrics();
         assert!(metrics.lines().any(|line| line == "dfs_sessions 1"), "{metrics}");

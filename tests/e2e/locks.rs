@@ -36,7 +36,7 @@ fn locks_of_random_calls_equal_those_of_ext4() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let local = w.folder("local");
-        let mut game = random::Game::new([&local, &local], [a.path(), b.path()], w.random(1));
+        let mut game = random::PageWriter::new([&local, &local], [a.path(), b.path()], w.random(1));
         let steps = sizes::lock_calls();
         for number in 0..steps {
             game.step(number);

@@ -16,9 +16,12 @@ fn secured_server_serves_machines_until_they_are_revoked() {
         administer(&w.dir().join("data"), "secure");
         let server = w.server();
         let (nobody, output) = w.mount_builder(&server, "nobody").attempt();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains("`dfs login INVITATION`"), "{said}");
-        assert_eq!(said.lines().count(), 1, "{said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && message.contains("`dfs login INVITATION`"),
+            "{message}"
+        );
+        assert_eq!(message.lines().count(), 1, "{message}");
         drop(nobody);
 
         let machine = |name: &str| {
@@ -56,7 +59,9 @@ fn secured_server_serves_machines_until_they_are_revoked() {
             let mut status = Command::new(programs::ours("dfs"));
             status.arg("status").arg(b.path());
             let status = shell::describe(&shell::output_within(LIMIT, status));
-            [status, b.log()].iter().all(|said| said.contains("the access of 'b' was revoked"))
+            [status, b.log()]
+                .iter()
+                .all(|message| message.contains("the access of 'b' was revoked"))
         });
         assert_eq!(names(&a).unwrap(), 222);
         w.say("two hosts were admitted, and one was revoked");
@@ -129,8 +134,8 @@ fn user_owns_the_same_files_regardless_of_the_local_uid() {
         let output = shell::output_within(LIMIT, mount);
         assert!(output.status.success(), "{}", shell::describe(&output));
         let own = "65534:65534\n";
-        let said = format!("old\n1\n2\nf\nx\n{own}{own}{own}1:1\n");
-        assert_eq!(String::from_utf8_lossy(&output.stdout), said);
+        let message = format!("old\n1\n2\nf\nx\n{own}{own}{own}1:1\n");
+        assert_eq!(String::from_utf8_lossy(&output.stdout), message);
         let stat = "stat -c %u:%g home/d home/d/f home/d/x; cat home/d/f";
         let output = shell::script(LIMIT, host.path(), stat);
         assert_eq!(output, "1:1\n1:1\n1:1\n1\n2\n");

@@ -25,7 +25,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
-use writer::{Writer, is_whole};
+use writer::{Writer, is_complete_version};
 
 /// Number of synced directories.
 const DIRS: usize = 5;
@@ -38,7 +38,7 @@ const COMMAND_WITHIN: Duration = Duration::from_secs(60);
 /// A tree's entries by path, each with its type and attributes, and its data.
 type Tree = BTreeMap<Vec<u8>, (String, Vec<u8>)>;
 
-struct Synced<'w> {
+struct SyncSetup<'w> {
     world: &'w World,
     server: &'w Server,
     mount: &'w Mount,
@@ -56,7 +56,8 @@ fn sync_converges_and_loses_nothing() {
         }
         w.folder("yard");
         let line = Line::to(server.address());
-        let mut synced = Synced { world: w, server: &server, mount: &mount, line, daemons: vec![] };
+        let mut synced =
+            SyncSetup { world: w, server: &server, mount: &mount, line, daemons: vec![] };
         for dir in 0..DIRS {
             w.folder(&format!("dir{dir}"));
             let daemon = synced.daemon(dir);
@@ -73,7 +74,7 @@ fn sync_converges_and_loses_nothing() {
 /// Asserts that no file is torn, and that all written data exists or was deliberately removed.
 fn check(tree: &Tree, writer: &Writer) {
     let files = tree.iter().filter(|(_, (kind, _))| kind.starts_with('f'));
-    let torn: Vec<_> = files.filter(|(_, (_, content))| !is_whole(content)).collect();
+    let torn: Vec<_> = files.filter(|(_, (_, content))| !is_complete_version(content)).collect();
     assert!(torn.is_empty(), "torn: {torn:?}");
     let left = tree.values().map(|(_, content)| content);
     let all = left.chain(&writer.ended).flat_map(|content| content.split(|b| *b == b'\n'));
@@ -85,7 +86,7 @@ fn check(tree: &Tree, writer: &Writer) {
     assert!(lost.is_empty(), "lost: {lost:?}");
 }
 
-impl Synced<'_> {
+impl SyncSetup<'_> {
     fn dir(&self, number: usize) -> PathBuf {
         self.world.dir().join(format!("dir{number}"))
     }
@@ -160,12 +161,12 @@ impl Synced<'_> {
         if writer.random.random_range(0..2) == 0 {
             let (file, content) = (self.world.dir().join("put"), writer.content(Path::new(&new)));
             std::fs::write(&file, &content).unwrap();
-            let said = self.command(&["put", file.to_str().unwrap(), &new]);
-            assert!(said.status.success(), "{}", shell::describe(&said));
+            let output = self.command(&["put", file.to_str().unwrap(), &new]);
+            assert!(output.status.success(), "{}", shell::describe(&output));
         } else if self.command(&["mv", &name, &aside]).status.success() {
             // Move it back from the unsynced directory under a new name.
-            let said = self.command(&["mv", &aside, &new]);
-            assert!(said.status.success(), "{}", shell::describe(&said));
+            let output = self.command(&["mv", &aside, &new]);
+            assert!(output.status.success(), "{}", shell::describe(&output));
         }
     }
 
@@ -173,27 +174,27 @@ impl Synced<'_> {
     fn until_equal(&self) -> (Tree, Duration) {
         let started = Instant::now();
         loop {
-            let said: Vec<String> = (0..DIRS).map(|dir| self.status(dir)).collect();
+            let output: Vec<String> = (0..DIRS).map(|dir| self.status(dir)).collect();
             let there = tree(&self.mount.at("tree"));
             let all = (0..DIRS).map(|dir| (dir, tree(&self.dir(dir))));
             let different: Vec<_> =
                 all.flat_map(|(dir, here)| differences(dir, &here, &there)).collect();
-            if different.is_empty() && said.iter().all(|said| said.starts_with("in step")) {
+            if different.is_empty() && output.iter().all(|output| output.starts_with("in step")) {
                 return (there, started.elapsed());
             }
-            assert!(started.elapsed() < EQUAL_WITHIN, "{said:#?}\n{different:#?}");
+            assert!(started.elapsed() < EQUAL_WITHIN, "{output:#?}\n{different:#?}");
             std::thread::park_timeout(Duration::from_millis(50));
         }
     }
 
     /// Returns a daemon's status, and confirms any mass deletion at which it has stopped.
     fn status(&self, dir: usize) -> String {
-        let said = shell::output_within(COMMAND_WITHIN, self.sync(dir, &["--status"])).stdout;
-        let said = String::from_utf8_lossy(&said).into_owned();
-        if said.starts_with("stopped") {
+        let output = shell::output_within(COMMAND_WITHIN, self.sync(dir, &["--status"])).stdout;
+        let output = String::from_utf8_lossy(&output).into_owned();
+        if output.starts_with("stopped") {
             shell::output_within(COMMAND_WITHIN, self.sync(dir, &["--confirm"]));
         }
-        said
+        output
     }
 }
 

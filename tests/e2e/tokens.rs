@@ -154,7 +154,7 @@ fn buffered_writes_survive_a_failover_and_cached_reads_do_not() {
     world::run(LIMIT, |w| {
         let engines = Engines::start();
         let first = engines.name_server(w, "first").start();
-        let second = engines.name_server(w, "second").stand_by();
+        let second = engines.name_server(w, "second").start_standby();
         let _stores = ["store0", "store1", "store2"].map(|name| engines.store(w, name));
         let mounts = ["a", "b"].map(|name| {
             let builder = w.mount_builder(&first, name).option("mode=strict,write_back=on");

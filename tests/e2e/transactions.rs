@@ -120,12 +120,12 @@ fn command_that_fails_or_conflicts_changes_nothing() {
             let before = tree(&b);
             let script = format!("echo 2 >> d/one; echo 2 > d/new; rm d/two; cd {other}; {change}");
             let met = run(&a, &script);
-            let said = String::from_utf8_lossy(&met.stderr).into_owned();
-            assert_eq!(met.status.code(), Some(1), "{change}: {said}");
+            let message = String::from_utf8_lossy(&met.stderr).into_owned();
+            assert_eq!(met.status.code(), Some(1), "{change}: {message}");
             let file = if change.ends_with("new") { "d/new" } else { "d/one" };
             assert!(
-                said.starts_with(&format!("dfs: {file}: another client has changed it")),
-                "{said}"
+                message.starts_with(&format!("dfs: {file}: another client has changed it")),
+                "{message}"
             );
             assert_ne!(tree(&b), before, "the other client's change is kept");
             assert_eq!(fs::read_to_string(b.at("d/two")).unwrap(), "1\n");
@@ -197,7 +197,7 @@ fn kills_of_the_server_leave_all_changes_of_a_command_or_none() {
         for number in 1..=sizes::client_kills() {
             let runs = a.clone();
             let command = wait::start("the command", move || run(&runs, &rewrite(number)));
-            command.let_run(Duration::from_millis(random.random_range(50..500)));
+            command.run_for(Duration::from_millis(random.random_range(50..500)));
             server.kill();
             server.start();
             let output = command.within(STEP);
@@ -300,9 +300,9 @@ fn changes_of_others_are_conflicts(user: &'static str, fuse_mode: &'static str) 
         ];
         for case in cases {
             let (output, seen) = run_with_other(w, (&a, &b), user, case);
-            let said = shell::describe(&output);
-            assert!(said.contains("has changed it meanwhile"), "{user} {case:?}: {said}");
-            assert_eq!(output.status.code(), Some(1), "{user} {case:?}: {said}");
+            let message = shell::describe(&output);
+            assert!(message.contains("has changed it meanwhile"), "{user} {case:?}: {message}");
+            assert_eq!(output.status.code(), Some(1), "{user} {case:?}: {message}");
             assert_eq!(shell::script(STEP, &b.at("t"), LISTING), seen, "{user} {case:?}");
         }
     });
@@ -347,9 +347,13 @@ fn conflicts_are_found_across_a_restart_of_the_server() {
             shell::script(STEP, b.path(), "mkdir spare/after; sync spare");
             fs::write(gate.join("go"), "").unwrap();
             let output = command.within(STEP);
-            let said = shell::describe(&output);
-            assert_eq!(output.status.code(), Some(code), "{other}: {said}");
-            assert_eq!(said.contains("has changed it meanwhile"), code == 1, "{other}: {said}");
+            let message = shell::describe(&output);
+            assert_eq!(output.status.code(), Some(code), "{other}: {message}");
+            assert_eq!(
+                message.contains("has changed it meanwhile"),
+                code == 1,
+                "{other}: {message}"
+            );
         }
     });
 }

@@ -137,9 +137,9 @@ fn objects_of_a_later_file_do_not_wait_for_the_name_server() {
         // Without it, the kernel would wait for a lookup.
         assert!(!a.at("drawing/second").exists());
 
-        let (before, path, its) = (cluster::objects(&store), a.at("drawing/second"), data.clone());
+        let (before, path, own) = (cluster::objects(&store), a.at("drawing/second"), data.clone());
         names.process().stop();
-        let writing = wait::start("the second file", move || fs::write(path, its).unwrap());
+        let writing = wait::start("the second file", move || fs::write(path, own).unwrap());
         wait::until_true(LIMIT / 3, "its object", || cluster::objects(&store) > before);
         names.process().resume();
         writing.within(LIMIT);

@@ -69,7 +69,7 @@ impl LoopDisk {
     }
 
     /// Makes every write wait, like a hung disk, until the result is dropped.
-    pub fn hang(&self) -> Hung {
+    pub fn hang(&self) -> HungDisk {
         assert!(fusectl::mounted(&self.path).is_some(), "the image is not mounted");
         // It thaws the disk when its input closes, also if this process is killed.
         let script = "fsfreeze -f \"$0\" && echo && read line; fsfreeze -u \"$0\"";
@@ -77,7 +77,7 @@ impl LoopDisk {
         command.args(["-c", script]).arg(&self.path).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = command.process_group(0).spawn().expect("cannot start a shell");
         shell.stdout.take().unwrap().read_exact(&mut [0]).expect("cannot freeze the disk");
-        Hung(shell)
+        HungDisk(shell)
     }
 
     /// Makes every further write below a directory fail. Reads go on working.
@@ -115,9 +115,9 @@ impl LoopDisk {
 }
 
 /// See [`LoopDisk::hang`].
-pub struct Hung(Child);
+pub struct HungDisk(Child);
 
-impl Drop for Hung {
+impl Drop for HungDisk {
     fn drop(&mut self) {
         self.0.wait().expect("cannot thaw the disk");
     }

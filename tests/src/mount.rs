@@ -3,7 +3,7 @@
 use crate::network::{Host, inside};
 use crate::process::Process;
 use crate::server::Server;
-use crate::world::{Left, World};
+use crate::world::{Resources, World};
 use crate::{fusectl, logs, programs, secured, shell, wait};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
@@ -129,7 +129,7 @@ impl<'w> MountBuilder<'w> {
 /// A mount point and, while it is mounted, its daemon.
 pub struct Mount {
     spec: Spec,
-    left: Arc<Left>,
+    left: Arc<Resources>,
     daemon: Option<Process>,
 }
 

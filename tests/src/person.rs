@@ -32,7 +32,7 @@ impl TestUser {
     /// Runs `work` as this user; the test itself must run as root.
     pub fn does<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let run = || {
-            self.become_it();
+            self.assume_identity();
             work()
         };
         let joined = std::thread::scope(|scope| scope.spawn(run).join());
@@ -40,7 +40,7 @@ impl TestUser {
     }
 
     /// Switches this thread's credentials. The saved UID stays root for [`TestUser::regroup`].
-    fn become_it(&self) {
+    fn assume_identity(&self) {
         unshare(CloneFlags::CLONE_FS).expect("a umask of its own");
         umask(rustix::fs::Mode::from_raw_mode(self.umask));
         set_groups(&self.groups);

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 /// Returns the path of a dfs binary: in `DFS_BIN_DIR`, or else next to the test executable.
 pub fn ours(name: &str) -> PathBuf {
-    let folder = match std::env::var_os("DFS_BIN_DIR") {
-        Some(folder) => PathBuf::from(folder),
-        None => beside_the_test(),
+    let directory = match std::env::var_os("DFS_BIN_DIR") {
+        Some(directory) => PathBuf::from(directory),
+        None => build_directory(),
     };
-    let path = folder.join(name);
+    let path = directory.join(name);
     assert!(
         path.is_file(),
         "{} is missing: build it first (cargo build -p dfs-server -p dfs-fuse), or set DFS_BIN_DIR",
@@ -18,12 +18,12 @@ pub fn ours(name: &str) -> PathBuf {
 }
 
 /// `target/PROFILE` of a test executable in `target/PROFILE/deps`.
-fn beside_the_test() -> PathBuf {
+fn build_directory() -> PathBuf {
     let exe = std::env::current_exe().expect("no path of the running program");
-    let folder = exe.parent().expect("a program has a parent directory");
-    match folder.ends_with("deps") {
-        true => folder.parent().expect("deps has a parent directory").to_path_buf(),
-        false => folder.to_path_buf(),
+    let directory = exe.parent().expect("a program has a parent directory");
+    match directory.ends_with("deps") {
+        true => directory.parent().expect("deps has a parent directory").to_path_buf(),
+        false => directory.to_path_buf(),
     }
 }
 

@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn planted_fault_is_found() {
-        for (bad, said) in [
+        for (bad, output) in [
             ("w1 0-1, w2 2-3, r1 4-5", "1 came back after 2"),
             ("w1 0-1, r0 2-3", "0 came back after 1"),
             ("w1 0-9, w2 1-8, r1 2-3, r2 4-5, r1 6-7", "came back after"),
@@ -116,7 +116,7 @@ mod tests {
             ("w1 0-9, r1 1-2, r0 3-4", "0 came back after 1"),
         ] {
             let found = fault(&history(bad)).expect(bad);
-            assert!(found.contains(said), "{bad}: {found}");
+            assert!(found.contains(output), "{bad}: {found}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::network::{Host, inside};
 use crate::process::Process;
-use crate::world::{Left, World};
+use crate::world::{Resources, World};
 use crate::{logs, programs, secured, sizes, wait};
 use nix::sys::signal::Signal;
 use std::io::{Read, Write};
@@ -108,7 +108,7 @@ impl<'w> ServerBuilder<'w> {
     }
 
     /// Starts a name server and waits until it reports that it is a standby.
-    pub fn stand_by(self) -> Server {
+    pub fn start_standby(self) -> Server {
         self.start_until("dfs-server stands by on")
     }
 
@@ -179,8 +179,8 @@ impl Spec {
         command.args(logs::filter().map(|filter| format!("--log={filter}")));
         // The number of connection threads, for servers whose arguments do not set it.
         let threads = std::env::var("DFS_E2E_THREADS").ok();
-        let says = self.args.iter().any(|arg| arg.starts_with("--threads"));
-        command.args(threads.filter(|_| !says).map(|threads| format!("--threads={threads}")));
+        let dfs_output = self.args.iter().any(|arg| arg.starts_with("--threads"));
+        command.args(threads.filter(|_| !dfs_output).map(|threads| format!("--threads={threads}")));
         command.envs(self.env.iter().cloned());
         command.env("DFS_OUT", self.stdout()).env("DFS_LOG", &self.log);
         command.stdin(Stdio::piped()).spawn().expect("cannot start a shell")
@@ -191,7 +191,7 @@ impl Spec {
 /// test may kill it under its own load.
 pub struct Server {
     spec: Spec,
-    left: Arc<Left>,
+    left: Arc<Resources>,
     child: Mutex<Option<Child>>,
     standby: Mutex<Vec<Child>>,
 }

@@ -32,7 +32,7 @@ pub fn lock_calls() -> usize {
 }
 
 /// Files written with handles that bypass the page cache.
-pub fn page_games() -> usize {
+pub fn page_writer_runs() -> usize {
     pick(30, 400)
 }
 

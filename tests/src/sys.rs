@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// What `stat` shows, without the access time, for comparisons between mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct StatSummary {
     /// Inode number, mode with type, links, owner, group, size.
     pub numbers: [u64; 6],
     /// Modification and change time in seconds and nanoseconds.
@@ -18,11 +18,11 @@ pub struct Seen {
 }
 
 /// `lstat`, and the errno if it fails.
-pub fn look(path: &Path) -> Result<Seen, i32> {
+pub fn look(path: &Path) -> Result<StatSummary, i32> {
     use std::os::unix::fs::MetadataExt;
     let m = std::fs::symlink_metadata(path).map_err(errno)?;
     let size = if m.is_dir() { 0 } else { m.len() };
-    Ok(Seen {
+    Ok(StatSummary {
         numbers: [m.ino(), m.mode().into(), m.nlink(), m.uid().into(), m.gid().into(), size],
         times: [m.mtime(), m.mtime_nsec(), m.ctime(), m.ctime_nsec()],
     })
@@ -131,14 +131,14 @@ fn record_lock(file: &File, kind: i32, wait: bool) -> io::Result<()> {
 }
 
 /// Returns a directory's disk usage in bytes, like `du`. Hard links count once.
-pub fn disk_usage(folder: &Path) -> u64 {
+pub fn disk_usage(directory: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let mut seen = std::collections::BTreeSet::new();
-    let mut folders = vec![folder.to_path_buf()];
+    let mut folders = vec![directory.to_path_buf()];
     let mut bytes = 0;
-    while let Some(folder) = folders.pop() {
+    while let Some(directory) = folders.pop() {
         // Files may be created and removed during the scan.
-        let Ok(entries) = std::fs::read_dir(&folder) else { continue };
+        let Ok(entries) = std::fs::read_dir(&directory) else { continue };
         for entry in entries.flatten() {
             let Ok(meta) = entry.metadata() else { continue };
             if meta.is_dir() {

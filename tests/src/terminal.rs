@@ -21,10 +21,11 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Starts `command` in `folder`. `name` identifies its log in the test directory.
-    pub fn start(world: &World, name: &str, folder: &Path, command: &str) -> Terminal {
+    /// Starts `command` in `directory`. `name` identifies its log in the test directory.
+    pub fn start(world: &World, name: &str, directory: &Path, command: &str) -> Terminal {
         let log = world.dir().join(format!("terminal-{name}.log"));
-        let inside = format!("cd '{}' && stty rows 24 cols 80 && exec {command}", folder.display());
+        let inside =
+            format!("cd '{}' && stty rows 24 cols 80 && exec {command}", directory.display());
         let mut script = Command::new("script");
         script.args(["-qefc", &inside, "/dev/null"]).env("TERM", "vt100");
         script.stdout(std::fs::File::create(&log).expect("make a file")).stderr(Stdio::null());

@@ -60,11 +60,12 @@ pub fn describe(root: &Path) -> Vec<String> {
 
 fn describe_below(
     root: &Path,
-    folder: &Path,
+    directory: &Path,
     inodes: &mut BTreeMap<u64, PathBuf>,
     lines: &mut Vec<String>,
 ) {
-    let entries = std::fs::read_dir(folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
+    let entries =
+        std::fs::read_dir(directory).unwrap_or_else(|e| panic!("{}: {e}", directory.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     for path in paths {
@@ -117,10 +118,10 @@ fn contains(mut content: &[u8], bytes: &[u8]) -> bool {
     false
 }
 
-/// Every file below `folder` that contains `bytes`.
-pub fn containing(folder: &Path, bytes: &[u8]) -> Vec<PathBuf> {
+/// Every file below `directory` that contains `bytes`.
+pub fn containing(directory: &Path, bytes: &[u8]) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
             found.extend(containing(&path, bytes));

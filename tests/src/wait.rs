@@ -89,7 +89,7 @@ impl<T> Task<T> {
     }
 
     /// Waits until `time` after the start, even if the work finishes earlier.
-    pub fn let_run(&self, time: Duration) {
+    pub fn run_for(&self, time: Duration) {
         pause(time.saturating_sub(self.started.elapsed()));
     }
 

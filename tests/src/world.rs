@@ -24,19 +24,19 @@ pub struct World {
     name: String,
     seed: u64,
     started: Instant,
-    left: Arc<Left>,
+    left: Arc<Resources>,
     dir: TempDir,
 }
 
 /// The resources to clean up, shared with the watchdog and with servers and mounts.
 #[derive(Default)]
-pub struct Left {
+pub struct Resources {
     processes: Mutex<Vec<Process>>,
     mounts: Mutex<Vec<PathBuf>>,
     logs: Mutex<Vec<(String, PathBuf)>>,
 }
 
-impl Left {
+impl Resources {
     /// Registers a process to kill when the test ends.
     pub fn process(&self, process: Process) {
         self.processes.lock().unwrap().push(process);
@@ -118,7 +118,7 @@ impl World {
             .prefix("dfs-e2e-")
             .tempdir()
             .expect("cannot create the test directory");
-        let left = Arc::new(Left::default());
+        let left = Arc::new(Resources::default());
         World { name: name.to_owned(), seed, started: Instant::now(), left, dir }
     }
 
@@ -155,7 +155,7 @@ impl World {
     }
 
     /// Returns the registry of resources to clean up.
-    pub fn left(&self) -> &Arc<Left> {
+    pub fn left(&self) -> &Arc<Resources> {
         &self.left
     }
 

@@ -14,12 +14,12 @@ const TEST_INDEX: &str = "docs/internals/test-index.md";
 fn docs_links_lead_somewhere() {
     let mut findings = Vec::new();
     for file in files(".md") {
-        let folder = file.path.rsplit_once('/').map_or("", |p| p.0);
+        let directory = file.path.rsplit_once('/').map_or("", |p| p.0);
         for (at, _) in file.text.match_indices("](") {
             let target = file.text[at + 2..].split([')', ' ', '\n']).next().unwrap_or_default();
             let path = target.split('#').next().unwrap_or_default();
             let outside = target.contains("://") || target.starts_with("mailto:");
-            if !outside && !path.is_empty() && !root().join(folder).join(path).exists() {
+            if !outside && !path.is_empty() && !root().join(directory).join(path).exists() {
                 findings.push(format!("{}:{}: {target}", file.path, line_of(&file.text, at)));
             }
         }
@@ -42,7 +42,7 @@ fn docs_name_files_that_exist() {
     ];
     let mut findings = Vec::new();
     for file in files(".md").into_iter().filter(|f| f.path != "CHANGELOG.md") {
-        let folder = file.path.rsplit_once('/').map_or("", |p| p.0);
+        let directory = file.path.rsplit_once('/').map_or("", |p| p.0);
         for (line, text) in file.text.lines().enumerate() {
             for name in text.split('`').skip(1).step_by(2) {
                 let is_path = name.contains('/')
@@ -50,7 +50,8 @@ fn docs_name_files_that_exist() {
                     && ENDINGS.iter().any(|ending| name.ends_with(ending))
                     && !name.contains(['*', '<', '{', ' ', ':', '$']);
                 let exists = |base: &str| root().join(base).join(name).exists();
-                if is_path && !bases.into_iter().any(exists) && !exists(folder) && !is_data(name) {
+                if is_path && !bases.into_iter().any(exists) && !exists(directory) && !is_data(name)
+                {
                     findings.push(format!("{}:{}: {name}", file.path, line + 1));
                 }
             }
@@ -165,11 +166,11 @@ fn docs_citations_are_found() {
 /// The scripts that tests of the core run: their names have no ending.
 fn scripts() -> Vec<File> {
     let mut found = Vec::new();
-    for folder in ["callback", "grant", "lock", "open_mode", "session"] {
-        let folder = format!("crates/core/testdata/{folder}");
-        for entry in root().join(&folder).read_dir().unwrap() {
+    for directory in ["callback", "grant", "lock", "open_mode", "session"] {
+        let directory = format!("crates/core/testdata/{directory}");
+        for entry in root().join(&directory).read_dir().unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
-            let path = format!("{folder}/{name}");
+            let path = format!("{directory}/{name}");
             found.push(File { text: read(&path), path });
         }
     }

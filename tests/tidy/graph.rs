@@ -46,7 +46,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dfs-tls",
         ],
     ),
-    ("crates/cli", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
+    ("crates/paths", &["dfs-client", "dfs-core", "dfs-proto"]),
+    ("crates/sync", &["dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-threads"]),
+    ("crates/cli", &["dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-sync", "dfs-tls"]),
     ("crates/library", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
     ("dfs-pfs", &["dfs-library"]),
     ("dfs-python", &["dfs-library"]),
@@ -54,7 +56,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 
 /// Crates that the core may use. Any other could introduce clocks, randomness or I/O.
 const CORE_USES: &[&str] =
-    &["bytes", "humantime", "lru", "parse-size", "siphasher", "thiserror", "time"];
+    &["bytes", "humantime", "jiff", "lru", "parse-size", "siphasher", "thiserror"];
 const CORE_TESTS_USE: &[&str] = &["datadriven", "proptest"];
 
 /// Modules of `std` that perform I/O. The core's clippy.toml also forbids individual functions.
@@ -77,10 +79,10 @@ const FORBIDDEN: &[&str] = &[
 #[test]
 fn graph_of_crates_points_one_way() {
     let mut findings = Vec::new();
-    for (folder, allowed) in ALLOWED {
-        for name in dependencies(folder, "dependencies") {
+    for (directory, allowed) in ALLOWED {
+        for name in dependencies(directory, "dependencies") {
             if name.starts_with("dfs-") && !allowed.contains(&name.as_str()) {
-                findings.push(format!("{folder}/Cargo.toml: {name}"));
+                findings.push(format!("{directory}/Cargo.toml: {name}"));
             }
         }
     }
@@ -109,8 +111,8 @@ fn graph_core_is_pure() {
 }
 
 /// The names in one table of a crate's manifest, in order.
-fn dependencies(folder: &str, table: &str) -> Vec<String> {
-    let text = read(&format!("{folder}/Cargo.toml"));
+fn dependencies(directory: &str, table: &str) -> Vec<String> {
+    let text = read(&format!("{directory}/Cargo.toml"));
     let lines = text.lines().skip_while(|l| *l != format!("[{table}]")).skip(1);
     let entries = lines.take_while(|l| !l.starts_with('['));
     entries.filter_map(|l| l.split_once(['.', ' ', '='])).map(|(name, _)| name.to_owned()).collect()

@@ -23,8 +23,8 @@ pub fn files(ending: &str) -> Vec<File> {
     found
 }
 
-fn walk(folder: &Path, prefix: &str, ending: &str, found: &mut Vec<File>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn walk(directory: &Path, prefix: &str, ending: &str, found: &mut Vec<File>) {
+    for entry in fs::read_dir(directory).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().expect("file names here are UTF-8");
         let path = format!("{prefix}{name}");
@@ -65,14 +65,14 @@ pub fn test_files(files: &[File]) -> Vec<&str> {
 
 /// Returns the file path and directory prefix of each `#[cfg(test)] mod NAME;`.
 fn test_modules(file: &File) -> Vec<String> {
-    let folder = match file.path.rsplit_once('/') {
-        Some((folder, "mod.rs" | "lib.rs" | "main.rs")) => folder.to_owned(),
+    let directory = match file.path.rsplit_once('/') {
+        Some((directory, "mod.rs" | "lib.rs" | "main.rs")) => directory.to_owned(),
         _ => file.path.trim_end_matches(".rs").to_owned(),
     };
     let lines: Vec<&str> = file.text.lines().map(str::trim).collect();
     let declared = lines.windows(2).filter(|pair| pair[0] == "#[cfg(test)]").filter_map(|pair| {
         let name = pair[1].strip_suffix(';')?.rsplit_once("mod ")?.1;
-        Some([format!("{folder}/{name}.rs"), format!("{folder}/{name}/")])
+        Some([format!("{directory}/{name}.rs"), format!("{directory}/{name}/")])
     });
     declared.flatten().collect()
 }

@@ -329,3 +329,10 @@ impl RefUnwindSafe for RecoveryArea {}
 impl RefUnwindSafe for WorkingFile {}
 impl UnwindSafe for Cache {}
 impl UnwindSafe for WorkingFile {}
+
+impl crate::vfs::Vfs {
+    dfs_core::renamed! {
+        fn is_away(self: &Self) -> bool = is_unreachable;
+        async fn look_from_outside(self: &Self) = refresh_root;
+    }
+}

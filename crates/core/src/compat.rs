@@ -2,13 +2,20 @@
 //!
 //! A renamed item of a module that kept its name is re-exported at the end of that module.
 
-use crate::access::OwnerMap;
+use crate::access::{Credentials, OwnerMap, Privilege};
+use crate::attr::Attr;
+use crate::callback::Item;
 use crate::file_lock::{FileLocks, Token};
 use crate::fsck::{Inconsistency, ObjectUse};
+use crate::inode_state::InodeState;
+use crate::open_mode::OpenMode;
 use crate::persistent_lock::{Holders, Owner};
 use crate::range::Range;
+use crate::session::SessionTable;
 use crate::stores::{Allocation, Clock, MemberReport, Members};
-use crate::{BootTime, Result};
+use crate::sync::RemoteState;
+use crate::{BootTime, Fence, Result};
+use std::time::Duration;
 
 #[deprecated = "use `early_upload`"]
 #[doc(hidden)]
@@ -43,61 +50,99 @@ pub mod hub {
 }
 
 impl OwnerMap {
-    #[deprecated = "use `to_local`"]
-    #[doc(hidden)]
-    pub fn to_here(&self, uid: u32, gid: u32) -> (u32, u32) {
-        self.to_local(uid, gid)
-    }
-
-    #[deprecated = "use `user_to_server`"]
-    #[doc(hidden)]
-    pub fn user_to_there(&self, uid: u32) -> u32 {
-        self.user_to_server(uid)
-    }
-
-    #[deprecated = "use `group_to_server`"]
-    #[doc(hidden)]
-    pub fn group_to_there(&self, gid: u32) -> u32 {
-        self.group_to_server(gid)
+    crate::renamed! {
+        fn to_here(self: &Self, uid: u32, gid: u32) -> (u32, u32) = to_local;
+        fn user_to_there(self: &Self, uid: u32) -> u32 = user_to_server;
+        fn group_to_there(self: &Self, gid: u32) -> u32 = group_to_server;
     }
 }
 
 impl<T> FileLocks<T> {
-    #[deprecated = "use `release`"]
-    #[doc(hidden)]
-    pub fn give_back(&mut self, now: BootTime, token: Token, uid: u32) -> Result<T> {
-        self.release(now, token, uid)
+    crate::renamed! {
+        fn give_back(self: &mut Self, now: BootTime, token: Token, uid: u32) -> Result<T> = release;
     }
 }
 
 impl Holders {
-    #[deprecated = "use `release`"]
-    #[doc(hidden)]
-    pub fn give_back(&mut self, owner: &Owner) -> bool {
-        self.release(owner)
+    crate::renamed! {
+        fn give_back(self: &mut Self, owner: &Owner) -> bool = release;
     }
 }
 
 impl ObjectUse {
-    #[deprecated = "use `affected_by`"]
-    #[doc(hidden)]
-    pub fn hurt_by(&self, bad: Range, what: &'static str) -> Option<Inconsistency> {
-        self.affected_by(bad, what)
+    crate::renamed! {
+        fn hurt_by(self: &Self, bad: Range, what: &'static str)
+            -> Option<Inconsistency> = affected_by;
     }
 }
 
 impl Clock {
-    #[deprecated = "use `allocate`"]
-    #[doc(hidden)]
-    pub fn draw(&mut self) -> Allocation {
-        self.allocate()
+    crate::renamed! {
+        fn draw(self: &mut Self) -> Allocation = allocate;
     }
 }
 
 impl Members {
-    #[deprecated = "use `gossip`"]
-    #[doc(hidden)]
-    pub fn tell(&mut self, now: BootTime) -> Vec<MemberReport> {
-        self.gossip(now)
+    crate::renamed! {
+        fn tell(self: &mut Self, now: BootTime) -> Vec<MemberReport> = gossip;
     }
+}
+
+impl InodeState {
+    crate::renamed! {
+        fn adrift(commit_every: Duration, fence: Fence) -> InodeState = recovered_dirty;
+    }
+}
+
+impl Credentials {
+    crate::renamed! {
+        fn may_to(self: &Self, privilege: Privilege, attr: &Attr) -> bool = has_privilege_on;
+    }
+}
+
+impl Item {
+    crate::renamed! {
+        fn uses_up(self: &Self) -> bool = ends_promise;
+    }
+}
+
+impl OpenMode {
+    crate::renamed! {
+        fn lasts(self: &mut Self) = close_wait_expired;
+    }
+}
+
+impl SessionTable {
+    crate::renamed! {
+        fn heard_until(self: &Self, now: BootTime) -> Option<BootTime> = oldest_contact;
+    }
+}
+
+impl RemoteState {
+    crate::renamed! {
+        fn is_still(self: &Self, there: &RemoteState) -> Option<bool> = matches_baseline;
+    }
+}
+
+/// Defines the deprecated old names of methods in an `impl` block.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! renamed {
+    () => {};
+    (fn $old:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)? = $new:ident; $($rest:tt)*) => {
+        #[deprecated = concat!("use `", stringify!($new), "`")]
+        #[doc(hidden)]
+        pub fn $old($($arg: $kind),*) $(-> $result)? {
+            Self::$new($($arg),*)
+        }
+        $crate::renamed! { $($rest)* }
+    };
+    (async fn $old:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)? = $new:ident; $($rest:tt)*) => {
+        #[deprecated = concat!("use `", stringify!($new), "`")]
+        #[doc(hidden)]
+        pub async fn $old($($arg: $kind),*) $(-> $result)? {
+            Self::$new($($arg),*).await
+        }
+        $crate::renamed! { $($rest)* }
+    };
 }

@@ -113,7 +113,7 @@ impl File {
 
     /// The attributes on the server, with this session's unsaved changes. Unlike
     /// [`stat`](File::stat), it fails if the server is unreachable.
-    pub fn stat_afresh(&self) -> Result<Attr> {
+    pub fn stat_uncached(&self) -> Result<Attr> {
         self.client.run(async {
             let client = self.client.vfs().client();
             let request = GetAttrReq { ino: self.ino.0, ..Default::default() };

@@ -28,6 +28,7 @@ mod by_inode;
 mod cache_dir;
 mod cancel;
 mod client;
+mod compat;
 mod create_locks;
 mod exit;
 mod file;

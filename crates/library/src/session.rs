@@ -145,7 +145,7 @@ impl Session {
     }
 
     /// Like [`stat`](Session::stat), but always queries the server. Fails if it is unreachable.
-    pub fn stat_afresh(&self, path: impl AsRef<Path>) -> Result<Attr> {
+    pub fn stat_uncached(&self, path: impl AsRef<Path>) -> Result<Attr> {
         let path = path.as_ref();
         self.0.run(async {
             let (vfs, who) = (self.0.vfs(), &self.0.credentials);

@@ -100,7 +100,7 @@ impl ZooKeeper {
 
     /// Announces, until the end of this session, that a standby is able to take over. Does nothing
     /// while another one announces that.
-    pub async fn stand_ready(&self) -> Result<()> {
+    pub async fn announce_standby(&self) -> Result<()> {
         if self.standby_session().await?.is_some() {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl ZooKeeper {
     }
 
     /// Withdraws this session's announcement, if it has made one.
-    pub async fn stand_down(&self) -> Result<()> {
+    pub async fn withdraw_standby(&self) -> Result<()> {
         if self.standby_session().await? == Some(self.client.session_id().0) {
             request("withdraw as a standby", self.client.delete(STANDBY, None)).await?;
         }

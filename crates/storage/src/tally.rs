@@ -20,7 +20,7 @@ const PAGE: usize = 2048;
 
 /// The sums of what was added for one object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct ObjectCounts {
     /// The extents that refer to it.
     pub extents: i64,
     /// Its stored reference count.
@@ -29,9 +29,9 @@ pub struct Facts {
     pub bytes: Option<u64>,
 }
 
-impl Facts {
+impl ObjectCounts {
     /// One extent refers to the object.
-    pub const REFERENCE: Facts = Facts { extents: 1, counted: 0, bytes: None };
+    pub const REFERENCE: ObjectCounts = ObjectCounts { extents: 1, counted: 0, bytes: None };
 }
 
 /// Facts by object. Its methods may block on the disk. Clones share the facts.
@@ -58,7 +58,7 @@ impl Tally {
     }
 
     /// Adds facts about an object. After a failure, every read fails.
-    pub fn add(&self, name: ObjectName, Facts { extents, counted, bytes }: Facts) {
+    pub fn add(&self, name: ObjectName, ObjectCounts { extents, counted, bytes }: ObjectCounts) {
         let State { database, failure: failure @ None } = &mut *self.0.lock() else { return };
         let row = (object_key(name), extents, counted, bytes.map(u64::cast_signed));
         let insert = database.prepare_cached("INSERT INTO fact VALUES (?1, ?2, ?3, ?4)");
@@ -66,7 +66,7 @@ impl Tally {
     }
 
     /// The next objects after `after`, in order; none at the end.
-    pub fn page(&self, after: Option<ObjectName>) -> Result<Vec<(ObjectName, Facts)>> {
+    pub fn page(&self, after: Option<ObjectName>) -> Result<Vec<(ObjectName, ObjectCounts)>> {
         let state = self.0.lock();
         state.failure.clone().map_or(Ok(()), Err)?;
         state.database.execute_batch(INDEX).map_err(failed)?;
@@ -79,10 +79,10 @@ impl Tally {
             let bytes = row.get::<_, Option<i64>>(3)?.map(i64::cast_unsigned);
             Ok((
                 row.get::<_, Vec<u8>>(0)?,
-                Facts { extents: row.get(1)?, counted: row.get(2)?, bytes },
+                ObjectCounts { extents: row.get(1)?, counted: row.get(2)?, bytes },
             ))
         });
-        let decode = |(key, facts): (Vec<u8>, Facts)| Ok((object_of_key(&key)?, facts));
+        let decode = |(key, facts): (Vec<u8>, ObjectCounts)| Ok((object_of_key(&key)?, facts));
         rows.map_err(failed)?.map(|row| decode(row.map_err(failed)?)).collect()
     }
 }
@@ -92,7 +92,7 @@ fn facts_are_summed_by_object_across_pages() {
     let (tally, count) = (Tally::new().unwrap(), PAGE as u64 + 1);
     let name = |ino| ObjectName { ino: dfs_core::Ino(ino), born: u64::MAX, n: 1 };
     for ino in (0..count).rev().chain(0..count) {
-        tally.add(name(ino), Facts::REFERENCE);
+        tally.add(name(ino), ObjectCounts::REFERENCE);
     }
     let first = tally.page(None).unwrap();
     assert!(
@@ -101,8 +101,8 @@ fn facts_are_summed_by_object_across_pages() {
             .map(|(it, facts)| (*it, facts.extents))
             .eq((0..count - 1).map(|n| (name(n), 2)))
     );
-    tally.add(name(count - 1), Facts { extents: 0, counted: 3, bytes: Some(7) });
-    let last = (name(count - 1), Facts { extents: 2, counted: 3, bytes: Some(7) });
+    tally.add(name(count - 1), ObjectCounts { extents: 0, counted: 3, bytes: Some(7) });
+    let last = (name(count - 1), ObjectCounts { extents: 2, counted: 3, bytes: Some(7) });
     assert_eq!(tally.page(Some(name(count - 2))), Ok(vec![last]));
     assert_eq!(tally.page(Some(last.0)), Ok(Vec::new()));
 }

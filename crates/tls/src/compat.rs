@@ -18,45 +18,28 @@ pub use crate::TicketOwner as Bearer;
 pub use crate::VerifiedTicket as Shown;
 
 impl Connector {
-    #[deprecated = "use `unverified`"]
-    #[doc(hidden)]
-    pub fn unproven() -> Result<Connector> {
-        Self::unverified()
+    dfs_core::renamed! {
+        fn unproven() -> Result<Connector> = unverified;
     }
 }
 
 impl Identity {
-    #[deprecated = "use `is_expired`"]
-    #[doc(hidden)]
-    pub fn is_over(&self, now: SystemTime) -> Result<bool> {
-        self.is_expired(now)
+    dfs_core::renamed! {
+        fn is_over(self: &Self, now: SystemTime) -> Result<bool> = is_expired;
     }
 }
 
 impl VerifiedTicket {
-    #[deprecated = "use `verify`"]
-    #[doc(hidden)]
-    pub fn by(token: &[u8], binding: &[u8]) -> Result<VerifiedTicket> {
-        Self::verify(token, binding)
-    }
-
-    #[deprecated = "use `verify_http`"]
-    #[doc(hidden)]
-    pub fn over_http(token: &[u8]) -> Result<VerifiedTicket> {
-        Self::verify_http(token)
+    dfs_core::renamed! {
+        fn by(token: &[u8], binding: &[u8]) -> Result<VerifiedTicket> = verify;
+        fn over_http(token: &[u8]) -> Result<VerifiedTicket> = verify_http;
     }
 }
 
 impl Ticket {
-    #[deprecated = "use `initiate`"]
-    #[doc(hidden)]
-    pub fn show(host: &str, binding: &[u8], of: Option<&TicketOwner>) -> Result<(Vec<u8>, Ticket)> {
-        Self::initiate(host, binding, of)
-    }
-
-    #[deprecated = "use `verify_reply`"]
-    #[doc(hidden)]
-    pub fn is_answered(self, token: &[u8]) -> Result<()> {
-        self.verify_reply(token)
+    dfs_core::renamed! {
+        fn show(host: &str, binding: &[u8], of: Option<&TicketOwner>)
+            -> Result<(Vec<u8>, Ticket)> = initiate;
+        fn is_answered(self: Self, token: &[u8]) -> Result<()> = verify_reply;
     }
 }

@@ -5,8 +5,8 @@ use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
 use crate::requests::busy_poll::RequestGuard;
 use crate::requests::waitlist::WaitingRequest;
+use dfs_client::direct_send;
 use dfs_client::interrupt::{self, Interrupt};
-use dfs_client::sending;
 use dfs_client::vfs::{CallStart, Vfs};
 use dfs_core::{Code, FsError, Ino};
 use fuser::Errno;
@@ -135,7 +135,7 @@ impl PreparedCall<'_> {
         let _runtime = self.driver.runtime.enter();
         // No waker is needed: the runtime polls again as soon as it has the task.
         let mut cx = Context::from_waker(Waker::noop());
-        let polled = sending::allowed(|| self.task.as_mut().poll(&mut cx));
+        let polled = direct_send::allowed(|| self.task.as_mut().poll(&mut cx));
         if polled.is_pending() {
             self.run();
         }

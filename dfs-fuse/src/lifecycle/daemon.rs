@@ -221,7 +221,7 @@ fn start_client(runtime: &Handle, config: Config, notifier: Arc<Notifier>) -> Re
         reach::server(&config.server).await?;
         match tokio::time::timeout(START_MAX, Vfs::start(config, notifier, runtime.clone())).await {
             Ok(Ok(vfs)) => {
-                vfs.look_from_outside().await;
+                vfs.refresh_root().await;
                 Ok(Arc::new(vfs))
             }
             Ok(Err(error)) => Err(Failure::mount(error.to_string())),

@@ -126,7 +126,7 @@ impl Shutdown {
             if receiver.recv_timeout(CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return true;
             }
-            if !self.vfs.is_away() {
+            if !self.vfs.is_unreachable() {
                 silent_since = Instant::now();
             }
             if silent_since.elapsed() >= SILENCE_MAX || began.elapsed() >= SAVING_MAX {
@@ -143,7 +143,7 @@ impl Shutdown {
     /// Describes the unsaved data in one line. `ended`: the client has finished its shutdown.
     fn describe_unsaved(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
-        let why = if self.vfs.is_away() { "the server does not answer; " } else { "" };
+        let why = if self.vfs.is_unreachable() { "the server does not answer; " } else { "" };
         let pending = match unsaved.is_empty() {
             true => {
                 let fate = "they are lost if the daemon is stopped before the server has them";

@@ -9,7 +9,7 @@
 //! where the kernel leaves the decision to the daemon: see [`exactly`].
 
 use crate::process::task_status::{self, Identity};
-use dfs_core::access::{Credentials, Privilege, Privileges, Realm};
+use dfs_core::access::{Credentials, Privilege, Privileges, UserNamespace};
 use nix::unistd::{Gid, Pid, getegid, geteuid};
 
 /// The credentials of this process.
@@ -77,7 +77,7 @@ fn in_user_namespace(tid: u32, privileges: Privileges) -> Privileges {
         (Some(theirs), Some(ours)) if theirs == ours => privileges,
         (Some(_), Some(_)) => {
             match (task_status::known_ids(tid, "uid"), task_status::known_ids(tid, "gid")) {
-                (Some(uids), Some(gids)) => privileges.within(Realm { uids, gids }),
+                (Some(uids), Some(gids)) => privileges.within(UserNamespace { uids, gids }),
                 _ => Privileges::default(),
             }
         }

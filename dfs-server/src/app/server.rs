@@ -38,7 +38,7 @@ use crate::metrics::Metrics;
 use crate::nameserver::{NameServer, Settings};
 use crate::storage::datadir::DataDir;
 use crate::storage::metadata::number_names::AUTHENTICATION_REQUIRED;
-use crate::storage::metadata::{self, Batch, Durability, MetaStore, Recent};
+use crate::storage::metadata::{self, Batch, CachedStore, Durability, MetaStore};
 use crate::storage::objects::{self, ObjectStore, Objects};
 use anyhow::Result;
 use dfs_threads::Threads;
@@ -191,14 +191,18 @@ fn open(
 ) -> Result<Arc<NameServer>> {
     let store: Arc<dyn MetaStore> = match &cluster.metadata {
         None => Arc::new(metadata::open(&data.meta_db())?),
-        Some(url) => {
-            Arc::new(Recent::new(database::open(url, cluster.oracle.is_some(), fitness, tasks)?))
-        }
+        Some(url) => Arc::new(CachedStore::new(database::open(
+            url,
+            cluster.oracle.is_some(),
+            fitness,
+            tasks,
+        )?)),
     };
     moving::check_not_moved(&*store)?;
     requirement::check(&*store, data.path())?;
     admission.verify(&*store, &objects)?;
-    let server = NameServer::start_with(store, objects, Arc::new(SystemClock), settings)?;
+    let server =
+        NameServer::start_in(tasks.clone(), store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
     Ok(server)
 }
@@ -301,7 +305,7 @@ async fn serve(
     // Last, so that everything else is up once a client is served.
     for listen in &options.listen {
         if let (Some(security), Listen::Tcp(address)) = (&security, listen) {
-            security.announce_owner(*address);
+            security.announce_owner_in(tasks, *address);
         }
         workers.listen(&mut listeners, listen, &acceptor, &routes).await?;
     }

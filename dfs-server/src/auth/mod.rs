@@ -47,6 +47,7 @@ pub use store_identity::StoreIdentity;
 pub use tls_files::TlsFiles;
 
 use crate::storage::datadir::{self, DataDir};
+use crate::tasks::Tasks;
 use authority::{CertificateAuthority, Kind};
 use connections::MemberCache;
 use dfs_core::access::{AccessScope, Credentials, TrustLevel};
@@ -168,7 +169,11 @@ impl Security {
 
     /// Tells local clients of this TCP address where the owner's identity is.
     pub fn announce_owner(&self, address: SocketAddr) {
-        owner::announce(&self.directory, address);
+        self.announce_owner_in(&Tasks::default(), address);
+    }
+
+    pub(crate) fn announce_owner_in(&self, tasks: &Tasks, address: SocketAddr) {
+        owner::announce(tasks, &self.directory, address);
     }
 
     /// Records the address of the console.

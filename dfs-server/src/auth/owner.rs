@@ -6,6 +6,7 @@
 use super::authority::{self, CertificateAuthority, Kind};
 use super::{AuthenticatedMember, channel, seconds};
 use crate::storage::datadir;
+use crate::tasks::Tasks;
 use dfs_core::access::{AccessScope, Credentials, TrustLevel};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
@@ -52,7 +53,7 @@ pub fn issue(directory: &Path, authority: &CertificateAuthority) -> Result<Authe
 
 /// Tells local clients of this TCP address where the identity is, until the runtime ends.
 /// Other clients do not depend on it, so a failure is only logged.
-pub(super) fn announce(directory: &Path, address: SocketAddr) {
+pub(super) fn announce(tasks: &Tasks, directory: &Path, address: SocketAddr) {
     let noted = datadir::replace(directory, LOCAL_ADDRESS, address.to_string().as_bytes());
     if let Err(error) = noted {
         tracing::warn!(%error, "cannot record the address for `dfs-server invite`");
@@ -63,7 +64,7 @@ pub(super) fn announce(directory: &Path, address: SocketAddr) {
     });
     match bound {
         Ok((listener, announcement)) => {
-            drop(tokio::spawn(serve_announcement(listener, announcement)))
+            drop(tasks.spawn("owner announcement", serve_announcement(listener, announcement)))
         }
         Err(error) => tracing::warn!(%error, %address, "cannot announce the owner's identity"),
     }

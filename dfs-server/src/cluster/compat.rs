@@ -58,3 +58,9 @@ impl Elsewhere for Stores {
         <Replicas as Replicated>::stripes(&self.cluster)
     }
 }
+
+impl super::Cluster {
+    dfs_core::renamed! {
+        async fn keep(self: std::sync::Arc<Self>) = run_repair;
+    }
+}

@@ -16,7 +16,7 @@ use super::{Replicas, TIMEOUT};
 use crate::coordination::Key;
 use crate::nameserver::NameServer;
 use crate::storage::objects::ObjectStore;
-use crate::storage::tally::{Facts, Tally};
+use crate::storage::tally::{ObjectCounts, Tally};
 use crate::storeserver::names::is_of_path;
 use crate::timers::timers;
 use dfs_core::stores::Renewal;
@@ -217,7 +217,7 @@ impl Renewer<'_> {
     async fn referenced(&self) -> Result<Tally> {
         let read = self.server.blocking(|server| {
             let tally = Tally::new()?;
-            server.store.each_object(&mut |name| tally.add(name, Facts::REFERENCE))?;
+            server.store.each_object(&mut |name| tally.add(name, ObjectCounts::REFERENCE))?;
             Ok(tally)
         });
         read.await
@@ -233,7 +233,8 @@ impl Renewer<'_> {
             after.clone_from(last);
             count += page.len() as u64;
             let seen = Vec::from_iter(page.iter().filter_map(|(name, _)| ObjectStore::named(name)));
-            let (tally, stored) = (tally.clone(), Facts { bytes: Some(0), ..Facts::default() });
+            let (tally, stored) =
+                (tally.clone(), ObjectCounts { bytes: Some(0), ..ObjectCounts::default() });
             let done = self.inventory.spawn_blocking(move |_| {
                 seen.into_iter().for_each(|name| tally.add(name, stored));
                 Ok(())

@@ -41,7 +41,7 @@ struct Progress {
 
 impl Cluster {
     /// Repairs until the process ends.
-    pub async fn keep(self: Arc<Self>) {
+    pub async fn run_repair(self: Arc<Self>) {
         tokio::join!(self.keep_watching_stores(), Box::pin(self.keep_repairing()));
     }
 

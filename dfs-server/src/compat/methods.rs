@@ -3,10 +3,10 @@
 use crate::auth::{Acceptor, Connection, Member, Peer, Security, UnauthenticatedSlot};
 use crate::cluster::{Cluster, Replicas};
 use crate::coordination::LeaderLease;
-use crate::nameserver::coherence::holders::Watching;
+use crate::nameserver::coherence::holders::WatchGuard;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::{Caller, NameServer};
-use crate::paths::{Paths, User};
+use crate::paths::{ExpectedEntry, Paths, Place, User};
 use crate::storeserver::{FileStore, Guard, Reporter};
 use dfs_core::access::Credentials;
 use dfs_core::attr::Attr;
@@ -83,7 +83,7 @@ impl Cluster {
 }
 
 #[doc(hidden)]
-impl Watching {
+impl WatchGuard {
     #[deprecated]
     pub fn told<'a>(&self, attrs: impl Iterator<Item = &'a Attr>) {
         self.record_sent(attrs);
@@ -108,5 +108,12 @@ impl EphemeralSession {
         call: impl FnMut(Caller) -> Reply,
     ) -> Result<T> {
         self.retry(call).await
+    }
+}
+
+impl Paths {
+    dfs_core::renamed! {
+        async fn remove_seen(self: &Self, user: &User, place: &Place, seen: ExpectedEntry)
+            -> Result<()> = remove_expected;
     }
 }

@@ -5,7 +5,7 @@ use super::{Collector, Counts, Report, Request, quarantine};
 use crate::nameserver::committer::CountEdit;
 use crate::nameserver::data::references::COUNTS_MAX;
 use crate::storage::metadata::Reference;
-use crate::storage::tally::{Facts, Tally};
+use crate::storage::tally::{ObjectCounts, Tally};
 use crate::timers::timers;
 use dfs_core::collect::{Finding, Suspects, classify};
 use dfs_core::extent::ObjectName;
@@ -34,9 +34,10 @@ impl Collector {
         let read = self.server.blocking(|server| {
             let tally = Tally::new()?;
             server.store.each_reference(&mut |reference| match reference {
-                Reference::Extent(name) => tally.add(name, Facts::REFERENCE),
+                Reference::Extent(name) => tally.add(name, ObjectCounts::REFERENCE),
                 Reference::Count(name, count) => {
-                    tally.add(name, Facts { counted: count.refs, ..Facts::default() });
+                    tally
+                        .add(name, ObjectCounts { counted: count.refs, ..ObjectCounts::default() });
                 }
             })?;
             Ok(tally)
@@ -83,7 +84,7 @@ impl Collector {
         &self,
         tally: &Tally,
         after: &mut Option<ObjectName>,
-    ) -> Result<Option<Vec<(ObjectName, Facts)>>> {
+    ) -> Result<Option<Vec<(ObjectName, ObjectCounts)>>> {
         let (tally, from) = (tally.clone(), *after);
         let page = self.server.blocking(move |_| tally.page(from)).await?;
         *after = page.last().map(|(name, _)| *name);
@@ -94,8 +95,9 @@ impl Collector {
     pub(super) async fn audit(&self, suspects: &mut Suspects, request: Request) -> Result<Report> {
         let census = self.census(false).await?;
         let tally = census.tally.clone();
-        let add =
-            move |name, bytes| tally.add(name, Facts { bytes: Some(bytes), ..Facts::default() });
+        let add = move |name, bytes| {
+            tally.add(name, ObjectCounts { bytes: Some(bytes), ..ObjectCounts::default() })
+        };
         self.storage.list(Box::new(add)).await?;
         let (mut abandoned, mut unexplained) =
             (self.server.uploads.take_ended_uploads(), Vec::new());

@@ -10,7 +10,7 @@ use crate::nameserver::NameServer;
 use crate::nameserver::timeline::each_stripe_of_snapshots;
 use crate::storage::metadata::{MetaStore, Row, Stripe};
 use crate::storage::objects::Depth;
-use crate::storage::tally::{Facts, Tally};
+use crate::storage::tally::{ObjectCounts, Tally};
 use crate::storeserver::VERIFY_BATCH_MAX;
 use crate::timers::timers;
 use dfs_core::extent::{ObjectName, Source};
@@ -174,7 +174,7 @@ async fn scan(
     corrupt: &BTreeSet<ObjectName>,
 ) -> Result<Report> {
     let (tally, mut report) = (Tally::new()?, Report::default());
-    store.each_object(&mut |object| tally.add(object, Facts::REFERENCE))?;
+    store.each_object(&mut |object| tally.add(object, ObjectCounts::REFERENCE))?;
     let wanted = storage.replicas_wanted();
     // The number of intact replicas of each object that has too few.
     let (mut lacking, mut after) = (BTreeMap::new(), None);

@@ -9,7 +9,7 @@ use super::contents::Found;
 use super::storage::{Storage, intact};
 use crate::cluster::Prober;
 use crate::nameserver::NameServer;
-use crate::nameserver::data::snapshot::Snapshot;
+use crate::nameserver::snapshot::Snapshot;
 use crate::storage::metadata::MetaStore;
 use crate::storage::objects::{Depth, Health, ObjectStore, Temp};
 use crate::storeserver::VERIFY_BATCH_MAX;

@@ -4,7 +4,7 @@ pub use super::contents::{Contents, Found};
 use super::repair::repair;
 use super::storage::Storage;
 use crate::nameserver::NameServer;
-use crate::nameserver::data::snapshot::Snapshot;
+use crate::nameserver::snapshot::Snapshot;
 use crate::nameserver::timeline::each_stripe_of_snapshots;
 use crate::paths;
 use crate::storage::metadata::{MetaStore, Row};

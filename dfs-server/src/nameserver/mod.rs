@@ -78,7 +78,6 @@ use namespace::reads::Reader;
 use session::Sessions;
 pub use session::control::StoresFor;
 use session::traffic::Traffic;
-pub(crate) use snapshot::Snapshot;
 use state::State;
 pub use state::outbox::Message;
 use std::path::Path;

@@ -34,6 +34,7 @@ use crate::clock::Clock;
 use crate::storage::metadata::number_names::{COUNTED_EPOCH, RECORDS_LOOKUPS};
 use crate::storage::metadata::{Batch, Durability, MetaStore, Recovered};
 use crate::storage::objects::{ObjectStore, Objects};
+use crate::tasks::Tasks;
 use dfs_core::identity::Position;
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
@@ -71,6 +72,17 @@ impl NameServer {
         clock: Arc<dyn Clock>,
         settings: Settings,
     ) -> Result<Arc<NameServer>> {
+        NameServer::start_in(Tasks::default(), store, objects, clock, settings)
+    }
+
+    /// As [`start_with`](NameServer::start_with), with its background work in `tasks`.
+    pub(crate) fn start_in(
+        tasks: Tasks,
+        store: Arc<dyn MetaStore>,
+        objects: Objects,
+        clock: Arc<dyn Clock>,
+        settings: Settings,
+    ) -> Result<Arc<NameServer>> {
         let leader_epoch = store.raise_epoch()?;
         let recovered = store.recover()?;
         let now = clock.wall();
@@ -92,7 +104,7 @@ impl NameServer {
             threads: settings.threads,
             activity: Arc::default(),
         };
-        let state = State::start(setup, objects, settings)?;
+        let state = State::start(setup, objects, settings, tasks)?;
         let server = NameServer::assemble(state, Start { now, position, counted, has_lookups })?;
         let sids = recovered.sessions.iter().map(|row| row.sid);
         server.state.lock().lapses = Lapses::load(&*server.state.store, sids)?;

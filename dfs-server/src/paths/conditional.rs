@@ -27,7 +27,12 @@ const USER: &[u8] = b"user.";
 impl Paths {
     /// Removes a file (after waiting for its writers), a link or an empty directory, if it still
     /// matches `seen`. Errors: `StaleVersion` if not, and those of [`Paths::remove`].
-    pub async fn remove_seen(&self, user: &User, place: &Place, seen: ExpectedEntry) -> Result<()> {
+    pub async fn remove_expected(
+        &self,
+        user: &User,
+        place: &Place,
+        seen: ExpectedEntry,
+    ) -> Result<()> {
         let result = async {
             let session = self.session(user)?;
             let (dir, name, found) = self.entry(&session, place).await?;
@@ -79,7 +84,7 @@ impl Paths {
                     return self.remove(user, place, true).await.map(drop);
                 }
                 let seen = ExpectedEntry { ino: Some(found.ino), version: Some(found.content_ver) };
-                match self.remove_seen(user, place, seen).await {
+                match self.remove_expected(user, place, seen).await {
                     Err(error) if error.code == Code::StaleVersion => {}
                     removed => return removed,
                 }

@@ -46,7 +46,7 @@ impl Paths {
         (size, block): (u64, u64),
         client: &mut impl ResumableSource,
     ) -> Result<Attr> {
-        let interrupted = &self.server.uploads.interrupted;
+        let (interrupted, tasks) = (&self.server.uploads.interrupted, &self.server.state.tasks);
         let (uid, root) = (user.who.uid, user.who.reach.root);
         let destination = Destination { uid, root, place: place.clone() };
         let mut attempt = interrupted.begin(&destination, &user.client).await;
@@ -81,12 +81,19 @@ impl Paths {
                 {
                     let extents = followed_by(&new, len, old);
                     let (len, _held) = (len.max(resumed), self.hold(&extents));
-                    interrupted.retain(destination, Prefix { len, extents, _held, refused: None });
+                    interrupted.retain(
+                        tasks,
+                        destination,
+                        Prefix { len, extents, _held, refused: None },
+                    );
                 } else if error.code == Code::QuotaExceeded {
                     let refused = Some(QuotaRefusal { file, bytes: stream.charged_bytes() });
                     let (extents, _held) = (old.to_vec(), self.hold(old));
-                    interrupted
-                        .retain(destination, Prefix { len: resumed, extents, _held, refused });
+                    interrupted.retain(
+                        tasks,
+                        destination,
+                        Prefix { len: resumed, extents, _held, refused },
+                    );
                 }
                 return Err(error);
             }
@@ -99,7 +106,7 @@ impl Paths {
             let whole = Prefix { len, _held: self.hold(&extents), extents, refused: None };
             let committed = self.commit(&session, target, how, uploaded).await;
             if committed.as_ref().is_err_and(|error| error.code == Code::QuotaExceeded) {
-                interrupted.retain(destination, whole);
+                interrupted.retain(tasks, destination, whole);
             }
             committed
         })

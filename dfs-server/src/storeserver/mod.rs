@@ -312,15 +312,15 @@ impl FileStore {
             Box::pin(repair.run()),
             Box::pin(self.announcer.run()),
             Box::pin(watch::keep_watching(local, &self.binding)),
-            Box::pin(self.keep_checking_disk()),
+            Box::pin(self.run_disk_checks()),
         );
     }
 
     /// Checks the disk until the process ends. A name server notices the failure of its own disk.
-    async fn keep_checking_disk(&self) {
+    async fn run_disk_checks(&self) {
         if !self.binding.is_embedded {
             let interval = timers().disk_check();
-            self.objects.clone().keep_checking_disk(self.local.threads, interval).await;
+            self.objects.clone().run_disk_checks(self.local.threads, interval).await;
         }
     }
 }

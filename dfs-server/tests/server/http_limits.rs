@@ -4,7 +4,7 @@ use crate::harness::process::{Process, until_it_listens};
 use crate::harness::program::{Program, at, header, pieces, root};
 use crate::harness::site::{Answer, answer};
 use crate::harness::{Running, run_within};
-use crate::secured::wire::{Said, Wire, methods};
+use crate::secured::wire::{Outcome, Wire, methods};
 use dfs_core::limits::{GLOB_MAX, MESSAGE_MAX, PATH_COMPONENTS, TXN_PARTS, XATTR_VALUE_MAX};
 use dfs_proto::call::Reply;
 use dfs_proto::v1::transactions_client::TransactionsClient;
@@ -144,7 +144,7 @@ fn largest_messages_of_empty_elements_leave_the_server_running() {
                 let request = [(field.number() as u8) << 3 | 2, 0].repeat(MESSAGE_MAX / 2);
                 let reply = wire.call_within(LIMIT, &method, request).await;
                 let is_lost = |code| [Code::Unavailable, Code::Unknown].contains(&code);
-                let is_alive = !matches!(&reply, Said::NoCall(status) if is_lost(status.code()));
+                let is_alive = !matches!(&reply, Outcome::NoCall(status) if is_lost(status.code()));
                 assert!(is_alive, "{}: {reply:?}", field.full_name());
                 tried += 1;
             }

@@ -4,7 +4,7 @@ use crate::harness::process::until_it_listens;
 use crate::harness::program::{Program, at, header, root};
 use crate::harness::{Client, run_within};
 use crate::http_limits::{CappedServer, LIMIT};
-use crate::secured::wire::{Said, Wire, methods};
+use crate::secured::wire::{Outcome, Wire, methods};
 use bytes::Bytes;
 use dfs_core::Code;
 use dfs_core::limits::{LOCK_WAIT_MEMORY, MESSAGE_MAX, REQUEST_MEMORY};
@@ -127,12 +127,12 @@ fn largest_lists_of_empty_elements_are_refused_on_every_route() {
         };
         let list = |field: u8| [field << 3 | 2, 0].repeat(MESSAGE_MAX / 2 - 8);
         let reply = send("dfs.v1.Meta.LookupPath", list(3)).await;
-        assert!(matches!(reply, Said::NoCall(status) if status.message().contains("fields")));
+        assert!(matches!(reply, Outcome::NoCall(status) if status.message().contains("fields")));
         // Call 1, a commit with empty extents. The stream ends without an answer.
         let mut commit = vec![8, 1];
         encode(23, &list(9), &mut commit);
         let reply = send("dfs.v1.Calls.Run", commit).await;
-        assert!(matches!(reply, Said::Done(answer) if answer.encoded_len() == 0));
+        assert!(matches!(reply, Outcome::Done(answer) if answer.encoded_len() == 0));
         assert_eq!(server.ask("GET /v1/status", "").await.status, 200);
     });
 }

@@ -15,7 +15,7 @@ use dfs_server::storage::metadata::{
 use dfs_server::storage::objects::{self, ObjectStore};
 use std::path::Path;
 
-fn said(error: FsError) -> String {
+fn error_text(error: FsError) -> String {
     error.to_string()
 }
 
@@ -31,7 +31,7 @@ pub const ANSWER: Decoder = Decoder {
         let (object, dir) = (Some(attr(7, Kind::Symlink)), Some(attr(1, Kind::Directory)));
         vec![Outcome { object, dir, created: true, ..Outcome::default() }.encode()]
     },
-    read: |input| Outcome::decode(input).map(|outcome| outcome.encode()).map_err(said),
+    read: |input| Outcome::decode(input).map(|outcome| outcome.encode()).map_err(error_text),
     seal: unsealed,
 };
 
@@ -133,7 +133,7 @@ pub const LOG: Decoder = Decoder {
         let logs = [vec![batch(300), batch(310)], vec![Batch::default(), batch(5)]];
         logs.map(|batches| log_of(&batches).expect("a new store takes them")).to_vec()
     },
-    read: |input| replay(input).and_then(|rows| log_of(&[rows])).map_err(said),
+    read: |input| replay(input).and_then(|rows| log_of(&[rows])).map_err(error_text),
     seal: |log| {
         let Some((header, mut rest)) = log.split_at_mut_checked(20) else { return };
         let (generation, sum) = (header[8..16].to_vec(), crc32c::crc32c(&header[..16]));
@@ -178,10 +178,10 @@ pub const OBJECT: Decoder = Decoder {
         let path = folder.path().join(ObjectStore::place(OBJECT_NAME));
         std::fs::create_dir_all(path.parent().expect("it has folders")).expect("there is room");
         std::fs::write(path, input).expect("there is room");
-        let (store, _) = ObjectStore::open(folder.path(), OBJECTS).map_err(said)?;
-        let len = store.content_len(OBJECT_NAME).map_err(said)?;
-        let content = store.read(OBJECT_NAME, 0, len.unwrap_or_default()).map_err(said)?;
-        object_of(&content).map_err(said)
+        let (store, _) = ObjectStore::open(folder.path(), OBJECTS).map_err(error_text)?;
+        let len = store.content_len(OBJECT_NAME).map_err(error_text)?;
+        let content = store.read(OBJECT_NAME, 0, len.unwrap_or_default()).map_err(error_text)?;
+        object_of(&content).map_err(error_text)
     },
     seal: |object| {
         let Some(rest) = object.len().checked_sub(FOOTER) else { return };

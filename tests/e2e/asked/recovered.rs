@@ -1,6 +1,6 @@
 //! `dfs recovered` after a conflict between two mounts.
 
-use super::{LIMIT, dfs, json, says, status};
+use super::{LIMIT, dfs, dfs_output, json, status};
 use dfs_tests::{shell, sys, wait, world};
 use nix::libc;
 use std::ffi::OsStr;
@@ -35,7 +35,7 @@ fn asked_mount_restores_data_that_could_not_be_saved() {
         let recovered = |rest: &[&dyn AsRef<OsStr>]| {
             let mut args: Vec<&dyn AsRef<OsStr>> = vec![&"recovered", &"--cache", &cache];
             args.extend(rest);
-            says(&args)
+            dfs_output(&args)
         };
         assert_eq!(recovered(&[&"show", &entry]), "one\nTWO\n");
         let diff = recovered(&[&"diff", &entry]);

@@ -207,9 +207,9 @@ fn server_disk_exhausted_rejects_changes_and_loses_none() {
         std::fs::create_dir(a.at("after the start")).unwrap();
         there.extend(["old".to_owned(), "after the start".to_owned()]);
         let filler = fill(&disk, 0);
-        let folder = a.at("new");
+        let directory = a.at("new");
         let refused = wait::within(Duration::from_secs(60), "mkdir on a full server", move || {
-            std::fs::create_dir(folder).unwrap_err()
+            std::fs::create_dir(directory).unwrap_err()
         });
         assert_eq!(refused.raw_os_error(), Some(libc::ENOSPC), "{refused}");
         // Operations that free space still succeed, because the metadata log has reserved space.
@@ -224,10 +224,10 @@ fn server_disk_exhausted_rejects_changes_and_loses_none() {
         assert_eq!(sys::names(b.path()).unwrap(), want, "reads still succeed");
         check(&b, "old", 1);
         std::fs::remove_file(filler).unwrap();
-        let folder = a.at("later");
+        let directory = a.at("later");
         wait::within(Duration::from_secs(60), "work with space again", move || {
             wait::until_true(Duration::from_secs(30), "mkdir to succeed", || {
-                std::fs::create_dir(&folder).is_ok()
+                std::fs::create_dir(&directory).is_ok()
             });
         });
         there.insert("later".to_owned());

@@ -15,13 +15,15 @@ const FIRST: u64 = 1 << 40;
 const MOUNT_CPU_MAX: Duration = Duration::from_secs(10);
 
 /// Opens a cache after an unmount. Retries, because the daemon may briefly outlive its mount.
-fn open(folder: &Path) -> Cache {
-    wait::until(LIMIT, "the daemon to release its cache", || Cache::open(folder, u64::MAX / 2).ok())
+fn open(directory: &Path) -> Cache {
+    wait::until(LIMIT, "the daemon to release its cache", || {
+        Cache::open(directory, u64::MAX / 2).ok()
+    })
 }
 
 /// Populates a cache directory as if a mount had read all the files.
-fn fill(folder: &Path) {
-    let cache = open(folder);
+fn fill(directory: &Path) {
+    let cache = open(directory);
     for ino in FIRST..FIRST + FILES {
         let file = cache.open_file(Ino(ino), 1, 100).unwrap();
         assert!(file.fill(1, 0, &[7; 100]).unwrap());

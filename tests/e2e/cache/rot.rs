@@ -9,10 +9,10 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(180);
 const LENGTH: usize = 3_000_000;
 
-/// Flips a bit in every sixteenth block of each file under `folder` that holds test data. Returns
+/// Flips a bit in every sixteenth block of each file under `directory` that holds test data. Returns
 /// the number of files corrupted.
-fn flip_bits(folder: &Path) -> usize {
-    let hurt: Vec<PathBuf> = tree::containing(folder, b"version 0000");
+fn flip_bits(directory: &Path) -> usize {
+    let hurt: Vec<PathBuf> = tree::containing(directory, b"version 0000");
     for path in &hurt {
         let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
         let bytes = std::fs::read(path).unwrap();

@@ -73,7 +73,7 @@ fn new_leader_shows_changes_that_were_acknowledged_but_not_executed() {
         keep_in_memory(w);
         let engines = Engines::start();
         let name_server = |name| engines.name_server(w, name).arg("--num-file-servers=1");
-        let (first, second) = (name_server("first").start(), name_server("second").stand_by());
+        let (first, second) = (name_server("first").start(), name_server("second").start_standby());
         let _store = engines.store(w, "store");
         let listed = format!("{},{}", first.source(), second.source());
         let [a, b] = ["a", "b"].map(|name| w.mount_builder(&first, name).source(&listed).start());

@@ -42,12 +42,18 @@ fn version_of(name: &str, bytes: &[u8]) -> u64 {
 }
 
 /// Replaces files atomically and records each acknowledged version.
-fn write(folder: &Path, prefix: &str, mut random: StdRng, stop: &AtomicBool, done: &Acknowledged) {
+fn write(
+    directory: &Path,
+    prefix: &str,
+    mut random: StdRng,
+    stop: &AtomicBool,
+    done: &Acknowledged,
+) {
     let mut version = 0;
     while !stop.load(Ordering::Relaxed) {
         version += 1;
         let name = format!("{prefix}{}", random.random_range(0..FILES));
-        let (new, path) = (folder.join(format!("{name}.new")), folder.join(&name));
+        let (new, path) = (directory.join(format!("{name}.new")), directory.join(&name));
         let mut file = fs::File::create(&new).unwrap();
         file.write_all(&content(&name, version)).unwrap();
         file.sync_all().unwrap();
@@ -58,7 +64,7 @@ fn write(folder: &Path, prefix: &str, mut random: StdRng, stop: &AtomicBool, don
 }
 
 /// Reads the writers' files and asserts that none is older than its acknowledged version.
-fn read(folder: &Path, mut random: StdRng, stop: &AtomicBool, done: &Acknowledged) {
+fn read(directory: &Path, mut random: StdRng, stop: &AtomicBool, done: &Acknowledged) {
     while !stop.load(Ordering::Relaxed) {
         let known = done.lock().unwrap().clone();
         if known.is_empty() {
@@ -66,7 +72,7 @@ fn read(folder: &Path, mut random: StdRng, stop: &AtomicBool, done: &Acknowledge
             continue;
         }
         let (name, least) = known.iter().nth(random.random_range(0..known.len())).unwrap();
-        let found = version_of(name, &fs::read(folder.join(name)).unwrap());
+        let found = version_of(name, &fs::read(directory.join(name)).unwrap());
         assert!(found >= *least, "{name}: version {found}, {least} was acknowledged");
     }
 }
@@ -98,7 +104,7 @@ impl Cluster {
     }
 
     /// Injects one temporary fault: a partition, a kill or a pause.
-    fn harm(&self, w: &World, random: &mut StdRng) {
+    fn inject_fault(&self, w: &World, random: &mut StdRng) {
         let pause = Duration::from_millis(random.random_range(50..2500));
         if random.random_bool(0.4) {
             let (network, hosts) = &self.network;
@@ -150,7 +156,7 @@ fn cluster_loses_nothing_under_random_faults() {
             let mut random = w.random(4);
             for _ in 0..faults {
                 let before = done.lock().unwrap().values().sum::<u64>();
-                cluster.harm(w, &mut random);
+                cluster.inject_fault(w, &mut random);
                 wait::until_true(LIMIT / 4, "the writers to make progress", || {
                     done.lock().unwrap().values().sum::<u64>() > before + 2
                 });

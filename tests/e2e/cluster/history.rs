@@ -14,7 +14,8 @@ fn history_survives_collection_a_lost_store_and_failover_and_then_frees_its_spac
     world::run(LIMIT, |w| {
         let engines = Engines::start();
         let name_server = |name| engines.name_server(w, name).arg("--replicas=2").env(TIMERS);
-        let (leader, standby) = (name_server("leader").start(), name_server("standby").stand_by());
+        let (leader, standby) =
+            (name_server("leader").start(), name_server("standby").start_standby());
         let stores = [0, 1, 2].map(|n| {
             let builder = w.server_builder().data(&w.dir().join(format!("store{n}")));
             builder.arg("--role=store").arg(engines.oracle()).env(TIMERS).start()

@@ -9,7 +9,7 @@ mod site;
 
 use super::LIMIT;
 use super::services::{STEP, until_metric};
-use dfs_tests::disk::{Hung, LoopDisk};
+use dfs_tests::disk::{HungDisk, LoopDisk};
 use dfs_tests::process::Process;
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
@@ -53,7 +53,7 @@ enum OfStandby {
 
 #[derive(Clone, Copy, Debug)]
 enum OfDisk {
-    Hung,
+    HungDisk,
     Failing,
     ReadOnly,
 }
@@ -102,23 +102,23 @@ cells! {
     #[ignore = "scripts/test mistakes"]
     store_unreachable: Fault::Store(OfStore::Unreachable),
     #[ignore = "scripts/test mistakes"]
-    store_disk_hung: Fault::Store(OfStore::Disk(OfDisk::Hung)),
+    store_disk_hung: Fault::Store(OfStore::Disk(OfDisk::HungDisk)),
     #[ignore = "scripts/test mistakes"]
     store_disk_read_only: Fault::Store(OfStore::Disk(OfDisk::ReadOnly)),
     #[ignore = "scripts/test mistakes"]
     store_reinstalled: Fault::Store(OfStore::Reinstalled),
     #[ignore = "scripts/test mistakes"]
-    leader_disk_hung: Fault::Leader(OfLeader::Disk(OfDisk::Hung)),
+    leader_disk_hung: Fault::Leader(OfLeader::Disk(OfDisk::HungDisk)),
     #[ignore = "scripts/test mistakes"]
     leader_disk_read_only: Fault::Leader(OfLeader::Disk(OfDisk::ReadOnly)),
     #[ignore = "scripts/test mistakes"]
-    sole_leader_disk_hung: Fault::Leader(OfLeader::DiskWithoutStandby(OfDisk::Hung)),
+    sole_leader_disk_hung: Fault::Leader(OfLeader::DiskWithoutStandby(OfDisk::HungDisk)),
     #[ignore = "scripts/test mistakes"]
     sole_leader_disk_read_only: Fault::Leader(OfLeader::DiskWithoutStandby(OfDisk::ReadOnly)),
     #[ignore = "scripts/test mistakes"]
     standby_frozen: Fault::Standby(OfStandby::Frozen),
     #[ignore = "scripts/test mistakes"]
-    standby_disk_hung: Fault::Standby(OfStandby::Disk(OfDisk::Hung)),
+    standby_disk_hung: Fault::Standby(OfStandby::Disk(OfDisk::HungDisk)),
     #[ignore = "scripts/test mistakes"]
     standby_disk_failing: Fault::Standby(OfStandby::Disk(OfDisk::Failing)),
     #[ignore = "scripts/test mistakes"]
@@ -205,9 +205,9 @@ fn hit_standby(site: &mut Site<'_>, fault: OfStandby) -> Vec<Duration> {
 }
 
 /// A disk hangs until the result is dropped.
-fn hit_disk(disk: &LoopDisk, server: &Server, fault: OfDisk) -> Option<Hung> {
+fn hit_disk(disk: &LoopDisk, server: &Server, fault: OfDisk) -> Option<HungDisk> {
     match fault {
-        OfDisk::Hung => return Some(disk.hang()),
+        OfDisk::HungDisk => return Some(disk.hang()),
         OfDisk::Failing => disk.fail(),
         OfDisk::ReadOnly => disk.reject_writes(&server.data().join("objects")),
     }

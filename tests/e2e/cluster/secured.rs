@@ -75,7 +75,7 @@ pub fn with_standby(w: &World, engines: &Engines) -> (Server, Server, [Server; 3
     fs::create_dir(&second).unwrap();
     shell::script(LIMIT, w.dir(), "cp -a first/security second/");
     let first = engines.name_server(w, "first").start();
-    let second = engines.name_server(w, "second").stand_by();
+    let second = engines.name_server(w, "second").start_standby();
     let stores = STORES.map(|name| {
         let line = administer(first.data(), &format!("invite {name} --store"));
         administer(&w.dir().join(name), &format!("join {line}"));

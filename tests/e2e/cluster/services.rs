@@ -80,7 +80,7 @@ fn regression_standby_and_store_handle_signals_and_serve_metrics() {
         let log = |name: &str| w.dir().join(format!("{name}.rotated"));
         let logging = |name: &str| format!("--log-file={}", log(name).display());
         let leader = engines.name_server(w, "leader").start();
-        let standby = engines.name_server(w, "standby").arg(logging("standby")).stand_by();
+        let standby = engines.name_server(w, "standby").arg(logging("standby")).start_standby();
         let store = w.server_builder().data(&w.dir().join("store")).arg("--role=store");
         let store = store.arg(engines.oracle()).arg(logging("store"));
         let store = store.arg("--advertise=localhost").start();
@@ -152,7 +152,7 @@ fn zookeeper_with_tls_and_a_password_admits_only_name_servers_that_know_it() {
         let leader = name_server("leader").start();
         let _wrong = name_server("wrong").env(("DFS_ZOOKEEPER_AUTH", "dfs:hunter3")).spawn();
         until_logged(w, "wrong", "not authorized");
-        let standby = name_server("standby").stand_by();
+        let standby = name_server("standby").start_standby();
         let store = w.server_builder().data(&w.dir().join("store")).arg("--role=store");
         let store = store.arg(&oracle).env(("DFS_ZOOKEEPER_DIR", &client)).start();
         until_metric(&store, "dfs_filestore_registered 1");

@@ -124,7 +124,7 @@ impl<'w> Cluster<'w> {
         let (old, engines) = (previous_release(), Engines::start());
         let first = name_server(w, &engines, "first", &old);
         let first = arguments.iter().fold(first, |builder, argument| builder.arg(*argument));
-        let names = [first.start(), name_server(w, &engines, "second", &old).stand_by()];
+        let names = [first.start(), name_server(w, &engines, "second", &old).start_standby()];
         let stores = [0, 1, 2].map(|n| {
             if is_secured(&names[0]) {
                 let line = manage(w, &names[0], &format!("invite store{n} --store"));
@@ -194,7 +194,7 @@ impl<'w> Cluster<'w> {
         let old = &self.names[1];
         let name = old.data().file_name().unwrap().to_str().unwrap();
         let builder = name_server(self.w, &self.engines, name, release.unwrap_or(old.programs()));
-        self.names[1] = builder.at(old.address()).stand_by();
+        self.names[1] = builder.at(old.address()).start_standby();
     }
 
     fn upgrade_standby(&mut self) {

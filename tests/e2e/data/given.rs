@@ -116,7 +116,7 @@ fn pages_pushed_at_open_belong_to_the_newest_version() {
         let mut models = vec![Vec::new(); FILES];
         let name = |file: usize| format!("file{file}");
         (0..FILES).for_each(|file| drop(File::create(a.at(name(file))).unwrap()));
-        let steps = 20 * sizes::page_games();
+        let steps = 20 * sizes::page_writer_runs();
         for step in 0..steps {
             let file = random.random_range(0..FILES);
             let model = &mut models[file];

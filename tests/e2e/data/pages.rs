@@ -21,20 +21,20 @@ const LENGTH: usize = 40_000;
 const WRITTEN: u64 = 300_000;
 
 /// A file that is written from offset 0 through a write-only handle.
-struct Game {
+struct PageWriter {
     writer: File,
     reader: File,
     both: File,
     model: Vec<u8>,
 }
 
-impl Game {
-    fn new(mount: &Mount, name: &str) -> Game {
+impl PageWriter {
+    fn new(mount: &Mount, name: &str) -> PageWriter {
         let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC;
         let writer = sys::open(&mount.at(name), flags).unwrap();
         let reader = File::open(mount.at(name)).unwrap();
         let both = sys::open(&mount.at(name), libc::O_RDWR).unwrap();
-        Game { writer, reader, both, model: Vec::new() }
+        PageWriter { writer, reader, both, model: Vec::new() }
     }
 
     fn step(&mut self, random: &mut StdRng) {
@@ -90,15 +90,15 @@ fn page_cache_reflects_writes_that_bypass_it() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
         let mut random = w.random(1);
-        let rounds = sizes::page_games();
+        let rounds = sizes::page_writer_runs();
         for round in 0..rounds {
             let name = if round % 2 == 0 { format!("new{round}") } else { "old".to_owned() };
-            let mut game = Game::new(&a, &name);
+            let mut game = PageWriter::new(&a, &name);
             for _ in 0..STEPS {
                 game.step(&mut random);
                 game.look(&mut random);
             }
-            let Game { writer, model, .. } = game;
+            let PageWriter { writer, model, .. } = game;
             drop(writer);
             assert!(std::fs::read(b.at(&name)).unwrap() == model, "{name} on the other mount");
             assert!(std::fs::read(a.at(&name)).unwrap() == model, "{name} after the close");

@@ -1,6 +1,6 @@
 //! File I/O edge cases: offsets, sizes, holes, limits and access modes.
 
-use super::{CallResults, Differs, Group};
+use super::{CallResults, Group, KnownDifference};
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::person::TestUser;
 use dfs_tests::{shell, sys, unwrapped};
@@ -28,7 +28,7 @@ pub const GROUPS: &[(&str, Group)] = &[
     ("running", running),
 ];
 
-pub const KNOWN: &[Differs] = &[
+pub const KNOWN: &[KnownDifference] = &[
     ("collapse", "EOPNOTSUPP"),
     ("insert", "EOPNOTSUPP"),
     // dfs files can extend to the maximum offset; ext4 files end at 16 TiB.
@@ -41,8 +41,8 @@ fn write(path: &Path, bytes: &[u8]) -> File {
     sys::open(path, libc::O_RDWR).unwrap()
 }
 
-fn access(folder: &Path, answers: &mut CallResults) {
-    let path = folder.join("f");
+fn access(directory: &Path, answers: &mut CallResults) {
+    let path = directory.join("f");
     write(&path, b"0123456789");
     let (reader, writer) = (File::open(&path).unwrap(), sys::open(&path, libc::O_WRONLY).unwrap());
     answers.done("write of a reader", reader.write_at(b"x", 0));
@@ -52,9 +52,9 @@ fn access(folder: &Path, answers: &mut CallResults) {
         "allocate by a reader",
         rustix::fs::fallocate(&reader, FallocateFlags::empty(), 0, 1),
     );
-    answers.done("truncate a directory", nix::unistd::truncate(folder, 0));
+    answers.done("truncate a directory", nix::unistd::truncate(directory, 0));
     answers.done("truncate to less than nothing", nix::unistd::truncate(&path, -1));
-    answers.done("truncate what is absent", nix::unistd::truncate(&folder.join("x"), 0));
+    answers.done("truncate what is absent", nix::unistd::truncate(&directory.join("x"), 0));
     answers.call("empty read", reader.read_at(&mut [], 0));
     answers.call("read at the end", reader.read_at(&mut [0; 5], 10));
     answers.call("read far behind", reader.read_at(&mut [0; 5], 1 << 40));
@@ -69,7 +69,7 @@ fn access(folder: &Path, answers: &mut CallResults) {
     }
     std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o666)).unwrap();
     let other = TestUser::new(1000, 1000, &[]);
-    let at = File::open(folder).unwrap();
+    let at = File::open(directory).unwrap();
     for (what, flags) in [("read", OFlags::RDONLY), ("O_NOATIME", OFlags::NOATIME)] {
         let open = || rustix::fs::openat(&at, "f", flags, Mode::empty());
         answers.done(format!("{what} by the owner"), open());
@@ -79,8 +79,8 @@ fn access(folder: &Path, answers: &mut CallResults) {
     answers.note("size after it", std::fs::metadata(&path).unwrap().len());
 }
 
-fn offsets(folder: &Path, answers: &mut CallResults) {
-    let mut file = write(&folder.join("f"), b"data");
+fn offsets(directory: &Path, answers: &mut CallResults) {
+    let mut file = write(&directory.join("f"), b"data");
     let end = i64::MAX as u64;
     answers.done("write over the largest offset", file.write_at(b"xx", end));
     answers.done("seek to the largest", file.seek(std::io::SeekFrom::Start(end)).map(drop));
@@ -97,11 +97,11 @@ fn offsets(folder: &Path, answers: &mut CallResults) {
     answers.done("read at the largest", file.read_at(&mut [0; 1], end));
 }
 
-fn sparse(folder: &Path, answers: &mut CallResults) {
+fn sparse(directory: &Path, answers: &mut CallResults) {
     // The end of the largest file that ext4 can hold is at 16 TiB less a block.
     const LAST: u64 = (16 << 40) - 8192;
     const MIB: u64 = 1 << 20;
-    let file = write(&folder.join("f"), b"");
+    let file = write(&directory.join("f"), b"");
     answers.done("write near 16 TiB", file.write_at(b"end", LAST));
     answers.done("write in the middle", file.write_at(&[7; 65_536], 3 * MIB));
     answers.note("size", file.metadata().unwrap().len());
@@ -131,8 +131,8 @@ fn sparse(folder: &Path, answers: &mut CallResults) {
     answers.done("fsync", file.sync_all());
 }
 
-fn allocation(folder: &Path, answers: &mut CallResults) {
-    let file = write(&folder.join("f"), &[1; 200_000]);
+fn allocation(directory: &Path, answers: &mut CallResults) {
+    let file = write(&directory.join("f"), &[1; 200_000]);
     let (keep, punch) = (FallocateFlags::KEEP_SIZE, FallocateFlags::PUNCH_HOLE);
     let zero = FallocateFlags::ZERO_RANGE;
     for (what, flags, at, length) in [
@@ -154,17 +154,17 @@ fn allocation(folder: &Path, answers: &mut CallResults) {
             answers.note(format!("size after {what}"), file.metadata().unwrap().len());
         }
         if what == "grow" {
-            let bytes = std::fs::read(folder.join("f")).unwrap();
+            let bytes = std::fs::read(directory.join("f")).unwrap();
             answers.note("ones", bytes.iter().filter(|byte| **byte == 1).count());
         }
     }
-    let reader = File::open(folder).unwrap();
+    let reader = File::open(directory).unwrap();
     answers.done("of a directory", rustix::fs::fallocate(&reader, keep, 0, 10));
 }
 
-fn copies(folder: &Path, answers: &mut CallResults) {
+fn copies(directory: &Path, answers: &mut CallResults) {
     let bytes: Vec<u8> = (0..100_000u32).map(|number| number as u8).collect();
-    let (from, to) = (write(&folder.join("from"), &bytes), write(&folder.join("to"), b"old"));
+    let (from, to) = (write(&directory.join("from"), &bytes), write(&directory.join("to"), b"old"));
     let copy = |from: &File, at: u64, to: &File, at_to: u64, length: usize| {
         let (mut at, mut at_to) = (at, at_to);
         rustix::fs::copy_file_range(from, Some(&mut at), to, Some(&mut at_to), length)
@@ -175,24 +175,24 @@ fn copies(folder: &Path, answers: &mut CallResults) {
     answers.call("nothing", copy(&from, 0, &to, 0, 0));
     answers.call("inside, apart", copy(&from, 0, &from, 50_000, 10_000));
     answers.call("inside, overlapping", copy(&from, 0, &from, 100, 10_000));
-    let appending = sys::open(&folder.join("to"), libc::O_WRONLY | libc::O_APPEND).unwrap();
+    let appending = sys::open(&directory.join("to"), libc::O_WRONLY | libc::O_APPEND).unwrap();
     answers.call("to one that appends", copy(&from, 0, &appending, 0, 10));
-    let reader = File::open(folder.join("to")).unwrap();
+    let reader = File::open(directory.join("to")).unwrap();
     answers.call("to a reader", copy(&from, 0, &reader, 0, 10));
     answers.call("from a writer", copy(&appending, 0, &to, 0, 10));
-    answers.call("of a directory", copy(&File::open(folder).unwrap(), 0, &to, 0, 10));
+    answers.call("of a directory", copy(&File::open(directory).unwrap(), 0, &to, 0, 10));
     answers.call("from /proc", copy(&File::open("/proc/self/status").unwrap(), 0, &to, 0, 10));
     answers.call("to the largest offset", copy(&from, 0, &to, i64::MAX as u64, 10));
-    let read = std::fs::read(folder.join("to")).unwrap();
+    let read = std::fs::read(directory.join("to")).unwrap();
     answers.note("result", (read.len(), read[..100_000] == bytes, &read[200_000..200_004]));
     let elsewhere =
         write(&std::env::temp_dir().join(format!("dfs-copy-{}", std::process::id())), b"12345");
     answers.call("sendfile", rustix::fs::sendfile(&to, &elsewhere, Some(&mut 0), 5));
-    answers.call("std::fs::copy", std::fs::copy(folder.join("from"), folder.join("third")));
+    answers.call("std::fs::copy", std::fs::copy(directory.join("from"), directory.join("third")));
 }
 
-fn vectors(folder: &Path, answers: &mut CallResults) {
-    let file = write(&folder.join("f"), b"");
+fn vectors(directory: &Path, answers: &mut CallResults) {
+    let file = write(&directory.join("f"), b"");
     let parts = [IoSlice::new(b"ab"), IoSlice::new(b""), IoSlice::new(b"cde")];
     for (what, at, flags) in [
         ("plain", 0, ReadWriteFlags::empty()),
@@ -209,16 +209,16 @@ fn vectors(folder: &Path, answers: &mut CallResults) {
     answers.call("preadv2", rustix::io::preadv2(&file, &mut room, 1, ReadWriteFlags::empty()));
     answers.note("read", (one, two));
     answers.call("writev", (&file).write_vectored(&parts));
-    answers.note("content", std::fs::read(folder.join("f")).unwrap());
+    answers.note("content", std::fs::read(directory.join("f")).unwrap());
 }
 
-fn pipes(folder: &Path, answers: &mut CallResults) {
+fn pipes(directory: &Path, answers: &mut CallResults) {
     let bytes: Vec<u8> = (0..50_000u32).map(|number| (number % 251) as u8).collect();
-    let (from, to) = (write(&folder.join("from"), &bytes), write(&folder.join("to"), b""));
+    let (from, to) = (write(&directory.join("from"), &bytes), write(&directory.join("to"), b""));
     let (reader, writer) = std::io::pipe().unwrap();
     answers.call("splice to a pipe", unwrapped::splice(&from, &writer, 20_000));
     answers.call("splice from a pipe", unwrapped::splice(&reader, &to, 20_000));
-    answers.note("same", std::fs::read(folder.join("to")).unwrap() == bytes[..20_000]);
+    answers.note("same", std::fs::read(directory.join("to")).unwrap() == bytes[..20_000]);
     let (mine, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
     answers
         .call("sendfile to a socket", rustix::fs::sendfile(&mine, &from, Some(&mut 1_000), 10_000));
@@ -226,13 +226,13 @@ fn pipes(folder: &Path, answers: &mut CallResults) {
     (&theirs).read_exact(&mut got).unwrap();
     answers.note("same", got == bytes[1_000..11_000]);
     answers.call("sendfile at the end", rustix::fs::sendfile(&mine, &from, Some(&mut 50_000), 10));
-    let appending = sys::open(&folder.join("to"), libc::O_WRONLY | libc::O_APPEND).unwrap();
+    let appending = sys::open(&directory.join("to"), libc::O_WRONLY | libc::O_APPEND).unwrap();
     (&writer).write_all(b"more").unwrap();
     answers.call("splice to one that appends", unwrapped::splice(&reader, &appending, 4));
 }
 
-fn append(folder: &Path, answers: &mut CallResults) {
-    let path = folder.join("f");
+fn append(directory: &Path, answers: &mut CallResults) {
+    let path = directory.join("f");
     write(&path, b"first");
     let file = sys::open(&path, libc::O_RDWR | libc::O_APPEND).unwrap();
     answers.call("pwrite of one that appends", file.write_at(b"second", 0));
@@ -250,11 +250,11 @@ fn append(folder: &Path, answers: &mut CallResults) {
     answers.call("read of one that appends", file.read_at(&mut [0; 100], 0));
 }
 
-fn direct(folder: &Path, answers: &mut CallResults) {
-    let path = folder.join("f");
+fn direct(directory: &Path, answers: &mut CallResults) {
+    let path = directory.join("f");
     write(&path, &[5; 10_000]);
     // The memory must be aligned on a local disk; pages of a mapping are.
-    let source = write(&folder.join("source"), &[9; 8192]);
+    let source = write(&directory.join("source"), &[9; 8192]);
     let memory = Mapping::new(&source, 8192, Sharing::Private, false).unwrap();
     let file = sys::open(&path, libc::O_RDWR | libc::O_DIRECT).unwrap();
     answers.call("write", memory.write_to(&file, 4096, 4096));
@@ -274,15 +274,15 @@ fn direct(folder: &Path, answers: &mut CallResults) {
     answers.call("sees cached writes", memory.read_from(&file, 4096, 0).map(|_| memory.get(0, 11)));
 }
 
-fn maps(folder: &Path, answers: &mut CallResults) {
-    let path = folder.join("f");
+fn maps(directory: &Path, answers: &mut CallResults) {
+    let path = directory.join("f");
     let file = write(&path, &[1; 10_000]);
     let reader = File::open(&path).unwrap();
     answers
         .done("shared, writable, of a reader", Mapping::new(&reader, 4096, Sharing::Shared, false));
     answers.done(
         "of a directory",
-        Mapping::new(&File::open(folder).unwrap(), 4096, Sharing::Shared, true),
+        Mapping::new(&File::open(directory).unwrap(), 4096, Sharing::Shared, true),
     );
     answers.done("of nothing", Mapping::new(&file, 0, Sharing::Shared, true));
     let mut private = Mapping::new(&reader, 10_000, Sharing::Private, false).unwrap();
@@ -303,14 +303,14 @@ fn maps(folder: &Path, answers: &mut CallResults) {
 }
 
 /// Process resource limits cut writes short as setrlimit(2) specifies.
-fn limits(folder: &Path, answers: &mut CallResults) {
+fn limits(directory: &Path, answers: &mut CallResults) {
     let script = "trap '' XFSZ
         prlimit --pid $$ --fsize=100000
         dd if=/dev/zero of=a bs=70000 count=2 status=none; echo $?; stat -c %s a
         truncate -s 200000 b; echo $?; stat -c %s b
         fallocate -l 200000 c; echo $?; stat -c %s c
         dd if=/dev/zero of=a bs=4096 seek=50 count=1 status=none; echo $?; stat -c %s a";
-    let output = shell::try_script(Duration::from_secs(60), folder, script);
+    let output = shell::try_script(Duration::from_secs(60), directory, script);
     for (number, line) in String::from_utf8_lossy(&output.stdout).lines().enumerate() {
         answers.note(format!("line {number}"), line);
     }
@@ -319,8 +319,8 @@ fn limits(folder: &Path, answers: &mut CallResults) {
 }
 
 /// Programs and libraries on the mount.
-fn running(folder: &Path, answers: &mut CallResults) {
-    let program = folder.join("sleep");
+fn running(directory: &Path, answers: &mut CallResults) {
+    let program = directory.join("sleep");
     std::fs::copy("/bin/sleep", &program).unwrap();
     let writer = sys::open(&program, libc::O_WRONLY).unwrap();
     answers.done(
@@ -336,7 +336,7 @@ fn running(folder: &Path, answers: &mut CallResults) {
     answers.done("unlink while it runs", std::fs::remove_file(&program));
     child.kill().unwrap();
     answers.call("its end", child.wait().map(|status| status.code()));
-    let script = folder.join("script");
+    let script = directory.join("script");
     std::fs::write(&script, "#!/bin/sh\necho ran\n").unwrap();
     answers.done("without the right to", std::process::Command::new(&script).output());
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();

@@ -20,8 +20,8 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(240);
 
 /// One entry of each kind.
-fn make_kinds(folder: &Path) {
-    let at = |name: &str| folder.join(name);
+fn make_kinds(directory: &Path) {
+    let at = |name: &str| directory.join(name);
     std::fs::create_dir_all(at("d/e")).unwrap();
     std::fs::write(at("d/e/f"), b"content").unwrap();
     std::fs::write(at("f"), b"file").unwrap();
@@ -40,12 +40,13 @@ type Numbers = BTreeMap<String, (u64, FileType)>;
 fn numbers(mount: &Mount) -> Numbers {
     let mut all = Numbers::new();
     let folders = ["", "d", "d/e", "large", "large/d", "large/d/e"];
-    for folder in folders.into_iter().filter(|folder| mount.at(folder).is_dir()) {
-        for entry in list(&mount.at(folder)) {
-            let path = format!("{folder}/{}", entry.name);
+    for directory in folders.into_iter().filter(|directory| mount.at(directory).is_dir()) {
+        for entry in list(&mount.at(directory)) {
+            let path = format!("{directory}/{}", entry.name);
             // `..` of the mount's root lies outside the file system.
             if path != "/.." {
-                let meta = std::fs::symlink_metadata(mount.at(folder).join(&entry.name)).unwrap();
+                let meta =
+                    std::fs::symlink_metadata(mount.at(directory).join(&entry.name)).unwrap();
                 assert_eq!(entry.ino, meta.ino(), "{path}");
                 assert_eq!(entry.kind, FileType::from_raw_mode(meta.mode()), "{path}");
                 all.insert(path, (entry.ino, entry.kind));
@@ -69,9 +70,9 @@ fn count_from(server: &Server, first: u64) {
 }
 
 /// A named event that occurs between two checks.
-type Between = (&'static str, fn(&Server, &mut Mount));
+type Disruption = (&'static str, fn(&Server, &mut Mount));
 
-const BETWEEN: &[Between] = &[
+const BETWEEN: &[Disruption] = &[
     ("nothing", |_, _| ()),
     ("caches dropped", |_, a| fusectl::drop_caches(a.path())),
     ("mounted again", |_, a| {
@@ -135,7 +136,7 @@ fn edges_file_handles_outlive_caches_mounts_and_the_server() {
         let (server, mut a) = one_mount(w);
         make_kinds(a.path());
         count_from(&server, LARGE);
-        let [file, folder] = ["d/e/f", "d/e"].map(|path| name_to_handle(&a.at(path)).unwrap());
+        let [file, directory] = ["d/e/f", "d/e"].map(|path| name_to_handle(&a.at(path)).unwrap());
         std::fs::write(a.at("last"), b"last").unwrap();
         let number = std::fs::metadata(a.at("last")).unwrap().ino();
         let gone = name_to_handle(&a.at("last")).unwrap();
@@ -146,7 +147,8 @@ fn edges_file_handles_outlive_caches_mounts_and_the_server() {
             happens(&server, &mut a);
             assert_eq!(read(&a, &file).unwrap(), "content", "{what}");
             let on = File::open(a.path()).unwrap();
-            let inside = open_by_handle(&on, &folder, libc::O_RDONLY | libc::O_DIRECTORY).unwrap();
+            let inside =
+                open_by_handle(&on, &directory, libc::O_RDONLY | libc::O_DIRECTORY).unwrap();
             let inside = rustix::fs::openat(inside, "f", rustix::fs::OFlags::RDONLY, Mode::empty());
             assert_eq!(std::io::read_to_string(File::from(inside.unwrap())).unwrap(), "content");
             // The deleted file had the highest inode number, which must not be reused.

@@ -36,8 +36,8 @@ fn make(path: &Path, number: usize) {
     mknodat(CWD, path, kind, Mode::from_raw_mode(0o644), 0).unwrap();
 }
 
-fn fill(mounts: [&Mount; 2], folder: &str, count: usize) {
-    let callers = mounts.iter().flat_map(|mount| (0..MAKERS).map(|_| mount.at(folder)));
+fn fill(mounts: [&Mount; 2], directory: &str, count: usize) {
+    let callers = mounts.iter().flat_map(|mount| (0..MAKERS).map(|_| mount.at(directory)));
     let makers: Vec<_> = callers
         .enumerate()
         .map(|(first, at)| {
@@ -52,18 +52,18 @@ fn fill(mounts: [&Mount; 2], folder: &str, count: usize) {
 }
 
 /// Background threads that modify a directory while it is listed.
-struct Changing {
+struct BackgroundChanges {
     stop: Arc<AtomicBool>,
     changes: Arc<AtomicUsize>,
     tasks: Vec<wait::Task<()>>,
 }
 
-impl Changing {
+impl BackgroundChanges {
     /// The first mount creates, renames and unlinks entries. The second replaces permanent entries
     /// by `rename`.
-    fn start(mounts: [&Mount; 2], folder: &str, stay: usize) -> Changing {
+    fn start(mounts: [&Mount; 2], directory: &str, stay: usize) -> BackgroundChanges {
         let (stop, changes) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-        let [come, replace] = mounts.map(|mount| mount.at(folder));
+        let [come, replace] = mounts.map(|mount| mount.at(directory));
         let each = |what: &str, change: Box<dyn Fn(usize) + Send>| {
             let (stop, changes) = (stop.clone(), changes.clone());
             wait::start(what.to_owned(), move || {
@@ -97,7 +97,7 @@ impl Changing {
                 }),
             ),
         ];
-        Changing { stop, changes, tasks }
+        BackgroundChanges { stop, changes, tasks }
     }
 
     fn changes(&self) -> usize {
@@ -112,19 +112,19 @@ impl Changing {
 }
 
 /// A directory entry as returned by a listing.
-pub struct Listed {
+pub struct ListedEntry {
     pub name: String,
     pub ino: u64,
     pub kind: FileType,
     place: i64,
 }
 
-fn rest_of(dir: &mut Dir) -> Vec<Listed> {
+fn rest_of(dir: &mut Dir) -> Vec<ListedEntry> {
     let mut listed = Vec::new();
     while let Some(entry) = dir.read() {
         let entry = entry.unwrap();
         let name = entry.file_name().to_str().unwrap().to_owned();
-        listed.push(Listed {
+        listed.push(ListedEntry {
             name,
             ino: entry.ino(),
             kind: entry.file_type(),
@@ -135,12 +135,12 @@ fn rest_of(dir: &mut Dir) -> Vec<Listed> {
 }
 
 /// Returns all entries that `getdents` reports for a directory.
-pub fn list(folder: &Path) -> Vec<Listed> {
-    rest_of(&mut Dir::new(File::open(folder).unwrap()).unwrap())
+pub fn list(directory: &Path) -> Vec<ListedEntry> {
+    rest_of(&mut Dir::new(File::open(directory).unwrap()).unwrap())
 }
 
 /// Asserts that the listing has no duplicates and includes every permanent entry.
-fn check_whole(listed: &[Listed], stay: usize, what: &str) {
+fn check_complete(listed: &[ListedEntry], stay: usize, what: &str) {
     let names: HashSet<&str> = listed.iter().map(|entry| entry.name.as_str()).collect();
     assert_eq!(names.len(), listed.len(), "{what}: names listed twice");
     let missing: Vec<_> =
@@ -150,20 +150,20 @@ fn check_whole(listed: &[Listed], stay: usize, what: &str) {
 }
 
 /// Asserts that a listing's inode numbers and types match `lstat`.
-fn check_told(folder: &Path, listed: &[Listed]) {
+fn check_entries_match_lstat(directory: &Path, listed: &[ListedEntry]) {
     let every = (listed.len() / 500).max(1);
     for entry in listed.iter().step_by(every).filter(|entry| !entry.name.starts_with('.')) {
-        let meta = std::fs::symlink_metadata(folder.join(&entry.name)).unwrap();
+        let meta = std::fs::symlink_metadata(directory.join(&entry.name)).unwrap();
         assert_eq!(entry.ino, meta.ino(), "{}", entry.name);
         assert_eq!(entry.kind, FileType::from_raw_mode(meta.mode()), "{}", entry.name);
     }
 }
 
 /// Asserts that seeking to a reported offset lists exactly the entries after it (seekdir(3)).
-fn check_places(folder: &Path) {
-    let mut dir = Dir::new(File::open(folder).unwrap()).unwrap();
+fn check_places(directory: &Path) {
+    let mut dir = Dir::new(File::open(directory).unwrap()).unwrap();
     let all = rest_of(&mut dir);
-    let names = |listed: &[Listed]| listed.iter().map(|e| e.name.clone()).collect::<Vec<_>>();
+    let names = |listed: &[ListedEntry]| listed.iter().map(|e| e.name.clone()).collect::<Vec<_>>();
     for at in [all.len() / 2, all.len() / 10, all.len() - 2, 5] {
         dir.seek(all[at].place).unwrap();
         assert!(names(&rest_of(&mut dir)) == names(&all[at + 1..]), "after entry {at}");
@@ -185,14 +185,14 @@ fn middle(processes: [Process; 2], times: usize, mut work: impl FnMut(usize)) ->
 }
 
 /// Measures a lookup, a failed lookup and a create plus unlink, on a mount with a cold cache.
-fn reaction(processes: [Process; 2], folder: &Path, names: usize) -> [Duration; 3] {
-    let name = |n: usize| folder.join(format!("name{}", n * (names / LOOKS)));
+fn reaction(processes: [Process; 2], directory: &Path, names: usize) -> [Duration; 3] {
+    let name = |n: usize| directory.join(format!("name{}", n * (names / LOOKS)));
     let look = middle(processes, LOOKS, |n| assert!(std::fs::symlink_metadata(name(n)).is_ok()));
     let absent = middle(processes, LOOKS, |n| {
-        assert!(std::fs::metadata(folder.join(format!("no{n}"))).is_err())
+        assert!(std::fs::metadata(directory.join(format!("no{n}"))).is_err())
     });
     let change = middle(processes, 31, |n| {
-        let path = folder.join(format!("more{n}"));
+        let path = directory.join(format!("more{n}"));
         File::create_new(&path).unwrap();
         std::fs::remove_file(path).unwrap();
     });
@@ -227,15 +227,15 @@ fn edges_large_directory_behaves_like_a_small_one() {
             w.say(format!("{what}: {took:.1?}; server, daemons: {mib:?} MiB"));
             mib
         };
-        for (folder, names) in [("few", LOOKS), ("many", count)] {
-            std::fs::create_dir(a.at(folder)).unwrap();
-            fill([&a, &b], folder, names);
+        for (directory, names) in [("few", LOOKS), ("many", count)] {
+            std::fs::create_dir(a.at(directory)).unwrap();
+            fill([&a, &b], directory, names);
         }
         say(&format!("{count} entries created"));
-        let changing = Changing::start([&a, &b], "many", count);
+        let changing = BackgroundChanges::start([&a, &b], "many", count);
         for (round, mount) in [&b, &a, &b].into_iter().enumerate() {
             let before = changing.changes();
-            check_whole(&list(&mount.at("many")), count, &format!("listing {round}"));
+            check_complete(&list(&mount.at("many")), count, &format!("listing {round}"));
             wait::until_true(STEP, "some changes", || changing.changes() > before + 20);
         }
         let changes = changing.end();
@@ -243,7 +243,7 @@ fn edges_large_directory_behaves_like_a_small_one() {
         shell::script(STEP, &a.at("many"), "rm -f come* new");
         let listed = list(&b.at("many"));
         assert_eq!(listed.len(), count + 2);
-        check_told(&b.at("many"), &listed);
+        check_entries_match_lstat(&b.at("many"), &listed);
         check_places(&b.at("many"));
         say("inode numbers, types, offsets");
         let c = w.mount(&server, "c");

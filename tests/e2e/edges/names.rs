@@ -1,6 +1,6 @@
 //! Names, paths, links, directories, times, extended attributes.
 
-use super::{CallResults, Differs, Group};
+use super::{CallResults, Group, KnownDifference};
 use dfs_tests::sys;
 use nix::libc;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, Timespec, Timestamps};
@@ -24,41 +24,42 @@ pub const GROUPS: &[(&str, Group)] = &[
     ("attributes", attributes),
 ];
 
-pub const KNOWN: &[Differs] = &[];
+pub const KNOWN: &[KnownDifference] = &[];
 
 /// Every byte a name can hold.
-fn bytes(folder: &Path, answers: &mut CallResults) {
+fn bytes(directory: &Path, answers: &mut CallResults) {
     for byte in (1..=255u8).filter(|byte| *byte != b'/') {
-        let path = folder.join(OsStr::from_bytes(&[b'n', byte, b'n']));
+        let path = directory.join(OsStr::from_bytes(&[b'n', byte, b'n']));
         answers.done(format!("create with byte {byte}"), File::create_new(&path));
     }
     let mut found: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     found.sort();
     answers.note("listing", &found);
     for name in found {
-        answers.done(format!("unlink {name:?}"), std::fs::remove_file(folder.join(&name)));
+        answers.done(format!("unlink {name:?}"), std::fs::remove_file(directory.join(&name)));
     }
 }
 
-fn lengths(folder: &Path, answers: &mut CallResults) {
+fn lengths(directory: &Path, answers: &mut CallResults) {
     for length in [254, 255, 256] {
-        let path = folder.join("x".repeat(length));
+        let path = directory.join("x".repeat(length));
         answers.done(format!("create, {length}"), File::create_new(&path));
         answers.done(format!("stat, {length}"), std::fs::metadata(&path));
         answers.done(format!("mkdir, {length}"), std::fs::create_dir(path.with_extension("d")));
-        answers.done(format!("rename, {length}"), std::fs::rename(&path, folder.join("short")));
-        answers.done(format!("back, {length}"), std::fs::rename(folder.join("short"), &path));
-        answers.done(format!("symlink, {length}"), symlink("a", folder.join("y".repeat(length))));
+        answers.done(format!("rename, {length}"), std::fs::rename(&path, directory.join("short")));
+        answers.done(format!("back, {length}"), std::fs::rename(directory.join("short"), &path));
+        answers
+            .done(format!("symlink, {length}"), symlink("a", directory.join("y".repeat(length))));
     }
     for length in [4094, 4095, 4096] {
-        let link = folder.join(format!("link{length}"));
+        let link = directory.join(format!("link{length}"));
         answers.done(format!("target of {length}"), symlink("t".repeat(length), &link));
         answers.call(
             format!("readlink of {length}"),
             std::fs::read_link(&link).map(|t| t.as_os_str().len()),
         );
-        let mut path = folder.as_os_str().as_bytes().to_vec();
+        let mut path = directory.as_os_str().as_bytes().to_vec();
         while path.len() < length {
             path.extend_from_slice(if length - path.len() > 1 { b"/." } else { b"/" });
         }
@@ -68,12 +69,12 @@ fn lengths(folder: &Path, answers: &mut CallResults) {
 }
 
 /// A tree whose deepest path is much longer than `PATH_MAX`.
-fn deep(folder: &Path, answers: &mut CallResults) {
+fn deep(directory: &Path, answers: &mut CallResults) {
     const DEPTH: usize = 1_000;
     let open = |at: &File| {
         rustix::fs::openat(at, "directory", OFlags::DIRECTORY, Mode::empty()).map(File::from)
     };
-    let mut levels = vec![File::open(folder).unwrap()];
+    let mut levels = vec![File::open(directory).unwrap()];
     for level in 0..DEPTH {
         let made = rustix::fs::mkdirat(&levels[level], "directory", Mode::RWXU);
         if made.is_err() {
@@ -98,11 +99,11 @@ fn deep(folder: &Path, answers: &mut CallResults) {
             return;
         }
     }
-    answers.note("left", sys::names(folder).unwrap());
+    answers.note("left", sys::names(directory).unwrap());
 }
 
-fn directories(folder: &Path, answers: &mut CallResults) {
-    let at = |name: &str| folder.join(name);
+fn directories(directory: &Path, answers: &mut CallResults) {
+    let at = |name: &str| directory.join(name);
     std::fs::create_dir_all(at("d/inner")).unwrap();
     std::fs::write(at("f"), b"f").unwrap();
     answers.note("links of a directory", std::fs::metadata(at("d")).unwrap().nlink());
@@ -151,8 +152,8 @@ fn nix_rmdir(path: &Path) -> rustix::io::Result<()> {
     rustix::fs::rmdir(path)
 }
 
-fn symlinks(folder: &Path, answers: &mut CallResults) {
-    let at = |name: &str| folder.join(name);
+fn symlinks(directory: &Path, answers: &mut CallResults) {
+    let at = |name: &str| directory.join(name);
     symlink("b", at("a")).unwrap();
     symlink("a", at("b")).unwrap();
     answers.done("loop", std::fs::metadata(at("a")));
@@ -180,8 +181,8 @@ fn symlinks(folder: &Path, answers: &mut CallResults) {
     answers.done("readlink of a file", std::fs::read_link(at("end")));
 }
 
-fn links(folder: &Path, answers: &mut CallResults) {
-    let at = |name: &str| folder.join(name);
+fn links(directory: &Path, answers: &mut CallResults) {
+    let at = |name: &str| directory.join(name);
     std::fs::write(at("f"), b"f").unwrap();
     std::fs::create_dir(at("d")).unwrap();
     symlink("f", at("s")).unwrap();
@@ -212,8 +213,8 @@ fn links(folder: &Path, answers: &mut CallResults) {
     answers.done("rename to elsewhere", std::fs::rename(at("d"), "/proc/d"));
 }
 
-fn renames(folder: &Path, answers: &mut CallResults) {
-    let at = |name: &str| folder.join(name);
+fn renames(directory: &Path, answers: &mut CallResults) {
+    let at = |name: &str| directory.join(name);
     let flags = |from: &str, to: &str, flags: RenameFlags| {
         rustix::fs::renameat_with(CWD, at(from), CWD, at(to), flags)
     };
@@ -244,7 +245,7 @@ fn renames(folder: &Path, answers: &mut CallResults) {
     ] {
         answers.done(format!("rename {from} {to}"), std::fs::rename(at(from), at(to)));
     }
-    answers.note("names", sys::names(folder).unwrap());
+    answers.note("names", sys::names(directory).unwrap());
     answers.done("NOREPLACE, exists", flags("f1", "f2", RenameFlags::NOREPLACE));
     answers.done("NOREPLACE", flags("f2", "f4", RenameFlags::NOREPLACE));
     answers.done("EXCHANGE, absent", flags("f1", "absent", RenameFlags::EXCHANGE));
@@ -261,8 +262,8 @@ fn renames(folder: &Path, answers: &mut CallResults) {
     answers.call("x is a file now", kind("x"));
 }
 
-fn kinds(folder: &Path, answers: &mut CallResults) {
-    let at = |name: &str| folder.join(name);
+fn kinds(directory: &Path, answers: &mut CallResults) {
+    let at = |name: &str| directory.join(name);
     answers.done("fifo", sys::make_fifo(&at("fifo")));
     answers.done(
         "O_NONBLOCK write of a fifo",
@@ -299,8 +300,8 @@ fn kinds(folder: &Path, answers: &mut CallResults) {
 }
 
 /// Covers the range that both file systems support: ext4 timestamps end in 2446.
-fn times(folder: &Path, answers: &mut CallResults) {
-    let path = folder.join("f");
+fn times(directory: &Path, answers: &mut CallResults) {
+    let path = directory.join("f");
     let file = File::create(&path).unwrap();
     for (seconds, nanos) in [
         (-2_147_483_648, 0),
@@ -338,8 +339,8 @@ fn times(folder: &Path, answers: &mut CallResults) {
 }
 
 /// Checks which calls update which timestamps of a file and its directory.
-fn change_times(folder: &Path, answers: &mut CallResults) {
-    let at = |name: &str| folder.join(name);
+fn change_times(directory: &Path, answers: &mut CallResults) {
+    let at = |name: &str| directory.join(name);
     std::fs::write(at("f"), b"12345").unwrap();
     std::fs::create_dir(at("d")).unwrap();
     let steps: &[(&str, &dyn Fn())] = &[
@@ -383,8 +384,8 @@ fn change_times(folder: &Path, answers: &mut CallResults) {
     }
 }
 
-fn attributes(folder: &Path, answers: &mut CallResults) {
-    let path = folder.join("f");
+fn attributes(directory: &Path, answers: &mut CallResults) {
+    let path = directory.join("f");
     std::fs::write(&path, b"").unwrap();
     let get = |name: &str| sys::get_xattr(&path, name);
     answers.done("set", sys::set_xattr(&path, "user.a", b"1"));
@@ -406,5 +407,5 @@ fn attributes(folder: &Path, answers: &mut CallResults) {
     sys::set_xattr(&path, "user.a", b"123").unwrap();
     answers.done("get into too little", rustix::fs::lgetxattr(&path, "user.a", &mut small[..]));
     answers.call("list", sys::list_xattrs(&path));
-    answers.done("on a directory", sys::set_xattr(folder, "user.a", b"1"));
+    answers.done("on a directory", sys::set_xattr(directory, "user.a", b"1"));
 }

@@ -7,7 +7,7 @@ use std::io;
 pub type Step = Result<(), String>;
 
 /// Returns a closure that prefixes an error with the name of the failed call.
-pub fn said(what: &'static str) -> impl Fn(io::Error) -> String {
+pub fn with_call_name(what: &'static str) -> impl Fn(io::Error) -> String {
     move |error| format!("{what}: {error}")
 }
 

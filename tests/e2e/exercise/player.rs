@@ -1,7 +1,7 @@
 //! Mounts take turns modifying one file in every possible way. The file is compared with an
 //! in-memory image of its expected data.
 
-use super::check::{Step, copy, said, same};
+use super::check::{Step, copy, same, with_call_name};
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::{sys, tree};
 use nix::libc;
@@ -59,7 +59,7 @@ impl Exerciser {
         std::fs::write(folders[0].join("partner"), &partner).unwrap();
         std::fs::write(folders[0].join("file"), b"").unwrap();
         let mut player = Exerciser {
-            folders: folders.iter().map(|folder| folder.to_path_buf()).collect(),
+            folders: folders.iter().map(|directory| directory.to_path_buf()).collect(),
             shape,
             random,
             files: folders.iter().map(|_| None).collect(),
@@ -229,8 +229,9 @@ impl Exerciser {
         self.note(format!("append {length}"));
         let bytes = tree::random_bytes(&mut self.random, length);
         let path = self.path(self.holder);
-        let mut file = sys::open(&path, libc::O_WRONLY | libc::O_APPEND).map_err(said("open"))?;
-        file.write_all(&bytes).map_err(said("append"))?;
+        let mut file =
+            sys::open(&path, libc::O_WRONLY | libc::O_APPEND).map_err(with_call_name("open"))?;
+        file.write_all(&bytes).map_err(with_call_name("append"))?;
         self.put(self.image.len(), &bytes);
         nix::unistd::close(file).map_err(|e| format!("close of the appending one: {e}"))
     }
@@ -238,7 +239,7 @@ impl Exerciser {
     fn truncate(&mut self) -> Step {
         let size = self.random.random_range(0..self.shape.limit);
         self.note(format!("truncate to {size}"));
-        self.file().set_len(size as u64).map_err(said("truncate"))?;
+        self.file().set_len(size as u64).map_err(with_call_name("truncate"))?;
         self.image.resize(size, 0);
         Ok(())
     }
@@ -305,12 +306,12 @@ impl Exerciser {
         self.note(format!("store {length} at {at} in a mapping"));
         let mut mapping = match self.map(Sharing::Shared, false) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => return Ok(()),
-            mapping => mapping.map_err(said("map"))?,
+            mapping => mapping.map_err(with_call_name("map"))?,
         };
         let bytes = tree::random_bytes(&mut self.random, length);
         mapping.put(at, &bytes);
         if self.random.random_bool(0.7) {
-            mapping.sync().map_err(said("msync"))?;
+            mapping.sync().map_err(with_call_name("msync"))?;
         }
         drop(mapping);
         self.put(at, &bytes);
@@ -323,7 +324,7 @@ impl Exerciser {
         self.note(format!("load {length} at {at}, {sharing:?}"));
         let mapping = match self.map(sharing, true) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => return Ok(()),
-            mapping => mapping.map_err(said("map"))?,
+            mapping => mapping.map_err(with_call_name("map"))?,
         };
         same("mapping", at, &mapping.get(at, length), &self.image[at..at + length])
     }
@@ -365,12 +366,13 @@ impl Exerciser {
         let copied = copy(self.file(), at, &partner, to, length)?;
         self.partner[to..to + copied].copy_from_slice(&self.image[at..at + copied]);
         let mut read = vec![0; copied];
-        partner.read_exact_at(&mut read, to as u64).map_err(said("read the partner"))?;
+        partner.read_exact_at(&mut read, to as u64).map_err(with_call_name("read the partner"))?;
         same("the partner", to, &read, &self.partner[to..to + copied])
     }
 
     fn open_partner(&self, flags: i32) -> Result<File, String> {
-        sys::open(&self.folders[self.holder].join("partner"), flags).map_err(said("open partner"))
+        sys::open(&self.folders[self.holder].join("partner"), flags)
+            .map_err(with_call_name("open partner"))
     }
 
     fn put_if_any(&mut self, at: usize, bytes: &[u8]) {
@@ -410,12 +412,12 @@ impl Exerciser {
             true => self.file().sync_all(),
             false => self.file().sync_data(),
         };
-        saved.map_err(said("fsync"))?;
+        saved.map_err(with_call_name("fsync"))?;
         // A close on the holder's mount would release its record locks.
         if self.shape.passing == Handover::Lock && by == self.holder {
             return Ok(());
         }
-        let read = std::fs::read(self.path(by)).map_err(said("read elsewhere"))?;
+        let read = std::fs::read(self.path(by)).map_err(with_call_name("read elsewhere"))?;
         same("read elsewhere", 0, &read, &self.image)
     }
 
@@ -445,8 +447,9 @@ impl Exerciser {
 
     fn size(&mut self) -> Step {
         self.note("stat".to_owned());
-        let size = self.file().metadata().map_err(said("stat"))?.len();
-        let named = std::fs::metadata(self.path(self.holder)).map_err(said("stat"))?.len();
+        let size = self.file().metadata().map_err(with_call_name("stat"))?.len();
+        let named =
+            std::fs::metadata(self.path(self.holder)).map_err(with_call_name("stat"))?.len();
         match (size, named) == (self.image.len() as u64, self.image.len() as u64) {
             true => Ok(()),
             false => Err(format!("size {size}, by name {named}, must be {}", self.image.len())),
@@ -461,6 +464,6 @@ impl Exerciser {
     }
 }
 
-fn open_file(folder: &Path, flags: i32) -> File {
-    sys::open(&folder.join("file"), flags).unwrap_or_else(|e| panic!("open: {e}"))
+fn open_file(directory: &Path, flags: i32) -> File {
+    sys::open(&directory.join("file"), flags).unwrap_or_else(|e| panic!("open: {e}"))
 }

@@ -76,7 +76,7 @@ fn writes_are_immediately_visible_in_a_mapping_whose_handle_is_closed() {
         mapping.get(0, SIZE);
         drop(reader);
         let writer = sys::open(&mount.at("f"), libc::O_WRONLY).unwrap();
-        let writes = 50 * sizes::page_games();
+        let writes = 50 * sizes::page_writer_runs();
         for n in 0..writes {
             let at = random.random_range(0..SIZE - WRITE);
             writer.write_all_at(&[n as u8; WRITE], at as u64).unwrap();

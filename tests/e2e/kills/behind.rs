@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// Checks that another client immediately sees the result of `work` in a new directory, and then
 /// the directory's removal.
-pub fn others_look<T>(
+pub fn while_others_read<T>(
     w: &World,
     work: impl Fn(&Path, &mut StdRng) -> T,
     check: impl Fn(&Mount, &str, &T),
@@ -17,12 +17,12 @@ pub fn others_look<T>(
     let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
     let mut random = w.random(1);
     for round in 0..20 {
-        let folder = format!("d{round}");
-        let done = work(&a.at(&folder), &mut random);
-        check(&b, &folder, &done);
-        check(&a, &folder, &done);
-        std::fs::remove_dir_all(a.at(&folder)).unwrap();
-        assert!(!b.at(&folder).exists());
+        let directory = format!("d{round}");
+        let done = work(&a.at(&directory), &mut random);
+        check(&b, &directory, &done);
+        check(&a, &directory, &done);
+        std::fs::remove_dir_all(a.at(&directory)).unwrap();
+        assert!(!b.at(&directory).exists());
     }
 }
 
@@ -37,13 +37,13 @@ pub fn kills_of_the_client<T>(
     let (_server, mut a, b) = w.two_mounts_with_short_sessions();
     let (kills, mut random) = (sizes::client_kills(), w.random(1));
     for round in 0..kills {
-        let folder = format!("d{round}");
-        let done = work(&a.at(&folder), &mut random);
+        let directory = format!("d{round}");
+        let done = work(&a.at(&directory), &mut random);
         a.kill();
         // The server has received the requests that were sent.
-        check(&b, &folder, &done);
+        check(&b, &directory, &done);
         a.again();
-        check(&a, &folder, &done);
+        check(&a, &directory, &done);
     }
     w.say(format!("{kills} kills of the daemon: nothing lost"));
 }
@@ -59,12 +59,12 @@ pub fn kills_of_the_server<T>(
     let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
     let mut random = w.random(1);
     for round in 0..kills {
-        let folder = format!("d{round}");
-        let done = work(&a.at(&folder), &mut random);
+        let directory = format!("d{round}");
+        let done = work(&a.at(&directory), &mut random);
         server.kill();
         server.start();
         let order = if round % 2 == 0 { [&b, &a] } else { [&a, &b] };
-        order.iter().for_each(|mount| check(mount, &folder, &done));
+        order.iter().for_each(|mount| check(mount, &directory, &done));
     }
     w.say(format!("{kills} kills of the server: nothing lost"));
 }

@@ -22,38 +22,38 @@ struct Files {
 
 impl Files {
     /// Creates and closes the files, leaving the last commits in flight.
-    fn close(folder: &Path, random: &mut StdRng) -> Files {
+    fn close(directory: &Path, random: &mut StdRng) -> Files {
         let (content, count) = (tree::random_bytes(random, 3_000), random.random_range(10..70));
         let files = Files { content, count };
-        fs::create_dir(folder).unwrap();
+        fs::create_dir(directory).unwrap();
         for n in 0..files.count {
-            fs::write(folder.join(format!("c{n}")), &files.content).unwrap();
-            File::create_new(folder.join(format!("e{n}"))).unwrap();
+            fs::write(directory.join(format!("c{n}")), &files.content).unwrap();
+            File::create_new(directory.join(format!("e{n}"))).unwrap();
         }
         files
     }
 
     /// Asserts that all files are visible with their final data and the recovery area is empty.
-    fn check(mount: &Mount, folder: &str, files: &Files) {
-        let (folder, files) = (mount.at(folder), files.clone());
+    fn check(mount: &Mount, directory: &str, files: &Files) {
+        let (directory, files) = (mount.at(directory), files.clone());
         wait::within(BACK_WITHIN, "read", move || {
             for n in 0..files.count {
-                let read = fs::read(folder.join(format!("c{n}"))).unwrap();
+                let read = fs::read(directory.join(format!("c{n}"))).unwrap();
                 assert!(read == files.content, "c{n} has {} bytes", read.len());
-                assert!(fs::read(folder.join(format!("e{n}"))).unwrap().is_empty());
+                assert!(fs::read(directory.join(format!("e{n}"))).unwrap().is_empty());
             }
         });
         nothing_is_put_aside(mount);
     }
 
     /// Like `check`, but first waits until all unsaved data is recovered.
-    fn check_rescued(&self, mount: &Mount, folder: &str) {
-        let path = mount.at(folder);
+    fn check_rescued(&self, mount: &Mount, directory: &str) {
+        let path = mount.at(directory);
         let is_saved = |n| fs::read(path.join(format!("c{n}"))).is_ok_and(|c| c == self.content);
         wait::until_true(BACK_WITHIN, "unsaved data to be recovered", || {
             (0..self.count).all(is_saved)
         });
-        Files::check(mount, folder, self);
+        Files::check(mount, directory, self);
     }
 }
 
@@ -83,8 +83,8 @@ fn kills_of_both_lose_no_file_that_was_just_closed() {
         let b = w.mount(&server, "b");
         let (kills, mut random) = (sizes::client_kills(), w.random(1));
         for round in 0..kills {
-            let folder = format!("d{round}");
-            let files = Files::close(&a.at(&folder), &mut random);
+            let directory = format!("d{round}");
+            let files = Files::close(&a.at(&directory), &mut random);
             if round % 2 == 0 {
                 server.kill();
                 a.kill();
@@ -94,8 +94,8 @@ fn kills_of_both_lose_no_file_that_was_just_closed() {
             }
             server.start();
             a.again();
-            files.check_rescued(&a, &folder);
-            files.check_rescued(&b, &folder);
+            files.check_rescued(&a, &directory);
+            files.check_rescued(&b, &directory);
         }
         w.say(format!("{kills} kills of both right after closes: nothing lost"));
     });
@@ -109,9 +109,9 @@ fn kills_of_both_do_not_resurrect_removed_files() {
         let mut a = w.mount(&server, "a");
         let (kills, mut random) = (sizes::client_kills(), w.random(1));
         for round in 0..kills {
-            let folder = format!("d{round}");
-            let files = Files::close(&a.at(&folder), &mut random);
-            let path = a.at(&folder);
+            let directory = format!("d{round}");
+            let files = Files::close(&a.at(&directory), &mut random);
+            let path = a.at(&directory);
             let gone = |n| [format!("c{n}"), format!("e{n}")].map(|name| path.join(name));
             (0..files.count).flat_map(gone).for_each(|path| fs::remove_file(path).unwrap());
             // Unlinks are asynchronous, so sync them (`docs/internals/design/delegated-directories.md`).
@@ -120,9 +120,9 @@ fn kills_of_both_do_not_resurrect_removed_files() {
             a.kill();
             server.start();
             a.again();
-            let (folder, left) = (a.at(&folder), "removed files reappeared");
+            let (directory, left) = (a.at(&directory), "removed files reappeared");
             wait::within(BACK_WITHIN, "listing", move || {
-                assert_eq!(fs::read_dir(folder).unwrap().count(), 0, "{left}");
+                assert_eq!(fs::read_dir(directory).unwrap().count(), 0, "{left}");
             });
             nothing_is_put_aside(&a);
         }

@@ -273,7 +273,7 @@ fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_op
         });
         drop(realtime);
         let append = wait::start("append", move || log.write_all(b"x").and(log.sync_all()));
-        append.let_run(Duration::from_millis(500));
+        append.run_for(Duration::from_millis(500));
         a.daemon().stop();
         server.kill_and_restart();
         fs::create_dir(b.at("d/lock")).unwrap();
@@ -289,8 +289,8 @@ fn regression_loser_of_an_exclusive_creation_cannot_save_a_file_that_is_still_op
         let mut umount = Command::new(helper);
         umount.arg(a.path());
         let output = shell::output_within(BACK_WITHIN, umount);
-        let said = shell::describe(&output);
-        assert!(!output.status.success() && said.contains("/counter (cancelled"), "{said}");
+        let message = shell::describe(&output);
+        assert!(!output.status.success() && message.contains("/counter (cancelled"), "{message}");
     });
 }
 
@@ -304,8 +304,8 @@ fn regression_cache_with_unconfirmed_changes_refuses_another_file_system() {
         acknowledge_and_lose(&server, &a, every_kind_of_change);
         a.kill();
         let (_mount, output) = w.mount_builder(&other, "other").cache(a.cache()).attempt();
-        let said = shell::describe(&output);
-        assert!(!output.status.success() && said.contains("unconfirmed changes"), "{said}");
+        let message = shell::describe(&output);
+        assert!(!output.status.success() && message.contains("unconfirmed changes"), "{message}");
         server.start();
         a.again();
         assert_every_change_arrives(&a, &w.mount(&server, "b"));

@@ -15,56 +15,56 @@ const LIMIT: Duration = Duration::from_secs(600);
 const BACK_WITHIN: Duration = Duration::from_secs(90);
 
 /// A tree, keyed by relative path. Directories map to `None`.
-type Made = BTreeMap<PathBuf, Option<Vec<u8>>>;
+type ExpectedTree = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 /// Creates a random tree, placing each entry in one of the directories created so far.
-fn make(folder: &Path, random: &mut StdRng) -> Made {
-    fs::create_dir(folder).unwrap();
-    let (mut dirs, mut made) = (vec![PathBuf::new()], Made::new());
+fn make(directory: &Path, random: &mut StdRng) -> ExpectedTree {
+    fs::create_dir(directory).unwrap();
+    let (mut dirs, mut made) = (vec![PathBuf::new()], ExpectedTree::new());
     for n in 0..random.random_range(5..40) {
         let path = dirs[random.random_range(0..dirs.len())].join(format!("n{n}"));
         if random.random_bool(0.5) {
-            fs::create_dir(folder.join(&path)).unwrap();
+            fs::create_dir(directory.join(&path)).unwrap();
             dirs.push(path.clone());
             made.insert(path, None);
         } else {
             let content = tree::version_bytes(n, 2_000);
-            fs::write(folder.join(&path), &content).unwrap();
+            fs::write(directory.join(&path), &content).unwrap();
             made.insert(path, Some(content));
         }
     }
     made
 }
 
-fn read(folder: &Path, within: &Path, found: &mut Made) {
-    for entry in fs::read_dir(folder.join(within)).unwrap() {
+fn read(directory: &Path, within: &Path, found: &mut ExpectedTree) {
+    for entry in fs::read_dir(directory.join(within)).unwrap() {
         let path = within.join(entry.unwrap().file_name());
-        if folder.join(&path).is_dir() {
-            read(folder, &path, found);
+        if directory.join(&path).is_dir() {
+            read(directory, &path, found);
             found.insert(path, None);
         } else {
-            let content = fs::read(folder.join(&path)).unwrap();
+            let content = fs::read(directory.join(&path)).unwrap();
             found.insert(path, Some(content));
         }
     }
 }
 
 /// Asserts that the mount shows exactly this tree.
-fn check(mount: &Mount, folder: &str, made: &Made) {
-    let folder = mount.at(folder);
+fn check(mount: &Mount, directory: &str, made: &ExpectedTree) {
+    let directory = mount.at(directory);
     let found = wait::within(BACK_WITHIN, "read", move || {
-        let mut found = Made::new();
-        read(&folder, Path::new(""), &mut found);
+        let mut found = ExpectedTree::new();
+        read(&directory, Path::new(""), &mut found);
         found
     });
-    let paths = |made: &Made| made.keys().cloned().collect::<Vec<_>>();
+    let paths = |made: &ExpectedTree| made.keys().cloned().collect::<Vec<_>>();
     assert_eq!(paths(&found), paths(made));
     assert!(found == *made, "a file has other content");
 }
 
 #[test]
 fn new_directories_are_immediately_visible_to_other_clients() {
-    world::run(LIMIT, |w| behind::others_look(w, make, check));
+    world::run(LIMIT, |w| behind::while_others_read(w, make, check));
 }
 
 #[test]

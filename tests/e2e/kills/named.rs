@@ -15,8 +15,8 @@ const LIMIT: Duration = Duration::from_secs(600);
 const BACK_WITHIN: Duration = Duration::from_secs(90);
 
 /// Writes a temporary file, then publishes it by rename or, as git does, by link and unlink.
-fn store(folder: &Path, n: usize, content: &[u8]) {
-    let (temp, lasting) = (folder.join(format!("tmp{}", n % 3)), folder.join(n.to_string()));
+fn store(directory: &Path, n: usize, content: &[u8]) {
+    let (temp, lasting) = (directory.join(format!("tmp{}", n % 3)), directory.join(n.to_string()));
     fs::write(&temp, content).unwrap();
     match n % 2 {
         0 => fs::rename(temp, lasting).unwrap(),
@@ -28,10 +28,10 @@ fn store(folder: &Path, n: usize, content: &[u8]) {
 }
 
 /// Stores a random number of files and returns that number.
-fn store_some(folder: &Path, random: &mut StdRng) -> usize {
-    fs::create_dir(folder).unwrap();
+fn store_some(directory: &Path, random: &mut StdRng) -> usize {
+    fs::create_dir(directory).unwrap();
     let count = random.random_range(5..40);
-    (0..count).for_each(|n| store(folder, n, &content(n)));
+    (0..count).for_each(|n| store(directory, n, &content(n)));
     count
 }
 
@@ -40,14 +40,14 @@ fn content(n: usize) -> Vec<u8> {
 }
 
 /// Asserts that all files are visible, each with exactly one link.
-fn check(mount: &Mount, folder: &str, count: &usize) {
-    let (folder, count) = (mount.at(folder), *count);
+fn check(mount: &Mount, directory: &str, count: &usize) {
+    let (directory, count) = (mount.at(directory), *count);
     wait::within(BACK_WITHIN, "read", move || {
         let mut want: Vec<String> = (0..count).map(|n| n.to_string()).collect();
         want.sort();
-        assert_eq!(sys::names(&folder).unwrap(), want);
+        assert_eq!(sys::names(&directory).unwrap(), want);
         for n in 0..count {
-            let path = folder.join(n.to_string());
+            let path = directory.join(n.to_string());
             assert!(fs::read(&path).unwrap() == content(n), "{n}");
             assert_eq!(fs::metadata(&path).unwrap().nlink(), 1, "{n}");
         }
@@ -56,7 +56,7 @@ fn check(mount: &Mount, folder: &str, count: &usize) {
 
 #[test]
 fn new_names_are_immediately_visible_to_other_clients() {
-    world::run(LIMIT, |w| behind::others_look(w, store_some, check));
+    world::run(LIMIT, |w| behind::while_others_read(w, store_some, check));
 }
 
 #[test]

@@ -13,16 +13,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// A snapshot of the metadata files on the server's disk.
-struct Flushed(Vec<(PathBuf, Vec<u8>)>);
+struct FlushedFiles(Vec<(PathBuf, Vec<u8>)>);
 
-impl Flushed {
-    fn of(server: &Server) -> Flushed {
+impl FlushedFiles {
+    fn of(server: &Server) -> FlushedFiles {
         server.process().stop();
         let files = fs::read_dir(server.data()).unwrap().map(|entry| entry.unwrap().path());
         let files = files.filter(|path| path.is_file() && !path.ends_with("lock"));
         let kept = files.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
         server.process().resume();
-        Flushed(kept)
+        FlushedFiles(kept)
     }
 
     /// Simulates a power loss and restart.
@@ -49,7 +49,7 @@ fn kills_by_power_loss_roll_back_unflushed_closes_on_all_mounts() {
                 fs::read(mount.at(name)).unwrap();
             }
         }
-        let flushed = Flushed::of(&server);
+        let flushed = FlushedFiles::of(&server);
         for name in ["closed", "read", "open", "new"] {
             fs::write(a.at(name), "closed and not flushed, so gone").unwrap();
         }

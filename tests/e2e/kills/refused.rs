@@ -64,7 +64,7 @@ fn regression_call_that_waits_in_path_resolution_is_cancelled_by_a_refusal() {
                 wait::start(name, move || (call(&dir), fs::remove_dir(dir.join("absent"))))
             };
             let waiting = Vec::from_iter(calls.iter().map(start));
-            waiting[0].let_run(UNTIL_WAITING);
+            waiting[0].run_for(UNTIL_WAITING);
             overtake(&server, &a, &b, refused);
             for ((name, call), waiting) in calls.iter().zip(waiting) {
                 let (cancelled, next) = waiting.within(BACK_WITHIN);
@@ -145,7 +145,7 @@ fn regression_commit_that_a_killed_daemon_did_not_see_is_no_conflict() {
             log.write_all(b" second").map(|()| log)
         });
         let sync = wait::start("fsync", move || patched.sync_all());
-        sync.let_run(UNTIL_WAITING);
+        sync.run_for(UNTIL_WAITING);
         a.daemon().stop();
         server.process().resume();
         let is_patched = || fs::read(b.at("large")).unwrap() == large;

@@ -23,7 +23,7 @@ const SIZES: [usize; 5] = [1, 5000, 65_536, 65_537, 400_000];
 const NAMES: usize = 6;
 
 /// The allowed contents of each name: the acknowledged one, and the one in flight. `None`: absent.
-type Allowed = BTreeMap<PathBuf, Vec<Option<Vec<u8>>>>;
+type AllowedContents = BTreeMap<PathBuf, Vec<Option<Vec<u8>>>>;
 
 /// Durably replaces or removes `dir/name`.
 fn change(dir: &Path, name: &Path, content: Option<&[u8]>) -> io::Result<()> {
@@ -39,8 +39,8 @@ fn change(dir: &Path, name: &Path, content: Option<&[u8]>) -> io::Result<()> {
 }
 
 /// Changes files until the mount fails.
-fn write_until_failure(dir: &Path, mut random: StdRng, done: &AtomicUsize) -> Allowed {
-    let mut allowed = Allowed::new();
+fn write_until_failure(dir: &Path, mut random: StdRng, done: &AtomicUsize) -> AllowedContents {
+    let mut allowed = AllowedContents::new();
     loop {
         let name = PathBuf::from(random.random_range(0..NAMES).to_string());
         let content = random.random_bool(0.8).then(|| {

@@ -33,8 +33,8 @@ struct Side {
     probes: Vec<[File; FILES]>,
 }
 
-fn files(folder: &Path) -> [PathBuf; FILES] {
-    [folder.join("one"), folder.join("two")]
+fn files(directory: &Path) -> [PathBuf; FILES] {
+    [directory.join("one"), directory.join("two")]
 }
 
 impl Side {
@@ -42,7 +42,8 @@ impl Side {
         for file in files(folders[0]) {
             std::fs::write(file, "").unwrap();
         }
-        let open = |folder: &&Path| files(folder).map(|f| sys::open(&f, libc::O_RDWR).unwrap());
+        let open =
+            |directory: &&Path| files(directory).map(|f| sys::open(&f, libc::O_RDWR).unwrap());
         let mut side = Side {
             name,
             folders: folders.map(Path::to_path_buf),
@@ -205,7 +206,7 @@ impl<'s> ProcessLockComparison<'s> {
                 self.counts.waited += 1;
                 self.model.waiting.insert(worker, wish);
                 for side in &mut self.sides {
-                    side.workers[worker].tell(order);
+                    side.workers[worker].send_order(order);
                     let what = format!("call {number}, {order:?} of {worker} on {}", side.name);
                     side.workers[worker].waits(&what);
                 }
@@ -231,7 +232,7 @@ impl<'s> ProcessLockComparison<'s> {
 
     fn expect(&mut self, worker: usize, order: Order, wanted: i32, number: usize) {
         for side in &mut self.sides {
-            side.workers[worker].tell(order);
+            side.workers[worker].send_order(order);
             let what = format!("call {number}, {order:?} of {worker} on {}", side.name);
             assert_eq!(side.workers[worker].answer(&what), wanted, "{what}; {:?}", self.model);
         }
@@ -267,7 +268,7 @@ impl<'s> ProcessLockComparison<'s> {
         self.counts.interrupted += 1;
         self.model.waiting.remove(&worker);
         for side in &mut self.sides {
-            side.workers[worker].strike();
+            side.workers[worker].send_signal();
             let what = format!("step {number}: a signal for {worker} on {}", side.name);
             assert_eq!(side.workers[worker].answer(&what), libc::EINTR, "{what}");
         }

@@ -61,8 +61,8 @@ impl Side {
         Side { folders, owners, probes }
     }
 
-    fn open(folder: &Path) -> File {
-        sys::open(&folder.join("locked"), libc::O_RDWR | libc::O_CREAT).unwrap()
+    fn open(directory: &Path) -> File {
+        sys::open(&directory.join("locked"), libc::O_RDWR | libc::O_CREAT).unwrap()
     }
 
     fn reopen(&mut self, owner: usize) {
@@ -76,16 +76,16 @@ impl Side {
 }
 
 /// Runs the same calls on the local disk and on the mounts.
-pub struct Game {
+pub struct PageWriter {
     local: Side,
     mounts: Side,
     random: StdRng,
     refused: usize,
 }
 
-impl Game {
-    pub fn new(local: [&Path; 2], mounts: [&Path; 2], random: StdRng) -> Game {
-        Game { local: Side::new(local), mounts: Side::new(mounts), random, refused: 0 }
+impl PageWriter {
+    pub fn new(local: [&Path; 2], mounts: [&Path; 2], random: StdRng) -> PageWriter {
+        PageWriter { local: Side::new(local), mounts: Side::new(mounts), random, refused: 0 }
     }
 
     /// Returns the number of calls that met a conflicting lock.

@@ -45,7 +45,7 @@ impl Worker {
     }
 
     /// Sends a command without waiting for the result.
-    pub fn tell(&mut self, order: Order) {
+    pub fn send_order(&mut self, order: Order) {
         self.process.input(&match order {
             Order::Record { command, file, kind, start, len } => {
                 format!("{command} {file} {kind} {start} {len}\n")
@@ -81,7 +81,7 @@ impl Worker {
     }
 
     /// Sends a signal that the worker handles.
-    pub fn strike(&self) {
+    pub fn send_signal(&self) {
         self.process.signal(Signal::SIGUSR1);
     }
 

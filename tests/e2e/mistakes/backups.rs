@@ -3,7 +3,7 @@
 use super::cells::{Layout, Mistake};
 use super::deployment::{DEADLINE, Deployment};
 use super::files::Files;
-use super::ledger::{Ledger, Reading};
+use super::ledger::{Ledger, ReadOutcome};
 use dfs_tests::disk::LoopDisk;
 use dfs_tests::world::World;
 use nix::sys::signal::Signal::SIGTERM;
@@ -44,7 +44,7 @@ pub fn run(w: &World, dir: &Path, layout: Layout, mistake: Mistake) -> String {
             disk.fill();
             None
         }
-        _ => Some(backup.spoil(w, mistake, substitute.as_ref(), &dir.join("original"))),
+        _ => Some(backup.apply_mistake(w, mistake, substitute.as_ref(), &dir.join("original"))),
     };
     let update = source.dfs(DEADLINE, &["backup", BACKUP]);
     let message = String::from_utf8_lossy(&update.stderr).trim().to_owned();
@@ -97,5 +97,8 @@ fn verify_corruption_is_reported(source: &Deployment<'_>, updated: &Ledger, old:
     restored.start();
     old.verify(&restored, "in a corrupt backup that restored without an error");
     let deviations = updated.deviations(&restored, DEADLINE);
-    assert!(deviations.iter().all(|(_, reading)| *reading == Reading::Outdated), "{deviations:?}");
+    assert!(
+        deviations.iter().all(|(_, reading)| *reading == ReadOutcome::Outdated),
+        "{deviations:?}"
+    );
 }

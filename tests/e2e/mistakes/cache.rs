@@ -225,7 +225,7 @@ impl<'w> Scenario<'w> {
                 disk.fill();
                 Box::new(|| disk.free())
             }
-            _ => self.files(part).spoil(w, mistake, Some(&substitute), &self.path("aside")),
+            _ => self.files(part).apply_mistake(w, mistake, Some(&substitute), &self.path("aside")),
         };
         let output = self.mount.run_command();
         if output.status.success() {

@@ -47,7 +47,7 @@ impl Files {
 
     /// Makes a mistake and returns its undo. `substitute` is the older or foreign copy. The
     /// original is kept in `aside`.
-    pub fn spoil(
+    pub fn apply_mistake(
         &self,
         w: &World,
         mistake: Mistake,

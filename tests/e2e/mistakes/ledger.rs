@@ -12,7 +12,7 @@ const SIZES: [usize; 3] = [60_000, 200_000, (4 << 20) + 100_000];
 
 /// The result of reading one file. Bytes that were never written fail the cell immediately.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum ReadOutcome {
     Current,
     /// An earlier version, or no file where there should be one.
     Outdated,
@@ -84,7 +84,7 @@ impl Ledger {
     }
 
     /// Reads all files concurrently and returns those that are not current.
-    pub fn deviations(&self, from: &Deployment<'_>, limit: Duration) -> Vec<(&str, Reading)> {
+    pub fn deviations(&self, from: &Deployment<'_>, limit: Duration) -> Vec<(&str, ReadOutcome)> {
         std::thread::scope(|scope| {
             let start = |(path, versions): (_, &Vec<_>)| {
                 let versions = versions.clone();
@@ -93,7 +93,7 @@ impl Ledger {
             let files = self.files.iter().map(|(path, versions)| (path.as_str(), versions));
             let readers: Vec<_> = files.map(start).collect();
             let readings = readers.into_iter().map(|(path, reader)| (path, reader.join().unwrap()));
-            readings.filter(|(_, reading)| *reading != Reading::Current).collect()
+            readings.filter(|(_, reading)| *reading != ReadOutcome::Current).collect()
         })
     }
 
@@ -105,7 +105,7 @@ impl Ledger {
             if deviations.is_empty() {
                 return;
             }
-            let is_lost = deviations.iter().any(|(_, reading)| *reading == Reading::Outdated);
+            let is_lost = deviations.iter().any(|(_, reading)| *reading == ReadOutcome::Outdated);
             assert!(!is_lost && started.elapsed() < DEADLINE, "{when}: {deviations:#?}");
             pause(Duration::from_millis(500));
         }
@@ -117,7 +117,7 @@ fn read(
     limit: Duration,
     path: &str,
     versions: &[Option<Vec<u8>>],
-) -> Reading {
+) -> ReadOutcome {
     let output = from.dfs(limit, &["cat", path]);
     let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     let is_prefix = versions.iter().flatten().any(|version| version.starts_with(&output.stdout));
@@ -125,10 +125,10 @@ fn read(
     let found = match output.status.code() {
         Some(0) => Some(output.stdout),
         Some(1) if message.starts_with(&format!("dfs: {path}: no such file")) => None,
-        Some(1) => return Reading::Error(message),
-        None | Some(137) => return Reading::TimedOut,
+        Some(1) => return ReadOutcome::Error(message),
+        None | Some(137) => return ReadOutcome::TimedOut,
         Some(_) => panic!("dfs cat {path}: {}", shell::describe(&output)),
     };
     assert!(versions.contains(&found), "{path}: a truncated file was served without an error");
-    if versions.last() == Some(&found) { Reading::Current } else { Reading::Outdated }
+    if versions.last() == Some(&found) { ReadOutcome::Current } else { ReadOutcome::Outdated }
 }

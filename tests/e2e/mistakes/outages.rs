@@ -2,7 +2,7 @@
 
 use super::cells::{Dependency, Layout, Outage};
 use super::deployment::{ATTEMPT, CYCLES, DEADLINE, Deployment, pause};
-use super::ledger::{Ledger, Reading};
+use super::ledger::{Ledger, ReadOutcome};
 use super::states::collect;
 use dfs_tests::process::Process;
 use dfs_tests::world::World;
@@ -63,7 +63,7 @@ fn use_impaired(deployment: &Deployment<'_>, ledger: &mut Ledger) -> bool {
     ledger.try_write(deployment, "meanwhile", true);
     collect(deployment);
     let deviations = ledger.deviations(deployment, ATTEMPT);
-    let is_outdated = deviations.iter().any(|(_, reading)| *reading == Reading::Outdated);
+    let is_outdated = deviations.iter().any(|(_, reading)| *reading == ReadOutcome::Outdated);
     assert!(!is_outdated, "during the outage: {deviations:#?}");
     deviations.is_empty()
 }

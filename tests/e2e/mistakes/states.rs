@@ -3,7 +3,7 @@
 use super::cells::{Layout, Mistake, State};
 use super::deployment::{ATTEMPT, CYCLES, DEADLINE, Deployment, Node, pause};
 use super::files::Files;
-use super::ledger::{Ledger, Reading};
+use super::ledger::{Ledger, ReadOutcome};
 use super::{backups, database};
 use dfs_tests::disk::LoopDisk;
 use dfs_tests::wait;
@@ -143,7 +143,7 @@ impl Scenario<'_> {
         }
         let backed_up = self.ledger.snapshot();
         self.deployment.end(SIGTERM);
-        let undo = self.spoil(substitute);
+        let undo = self.apply_mistake(substitute);
         self.deployment.spawn();
         let outcome = self.observe();
         if has_backup {
@@ -162,13 +162,13 @@ impl Scenario<'_> {
         outcome
     }
 
-    fn spoil(&mut self, substitute: &Substitute) -> Box<dyn FnOnce()> {
+    fn apply_mistake(&mut self, substitute: &Substitute) -> Box<dyn FnOnce()> {
         let mistake = self.mistake;
         if self.state != State::Database {
             let copy = if let Substitute::Files(files) = substitute { Some(files) } else { None };
             return self.offline(|deployment, state| {
                 let aside = deployment.dir.join("original");
-                files(deployment, state).spoil(deployment.w, mistake, copy, &aside)
+                files(deployment, state).apply_mistake(deployment.w, mistake, copy, &aside)
             });
         }
         let original = self.deployment.database.clone();
@@ -260,7 +260,7 @@ impl Scenario<'_> {
         wait::until(DEADLINE, "dfs copes or reports the problem", || {
             let deviations = ledger.deviations(deployment, ATTEMPT);
             let errors = deviations.iter().map(|(_, reading)| match reading {
-                Reading::Error(message) => Some(message),
+                ReadOutcome::Error(message) => Some(message),
                 _ => None,
             });
             match (deployment.reported_problem(), errors.collect::<Option<Vec<_>>>()) {

@@ -59,7 +59,7 @@ pub fn run(w: &World, dir: &Path, layout: Layout, state: State, mistake: Mistake
         Mistake::Unflushed => disk.lose_power(),
         Mistake::DiskFull => disk.fill(),
         Mistake::BitFlip if !is_journal => rot(&disk, client.files["edited"].as_bytes()),
-        _ => undo = subject.spoil(w, mistake, substitute.as_ref(), &dir.join("original")),
+        _ => undo = subject.apply_mistake(w, mistake, substitute.as_ref(), &dir.join("original")),
     }
     client.put("latest", "third");
     let output = client.sync(&[]);

@@ -1,7 +1,7 @@
 //! Random changes through one mount, each checked immediately through the other. A single directory
 //! level makes name collisions, and thus stale cache entries, likely.
 
-use dfs_tests::sys::{self, Seen};
+use dfs_tests::sys::{self, StatSummary};
 use nix::libc::{EEXIST, ENOENT};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -39,8 +39,8 @@ type Step = Result<(), String>;
 impl Tree {
     /// Starts with a few empty directories.
     pub fn new(here: &Path, there: &Path, random: StdRng) -> Tree {
-        for folder in 0..FOLDERS {
-            std::fs::create_dir(here.join(format!("d{folder}"))).unwrap();
+        for directory in 0..FOLDERS {
+            std::fs::create_dir(here.join(format!("d{directory}"))).unwrap();
         }
         let (here, there) = (here.to_path_buf(), there.to_path_buf());
         Tree { here, there, random, known: BTreeMap::new(), checks: 0, history: VecDeque::new() }
@@ -65,7 +65,7 @@ impl Tree {
     fn change(&mut self, name: &str) -> Step {
         match (self.known.get(name).copied(), self.random.random_range(0..10)) {
             (None, 0..4) => self.make_file(name),
-            (None, 4..6) => self.make_folder(name),
+            (None, 4..6) => self.make_directory(name),
             (None, 6..8) => self.make_symlink(name),
             (None, _) => self.make_hard_link(name),
             (Some(_), 0..2) => self.remove(name),
@@ -80,8 +80,8 @@ impl Tree {
     }
 
     fn any_name(&mut self) -> String {
-        let folder = self.random.random_range(0..FOLDERS);
-        format!("d{folder}/n{}", self.random.random_range(0..NAMES))
+        let directory = self.random.random_range(0..FOLDERS);
+        format!("d{directory}/n{}", self.random.random_range(0..NAMES))
     }
 
     fn any_file(&mut self) -> Option<String> {
@@ -99,7 +99,7 @@ impl Tree {
         same(name, "create on the other side", again.err(), Some(EEXIST))
     }
 
-    fn make_folder(&mut self, name: &str) -> Step {
+    fn make_directory(&mut self, name: &str) -> Step {
         self.done("mkdir", name, std::fs::create_dir(self.here.join(name)))?;
         self.now_is(name, Kind::Folder)?;
         let inside = self.there.join(name);
@@ -247,12 +247,17 @@ impl Tree {
             return Ok(());
         }
         self.checks += 1;
-        let folder = name.split('/').next().unwrap_or_default();
-        let prefix = format!("{folder}/");
+        let directory = name.split('/').next().unwrap_or_default();
+        let prefix = format!("{directory}/");
         let mut names: Vec<String> =
             self.known.keys().filter_map(|n| n.strip_prefix(&prefix)).map(str::to_owned).collect();
         names.sort();
-        same(folder, "listing", sys::names(&self.there.join(folder)).map_err(sys::errno), Ok(names))
+        same(
+            directory,
+            "listing",
+            sys::names(&self.there.join(directory)).map_err(sys::errno),
+            Ok(names),
+        )
     }
 
     /// Compares every name on both sides.
@@ -264,7 +269,7 @@ impl Tree {
     }
 }
 
-fn look(path: &Path) -> Result<Seen, String> {
+fn look(path: &Path) -> Result<StatSummary, String> {
     sys::look(path).map_err(|errno| format!("stat {}: errno {errno}", path.display()))
 }
 

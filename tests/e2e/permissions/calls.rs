@@ -60,7 +60,7 @@ pub fn same_as_local(w: &World, calls: impl Fn(&Place) -> Vec<String>) {
 }
 
 /// Formats a call's result or errno.
-pub fn told<T: std::fmt::Debug>(what: &str, result: std::io::Result<T>) -> String {
+pub fn outcome_text<T: std::fmt::Debug>(what: &str, result: std::io::Result<T>) -> String {
     format!("{what}: {:?}", result.map_err(errno))
 }
 
@@ -129,12 +129,12 @@ fn permissions_privileges_are_cleared_as_on_ext4() {
                         chown(&path, Some(ALICE), Some(STAFF)).unwrap();
                         sys::set_xattr(&path, "security.capability", &capability()).unwrap();
                         std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-                        notes.push(told(&name, person.does(|| change(&path))));
+                        notes.push(outcome_text(&name, person.does(|| change(&path))));
                         notes.push(format!("here {}", mode_of(&path)));
                         let seen = place.there.join(&name);
                         notes.push(format!("there {}", mode_of(&seen)));
                         let left = sys::get_xattr(&seen, "security.capability");
-                        notes.push(told("capability", left.map(|value| value.len())));
+                        notes.push(outcome_text("capability", left.map(|value| value.len())));
                     }
                 }
             }
@@ -156,11 +156,11 @@ fn permissions_unsaved_writes_clear_privileges_immediately() {
             let mut notes = vec![mode_of(&path)];
             alice().does(|| file.write_all_at(b"x", 0)).unwrap();
             notes.push(mode_of(&path));
-            notes.push(told("capability", sys::get_xattr(&path, "security.capability")));
-            notes.push(told("list", sys::list_xattrs(&path)));
+            notes.push(outcome_text("capability", sys::get_xattr(&path, "security.capability")));
+            notes.push(outcome_text("list", sys::list_xattrs(&path)));
             // The owner may set the bits again. The earlier write must not clear them later.
             let give = || std::fs::set_permissions(&path, Permissions::from_mode(0o6755));
-            notes.push(told("chmod", alice().does(give)));
+            notes.push(outcome_text("chmod", alice().does(give)));
             drop(file);
             notes.push(mode_of(&place.there.join("program")));
             notes
@@ -180,8 +180,8 @@ fn permissions_follow_the_current_groups_of_the_caller() {
             let member = TestUser { groups: many.clone(), ..bob() };
             let make = |name: &str| File::create(dir.join(name)).map(drop);
             let mut notes = vec![
-                told("no member", bob().does(|| make("no"))),
-                told("the hundredth group", member.does(|| make("yes"))),
+                outcome_text("no member", bob().does(|| make("no"))),
+                outcome_text("the hundredth group", member.does(|| make("yes"))),
                 mode_of(&place.there.join("shared/yes")),
             ];
             notes.extend(bob().does(|| {
@@ -190,9 +190,9 @@ fn permissions_follow_the_current_groups_of_the_caller() {
                     let name = round.to_string();
                     let (person, groups) = (bob(), if round % 2 == 0 { &many[..] } else { &[] });
                     person.regroup(groups);
-                    notes.push(told(&name, make(&name)));
-                    notes.push(told("list", sys::names(&dir).map(|names| names.len())));
-                    notes.push(told("remove", std::fs::remove_file(dir.join(&name))));
+                    notes.push(outcome_text(&name, make(&name)));
+                    notes.push(outcome_text("list", sys::names(&dir).map(|names| names.len())));
+                    notes.push(outcome_text("remove", std::fs::remove_file(dir.join(&name))));
                 }
                 notes
             }));
@@ -222,16 +222,19 @@ fn permissions_of_special_files_are_as_on_ext4() {
                     let mode = Mode::from_raw_mode(0o6644);
                     let make = || Ok(rustix::fs::mknodat(CWD, &path, kind, mode, device)?);
                     let person = TestUser { umask: 0o027, ..person.clone() };
-                    notes.push(told(&name, person.does(make)));
+                    notes.push(outcome_text(&name, person.does(make)));
                     let seen = std::fs::symlink_metadata(place.there.join(&name));
-                    notes.push(told("seen", seen.map(|m| (m.mode(), m.uid(), m.gid(), m.rdev()))));
+                    notes.push(outcome_text(
+                        "seen",
+                        seen.map(|m| (m.mode(), m.uid(), m.gid(), m.rdev())),
+                    ));
                 }
             }
             let zero = place.here.join("zero");
             let (device, mode) = (rustix::fs::makedev(1, 5), Mode::from_raw_mode(0o666));
             rustix::fs::mknodat(CWD, &zero, FileType::CharacterDevice, mode, device).unwrap();
             let read = || File::open(place.there.join("zero"))?.read(&mut [1; 4]);
-            notes.push(told("read a device", alice().does(read)));
+            notes.push(outcome_text("read a device", alice().does(read)));
             notes
         });
     });
@@ -285,13 +288,14 @@ fn permissions_of_extended_attributes_are_as_on_ext4() {
                         let (path, seen) = (here(file), place.there.join(file));
                         let what = format!("{who} {file} {name} {}", value.len());
                         let set = person.does(|| sys::set_xattr(&path, name, value));
-                        notes.push(told(&what, set));
-                        notes.push(told("get", person.does(|| sys::get_xattr(&seen, name))));
-                        notes.push(told("list", person.does(|| sys::list_xattrs(&seen))));
+                        notes.push(outcome_text(&what, set));
+                        notes
+                            .push(outcome_text("get", person.does(|| sys::get_xattr(&seen, name))));
+                        notes.push(outcome_text("list", person.does(|| sys::list_xattrs(&seen))));
                         let remove = person.does(|| sys::remove_xattr(&path, name));
-                        notes.push(told("remove", remove));
+                        notes.push(outcome_text("remove", remove));
                         let again = person.does(|| sys::remove_xattr(&path, name));
-                        notes.push(told("again", again));
+                        notes.push(outcome_text("again", again));
                     }
                 }
             }
@@ -311,13 +315,13 @@ fn sizes_of_attributes(place: &Place) -> Vec<String> {
         Ok(rustix::fs::getxattr(&seen, "user.a", &mut value[..])?)
     };
     let list = |room: usize| Ok(rustix::fs::listxattr(&seen, &mut vec![0; room][..])?);
-    let mut notes = vec![told("65537 bytes", set(&vec![0; 65_537]))];
-    notes.push(told("2000 bytes", set(&vec![0; 2000])));
+    let mut notes = vec![outcome_text("65537 bytes", set(&vec![0; 65_537]))];
+    notes.push(outcome_text("2000 bytes", set(&vec![0; 2000])));
     for room in [0, 1, 1999, 2000, 2001] {
-        notes.push(told("get", get(room)));
+        notes.push(outcome_text("get", get(room)));
     }
     for room in [0, 1, 6, 7, 8] {
-        notes.push(told("list", list(room)));
+        notes.push(outcome_text("list", list(room)));
     }
     use rustix::fs::XattrFlags as Flags;
     for (name, flags) in [
@@ -329,7 +333,7 @@ fn sizes_of_attributes(place: &Place) -> Vec<String> {
         ("user.c", Flags::CREATE | Flags::REPLACE),
     ] {
         let set = rustix::fs::setxattr(&path, name, b"v", flags).map_err(Into::into);
-        notes.push(told(&format!("{name} {flags:?}"), set));
+        notes.push(outcome_text(&format!("{name} {flags:?}"), set));
     }
     notes
 }

@@ -1,6 +1,6 @@
 //! The effect of having or lacking each capability, on a local disk and on a mount.
 
-use super::calls::{ALICE, BOB, Place, STAFF, same_as_local, told};
+use super::calls::{ALICE, BOB, Place, STAFF, outcome_text, same_as_local};
 use super::{LIMIT, open_to_all};
 use dfs_core::access::{Acl, Entry, Tag};
 use dfs_tests::person::TestUser;
@@ -130,12 +130,12 @@ fn prepare(d: &Path, uid: u32) {
 /// Lists the modes and owners under a directory.
 fn seen(d: &Path) -> Vec<String> {
     let mut all = Vec::new();
-    for folder in ["", "closed", "sticky", "shared"] {
-        let mut names = sys::names(&d.join(folder)).unwrap();
+    for directory in ["", "closed", "sticky", "shared"] {
+        let mut names = sys::names(&d.join(directory)).unwrap();
         names.sort();
         for name in names {
-            let meta = std::fs::symlink_metadata(d.join(folder).join(&name)).unwrap();
-            all.push(format!("{folder}/{name} {:o} {}:{}", meta.mode(), meta.uid(), meta.gid()));
+            let meta = std::fs::symlink_metadata(d.join(directory).join(&name)).unwrap();
+            all.push(format!("{directory}/{name} {:o} {}:{}", meta.mode(), meta.uid(), meta.gid()));
         }
     }
     all
@@ -160,7 +160,7 @@ fn permissions_are_those_of_capabilities_not_of_the_user() {
                         let person = TestUser { capabilities, ..TestUser::new(uid, 5002, &[]) };
                         for (call, run) in calls() {
                             let result = person.does(|| run(&here));
-                            notes.push(told(&format!("{what}: {call}"), result));
+                            notes.push(outcome_text(&format!("{what}: {call}"), result));
                         }
                         notes.extend(seen(&there));
                     }
@@ -181,12 +181,12 @@ const SCRIPT: &str =
     stat -c '%n %a %u:%g' mine foreign mixed new";
 
 /// Runs [`SCRIPT`] as root of a namespace that maps 1,000 users and groups from [`INSIDE`].
-fn in_namespace(folder: &Path) -> Vec<String> {
+fn in_namespace(directory: &Path) -> Vec<String> {
     let become_root =
         "echo ready; read go; exec setpriv --reuid 0 --regid 0 --clear-groups sh -c \"$0\"";
     let mut child = Command::new("unshare")
         .args(["--user", "--keep-caps", "sh", "-c", become_root, SCRIPT])
-        .current_dir(folder)
+        .current_dir(directory)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -233,7 +233,7 @@ fn permissions_of_a_user_namespace_end_at_its_border() {
             let mut notes = in_namespace(&here);
             for name in ["mine", "foreign", "mixed", "new"] {
                 let meta = std::fs::metadata(place.there.join("d").join(name));
-                notes.push(told(
+                notes.push(outcome_text(
                     name,
                     meta.map(|m| (m.mode(), m.uid(), m.gid(), m.mtime() < 1e9 as i64)),
                 ));

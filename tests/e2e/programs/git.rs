@@ -41,8 +41,8 @@ fn git_worktrees_of_one_mount_are_used_on_the_other() {
     world::run(LIMIT, |w| {
         dfs_fixtures::require_program("git");
         let (_server, a, b) = w.two_mounts();
-        let git = |mount: &Mount, folder: &str, text: &str| {
-            shell::script(STEP, &mount.at(folder), &format!("{NAMED}{text}"))
+        let git = |mount: &Mount, directory: &str, text: &str| {
+            shell::script(STEP, &mount.at(directory), &format!("{NAMED}{text}"))
         };
         let init = "git init -q -b main clone && cd clone && echo 1 > f && git add f && git commit -qm one";
         git(&a, "", init);
@@ -162,8 +162,8 @@ fn git_references_raced_for_by_two_mounts_have_one_winner() {
 }
 
 /// A small repository on a local disk, made of this workspace's own sources.
-fn source_repository(folder: &Path) -> PathBuf {
-    let path = folder.join("repository");
+fn source_repository(directory: &Path) -> PathBuf {
+    let path = directory.join("repository");
     std::fs::create_dir(&path).unwrap();
     for source in ["crates/core", "proto"] {
         let from = programs::workspace().join(source);

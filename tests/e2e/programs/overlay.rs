@@ -195,8 +195,8 @@ fn mount_points_inside_a_mount() {
         assert_eq!(sys::names(&a.at("inner")).unwrap(), ["own"]);
         let across =
             "ln inner/own linked 2>&1 || ln tree/sub/f bound/linked 2>&1 || mv bound/sub moved";
-        let said = shell::script(STEP, a.path(), across);
-        assert_eq!(said.matches("Invalid cross-device link").count(), 2, "{said}");
+        let message = shell::script(STEP, a.path(), across);
+        assert_eq!(message.matches("Invalid cross-device link").count(), 2, "{message}");
         assert!(a.at("moved/f").is_file(), "mv copies what it cannot rename");
         // A directory that another client renames stops being a mount point.
         shell::script(STEP, b.path(), "echo below > inner/below; mv inner elsewhere");

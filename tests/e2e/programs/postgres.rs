@@ -164,7 +164,7 @@ fn postgres_that_is_killed_keeps_what_it_acknowledged() {
         let (mut acknowledged, mut unsure) = (0, 0);
         for round in 0..kills {
             let load = postgres.load(STEP);
-            load.let_run(LOAD);
+            load.run_for(LOAD);
             kill(running);
             acknowledged += load.within(STEP).0;
             unsure += CLIENTS;
@@ -179,7 +179,7 @@ fn postgres_that_is_killed_keeps_what_it_acknowledged() {
         // A restart of the file system's server causes only a delay.
         for _ in 0..kills {
             let load = postgres.load(LOAD * 2);
-            load.let_run(LOAD);
+            load.run_for(LOAD);
             server.kill_and_restart();
             let (count, output) = load.within(STEP);
             done(&output);

@@ -97,7 +97,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn has_noted(&self) -> bool {
+    fn has_recorded_commit(&self) -> bool {
         let start = format!("{} ", self.who);
         read(&self.noted).lines().any(|line| line.starts_with(&start))
     }
@@ -107,7 +107,7 @@ impl Writer {
         let began = Instant::now();
         wait::until_true(ROW_WITHIN, "a row", || {
             assert!(self.process.is_running(), "writer {} ended by itself", self.who);
-            began.elapsed() > LIFE && self.has_noted()
+            began.elapsed() > LIFE && self.has_recorded_commit()
         });
     }
 

@@ -176,7 +176,7 @@ fn renamed(from: &Path, to: &Path, flags: RenameFlags) -> bool {
 }
 
 /// Returns whether the data is one complete written version, plus any appended lines.
-pub fn is_whole(content: &[u8]) -> bool {
+pub fn is_complete_version(content: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(content) else { return false };
     let Some((head, rest)) = text.split_once('\n') else { return false };
     let Some((mark, size)) = head.split_once(' ') else { return false };

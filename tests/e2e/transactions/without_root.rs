@@ -179,8 +179,8 @@ fn regression_read_only_files_are_changed_without_root() {
         assert_eq!(user.other("stat -c '%a %h %Y %i' out/page"), format!("444 2 5 {inode}"));
         assert_eq!(user.other("stat -c %a draft; cat draft"), "444\ndraft\n1\n");
         let both = "dfs txn run sh -ec 'chmod u+w page; echo 1 >> page'";
-        let said = shell::describe(&user.try_script(&user.a.at("t"), both));
-        assert!(said.contains("nothing is changed"), "{said}");
+        let message = shell::describe(&user.try_script(&user.a.at("t"), both));
+        assert!(message.contains("nothing is changed"), "{message}");
         assert_eq!(user.other("cat page out/page"), "page\npage\n");
     });
 }
@@ -220,8 +220,8 @@ fn changes_of_others_during_a_rename_without_root_are_never_undone() {
             ("mv -T out private", ": > private/theirs"),
         ] {
             let (output, seen) = run_with_other(w, (&a, &b), USER, case);
-            let said = shell::describe(&output);
-            assert!(said.contains("has changed it meanwhile"), "{case:?}: {said}");
+            let message = shell::describe(&output);
+            assert!(message.contains("has changed it meanwhile"), "{case:?}: {message}");
             assert_eq!(shell::script(STEP, &b.at("t"), LISTING), seen, "{case:?}");
         }
         let (output, seen) = run_with_other(w, (&a, &b), USER, (": > x; rm x", "echo 1 > x"));
@@ -301,8 +301,8 @@ fn mapped_write_that_cannot_be_staged_fails_the_transaction() {
         let program = "import mmap; f = open(\"big\", \"w+b\"); f.truncate(4 << 20)\n\
                        mmap.mmap(f.fileno(), 0).write(b\"x\" * (4 << 20))";
         let line = format!("TMPDIR='{}' dfs txn run python3 -c '{program}'", small.display());
-        let said = shell::describe(&user.try_script(&user.a.at("t"), &line));
-        assert!(said.contains("nothing is changed: a mapped file"), "{said}");
+        let message = shell::describe(&user.try_script(&user.a.at("t"), &line));
+        assert!(message.contains("nothing is changed: a mapped file"), "{message}");
         user.other("test ! -e big");
     });
 }

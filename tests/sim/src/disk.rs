@@ -65,8 +65,8 @@ pub fn lose_power(disk: &Path, random: &mut StdRng) -> io::Result<()> {
         return Ok(());
     }
     fs::remove_file(disk.join(BOOT_FILE))?;
-    for folder in children(disk)? {
-        lose(&folder.path(), &synced(), random)?;
+    for directory in children(disk)? {
+        lose(&directory.path(), &synced(), random)?;
     }
     Ok(())
 }
@@ -88,15 +88,15 @@ fn is_failing(fd: RawFd) -> bool {
 }
 
 /// Sorted, to keep the simulation deterministic.
-fn children(folder: &Path) -> io::Result<Vec<DirEntry>> {
-    let mut entries: Vec<_> = fs::read_dir(folder)?.collect::<io::Result<_>>()?;
+fn children(directory: &Path) -> io::Result<Vec<DirEntry>> {
+    let mut entries: Vec<_> = fs::read_dir(directory)?.collect::<io::Result<_>>()?;
     entries.sort_by_key(DirEntry::file_name);
     Ok(entries)
 }
 
-fn lose(folder: &Path, synced: &BTreeMap<u64, Synced>, random: &mut StdRng) -> io::Result<()> {
-    let names = synced.get(&fs::metadata(folder)?.ino());
-    for entry in children(folder)? {
+fn lose(directory: &Path, synced: &BTreeMap<u64, Synced>, random: &mut StdRng) -> io::Result<()> {
+    let names = synced.get(&fs::metadata(directory)?.ino());
+    for entry in children(directory)? {
         let (path, kind) = (entry.path(), entry.file_type()?);
         let lasts =
             matches!(names, Some(Synced::Names(names)) if names.contains(&entry.file_name()));

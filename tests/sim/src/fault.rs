@@ -63,7 +63,7 @@ impl Fault {
     }
 
     /// Injects the fault. `lose_power` applies a power loss to the disk of a machine.
-    pub fn happen<E>(
+    pub fn inject_into<E>(
         &self,
         sim: &mut Sim<'_>,
         lose_power: impl FnOnce(&str) -> Result<(), E>,
@@ -94,8 +94,8 @@ impl fmt::Display for Fault {
 
 /// The machines and periods whose changes other clients may not see: just before and during a
 /// machine's outage, or since the server went down.
-pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))> {
-    let mut unheard = Vec::new();
+pub fn unreachable_periods(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))> {
+    let mut unreachable_periods = Vec::new();
     let mut server_away = None;
     let server_dies = plan.iter().any(|(_, f)| matches!(f, Fault::Started(m) if m == SERVER));
     for (index, (at, fault)) in plan.iter().enumerate() {
@@ -136,9 +136,9 @@ pub fn unheard(plan: &[(Duration, Fault)]) -> Vec<(String, (Duration, Duration))
             continue;
         }
         let from = server_away.unwrap_or(*at).saturating_sub(UNHEARD);
-        unheard.push((machine.clone(), (from, back)));
+        unreachable_periods.push((machine.clone(), (from, back)));
     }
-    unheard
+    unreachable_periods
 }
 
 /// The clients that no fault affects. No call on them may fail with an I/O error.
@@ -153,7 +153,7 @@ pub fn plan(seed: u64, random: &mut StdRng, clients: &[String]) -> Vec<(Duration
     if seed.is_multiple_of(SHAKY_EVERY) {
         let client = random.random_range(0..clients.len());
         let machine = if random.random_bool(0.5) { SERVER } else { &clients[client] };
-        return shakes(random, machine);
+        return brief_outages(random, machine);
     }
     let (mut all, mut begun) = (Vec::new(), None);
     let mut machines: Vec<String> = clients.to_vec();
@@ -180,7 +180,7 @@ pub fn plan(seed: u64, random: &mut StdRng, clients: &[String]) -> Vec<(Duration
 }
 
 /// Repeated brief outages of one kind on one machine, which interrupt many operations.
-fn shakes(random: &mut StdRng, machine: &str) -> Vec<(Duration, Fault)> {
+fn brief_outages(random: &mut StdRng, machine: &str) -> Vec<(Duration, Fault)> {
     // No power loss: the changes that it may undo would mask real losses.
     let kind = random.random_range(1..kinds(machine));
     let longest = [20, 300, 3_000, 20_000][random.random_range(0..4)];
@@ -239,7 +239,7 @@ impl Outage {
 
 /// Outages that begin while a certain call is in flight.
 #[derive(Debug)]
-pub struct Ambush {
+pub struct CallTrigger {
     /// The first words of the calls.
     pub calls: &'static [&'static str],
     /// What happens to the machine that makes the call.
@@ -254,7 +254,7 @@ pub struct Ambush {
     pub times: usize,
 }
 
-impl Ambush {
+impl CallTrigger {
     /// The faults, in order, for a call that `caller` has begun `now`.
     pub fn plan(&self, caller: &str, now: Duration, random: &mut StdRng) -> Vec<(Duration, Fault)> {
         let at = now + Duration::from_millis(random.random_range(0..LATENCY_MAX_MS));

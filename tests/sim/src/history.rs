@@ -24,15 +24,15 @@ use std::time::Duration;
 use turns::Turn;
 
 /// A logical timestamp in the order of all events.
-pub type Moment = u64;
-const NEVER: Moment = Moment::MAX;
+pub type LogicalTime = u64;
+const NEVER: LogicalTime = LogicalTime::MAX;
 const NOT_SAFE: Duration = Duration::MAX;
 
 /// A read or write of a value during an interval.
 #[derive(Clone, Debug)]
 struct Access {
-    from: Moment,
-    to: Moment,
+    from: LogicalTime,
+    to: LogicalTime,
     value: Value,
     /// Other clients may never see this write, so it does not supersede earlier ones.
     passing: bool,
@@ -52,11 +52,11 @@ struct Accesses {
 
 /// The history of one simulation. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct History(Rc<RefCell<Past>>);
+pub struct History(Rc<RefCell<EventLog>>);
 
 #[derive(Default)]
-struct Past {
-    last: Moment,
+struct EventLog {
+    last: LogicalTime,
     registers: BTreeMap<Register, Accesses>,
     lines: lines::Lines,
     /// Exclusive creates, by name.
@@ -65,12 +65,12 @@ struct Past {
     turns: BTreeMap<String, Vec<Turn>>,
     /// The last write of each machine to each file, unless it was lost: when it returned, and its
     /// tag.
-    written: BTreeMap<(String, Ino), (Moment, u64)>,
+    written: BTreeMap<(String, Ino), (LogicalTime, u64)>,
     /// Reads and writes of byte ranges, by file.
-    ranges: BTreeMap<Ino, Vec<ranges::Recorded>>,
+    ranges: BTreeMap<Ino, Vec<ranges::RecordedCall>>,
     log: Vec<String>,
     /// Calls that have not returned, by their start.
-    running: BTreeMap<Moment, calls::Call>,
+    running: BTreeMap<LogicalTime, calls::Call>,
     /// The first violation found, and a word that selects the relevant log lines.
     wrong: Option<(String, String)>,
 }
@@ -95,14 +95,14 @@ pub struct Violation {
 
 impl History {
     /// Returns a new timestamp.
-    pub fn now(&self) -> Moment {
+    pub fn now(&self) -> LogicalTime {
         let mut past = self.0.borrow_mut();
         past.last += 1;
         past.last
     }
 
     /// The timestamp of the last event.
-    pub fn last(&self) -> Moment {
+    pub fn last(&self) -> LogicalTime {
         self.0.borrow().last
     }
 
@@ -133,7 +133,7 @@ impl History {
     }
 
     /// Records a read that began at `from` and ends now.
-    pub fn read(&self, register: Register, from: Moment, value: Value, line: usize) {
+    pub fn read(&self, register: Register, from: LogicalTime, value: Value, line: usize) {
         let to = self.now();
         let read = Access { from, to, value, passing: false, by: None, safe: NOT_SAFE, line };
         self.0.borrow_mut().registers.entry(register).or_default().reads.push(read);
@@ -153,7 +153,7 @@ impl History {
     }
 
     /// Checks a read of all lines that began at `from` and ends now.
-    pub fn read_lines(&self, from: Moment, found: &[u8], line: usize) {
+    pub fn read_lines(&self, from: LogicalTime, found: &[u8], line: usize) {
         let now = self.now();
         let mut past = self.0.borrow_mut();
         if let Err(wrong) = past.lines.check((from, now), found) {
@@ -236,7 +236,14 @@ impl History {
 
     /// Checks that a read since `from` includes the machine's own earlier writes, saved or not
     /// (SEMANTICS P14), even if the mount was killed (P21).
-    pub fn read_here(&self, machine: &str, ino: Ino, from: Moment, values: &[Value], line: usize) {
+    pub fn read_here(
+        &self,
+        machine: &str,
+        ino: Ino,
+        from: LogicalTime,
+        values: &[Value],
+        line: usize,
+    ) {
         let mut past = self.0.borrow_mut();
         let written = past.written.get(&(machine.to_owned(), ino)).copied();
         let Some((at, written)) = written.filter(|(at, _)| *at < from) else { return };
@@ -260,7 +267,7 @@ impl History {
 
     /// Records an fsync of the registers that `there` selects: the machine's earlier, finished
     /// writes to them survive any later crash (SEMANTICS P21).
-    pub fn synced(&self, machine: &str, from: Moment, there: impl Fn(&Register) -> bool) {
+    pub fn synced(&self, machine: &str, from: LogicalTime, there: impl Fn(&Register) -> bool) {
         let mut past = self.0.borrow_mut();
         let registers = past.registers.iter_mut().filter(|(register, _)| there(register));
         for access in registers.flat_map(|(_, accesses)| &mut accesses.writes) {
@@ -272,11 +279,11 @@ impl History {
 
     /// Allows a machine's changes in this period to be undone or delayed: it was out of contact,
     /// and its calls return before the server executes them (SEMANTICS P21).
-    pub fn doubt(&self, machine: &str, (from, to): (Duration, Duration)) {
+    pub fn mark_uncertain(&self, machine: &str, (from, to): (Duration, Duration)) {
         let mut past = self.0.borrow_mut();
         let writes = past.registers.values_mut().flat_map(|accesses| &mut accesses.writes);
-        writes.for_each(|access| access.doubt(machine, (from, to)));
-        past.races.values_mut().for_each(|race| race.doubt(machine, (from, to)));
+        writes.for_each(|access| access.mark_uncertain(machine, (from, to)));
+        past.races.values_mut().for_each(|race| race.mark_uncertain(machine, (from, to)));
         let is_in_doubt = |turn: &&mut Turn| {
             turn.machine == machine && turn.left.is_some_and(|(_, at)| (from..to).contains(&at))
         };
@@ -284,7 +291,7 @@ impl History {
     }
 
     /// The first consistency violation, if any.
-    pub fn lie(&self) -> Option<Violation> {
+    pub fn first_violation(&self) -> Option<Violation> {
         let past = self.0.borrow();
         if let Some((wrong, about)) = &past.wrong {
             let lines = past.log.iter().filter(|line| line.contains(about)).cloned();
@@ -307,8 +314,9 @@ impl History {
         for (register, accesses) in &past.registers {
             let of_file = matches!(register, Register::Content(_));
             let mut reads = accesses.reads.iter();
-            let lie = reads.find(|read| !(accesses.explain(read) || of_file && is_emptied(read)));
-            let Some(read) = lie else { continue };
+            let first_violation =
+                reads.find(|read| !(accesses.explain(read) || of_file && is_emptied(read)));
+            let Some(read) = first_violation else { continue };
             let around = accesses.writes.iter().chain(&accesses.reads);
             let mut lines: Vec<usize> = around.map(|access| access.line).collect();
             lines.sort_unstable();
@@ -325,7 +333,7 @@ impl History {
 }
 
 impl Write {
-    fn change(self, change: impl FnOnce(&mut Access, Moment)) {
+    fn change(self, change: impl FnOnce(&mut Access, LogicalTime)) {
         let now = self.history.now();
         let mut past = self.history.0.borrow_mut();
         let accesses = past.registers.get_mut(&self.register).expect("it was written");
@@ -339,7 +347,7 @@ impl Write {
     }
 
     /// Like [`done`](Write::done), but the write was visible to all clients from the given time.
-    pub fn done_by(self, (to, at): (Moment, Duration), value: Value, line: usize) {
+    pub fn done_by(self, (to, at): (LogicalTime, Duration), value: Value, line: usize) {
         let by = Some((self.machine.clone(), at));
         self.change(|access, _| {
             *access = Access { to, value, passing: false, by, line, ..*access };
@@ -347,7 +355,7 @@ impl Write {
     }
 
     /// The write took effect between `from` and now.
-    pub fn since(self, from: Moment, line: usize) {
+    pub fn since(self, from: LogicalTime, line: usize) {
         self.change(|access, to| (access.from, access.to, access.line) = (from, to, line));
     }
 
@@ -364,7 +372,7 @@ impl Write {
 
 impl Access {
     /// Allows this write to be undone or delayed, if `machine` made it in this period.
-    fn doubt(&mut self, machine: &str, (from, to): (Duration, Duration)) {
+    fn mark_uncertain(&mut self, machine: &str, (from, to): (Duration, Duration)) {
         let by = |(by, at): &(String, Duration)| by == machine && (from..to).contains(at);
         // An fsync after the period does not protect it.
         if self.by.as_ref().is_some_and(by) && self.safe >= to {
@@ -416,12 +424,12 @@ mod tests {
         write().done(two.clone(), line);
         read(reading, one.clone());
         read(history.now(), two.clone());
-        assert!(history.lie().is_none());
+        assert!(history.first_violation().is_none());
         history.write("one", name.clone(), Value::Nothing).doubtful(line);
         read(history.now(), Value::Nothing);
         read(history.now(), two);
-        assert!(history.lie().is_none(), "it may have come between the two");
+        assert!(history.first_violation().is_none(), "it may have come between the two");
         read(history.now(), one);
-        assert!(history.lie().is_some());
+        assert!(history.first_violation().is_some());
     }
 }

@@ -1,6 +1,6 @@
 //! Invariants that span client and server, checked after each event (`docs/internals/protocol.md` 10).
 
-use crate::history::Moment;
+use crate::history::LogicalTime;
 use dfs_client::vfs::Vfs;
 use dfs_core::callback::Key;
 use dfs_core::{Seq, SessionId};
@@ -15,14 +15,14 @@ const EVERY: Duration = Duration::from_millis(100);
 
 /// The processes that are running. They end with their machines.
 #[derive(Default)]
-pub struct Running {
+pub struct LiveProcesses {
     server: RefCell<Weak<NameServer>>,
     mounts: RefCell<BTreeMap<String, Weak<Vfs>>>,
     /// The time of the last check, and the last event before it.
-    looked: Cell<(Duration, Moment)>,
+    looked: Cell<(Duration, LogicalTime)>,
 }
 
-impl Running {
+impl LiveProcesses {
     /// Registers a server that has started.
     pub fn serves(&self, server: &Arc<NameServer>) {
         *self.server.borrow_mut() = Arc::downgrade(server);
@@ -35,7 +35,7 @@ impl Running {
 
     /// Describes a violated invariant. Checks only if an event has occurred, or `EVERY` has passed,
     /// since the last check.
-    pub fn broken(&self, now: Duration, event: Moment) -> Option<String> {
+    pub fn broken(&self, now: Duration, event: LogicalTime) -> Option<String> {
         let (at, seen) = self.looked.get();
         if event == seen && now < at + EVERY {
             return None;

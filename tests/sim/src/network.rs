@@ -32,27 +32,27 @@ const DELAY_MAX: Duration = Duration::from_millis(150);
 /// Longest time that a request stays in the network after its connection was reset.
 const STRAGGLE_MAX: Duration = Duration::from_millis(800);
 
-static FLAWS: OnceLock<Flaws> = OnceLock::new();
+static FLAWS: OnceLock<FaultRates> = OnceLock::new();
 
 /// Probabilities of the faults of a connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Flaws {
+pub struct FaultRates {
     /// Received data is delayed, as by a retransmission.
     pub delays: f64,
     /// A client's write resets its connection, and still reaches the server later.
     pub resets: f64,
 }
 
-impl Flaws {
-    pub const NONE: Flaws = Flaws { delays: 0.0, resets: 0.0 };
+impl FaultRates {
+    pub const NONE: FaultRates = FaultRates { delays: 0.0, resets: 0.0 };
 
     /// Applies to all connections of this process.
     pub fn install(self) {
         FLAWS.get_or_init(|| self);
     }
 
-    fn get() -> Flaws {
-        FLAWS.get().copied().unwrap_or(Flaws::NONE)
+    fn get() -> FaultRates {
+        FLAWS.get().copied().unwrap_or(FaultRates::NONE)
     }
 }
 
@@ -60,7 +60,7 @@ fn fraction() -> f64 {
     u64::from_le_bytes(machine::chance()) as f64 / u64::MAX as f64
 }
 
-fn happens(probability: f64) -> bool {
+fn occurs(probability: f64) -> bool {
     probability > 0.0 && fraction() < probability
 }
 
@@ -74,7 +74,7 @@ pub fn dial(address: &str) -> Dialing {
     let address = address.to_owned();
     Box::pin(async move {
         let stream = TcpStream::connect(address.as_str()).await?;
-        Ok(Box::new(Connection::new(stream, Flaws::get().resets)) as Box<dyn Wire>)
+        Ok(Box::new(Connection::new(stream, FaultRates::get().resets)) as Box<dyn Wire>)
     })
 }
 
@@ -140,7 +140,7 @@ impl AsyncRead for Connection {
         if self.delayed.is_none() {
             let before = buf.filled().len();
             ready!(self.stream()?.poll_read(cx, buf))?;
-            if buf.filled().len() == before || !happens(Flaws::get().delays) {
+            if buf.filled().len() == before || !occurs(FaultRates::get().delays) {
                 return Poll::Ready(Ok(()));
             }
             let delay = Box::pin(sleep(DELAY_MAX.mul_f64(fraction())));
@@ -164,7 +164,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if happens(self.resets)
+        if occurs(self.resets)
             && let Some(mut stream) = self.stream.take()
         {
             let straggler = buf.to_vec();

@@ -11,7 +11,7 @@ mod snapshots;
 
 pub use pair::PATH_API;
 
-use crate::history::{History, Moment, Register, Value, Write};
+use crate::history::{History, LogicalTime, Register, Value, Write};
 use crate::kernel::{Kernel, Outcome};
 use crate::mix::{Mix, Verb};
 use crate::scenario::Scenario;
@@ -52,7 +52,7 @@ pub struct Program {
     /// The file in strict mode, once it is open.
     pub ranges: Option<ranges::Handles>,
     /// The snapshots that it has read.
-    pub snapshots: Vec<snapshots::Taken>,
+    pub snapshots: Vec<snapshots::SnapshotRecord>,
 }
 
 /// A name in a directory.
@@ -203,12 +203,12 @@ impl Program {
         }
     }
 
-    fn begin(&self, call: String) -> Moment {
+    fn begin(&self, call: String) -> LogicalTime {
         self.history.begin(&self.machine, call)
     }
 
     /// Records the inode that a name referred to at some time between `from` and now.
-    fn saw(&self, at: Place<'_>, from: Moment, ino: Option<Ino>, line: usize) {
+    fn record_lookup(&self, at: Place<'_>, from: LogicalTime, ino: Option<Ino>, line: usize) {
         let value = ino.map_or(Value::Nothing, Value::Inode);
         self.history.read(at.register(), from, value, line);
     }

@@ -6,9 +6,9 @@
 
 mod focused;
 
-use crate::fault::Ambush;
+use crate::fault::CallTrigger;
 use crate::mix::Verb;
-use crate::network::Flaws;
+use crate::network::FaultRates;
 use focused::FOCUSED;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub struct Scenario {
     /// Longest pause between two calls.
     pub pause: Duration,
     pub faults: Faults,
-    pub flaws: Flaws,
+    pub flaws: FaultRates,
     /// No call may take longer. Only for scenarios without outages.
     pub slowest: Option<Duration>,
 }
@@ -64,11 +64,11 @@ pub enum Faults {
     /// At random times.
     Random,
     /// During certain calls.
-    Ambush(Ambush),
+    CallTrigger(CallTrigger),
     /// The machines are those of a cluster.
-    Cluster(Trouble),
+    Cluster(ClusterEvent),
     /// The clients run `dfs sync` instead of a mount.
-    Sync(Editing),
+    Sync(EditingMode),
     /// One mount runs a fixed program, which is interrupted after each of its calls in turn.
     Journal(Interruption),
 }
@@ -86,7 +86,7 @@ pub enum Interruption {
 
 /// How the users of synced directories work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Editing {
+pub enum EditingMode {
     /// Only one machine has a user, and nothing fails. No conflict may arise.
     Alone,
     /// Every machine has a user, and nothing fails.
@@ -97,7 +97,7 @@ pub enum Editing {
 
 /// What a cluster goes through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum ClusterEvent {
     /// Name servers and file stores fail; disks are replaced or corrupt a replica.
     Failures,
     /// Stores are drained, also too many of them and while others fail.
@@ -122,7 +122,7 @@ const GENERAL: Scenario = Scenario {
     calls: 25,
     pause: Duration::from_millis(20),
     faults: Faults::Random,
-    flaws: Flaws::NONE,
+    flaws: FaultRates::NONE,
     slowest: None,
 };
 

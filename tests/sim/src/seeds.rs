@@ -18,7 +18,7 @@ const STUCK: Duration = Duration::from_secs(120);
 const SHOWN: usize = 5;
 const LOOK: Duration = Duration::from_millis(5);
 
-struct Running {
+struct LiveProcesses {
     seed: u64,
     child: Child,
     /// Its output. A pipe would block a simulation that prints a lot.
@@ -191,18 +191,18 @@ impl Seeds {
         }
     }
 
-    fn start(self, program: &Path, seed: u64) -> io::Result<Running> {
+    fn start(self, program: &Path, seed: u64) -> io::Result<LiveProcesses> {
         let said = tempfile::tempfile()?;
         let mut command = Command::new(program);
         command.args(["--seed", &seed.to_string()]).stdout(said.try_clone()?);
         if let Some(fault) = self.planted {
             command.args(["--planted", &format!("{fault:?}")]);
         }
-        Ok(Running { seed, child: command.spawn()?, said, since: Instant::now() })
+        Ok(LiveProcesses { seed, child: command.spawn()?, said, since: Instant::now() })
     }
 }
 
-impl Running {
+impl LiveProcesses {
     /// `None` while it runs. Afterwards, its failure report if it failed.
     fn ended(&mut self) -> io::Result<Option<Option<String>>> {
         if self.since.elapsed() > STUCK {

@@ -1,6 +1,6 @@
 //! The server's machine: its disk and its server process.
 
-use crate::invariants::Running;
+use crate::invariants::LiveProcesses;
 use crate::storage::OBJECTS;
 use crate::{disk, machine, network};
 use dfs_core::BootTime;
@@ -49,7 +49,7 @@ impl clock::Clock for Clock {
 }
 
 /// Serves the disk until the machine dies.
-pub async fn run(disk: Arc<Disk>, running: Rc<Running>) -> turmoil::Result {
+pub async fn run(disk: Arc<Disk>, running: Rc<LiveProcesses>) -> turmoil::Result {
     let objects = Arc::new(open_objects(&disk.folder)?);
     let (store, clock) = (disk.metadata.clone(), Arc::new(Clock(disk.hurry)));
     let server = NameServer::start(store, objects, clock, settings())?;

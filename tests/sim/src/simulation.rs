@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// Runs the simulation of a seed, and returns its event log.
 pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
     // Do this before seeding: a name collision would consume simulated random numbers.
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let folder = folder.expect("a folder for the disks");
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let directory = directory.expect("a folder for the disks");
     machine::simulate(seed);
     let (scenario, coordinator) = (Scenario::of(seed), Coordinator::default());
     scenario.flaws.install();
@@ -25,9 +25,9 @@ pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
     };
     let mut random = StdRng::seed_from_u64(seed);
     if let Faults::Sync(editing) = scenario.faults {
-        return sync::run(seed, editing, folder.path(), server, random);
+        return sync::run(seed, editing, directory.path(), server, random);
     }
-    let world = Rc::new(World::new(seed, &mut random, folder.path(), server));
+    let world = Rc::new(World::new(seed, &mut random, directory.path(), server));
     world.history.note(format_args!("scenario {}", scenario.name));
     let healthy = match scenario.faults {
         Faults::Journal(interruption) => {
@@ -42,8 +42,12 @@ pub fn run(seed: u64) -> Result<Vec<String>, Failure> {
     if let Some(failed) = world.history.failed(&healthy, 0).or_else(at_the_end) {
         return Err(world.failure(format!("an error without a cause: {failed}")));
     }
-    match world.history.lie() {
-        Some(lie) => Err(Failure { text: lie.text, events: lie.lines, all: world.history.log() }),
+    match world.history.first_violation() {
+        Some(first_violation) => Err(Failure {
+            text: first_violation.text,
+            events: first_violation.lines,
+            all: world.history.log(),
+        }),
         None => Ok(world.history.log()),
     }
 }

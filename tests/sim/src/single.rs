@@ -1,6 +1,6 @@
 //! One simulation of a single server and its clients.
 
-use crate::fault::{self, Ambush, Fault};
+use crate::fault::{self, CallTrigger, Fault};
 use crate::program::PATH_API;
 use crate::scenario::Faults;
 use crate::server::{self, Disk, SERVER};
@@ -26,23 +26,23 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
     let (of_server, running) = (disk.clone(), world.running.clone());
     sim.host(SERVER, move || server::run(of_server.clone(), running.clone()));
     world.start_clients(&mut sim);
-    let (mut plan, ambush) = match &world.scenario.faults {
+    let (mut plan, trigger) = match &world.scenario.faults {
         Faults::Random => (fault::plan(world.seed, &mut random, &world.clients), None),
-        Faults::Ambush(ambush) => (Vec::new(), Some(ambush)),
+        Faults::CallTrigger(trigger) => (Vec::new(), Some(trigger)),
         Faults::None | Faults::Cluster(_) | Faults::Sync(_) | Faults::Journal(_) => {
             (Vec::new(), None)
         }
     };
     let mut disks = Disks::new(vec![disk.folder.clone()]);
-    let (mut happened, mut ambushes) = (0, ambush.map_or(0, |ambush| ambush.times));
-    while !world.has_looked() {
+    let (mut happened, mut ambushes) = (0, trigger.map_or(0, |trigger| trigger.times));
+    while !world.has_verified() {
         let (now, before) = (sim.elapsed(), world.history.last());
         machine::set_time(now);
         while let Some((_, fault)) = plan.get(happened).filter(|(at, _)| *at <= now) {
             world.history.note(fault);
             // Remembers the checksums that must still hold afterwards.
             check_storage(&disk, &mut disks)?;
-            let lost = fault.happen(&mut sim, |machine| {
+            let lost = fault.inject_into(&mut sim, |machine| {
                 world.history.power_lost();
                 if machine == SERVER {
                     disk.metadata.lose_power(random.random());
@@ -55,17 +55,17 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
         }
         let is_calm = happened == plan.len();
         let is_held = matches!(plan[..happened].last(), Some((_, Fault::Held(_))));
-        world.is_ambushed.set(ambush.is_some() && is_held);
+        world.is_ambushed.set(trigger.is_some() && is_held);
         if is_calm && (ambushes == 0 || world.has_worked()) {
             world.heal();
             ambushes = 0;
         }
         world.step(&mut sim)?;
-        if let Some(ambush) = ambush.filter(|_| is_calm && ambushes > 0)
+        if let Some(trigger) = trigger.filter(|_| is_calm && ambushes > 0)
             && let Some(caller) =
-                victim(world, ambush, before).filter(|_| random.random_bool(AMBUSHED))
+                victim(world, trigger, before).filter(|_| random.random_bool(AMBUSHED))
         {
-            plan.extend(ambush.plan(&caller, now, &mut random));
+            plan.extend(trigger.plan(&caller, now, &mut random));
             ambushes -= 1;
         }
         if now > plan.last().map_or(Duration::ZERO, |(at, _)| *at) + ENDED {
@@ -74,7 +74,7 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
         }
     }
     drop(sim);
-    excuse(world, &plan);
+    allow_rollbacks(world, &plan);
     check_storage(&disk, &mut disks)?;
     let mut healthy = fault::healthy(&plan, &world.clients);
     healthy.extend(plan.is_empty().then(|| PATH_API.to_owned()));
@@ -87,13 +87,15 @@ fn check_storage(disk: &Disk, disks: &mut Disks) -> Result<(), String> {
 }
 
 /// The machine that has begun one of the ambushed calls since `before`.
-fn victim(world: &World, ambush: &Ambush, before: u64) -> Option<String> {
+fn victim(world: &World, trigger: &CallTrigger, before: u64) -> Option<String> {
     let mut calls = world.history.begun_after(before).into_iter();
-    let call = calls.find(|call| ambush.calls.iter().any(|word| call.text.starts_with(word)))?;
+    let call = calls.find(|call| trigger.calls.iter().any(|word| call.text.starts_with(word)))?;
     Some(call.machine)
 }
 
 /// Marks the changes that these faults are allowed to undo.
-fn excuse(world: &World, plan: &[(Duration, Fault)]) {
-    fault::unheard(plan).iter().for_each(|(machine, when)| world.history.doubt(machine, *when));
+fn allow_rollbacks(world: &World, plan: &[(Duration, Fault)]) {
+    fault::unreachable_periods(plan)
+        .iter()
+        .for_each(|(machine, when)| world.history.mark_uncertain(machine, *when));
 }

@@ -106,8 +106,8 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn object_is_lost_with_its_last_intact_replica() {
-    let folder = tempfile::tempdir().unwrap();
-    let (a, b) = (folder.path().join("a"), folder.path().join("b"));
+    let dir = tempfile::tempdir().unwrap();
+    let (a, b) = (dir.path().join("a"), dir.path().join("b"));
     let name = ObjectName { ino: dfs_core::Ino(2), born: 3, n: 0 };
     for disk in [&a, &b] {
         fs::create_dir_all(place(disk, name).parent().unwrap()).unwrap();

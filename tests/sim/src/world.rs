@@ -1,8 +1,8 @@
 //! The state common to all simulations: clients whose programs keep running while machines fail.
 
 use crate::history::History;
-use crate::invariants::Running;
-use crate::kernel::{Kernel, Notified};
+use crate::invariants::LiveProcesses;
+use crate::kernel::{Kernel, KernelHandle};
 use crate::mix::{Mix, Verb};
 use crate::program::Program;
 use crate::scenario::{Homes, LARGE, Scenario};
@@ -45,7 +45,7 @@ pub struct World {
     /// Readers take a lease, too.
     rwlock: bool,
     pub history: History,
-    pub running: Rc<Running>,
+    pub running: Rc<LiveProcesses>,
     pub folder: PathBuf,
     /// Calls that programs have made, by machine and number.
     calls: RefCell<BTreeMap<(String, usize), usize>>,
@@ -86,7 +86,7 @@ pub async fn mount(name: &str, world: &World) -> turmoil::Result<Arc<Kernel>> {
     };
     world.running.mounts(name, &vfs);
     let kernel = Kernel::new(vfs);
-    notifier.attach(Box::new(Notified::new(&kernel)))?;
+    notifier.attach(Box::new(KernelHandle::new(&kernel)))?;
     Ok(kernel)
 }
 
@@ -129,7 +129,7 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
         tokio::task::spawn_local(async move {
             while world.may_call(&key) {
                 program.call().await;
-                world.wait_out_ambush().await;
+                world.wait_for_trigger().await;
             }
         })
     };
@@ -215,7 +215,7 @@ impl World {
         self.worked.borrow().len() == self.clients.len()
     }
 
-    pub fn has_looked(&self) -> bool {
+    pub fn has_verified(&self) -> bool {
         self.looked.borrow().len() == self.clients.len()
     }
 
@@ -225,7 +225,7 @@ impl World {
     }
 
     /// Slows a program down during an outage, so that it has calls left for the time after it.
-    async fn wait_out_ambush(&self) {
+    async fn wait_for_trigger(&self) {
         let end = machine::time() + AMBUSH_PAUSE;
         while self.is_ambushed.get() && machine::time() < end {
             tokio::time::sleep(LOOK).await;

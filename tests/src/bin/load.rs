@@ -27,9 +27,9 @@ fn main() -> ExitCode {
 fn run(words: &[&str]) -> Result<String, String> {
     let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text}: {e}"));
     match words {
-        ["contend", folder, id, seed, seconds] => {
+        ["contend", directory, id, seed, seconds] => {
             let contender =
-                load::Contender::new(Path::new(folder), number(id)? as u32, number(seed)?);
+                load::Contender::new(Path::new(directory), number(id)? as u32, number(seed)?);
             Ok(contender.run(Duration::from_secs(number(seconds)?))?.to_string())
         }
         ["append", file, tag, count, how] => {

@@ -53,7 +53,7 @@ impl Vfs {
     /// reading.
     pub async fn cache_fetch(&self, part: CacheFetchReq) -> Result<CacheFetchRep> {
         let away = || FsError::new(Code::Unavailable, "the server does not answer");
-        if self.is_away() {
+        if self.is_unreachable() {
             return Err(away());
         }
         tokio::select! {

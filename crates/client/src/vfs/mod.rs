@@ -138,13 +138,13 @@ impl Vfs {
     /// Saves everything and ends the session.
     pub async fn shutdown(&self) {
         self.client.shutdown().await;
-        if !self.is_away() && self.content.unsaved().is_empty() {
+        if !self.is_unreachable() && self.content.unsaved().is_empty() {
             self.content.services.cache.retire_uuid();
         }
     }
 
     /// Whether the server is believed to be unreachable.
-    pub fn is_away(&self) -> bool {
+    pub fn is_unreachable(&self) -> bool {
         self.client.is_unreachable()
     }
 

@@ -29,7 +29,7 @@ struct State {
 
 impl Vfs {
     /// Fetches the root's state, so that it is available when the server is unreachable.
-    pub async fn look_from_outside(&self) {
+    pub async fn refresh_root(&self) {
         let look = async {
             self.statfs().await?;
             self.getattr_outside().await?;

@@ -49,7 +49,7 @@ impl Vfs {
         let silent_for = || self.client.session.silent_for().as_millis() as u64;
         let is_back =
             self.client.session.live().is_some() && self.client.rpc.is_renewed_since_failure();
-        (self.is_away() && !is_back).then(silent_for)
+        (self.is_unreachable() && !is_back).then(silent_for)
     }
 
     /// The last known path of an inode, relative to the root of the mount.

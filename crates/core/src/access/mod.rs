@@ -14,7 +14,9 @@ mod trust_level;
 pub use acl::{Acl, Entry, Tag};
 pub use openers::Openers;
 pub use owner_map::OwnerMap;
-pub use privilege::{Privilege, Privileges, Realm};
+#[doc(hidden)]
+pub use privilege::UserNamespace as Realm;
+pub use privilege::{Privilege, Privileges, UserNamespace};
 pub use scope::AccessScope;
 pub use trust_level::TrustLevel;
 
@@ -105,7 +107,7 @@ impl Credentials {
     }
 
     /// Whether the caller has a privilege on an inode.
-    pub fn may_to(&self, privilege: Privilege, attr: &Attr) -> bool {
+    pub fn has_privilege_on(&self, privilege: Privilege, attr: &Attr) -> bool {
         self.privileges.applies_to(privilege, attr)
     }
 
@@ -117,7 +119,7 @@ impl Credentials {
     /// Whether set-group-id stays on an inode that the caller changes: it is in the group or
     /// privileged (Linux `in_group_or_capable`).
     pub fn keeps_set_gid(&self, attr: &Attr) -> bool {
-        self.in_group(attr.gid) || self.may_to(Privilege::SetId, attr)
+        self.in_group(attr.gid) || self.has_privilege_on(Privilege::SetId, attr)
     }
 
     /// Whether the caller is in `gid`.
@@ -155,26 +157,26 @@ pub fn overrides(who: &Credentials, attr: &Attr, want: u32) -> bool {
     let is_dir = attr.kind == Kind::Directory;
     let reads = if is_dir { want & WRITE == 0 } else { want == READ };
     let runs = is_dir || want & EXEC == 0 || attr.mode & 0o111 != 0;
-    (reads && who.may_to(Privilege::ReadSearch, attr))
-        || (runs && who.may_to(Privilege::Override, attr))
+    (reads && who.has_privilege_on(Privilege::ReadSearch, attr))
+        || (runs && who.has_privilege_on(Privilege::Override, attr))
 }
 
 /// Whether the caller may make `uid` the owner of an inode (chown(2)).
 pub fn may_set_owner(who: &Credentials, attr: &Attr, uid: u32) -> bool {
-    who.may_to(Privilege::Chown, attr) || who.uid == attr.uid && uid == attr.uid
+    who.has_privilege_on(Privilege::Chown, attr) || who.uid == attr.uid && uid == attr.uid
 }
 
 /// Whether the caller may make `gid` the group of an inode (chown(2)).
 pub fn may_set_group(who: &Credentials, attr: &Attr, gid: u32) -> bool {
     let joins = || gid == attr.gid || who.in_group(gid);
-    who.may_to(Privilege::Chown, attr) || who.uid == attr.uid && joins()
+    who.has_privilege_on(Privilege::Chown, attr) || who.uid == attr.uid && joins()
 }
 
 /// Whether `who`, which has write permission on `dir`, may remove or rename its entry `child`. A
 /// sticky directory requires privilege or ownership of either inode (POSIX unlink(), EPERM/EACCES;
 /// Linux `__check_sticky`).
 pub fn may_remove_entry(who: &Credentials, dir: &Attr, child: &Attr) -> bool {
-    let privileged = who.may_to(Privilege::Owner, child);
+    let privileged = who.has_privilege_on(Privilege::Owner, child);
     dir.mode & S_ISVTX == 0 || privileged || who.uid == dir.uid || who.uid == child.uid
 }
 

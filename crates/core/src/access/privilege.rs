@@ -47,20 +47,20 @@ impl Privilege {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Privileges {
     bits: u64,
-    realm: Option<Realm>,
+    realm: Option<UserNamespace>,
 }
 
 /// The users and groups mapped in a user namespace. Privileges held only in that namespace apply to
 /// inodes owned by these IDs (Linux `privileged_wrt_inode_uidgid`), and never system-wide.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Realm {
+pub struct UserNamespace {
     /// Users, as ranges.
     pub uids: Vec<Range>,
     /// Groups, as ranges.
     pub gids: Vec<Range>,
 }
 
-impl Realm {
+impl UserNamespace {
     fn maps_user(&self, uid: u32) -> bool {
         maps(&self.uids, uid)
     }
@@ -90,7 +90,7 @@ impl Privileges {
     }
 
     /// Confines these privileges to a user namespace.
-    pub fn within(self, realm: Realm) -> Privileges {
+    pub fn within(self, realm: UserNamespace) -> Privileges {
         Privileges { realm: Some(realm), ..self }
     }
 
@@ -105,7 +105,7 @@ impl Privileges {
     }
 
     /// The user namespace in which they apply; `None` means system-wide.
-    pub fn realm(&self) -> Option<&Realm> {
+    pub fn realm(&self) -> Option<&UserNamespace> {
         self.realm.as_ref()
     }
 
@@ -126,14 +126,14 @@ impl Privileges {
 
     /// Whether `privilege` applies to an inode. The namespace must map both its owner and group.
     pub(super) fn applies_to(&self, privilege: Privilege, attr: &Attr) -> bool {
-        let known = |realm: &Realm| realm.maps_user(attr.uid) && realm.maps_group(attr.gid);
+        let known = |realm: &UserNamespace| realm.maps_user(attr.uid) && realm.maps_group(attr.gid);
         self.has(privilege) && self.realm.as_ref().is_none_or(known)
     }
 
     /// Whether the caller counts as owner: here the group does not matter (Linux
     /// `inode_owner_or_capable`).
     pub(super) fn applies_as_owner(&self, attr: &Attr) -> bool {
-        let known = |realm: &Realm| realm.maps_user(attr.uid);
+        let known = |realm: &UserNamespace| realm.maps_user(attr.uid);
         self.has(Privilege::Owner) && self.realm.as_ref().is_none_or(known)
     }
 }
@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn namespace_privileges_apply_only_to_mapped_ids() {
-        let realm = Realm { uids: vec![Range::new(100, 200)], gids: vec![Range::new(300, 301)] };
+        let realm =
+            UserNamespace { uids: vec![Range::new(100, 200)], gids: vec![Range::new(300, 301)] };
         let inside = Privileges::of_user(0).within(realm);
         let mut file = attr(Kind::File);
         for (uid, gid, on, own) in [

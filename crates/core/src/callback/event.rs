@@ -125,7 +125,7 @@ impl Item {
     }
 
     /// Whether its ack ends the promise.
-    pub fn uses_up(&self) -> bool {
+    pub fn ends_promise(&self) -> bool {
         !matches!(self, Item::DirNames { .. } | Item::Undelegate { .. })
     }
 

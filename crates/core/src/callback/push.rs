@@ -29,7 +29,7 @@ impl CallbackManager {
             return;
         }
         let number = queue.next_number();
-        for item in items.iter().filter(|item| item.uses_up()) {
+        for item in items.iter().filter(|item| item.ends_promise()) {
             // The notice of a removal goes to sessions without a promise too.
             if self.promises.has(session, item.key()) {
                 self.promises.consume(session, item.key(), number);
@@ -61,7 +61,7 @@ impl CallbackManager {
         let Some(unacked) = taken else { return };
         match unacked.push {
             Push::Inval { items, .. } => {
-                for item in items.iter().filter(|item| item.uses_up()) {
+                for item in items.iter().filter(|item| item.ends_promise()) {
                     self.promises.settle(session, item.key(), number);
                 }
                 for item in &items {

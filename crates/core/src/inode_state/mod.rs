@@ -111,7 +111,7 @@ impl InodeState {
     }
 
     /// An inode with unsaved bytes from an earlier run, written under `fence`.
-    pub fn adrift(commit_every: Duration, fence: Fence) -> InodeState {
+    pub fn recovered_dirty(commit_every: Duration, fence: Fence) -> InodeState {
         let mut state = InodeState::new(commit_every);
         state.lease = Lease::Lost(fence);
         state.dirty = true;

@@ -241,7 +241,7 @@ fn i11_i12_newer_version_advances_unless_bytes_are_unsaved() {
     let mut state = own();
     state.step(at(101), Event::Wrote);
     assert_eq!(state.step(at(102), Event::Moved), Some(Effect::SaveAside));
-    let mut adrift = InodeState::adrift(EVERY, Fence(3));
+    let mut adrift = InodeState::recovered_dirty(EVERY, Fence(3));
     assert_eq!(adrift.step(at(0), Event::Moved), None);
 }
 

@@ -91,7 +91,7 @@ impl OpenMode {
 
     /// Records that the wait timed out, so the handles have other descriptors. No open waits for
     /// them again until the next FLUSH.
-    pub fn lasts(&mut self) {
+    pub fn close_wait_expired(&mut self) {
         self.closing.clear();
     }
 

@@ -30,7 +30,7 @@ fn open_mode_table() {
                 "reset" => inode = OpenMode::default(),
                 "close" => inode.close(fh_of(case.args.keys())),
                 "closing" => inode.closing(fh_of(case.args.keys())),
-                "lasts" => inode.lasts(),
+                "lasts" => inode.close_wait_expired(),
                 "open" | "fall-back" => {
                     let words: Vec<String> = case.args.keys().cloned().collect();
                     let kind = words.iter().find(|w| KINDS.iter().any(|k| k.0 == w.as_str()));

@@ -149,7 +149,7 @@ impl SessionTable {
     }
 
     /// The time since which every active session has sent a message; `None` during grace.
-    pub fn heard_until(&self, now: BootTime) -> Option<BootTime> {
+    pub fn oldest_contact(&self, now: BootTime) -> Option<BootTime> {
         let after = lease::lapse_after(self.config.term);
         let heard = self.sessions.values().filter_map(|session| match session.state {
             State::Active { lapse_at } => Some(BootTime(lapse_at.0.saturating_sub(after))),

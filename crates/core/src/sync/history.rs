@@ -56,7 +56,7 @@ impl Comparison<'_> {
     fn is_intact(&self, there: Option<&RemoteState>) -> bool {
         there.is_some_and(|there| {
             (self.agreed.ino == 0 || self.agreed.ino == there.ino)
-                && self.agreed.is_still(there) == Some(true)
+                && self.agreed.matches_baseline(there) == Some(true)
         })
     }
 

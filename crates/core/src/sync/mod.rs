@@ -95,7 +95,7 @@ pub enum Step {
 impl RemoteState {
     /// Whether the server still has the agreed content. `None` if the version matches but the time
     /// does not: a server restored from a backup reuses versions, so only a comparison can tell.
-    pub fn is_still(&self, there: &RemoteState) -> Option<bool> {
+    pub fn matches_baseline(&self, there: &RemoteState) -> Option<bool> {
         let (
             EntryContent::File { size, checksum },
             EntryContent::File { size: size_there, checksum: checksum_there },
@@ -153,7 +153,7 @@ pub fn decide(
         (None, Some(there)) => {
             // A different time also counts as a change.
             let unchanged = agreed.is_some_and(|agreed| {
-                agreed.is_still(there) == Some(true) && agreed.version == there.version
+                agreed.matches_baseline(there) == Some(true) && agreed.version == there.version
             });
             return if unchanged { Step::DeleteThere } else { Step::Fetch };
         }
@@ -164,7 +164,8 @@ pub fn decide(
         (Some(here), Some(there)) => (here, there),
     };
     let unchanged_here = agreed.is_some_and(|agreed| agreed.state.thing == here.thing);
-    let Some(unchanged_there) = agreed.map_or(Some(false), |agreed| agreed.is_still(there)) else {
+    let Some(unchanged_there) = agreed.map_or(Some(false), |agreed| agreed.matches_baseline(there))
+    else {
         return Step::Compare;
     };
     let equal = match (unchanged_here, unchanged_there) {

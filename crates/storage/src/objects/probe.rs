@@ -34,7 +34,7 @@ impl ObjectStore {
 
     /// Checks the disk until the process ends.
     #[doc(hidden)]
-    pub async fn keep_checking_disk(self, threads: Threads, interval: Duration) {
+    pub async fn run_disk_checks(self, threads: Threads, interval: Duration) {
         loop {
             let (store, runtime) = (self.clone(), Handle::current());
             let mut check = pin!(threads.blocking(&runtime, async move { store.check_disk() }));

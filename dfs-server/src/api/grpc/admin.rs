@@ -1,5 +1,6 @@
 //! The `Admin` service: monitoring and administration.
 
+use super::Answer;
 use super::paths::place_from;
 use super::{NOBODY, Services};
 use crate::nameserver::locks::list::LockTypes;
@@ -12,8 +13,6 @@ use dfs_proto::status;
 use dfs_proto::v1::admin_server::Admin;
 use dfs_proto::v1::*;
 use tonic::{Request, Response, Status};
-
-type Answer<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Admin for Services {

@@ -1,5 +1,6 @@
 //! The `Auth` service: certificates, invitations and membership.
 
+use super::Answer;
 use super::{NOBODY, Services};
 use crate::auth::{self, IssuedCertificate, Member, Security, timestamp};
 use crate::coordination::Key;
@@ -9,8 +10,6 @@ use dfs_proto::convert::{credentials_to, time_to};
 use dfs_proto::v1::auth_server::Auth;
 use dfs_proto::v1::{self, *};
 use tonic::{Request, Response, Status};
-
-type Answer<T> = Result<Response<T>, Status>;
 
 impl Services {
     /// With failover: the address of ZooKeeper, and those of the name servers.

@@ -1,5 +1,6 @@
 //! The `Care` service: checks, backups and garbage collection.
 
+use super::Answer;
 use super::{NOBODY, Services, log_refusal};
 use crate::cluster::Cluster;
 use crate::gc;
@@ -21,7 +22,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-type Answer<T> = Result<Response<T>, Status>;
 type StreamItem<T> = Result<T, Status>;
 
 /// Messages that may wait for the network.

@@ -1,5 +1,6 @@
 //! The `NameServer` service: reports from file stores, and replica lookup for clients.
 
+use super::Answer;
 use super::{ClusterState, NOBODY, Services};
 use crate::storeserver::names::Name;
 use bytes::Bytes;
@@ -13,8 +14,6 @@ use dfs_proto::v1::name_server_server::NameServer;
 use dfs_proto::v1::*;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
-
-type Answer<T> = Result<Response<T>, Status>;
 
 fn store_of(store: Option<StoreInfo>) -> Result<StoreInfo> {
     let named = store.filter(|store| !store.address.is_empty());

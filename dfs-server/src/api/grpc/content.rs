@@ -113,7 +113,7 @@ impl FileStore for Services {
         if !req.path.is_empty() || req.caller.is_none() && self.sharing.is_some() {
             self.count("file_read", 0);
             return Ok(match self.own_store() {
-                Ok(keeper) => file_store::sent(keeper, self.peer.clone(), req),
+                Ok(keeper) => file_store::stream_read(keeper, self.peer.clone(), req),
                 Err(error) => refused(&error),
             });
         }
@@ -139,7 +139,7 @@ impl FileStore for Services {
     ) -> Answer<Self::ListFilesAndTombstonesStream> {
         self.count("file_list", 0);
         Ok(match self.admin_store() {
-            Ok(keeper) => file_store::listed(keeper, req.into_inner()),
+            Ok(keeper) => file_store::stream_listing(keeper, req.into_inner()),
             Err(error) => {
                 let (tx, rx) = mpsc::channel(1);
                 // The queue is new and holds one message.

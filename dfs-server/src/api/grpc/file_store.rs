@@ -1,5 +1,6 @@
 //! The `FileStore` service of a dedicated store, and the handlers that a name server shares.
 
+use super::Answer;
 use super::bounded::Bounded;
 use super::fields::FieldLimit;
 use crate::auth::Peer;
@@ -20,8 +21,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
-
-type Answer<T> = std::result::Result<Response<T>, Status>;
 
 /// Messages that may wait for the network.
 const QUEUE: usize = 4;
@@ -61,7 +60,7 @@ pub fn may_create(store: &FileStore, peer: &Peer, header: &ObjectHeader) -> Resu
 }
 
 /// Checks the peer's capability and streams the data in a body that bypasses the generated code.
-pub fn sent(
+pub fn stream_read(
     store: &Arc<FileStore>,
     peer: Arc<Peer>,
     req: ReadObjectReq,
@@ -97,7 +96,7 @@ pub fn sent(
 }
 
 /// Streams all of a store's replicas and tombstones, or those of the requested names.
-pub fn listed(
+pub fn stream_listing(
     store: &Arc<FileStore>,
     req: ListCopiesReq,
 ) -> Response<ReceiverStream<std::result::Result<ListCopiesRep, Status>>> {
@@ -154,7 +153,7 @@ impl file_store_server::FileStore for StoreService {
 
     async fn read(&self, req: Request<ReadObjectReq>) -> Answer<Self::ReadStream> {
         let peer = Peer::of(req.extensions());
-        Ok(sent(&self.0, peer, req.into_inner()))
+        Ok(stream_read(&self.0, peer, req.into_inner()))
     }
 
     async fn delete(&self, req: Request<DeleteCopyReq>) -> Answer<DeleteCopyRep> {
@@ -168,7 +167,7 @@ impl file_store_server::FileStore for StoreService {
         req: Request<ListCopiesReq>,
     ) -> Answer<Self::ListFilesAndTombstonesStream> {
         count_store_request("file_list");
-        Ok(listed(&self.0, req.into_inner()))
+        Ok(stream_listing(&self.0, req.into_inner()))
     }
 
     async fn copy_file(&self, req: Request<CopyFileReq>) -> Answer<CopyFileRep> {

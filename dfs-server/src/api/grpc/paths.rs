@@ -318,7 +318,9 @@ impl Paths for Services {
                     let text = "a conditional delete cannot be `recursive`";
                     return Err(FsError::new(Code::Invalid, text));
                 }
-                (seen, false) => self.paths.remove_seen(&user, &place, seen).await.map(|()| 1)?,
+                (seen, false) => {
+                    self.paths.remove_expected(&user, &place, seen).await.map(|()| 1)?
+                }
             };
             Ok(DeleteRep { fail: None, removed })
         });

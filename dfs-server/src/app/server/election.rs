@@ -157,7 +157,7 @@ pub async fn lead(
             led = zookeeper.lead(&service, &host, stands_by) => led,
             // Ending the session withdraws the candidacy and the announcement.
             () = fitness.until(false) => Err(FsError::new(Code::Unavailable, "unable to lead")),
-            never = Box::pin(stand_ready(&zookeeper, &service)) => match never {},
+            never = Box::pin(announce_standby(&zookeeper, &service)) => match never {},
             leader = Box::pin(follow(&zookeeper, &service, following.as_ref())) => anyhow::bail!(
                 "the leader {leader} has another CA than {}, so no client would trust this name \
                  server: invite it with `dfs-server invite NAME --name-server` and an empty \
@@ -173,7 +173,7 @@ pub async fn lead(
         let asked = clock.now();
         let confirmed = async {
             led?;
-            zookeeper.stand_down().await?;
+            zookeeper.withdraw_standby().await?;
             zookeeper.leads().await
         };
         match Box::pin(confirmed).await {
@@ -207,10 +207,10 @@ async fn record_address(zookeeper: &Arc<ZooKeeper>, own: &str) {
 }
 
 /// Announces that this standby can take over, also after another one that did so has gone.
-async fn stand_ready(zookeeper: &Arc<ZooKeeper>, own: &str) -> Infallible {
+async fn announce_standby(zookeeper: &Arc<ZooKeeper>, own: &str) -> Infallible {
     loop {
         if zookeeper.leader().await.is_ok_and(|leader| leader.is_some_and(|it| it != own)) {
-            if let Err(error) = zookeeper.stand_ready().await {
+            if let Err(error) = zookeeper.announce_standby().await {
                 tracing::debug!(%error, "cannot announce this standby");
             }
             record_address(zookeeper, own).await;

@@ -43,7 +43,7 @@ impl Fitness {
 
     /// Checks the disk of the data directory until the process ends. Call it before any `clone`.
     pub fn check_disk(&mut self, objects: &ObjectStore, tasks: &Tasks) {
-        tasks.spawn("disk check", objects.clone().keep_checking_disk(Threads::Many, DISK_CHECK));
+        tasks.spawn("disk check", objects.clone().run_disk_checks(Threads::Many, DISK_CHECK));
         self.disk = Some(objects.clone());
     }
 

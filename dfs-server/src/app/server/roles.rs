@@ -197,7 +197,7 @@ pub async fn start_cluster(
     }
     tasks.spawn("naming", cluster.clone().keep_naming());
     if cluster.is_shared() {
-        tasks.spawn("repair", cluster.clone().keep());
+        tasks.spawn("repair", cluster.clone().run_repair());
         tasks.spawn("metadata records", cluster.clone().keep_records());
         tasks.spawn("rebalancing", cluster.clone().keep_balanced());
     }

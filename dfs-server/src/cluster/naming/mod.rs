@@ -11,7 +11,7 @@ use super::inventory::Inventory;
 use super::table::{Holders, held};
 use super::{RETRY_DELAY, Replicas, server_user};
 use crate::nameserver::NameServer;
-use crate::paths::{DIR_MODE, FILE_MODE, Paths, Place, Seen, StoreOptions};
+use crate::paths::{DIR_MODE, ExpectedEntry, FILE_MODE, Paths, Place, StoreOptions};
 use crate::storage::metadata::path_records;
 use crate::storage::objects::ObjectStore;
 use crate::storeserver::Peers;
@@ -312,8 +312,8 @@ impl Namer {
             if current.is_none_or(|born| born > deleted) {
                 return Ok(());
             }
-            let seen = Seen { ino: Some(file.0.ino), version: Some(file.0.content_ver) };
-            self.paths.remove_seen(&server_user(), &place, seen).await
+            let seen = ExpectedEntry { ino: Some(file.0.ino), version: Some(file.0.content_ver) };
+            self.paths.remove_expected(&server_user(), &place, seen).await
         };
         match file.await {
             Err(error) if is_permanent(error.code) || error.code == Code::NotFound => Ok(()),

@@ -43,8 +43,6 @@ pub struct WatchGuard {
     number: u64,
 }
 
-pub(crate) use WatchGuard as Watching;
-
 impl Watchers {
     /// Forgets unlinked inodes, which can no longer be queried.
     pub(super) fn forget(&self, items: &[Item]) {

@@ -5,6 +5,7 @@
 use super::content::HeldObjects;
 use crate::nameserver::resolve::Place;
 use crate::nameserver::state::Expendable;
+use crate::tasks::Tasks;
 use crate::timers::timers;
 use dfs_core::Ino;
 use dfs_core::extent::Extent;
@@ -102,7 +103,12 @@ impl InterruptedUploads {
     }
 
     /// Keeps `prefix` in place of earlier data.
-    pub fn retain(self: &Arc<Self>, destination: Destination, prefix: Prefix) {
+    pub(crate) fn retain(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        destination: Destination,
+        prefix: Prefix,
+    ) {
         let (table, prefix) = (Arc::downgrade(self), Arc::new(prefix));
         let expiring = Arc::downgrade(&prefix);
         self.forget(&destination);
@@ -111,7 +117,7 @@ impl InterruptedUploads {
             retained.pop_front();
         }
         retained.push_back((destination, prefix));
-        tokio::spawn(async move {
+        tasks.spawn("upload expiry", async move {
             tokio::time::sleep(timers().resume_term()).await;
             if let Some(table) = table.upgrade() {
                 table.retained.lock().retain(|(_, other)| Arc::as_ptr(other) != expiring.as_ptr());

@@ -5,8 +5,6 @@ use crate::storage::metadata::MetaStore;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
-pub(crate) use crate::nameserver::Snapshot;
-
 /// Protects the objects that a reader finds from garbage collection until it is dropped.
 pub(crate) struct ObjectHold {
     state: Arc<State>,

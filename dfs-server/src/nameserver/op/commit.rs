@@ -186,8 +186,9 @@ impl Op for Commit {
     fn effect(&self, cx: &Context<'_>, txn: &mut Txn<'_>) -> Result<Outcome> {
         let (mut row, mut set) = (txn.inode(self.ino)?, self.chosen());
         // A client may omit the flag: its root is privileged only on its own machine.
-        set.drop_suid |=
-            !self.trusted && self.writes(&row.attr) && !cx.who.may_to(Privilege::SetId, &row.attr);
+        set.drop_suid |= !self.trusted
+            && self.writes(&row.attr)
+            && !cx.who.has_privilege_on(Privilege::SetId, &row.attr);
         if !self.attrs_only {
             self.content().install(txn, &mut row)?;
             row.attr.mtime = written_at(cx, &row.attr, self.set.mtime, txn.now);

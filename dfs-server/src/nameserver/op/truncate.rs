@@ -71,7 +71,7 @@ impl Op for Truncate {
             content.install(txn, &mut row)?;
         }
         row.attr.mtime = txn.now;
-        let drop_suid = self.set.drop_suid || !cx.who.may_to(Privilege::SetId, &row.attr);
+        let drop_suid = self.set.drop_suid || !cx.who.has_privilege_on(Privilege::SetId, &row.attr);
         attributes::change(cx, txn, &mut row, &SetAttr { drop_suid, ..self.set }, true)?;
         Ok(Outcome::of(txn.put_changed(row)))
     }

@@ -35,7 +35,7 @@ pub(super) fn permit_write(
             _ => refuse(Code::NotPermitted),
         },
         Namespace::Security if name == CAPABILITY => {
-            match cx.who.may_to(Privilege::SetCapability, attr) {
+            match cx.who.has_privilege_on(Privilege::SetCapability, attr) {
                 true => Ok(()),
                 false => refuse(Code::NotPermitted),
             }

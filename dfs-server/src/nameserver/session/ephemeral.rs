@@ -63,7 +63,8 @@ impl EphemeralSession {
             Some(Effect::Refused(error)) => return Err(error),
             _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
         };
-        let renewing = tokio::spawn(renew(server.state.clone(), sid, epoch)).abort_handle();
+        let renewal = renew(server.state.clone(), sid, epoch);
+        let renewing = server.state.tasks.spawn("session renewal", renewal).abort_handle();
         Ok(EphemeralSession {
             state: server.state.clone(),
             sid,

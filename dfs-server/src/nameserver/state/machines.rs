@@ -173,7 +173,7 @@ impl Machines {
     /// After contact with a session, frees the orphans that no client can still have open.
     pub fn after_contact(&mut self, now: BootTime) {
         if self.hub.has_orphans()
-            && let Some(until) = self.sessions.heard_until(now)
+            && let Some(until) = self.sessions.oldest_contact(now)
         {
             self.hub(now, callback::Event::Heard { until });
         }

@@ -33,6 +33,7 @@ use crate::clock::Clock;
 use crate::storage::disk;
 use crate::storage::metadata::{Batch, MetaStore};
 use crate::storage::objects::Objects;
+use crate::tasks::Tasks;
 use dfs_core::access::Credentials;
 use dfs_core::history::view::is_old;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, grant, lock};
@@ -83,6 +84,7 @@ pub struct State {
     /// Lower inode numbers were allocated before this start.
     pub first_ino: Ino,
     pub committer: Committer,
+    pub(crate) tasks: Tasks,
     /// Wakes the garbage collector.
     pub activity: Arc<Activity>,
     /// The tables of history and quotas.
@@ -104,7 +106,12 @@ pub struct State {
 
 impl State {
     /// Starts the committer, with empty state machines.
-    pub fn start(setup: Setup, objects: Objects, settings: Settings) -> Result<Arc<State>> {
+    pub fn start(
+        setup: Setup,
+        objects: Objects,
+        settings: Settings,
+        tasks: Tasks,
+    ) -> Result<Arc<State>> {
         let (store, clock) = (setup.store.clone(), setup.clock.clone());
         let (first_version, first_ino) = (setup.numbers.next_version(), setup.numbers.next_ino());
         let (leader_epoch, cookie_key, activity) =
@@ -114,6 +121,7 @@ impl State {
         let committer =
             Committer::start(setup).map_err(|e| disk::failed("start the committing thread", &e))?;
         Ok(Arc::new_cyclic(|me| State {
+            tasks,
             store,
             objects,
             leader_epoch,

@@ -2,15 +2,15 @@
 
 use super::rows::{Scene, done, place, root};
 use super::site::Site;
-use super::wire::{Said, bytes, methods};
+use super::wire::{Outcome, bytes, methods};
 use crate::harness::run;
 use dfs_proto::v1::{BreakLocksRep, BreakLocksReq, LockIdRep, LockIdReq};
 
 #[test]
 fn only_an_administrator_with_write_access_breaks_locks_and_is_audited() {
     run(async {
-        let folder = tempfile::tempdir().unwrap();
-        let audit = folder.path().join("audit");
+        let directory = tempfile::tempdir().unwrap();
+        let audit = directory.path().join("audit");
         let site = Site::start_with(&["--audit", audit.to_str().unwrap()]).await;
         let file_id = Scene::new(&site).await.file;
         let admin = site.member("alice", &["--root", "--admin"]).await;
@@ -21,9 +21,12 @@ fn only_an_administrator_with_write_access_breaks_locks_and_is_audited() {
         for (name, rights) in
             [("user", &["--root"][..]), ("monitor", &["--root", "--admin", "--read-only"])]
         {
-            let said = site.member(name, rights).await.call(&method, request.clone()).await;
+            let output = site.member(name, rights).await.call(&method, request.clone()).await;
             let is_denied = |status: &tonic::Status| status.code() == tonic::Code::PermissionDenied;
-            assert!(matches!(&said, Said::NoCall(status) if is_denied(status)), "{name}: {said:?}");
+            assert!(
+                matches!(&output, Outcome::NoCall(status) if is_denied(status)),
+                "{name}: {output:?}"
+            );
         }
         let reply: BreakLocksRep = done(&admin, "dfs.v1.Admin.BreakLocks", request).await;
         assert_eq!(reply.broken.len(), 1);

@@ -18,38 +18,41 @@ use prost::Message;
 use rows::{Scene, Session, ask};
 use site::{Site, signed};
 use tonic::Code;
-use wire::{Said, Wire, methods};
+use wire::{Outcome, Wire, methods};
 
 /// The calls open to an unauthenticated peer: to log in, and to learn that it is not logged in.
-const FOR_STRANGERS: [&str; 4] = ["Join", "Ticket", "WhoAmI", "Establish"];
+const OPEN_TO_UNAUTHENTICATED: [&str; 4] = ["Join", "Ticket", "WhoAmI", "Establish"];
 
-async fn is_a_stranger(who: &str, wire: Wire) {
+async fn assert_unauthenticated(who: &str, wire: Wire) {
     for method in methods() {
-        let said = wire.call(&method, Vec::new()).await;
-        match said {
-            Said::NoCall(status) if status.code() == Code::PermissionDenied => {}
-            Said::Refused(_) | Said::Done(_) if FOR_STRANGERS.contains(&method.name()) => {}
+        let message = wire.call(&method, Vec::new()).await;
+        match message {
+            Outcome::NoCall(status) if status.code() == Code::PermissionDenied => {}
+            Outcome::Refused(_) | Outcome::Done(_)
+                if OPEN_TO_UNAUTHENTICATED.contains(&method.name()) => {}
             other => panic!("{who}: {}: {other:?}", method.full_name()),
         }
     }
     let establish = methods().into_iter().find(|method| method.name() == "Establish").unwrap();
-    let said = wire.call(&establish, wire::bytes(crate::harness::hello(([1; 16], [1; 16])))).await;
-    assert!(matches!(said, Said::Refused(_)), "{who}: {said:?}");
+    let message =
+        wire.call(&establish, wire::bytes(crate::harness::hello(([1; 16], [1; 16])))).await;
+    assert!(matches!(message, Outcome::Refused(_)), "{who}: {message:?}");
 }
 
 #[test]
 fn unauthenticated_peer_is_refused_every_call() {
     run(async {
         let site = Site::start().await;
-        is_a_stranger("without TLS", Wire(site.connect_plainly().await)).await;
-        is_a_stranger("without certificate", Wire(site.connect(None).await.unwrap())).await;
+        assert_unauthenticated("without TLS", Wire(site.connect_plainly().await)).await;
+        assert_unauthenticated("without certificate", Wire(site.connect(None).await.unwrap()))
+            .await;
         // Signed by the server's CA, but not for a known member.
         let forged =
             site.forged(|params| params.distinguished_name.push(rcgen::DnType::CommonName, "x"));
-        is_a_stranger("unknown", Wire(site.connect(Some(forged)).await.unwrap())).await;
+        assert_unauthenticated("unknown", Wire(site.connect(Some(forged)).await.unwrap())).await;
         let revoked = site.certified("gone", &["--root", "--admin"]).await;
         site.revoke("gone");
-        is_a_stranger("revoked", Wire(site.connect(Some(revoked)).await.unwrap())).await;
+        assert_unauthenticated("revoked", Wire(site.connect(Some(revoked)).await.unwrap())).await;
     });
 }
 
@@ -65,10 +68,10 @@ fn invalid_certificate_gets_no_connection() {
         {
             // With TLS 1.3 the server's refusal comes after the client's own handshake.
             let Ok(channel) = site.connect(Some(certified)).await else { continue };
-            let said = Wire(channel).call(&methods()[0], Vec::new()).await;
+            let message = Wire(channel).call(&methods()[0], Vec::new()).await;
             assert!(
-                matches!(&said, Said::NoCall(status) if status.code() != Code::PermissionDenied),
-                "{why}: {said:?}"
+                matches!(&message, Outcome::NoCall(status) if status.code() != Code::PermissionDenied),
+                "{why}: {message:?}"
             );
         }
     });
@@ -85,17 +88,17 @@ fn no_member_reads_or_changes_data_without_permission() {
             let session = Session::new(&wire).await;
             for method in methods() {
                 let (request, refused) = ask(&method, &scene, &session);
-                let said = wire.call(&method, request).await;
-                let is_refused = !matches!(said, Said::Done(_));
+                let message = wire.call(&method, request).await;
+                let is_refused = !matches!(message, Outcome::Done(_));
                 let name = method.full_name();
                 if is_refused != refused.contains(mark) {
-                    wrong.push(format!("{who}: {name}: {said:?}"));
+                    wrong.push(format!("{who}: {name}: {message:?}"));
                 }
-                match &said {
-                    Said::NoCall(status) => {
+                match &message {
+                    Outcome::NoCall(status) => {
                         assert_eq!(status.code(), Code::PermissionDenied, "{who}: {name}");
                     }
-                    Said::Done(answer) if mark != 'r' => {
+                    Outcome::Done(answer) if mark != 'r' => {
                         let answer = answer.encode_to_vec();
                         let tells = answer.windows(4).any(|bytes| bytes == b"file");
                         assert!(!tells, "{who}: {name} leaks a file name");
@@ -165,10 +168,10 @@ fn regression_read_only_operator_changes_nothing_at_the_stores() {
             ("SetMaintenance", Vec::new()),
         ] {
             let method = methods().into_iter().find(|method| method.name() == name).unwrap();
-            let said = wire.call(&method, request).await;
+            let message = wire.call(&method, request).await;
             assert!(
-                matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied),
-                "{name}: {said:?}"
+                matches!(&message, Outcome::NoCall(status) if status.code() == Code::PermissionDenied),
+                "{name}: {message:?}"
             );
         }
         assert_eq!(scene.all().await, all);
@@ -221,12 +224,12 @@ fn page_opens_with_the_token_only() {
 fn curl(site: &Site, url: &str, args: &[&str]) -> Option<String> {
     let mut curl = std::process::Command::new(dfs_fixtures::require_program("curl"));
     curl.args(["--silent", "--include", "--max-time", "60"]).args(args).arg(url);
-    let said = curl.output().expect("curl starts");
-    match said.status.code() {
-        Some(0) => Some(String::from_utf8_lossy(&said.stdout).into_owned()),
+    let message = curl.output().expect("curl starts");
+    match message.status.code() {
+        Some(0) => Some(String::from_utf8_lossy(&message.stdout).into_owned()),
         // CURLE_PEER_FAILED_VERIFICATION
         Some(60) => None,
-        _ => panic!("curl {url} at {}: {said:?}", site.address),
+        _ => panic!("curl {url} at {}: {message:?}", site.address),
     }
 }
 
@@ -279,10 +282,10 @@ fn revoked_member_loses_access() {
         let stat = methods().into_iter().find(|method| method.full_name() == "dfs.v1.Paths.Stat");
         let stat = stat.unwrap();
         let reads = async || wire.call(&stat, rows::stat("")).await;
-        assert!(matches!(reads().await, Said::Done(_)));
+        assert!(matches!(reads().await, Outcome::Done(_)));
         site.revoke("laptop");
         let started = std::time::Instant::now();
-        while matches!(reads().await, Said::Done(_)) {
+        while matches!(reads().await, Outcome::Done(_)) {
             assert!(started.elapsed() < crate::harness::DEADLINE, "reads succeed");
             // Polling interval.
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;

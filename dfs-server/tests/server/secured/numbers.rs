@@ -2,7 +2,7 @@
 
 use super::rows::{done, place, root};
 use super::site::{Certified, Site};
-use super::wire::{Said, Wire, bytes, methods};
+use super::wire::{Outcome, Wire, bytes, methods};
 use crate::harness::{hello, run};
 use dfs_proto::v1::*;
 use std::cell::Cell;
@@ -49,8 +49,8 @@ impl Client {
     async fn may(&self, name: &str, request: impl prost::Message) -> bool {
         let method = methods().into_iter().find(|method| method.full_name().ends_with(name));
         match self.wire.call(&method.unwrap(), bytes(request)).await {
-            Said::NoCall(status) => panic!("{name}: {status}"),
-            said => matches!(said, Said::Done(_)),
+            Outcome::NoCall(status) => panic!("{name}: {status}"),
+            output => matches!(output, Outcome::Done(_)),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The request for each call, and the members that must be refused.
 
 use super::site::Site;
-use super::wire::{Said, Wire, bytes, methods};
+use super::wire::{Outcome, Wire, bytes, methods};
 use crate::harness;
 use bytes::Bytes;
 use dfs_proto::v1::*;
@@ -54,7 +54,7 @@ pub fn stat(path: &str) -> Vec<u8> {
 pub async fn done<T: prost::Message + Default>(wire: &Wire, name: &str, request: Vec<u8>) -> T {
     let method = methods().into_iter().find(|method| method.full_name() == name).unwrap();
     match wire.call(&method, request).await {
-        Said::Done(message) => message.transcode_to().unwrap(),
+        Outcome::Done(message) => message.transcode_to().unwrap(),
         other => panic!("{name}: {other:?}"),
     }
 }

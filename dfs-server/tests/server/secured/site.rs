@@ -262,9 +262,9 @@ pub fn signed(
 }
 
 fn administer(args: &[&str]) -> String {
-    let said = Command::new(env!("CARGO_BIN_EXE_dfs-server")).args(args).output().unwrap();
-    assert!(said.status.success(), "{args:?}: {}", String::from_utf8_lossy(&said.stderr));
-    String::from_utf8(said.stdout).unwrap()
+    let message = Command::new(env!("CARGO_BIN_EXE_dfs-server")).args(args).output().unwrap();
+    assert!(message.status.success(), "{args:?}: {}", String::from_utf8_lossy(&message.stderr));
+    String::from_utf8(message.stdout).unwrap()
 }
 
 /// Sends an HTTP/1.1 request and reads the whole response.

@@ -3,7 +3,7 @@
 use super::rows;
 use super::rows::{Scene, Session, done};
 use super::site::{Certified, Site, plainly};
-use super::wire::{Said, Wire, bytes, methods};
+use super::wire::{Outcome, Wire, bytes, methods};
 use crate::cluster::direct::Upload;
 use crate::harness::{DEADLINE, run};
 use bytes::Bytes;
@@ -35,11 +35,11 @@ impl Member {
         done::<StoresRep>(&self.names, "dfs.v1.NameServer.Stores", Vec::new()).await.capability
     }
 
-    async fn reads(&self, name: ObjectName, capability: &Bytes) -> Said {
+    async fn reads(&self, name: ObjectName, capability: &Bytes) -> Outcome {
         read(&self.store, name, capability).await
     }
 
-    async fn creates(&self, name: ObjectName, capability: &Bytes) -> Said {
+    async fn creates(&self, name: ObjectName, capability: &Bytes) -> Outcome {
         let (name, capability) = (Some(name), capability.clone());
         let header = Some(ObjectHeader { name, len: 1, capability, ..ObjectHeader::default() });
         let (data, crc) = (Bytes::from_static(b"x"), crc32c::crc32c(b"x"));
@@ -47,19 +47,19 @@ impl Member {
     }
 }
 
-async fn call(wire: &Wire, name: &str, request: Vec<u8>) -> Said {
+async fn call(wire: &Wire, name: &str, request: Vec<u8>) -> Outcome {
     let method = methods().into_iter().find(|method| method.full_name() == name).unwrap();
     wire.call(&method, request).await
 }
 
-async fn read(store: &Wire, name: ObjectName, capability: &Bytes) -> Said {
+async fn read(store: &Wire, name: ObjectName, capability: &Bytes) -> Outcome {
     let (name, capability) = (Some(name), capability.clone());
     let request = ReadObjectReq { name, len: 10, capability, ..ReadObjectReq::default() };
     call(store, READ, bytes(request)).await
 }
 
-fn is_refused(what: &str, said: &Said, why: &str) {
-    let Said::Refused(fail) = said else { panic!("{what}: {said:?}") };
+fn is_refused(what: &str, output: &Outcome, why: &str) {
+    let Outcome::Refused(fail) = output else { panic!("{what}: {output:?}") };
     // EPERM
     assert!(fail.errno == 1 && fail.text.contains(why), "{what}: {fail:?}");
 }
@@ -82,24 +82,24 @@ async fn gets_nothing(
     is_refused(who, &member.reads(object, for_all).await, "another holder");
     let reads_all = member.for_all().await;
     assert_eq!(reads_all.is_empty(), who != "reader", "{who}");
-    let said = member.reads(object, &reads_all).await;
-    assert_eq!(matches!(said, Said::Done(_)), who == "reader", "{who}: {said:?}");
+    let output = member.reads(object, &reads_all).await;
+    assert_eq!(matches!(output, Outcome::Done(_)), who == "reader", "{who}: {output:?}");
     let session = Session::new(&member.names).await;
     let allow = methods().into_iter().find(|method| method.name() == "Allow").unwrap();
     let caller = session.caller(&allow);
     let request = AllowReq { caller, name: Some(new), create: true, ..AllowReq::default() };
-    let said = member.names.call(&allow, bytes(request)).await;
-    assert!(matches!(said, Said::Refused(_)), "{who} has no upload: {said:?}");
+    let output = member.names.call(&allow, bytes(request)).await;
+    assert!(matches!(output, Outcome::Refused(_)), "{who} has no upload: {output:?}");
     is_refused(who, &member.creates(new, &reads_all).await, "");
     // The calls between servers.
     for method in methods().iter().filter(|m| m.parent_service().name() == "FileStore") {
-        let said = member.store.call(method, Vec::new()).await;
+        let output = member.store.call(method, Vec::new()).await;
         let is_for_clients = [READ, CREATE].contains(&method.full_name());
-        let refused = match &said {
-            Said::NoCall(status) => status.code() == Code::PermissionDenied,
-            said => is_for_clients && matches!(said, Said::Refused(_)),
+        let refused = match &output {
+            Outcome::NoCall(status) => status.code() == Code::PermissionDenied,
+            output => is_for_clients && matches!(output, Outcome::Refused(_)),
         };
-        assert!(refused, "{who}: {}: {said:?}", method.full_name());
+        assert!(refused, "{who}: {}: {output:?}", method.full_name());
     }
 }
 
@@ -118,7 +118,7 @@ fn store_serves_only_with_a_capability_from_the_name_server() {
         }
         let operator = Member::new(&site, "laptop", &["--root", "--admin"]).await;
         let for_all = operator.for_all().await;
-        assert!(matches!(operator.reads(object, &for_all).await, Said::Done(_)));
+        assert!(matches!(operator.reads(object, &for_all).await, Outcome::Done(_)));
         is_refused(
             "without one",
             &operator.reads(object, &Bytes::new()).await,
@@ -129,7 +129,7 @@ fn store_serves_only_with_a_capability_from_the_name_server() {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let term = CAPABILITY_TERM.as_secs();
         let good = signed(&site, now, "read laptop ");
-        assert!(matches!(operator.reads(object, &good).await, Said::Done(_)));
+        assert!(matches!(operator.reads(object, &good).await, Outcome::Done(_)));
         let old = signed(&site, now - term - 5, "read laptop ");
         is_refused("an old one", &operator.reads(object, &old).await, "has expired");
         let other = signed(&site, now, &format!("read laptop {}.", object.ino + 1));
@@ -147,15 +147,17 @@ fn store_serves_only_with_a_capability_from_the_name_server() {
             gets_nothing(who, &member, (object, new), &for_all).await;
         }
         for stranger in [site.connect_to_store(None).await.unwrap(), plainly(site.store()).await] {
-            let said = read(&Wire(stranger), object, &for_all).await;
-            let Said::NoCall(status) = &said else { panic!("an unauthenticated peer: {said:?}") };
+            let output = read(&Wire(stranger), object, &for_all).await;
+            let Outcome::NoCall(status) = &output else {
+                panic!("an unauthenticated peer: {output:?}")
+            };
             assert_eq!(status.code(), Code::PermissionDenied);
         }
         assert!(site.has(object) && !site.has(new), "nothing has changed");
 
         site.revoke("laptop");
         let begun = Instant::now();
-        while let Said::Done(_) = operator.reads(object, &for_all).await {
+        while let Outcome::Done(_) = operator.reads(object, &for_all).await {
             assert!(begun.elapsed() < DEADLINE.min(CAPABILITY_TERM / 2), "reads succeed");
             // Polling interval.
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -176,7 +178,7 @@ fn revoked_store_loses_access_to_the_cluster() {
         let (names, store) = connect().await;
         let lists = async |store: &Wire| {
             let listed = call(store, "dfs.v1.FileStore.ListFilesAndTombstones", Vec::new()).await;
-            matches!(listed, Said::Done(_))
+            matches!(listed, Outcome::Done(_))
         };
         let until = async |wanted: bool| {
             let begun = Instant::now();
@@ -191,15 +193,17 @@ fn revoked_store_loses_access_to_the_cluster() {
         for method in
             ["Session.Establish", "Paths.Stat", "Auth.Records", "Auth.MergeRecords", "Auth.Invite"]
         {
-            let said = call(&names, &format!("dfs.v1.{method}"), Vec::new()).await;
-            let refused = matches!(&said, Said::Refused(_))
-                || matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied);
-            assert!(refused, "{method}: {said:?}");
+            let output = call(&names, &format!("dfs.v1.{method}"), Vec::new()).await;
+            let refused = matches!(&output, Outcome::Refused(_))
+                || matches!(&output, Outcome::NoCall(status) if status.code() == Code::PermissionDenied);
+            assert!(refused, "{method}: {output:?}");
         }
         site.revoke("other");
         until(false).await;
-        let said = call(&connect().await.0, "dfs.v1.NameServer.HeartBeat", Vec::new()).await;
-        assert!(matches!(&said, Said::NoCall(status) if status.code() == Code::PermissionDenied));
+        let output = call(&connect().await.0, "dfs.v1.NameServer.HeartBeat", Vec::new()).await;
+        assert!(
+            matches!(&output, Outcome::NoCall(status) if status.code() == Code::PermissionDenied)
+        );
     });
 }
 
@@ -227,8 +231,8 @@ fn direct_transfer_needs_permission_and_grants_single_objects() {
             // Polling interval.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert!(matches!(owner.reads(scene.object, to_read).await, Said::Done(_)));
-        assert!(matches!(owner.creates(new, &capability).await, Said::Done(_)));
+        assert!(matches!(owner.reads(scene.object, to_read).await, Outcome::Done(_)));
+        assert!(matches!(owner.creates(new, &capability).await, Outcome::Done(_)));
         is_refused("another version", &owner.reads(new, to_read).await, "does not cover");
         let next = ObjectName { n: new.n + 1, ..new };
         is_refused("another object", &owner.creates(next, &capability).await, "does not cover");

@@ -16,7 +16,7 @@ pub struct Wire(pub Channel);
 
 /// The outcome of a call.
 #[derive(Debug)]
-pub enum Said {
+pub enum Outcome {
     /// The call succeeded.
     Done(DynamicMessage),
     /// Refused by the file system.
@@ -37,7 +37,7 @@ pub fn methods() -> Vec<MethodDescriptor> {
 
 impl Wire {
     /// Sends one message and receives the first message of the reply.
-    pub async fn call(&self, method: &MethodDescriptor, request: Vec<u8>) -> Said {
+    pub async fn call(&self, method: &MethodDescriptor, request: Vec<u8>) -> Outcome {
         self.call_within(Duration::from_secs(10), method, request).await
     }
 
@@ -47,7 +47,7 @@ impl Wire {
         limit: Duration,
         method: &MethodDescriptor,
         request: Vec<u8>,
-    ) -> Said {
+    ) -> Outcome {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let mut grpc = Grpc::new(self.0.clone());
         let answer = async {
@@ -58,13 +58,13 @@ impl Wire {
         };
         let answer = tokio::time::timeout(limit, answer).await;
         match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-            Err(status) => Said::NoCall(status),
+            Err(status) => Outcome::NoCall(status),
             Ok(bytes) => {
                 let bytes = bytes.unwrap_or_default();
                 let message = DynamicMessage::decode(method.output(), &bytes[..]).unwrap();
                 match refusal(&message) {
-                    Some(fail) => Said::Refused(fail),
-                    None => Said::Done(message),
+                    Some(fail) => Outcome::Refused(fail),
+                    None => Outcome::Done(message),
                 }
             }
         }

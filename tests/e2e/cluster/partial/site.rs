@@ -76,7 +76,7 @@ impl<'w> Site<'w> {
         let first = first.arg(metadata(to_database.address().port())).start();
         let second = joining(w, &first, &name_disks[1].path().join("second"), "--name-server");
         let second = second.arg(oracle(&zookeeper.address)).arg(metadata(postgresql.port()));
-        let second = second.arg("--num-file-servers=3").stand_by();
+        let second = second.arg("--num-file-servers=3").start_standby();
         let address = free_address();
         let to_store = Relay::to(address);
         let store =
@@ -115,7 +115,7 @@ impl<'w> Site<'w> {
         let new =
             joining(self.w, &self.names[0], &old.data().with_file_name("third"), "--name-server");
         let new = new.at(old.address()).arg(oracle(&self.zookeeper.address)).arg(metadata(port));
-        self.names[1] = new.arg("--num-file-servers=3").stand_by();
+        self.names[1] = new.arg("--num-file-servers=3").start_standby();
     }
 
     /// Runs `dfs` with the mount's login.

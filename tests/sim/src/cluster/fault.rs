@@ -1,6 +1,6 @@
 //! The faults and operator actions of a cluster, decided before anything runs.
 
-use crate::scenario::Trouble;
+use crate::scenario::ClusterEvent;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -52,25 +52,25 @@ pub struct Fault {
 }
 
 /// The faults of one simulation, the last one first.
-pub fn plan(trouble: Trouble, random: &mut StdRng, stores: &[String]) -> Vec<Fault> {
+pub fn plan(trouble: ClusterEvent, random: &mut StdRng, stores: &[String]) -> Vec<Fault> {
     let mut faults = Vec::new();
     let failures = match trouble {
-        Trouble::Failures | Trouble::Partial => 2..6,
-        Trouble::Drain | Trouble::Rollback => 0..3,
-        Trouble::Ambushes => return faults,
+        ClusterEvent::Failures | ClusterEvent::Partial => 2..6,
+        ClusterEvent::Drain | ClusterEvent::Rollback => 0..3,
+        ClusterEvent::Ambushes => return faults,
     };
     for _ in 0..random.random_range(failures) {
         let store = Target::Store(stores.choose(random).expect("there are stores").clone());
         let (target, kinds) =
-            match random.random_bool(if trouble == Trouble::Partial { 0.1 } else { 0.4 }) {
+            match random.random_bool(if trouble == ClusterEvent::Partial { 0.1 } else { 0.4 }) {
                 true => (Target::Leader, &[Kind::Kill, Kind::Kill, Kind::Isolation][..]),
-                false if trouble == Trouble::Partial => (store, &PARTIAL_FAULTS[..]),
+                false if trouble == ClusterEvent::Partial => (store, &PARTIAL_FAULTS[..]),
                 false => (store, &STORE_FAULTS[..]),
             };
         let kind = *kinds.choose(random).expect("there are kinds");
         faults.push(timed(random, target, kind));
     }
-    if trouble == Trouble::Drain {
+    if trouble == ClusterEvent::Drain {
         // Often no store is left to take the replicas: all are draining, or the others are dead.
         let (drained, others_die) = (random.random_range(1..=stores.len()), random.random());
         for (index, store) in stores.iter().enumerate() {

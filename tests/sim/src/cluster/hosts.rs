@@ -2,7 +2,7 @@
 
 use super::Orders;
 use super::election::{Coordinator, Term};
-use crate::invariants::Running;
+use crate::invariants::LiveProcesses;
 use crate::network::{self, Endpoint, address};
 use crate::{machine, server};
 use dfs_client::config::Dialer;
@@ -41,7 +41,7 @@ pub struct Site {
     pub plan: Plan,
     pub coordinator: Coordinator,
     pub database: RefCell<Arc<MemoryStore>>,
-    pub running: Rc<Running>,
+    pub running: Rc<LiveProcesses>,
     /// Name servers that lost the leadership, and restart as standbys.
     pub deposed: RefCell<BTreeSet<String>>,
 }
@@ -90,7 +90,7 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
         server.history.suspend_deletion(&reason).await?;
     }
     let cluster = Cluster::lead(server.clone(), replicas, address(&name), peers()).await?;
-    tokio::spawn(cluster.clone().keep());
+    tokio::spawn(cluster.clone().run_repair());
     tokio::spawn(cluster.clone().keep_records());
     tokio::spawn(cluster.clone().keep_balanced());
     let storage = storage(&server, Some(&cluster));

@@ -9,7 +9,7 @@ mod fault;
 mod hosts;
 
 use crate::network::{self, address};
-use crate::scenario::Trouble;
+use crate::scenario::ClusterEvent;
 use crate::storage::{self, Disks};
 use crate::world::{self, ENDED, World};
 use crate::{disk, machine};
@@ -82,7 +82,7 @@ pub fn dialer(coordinator: &Coordinator) -> Dialer {
 pub fn run(
     world: &Rc<World>,
     coordinator: Coordinator,
-    trouble: Trouble,
+    trouble: ClusterEvent,
     random: StdRng,
 ) -> Result<Vec<String>, String> {
     let (collection, repair) = (Duration::from_secs(1), Duration::from_secs(2));
@@ -96,16 +96,16 @@ pub fn run(
     })?;
     run.wait(SETTLE)?;
     match trouble {
-        Trouble::Rollback => run.roll_back(older)?,
-        Trouble::Failures | Trouble::Drain | Trouble::Partial => {
+        ClusterEvent::Rollback => run.roll_back(older)?,
+        ClusterEvent::Failures | ClusterEvent::Drain | ClusterEvent::Partial => {
             run.wait(timers().audit() + SETTLE)?
         }
-        Trouble::Ambushes => {}
+        ClusterEvent::Ambushes => {}
     }
     world.heal();
-    run.until("the files cannot be read", |run| run.world.has_looked())?;
+    run.until("the files cannot be read", |run| run.world.has_verified())?;
     run.check_storage()?;
-    if trouble != Trouble::Ambushes && !run.disks.has_seen_objects() {
+    if trouble != ClusterEvent::Ambushes && !run.disks.has_seen_objects() {
         return Err("no file data ever reached a file store".into());
     }
     Ok(if run.leader_was_isolated { Vec::new() } else { world.clients.clone() })
@@ -115,7 +115,7 @@ impl<'a> Run<'a> {
     fn start(
         world: &Rc<World>,
         coordinator: Coordinator,
-        trouble: Trouble,
+        trouble: ClusterEvent,
         mut random: StdRng,
     ) -> Run<'a> {
         let stores = Vec::from_iter((1..=random.random_range(2..=4)).map(|n| format!("store{n}")));
@@ -148,7 +148,7 @@ impl<'a> Run<'a> {
             world: world.clone(),
             site,
             planned: fault::plan(trouble, &mut random, &stores),
-            ambushes: if trouble == Trouble::Ambushes { AMBUSHES } else { 0 },
+            ambushes: if trouble == ClusterEvent::Ambushes { AMBUSHES } else { 0 },
             random,
             active: Vec::new(),
             orders,
@@ -192,7 +192,7 @@ impl<'a> Run<'a> {
         let before = self.world.history.last();
         self.world.step(&mut self.sim)?;
         if self.ambushes > 0 && self.active.is_empty() {
-            self.ambush(now, before);
+            self.trigger(now, before);
         }
         if now >= self.checked + CHECK {
             self.checked = now;
@@ -202,7 +202,7 @@ impl<'a> Run<'a> {
     }
 
     /// May plan to kill the leader now, if a client has begun a change since the event `before`.
-    fn ambush(&mut self, now: Duration, before: u64) {
+    fn trigger(&mut self, now: Duration, before: u64) {
         let calls = self.world.history.begun_after(before);
         let is_change = |text: &str| ["write", "make"].iter().any(|verb| text.starts_with(verb));
         if calls.iter().any(|call| is_change(&call.text)) && self.random.random_bool(AMBUSHED) {

@@ -1,6 +1,6 @@
 //! Calls in flight, and calls that failed.
 
-use super::{History, Moment};
+use super::{History, LogicalTime};
 use std::fmt;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct Call {
     pub machine: String,
-    pub from: Moment,
+    pub from: LogicalTime,
     pub text: String,
     since: Duration,
 }
@@ -21,7 +21,7 @@ impl fmt::Display for Call {
 
 impl History {
     /// A program begins a call.
-    pub fn begin(&self, machine: &str, text: String) -> Moment {
+    pub fn begin(&self, machine: &str, text: String) -> LogicalTime {
         let (from, since) = (self.now(), crate::machine::time());
         self.0
             .borrow_mut()
@@ -31,7 +31,7 @@ impl History {
     }
 
     /// A call has returned; returns its line of the log.
-    pub fn end(&self, from: Moment, result: impl fmt::Debug) -> usize {
+    pub fn end(&self, from: LogicalTime, result: impl fmt::Debug) -> usize {
         let call = self.0.borrow_mut().running.remove(&from).expect("a call that runs");
         self.note(format_args!("{call}: {result:?}"))
     }
@@ -55,7 +55,7 @@ impl History {
     }
 
     /// The calls in flight that began after a moment.
-    pub fn begun_after(&self, moment: Moment) -> Vec<Call> {
+    pub fn begun_after(&self, moment: LogicalTime) -> Vec<Call> {
         self.0.borrow().running.range(moment + 1..).map(|(_, call)| call.clone()).collect()
     }
 

@@ -1,25 +1,29 @@
 //! Lines that many programs append to one file.
 
-use super::Moment;
+use super::LogicalTime;
 use std::collections::BTreeMap;
 
 /// Every line, with the time when its append returned, if it has.
 #[derive(Default)]
-pub(super) struct Lines(BTreeMap<u64, Option<Moment>>);
+pub(super) struct Lines(BTreeMap<u64, Option<LogicalTime>>);
 
 impl Lines {
     /// A line's number is the timestamp at which its append began.
-    pub(super) fn append(&mut self, line: Moment) {
+    pub(super) fn append(&mut self, line: LogicalTime) {
         self.0.insert(line, None);
     }
 
-    pub(super) fn appended(&mut self, line: u64, now: Moment) {
+    pub(super) fn appended(&mut self, line: u64, now: LogicalTime) {
         self.0.insert(line, Some(now));
     }
 
     /// Checks a read during an interval: no line is duplicated or invented, and none is missing
     /// whose append had returned before.
-    pub(super) fn check(&self, (from, to): (Moment, Moment), found: &[u8]) -> Result<(), String> {
+    pub(super) fn check(
+        &self,
+        (from, to): (LogicalTime, LogicalTime),
+        found: &[u8],
+    ) -> Result<(), String> {
         let text = String::from_utf8_lossy(found);
         let mut seen = BTreeMap::new();
         for line in text.lines() {

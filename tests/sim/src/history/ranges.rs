@@ -3,7 +3,7 @@
 //! A file consists of cells, and each write fills some of them with a unique value. Real time and
 //! the values that were read force an order on the calls. A cycle in that order is a violation.
 
-use super::{History, Moment, NEVER};
+use super::{History, LogicalTime, NEVER};
 use dfs_core::Ino;
 
 /// The value of a cell that was never written.
@@ -13,17 +13,17 @@ pub const UNWRITTEN: u64 = 0;
 #[derive(Clone, Debug)]
 pub struct RangeCall {
     pub machine: String,
-    pub from: Moment,
+    pub from: LogicalTime,
     pub is_write: bool,
     /// The cells, each with the value that was read or written.
     pub cells: Vec<(usize, u64)>,
 }
 
 #[derive(Debug)]
-pub(super) struct Recorded {
+pub(super) struct RecordedCall {
     call: RangeCall,
     /// `NEVER` for a write that may take effect at any later time, or not at all.
-    to: Moment,
+    to: LogicalTime,
     line: usize,
 }
 
@@ -33,12 +33,12 @@ impl History {
         let line = self.note(format_args!("{call:?}"));
         let mut past = self.0.borrow_mut();
         let calls = past.ranges.entry(ino).or_default();
-        calls.push(Recorded { call, to: NEVER, line });
+        calls.push(RecordedCall { call, to: NEVER, line });
         calls.len() - 1
     }
 
     /// Records that a call took effect before `to`, and that no crash can undo it.
-    pub fn range_done(&self, ino: Ino, index: usize, to: Moment) {
+    pub fn range_done(&self, ino: Ino, index: usize, to: LogicalTime) {
         self.0.borrow_mut().ranges.get_mut(&ino).expect("it has begun")[index].to = to;
     }
 }
@@ -69,13 +69,13 @@ impl Order {
 }
 
 /// The first violation, with the log lines of the calls that cannot be ordered.
-pub(super) fn check(calls: &[Recorded]) -> Result<(), (String, Vec<usize>)> {
+pub(super) fn check(calls: &[RecordedCall]) -> Result<(), (String, Vec<usize>)> {
     let lines = |pair: [usize; 2]| pair.map(|index| calls[index].line).to_vec();
     order(calls).map_err(|pair| ("no order of the calls explains these".to_owned(), lines(pair)))
 }
 
-fn order(calls: &[Recorded]) -> Result<(), [usize; 2]> {
-    let in_real_time = |a: &Recorded| calls.iter().map(|b| a.to < b.call.from).collect();
+fn order(calls: &[RecordedCall]) -> Result<(), [usize; 2]> {
+    let in_real_time = |a: &RecordedCall| calls.iter().map(|b| a.to < b.call.from).collect();
     let mut order = Order { before: calls.iter().map(in_real_time).collect() };
     let writes_to = |cell: usize| {
         let writes = calls.iter().enumerate().filter(|(_, other)| other.call.is_write);
@@ -85,7 +85,7 @@ fn order(calls: &[Recorded]) -> Result<(), [usize; 2]> {
     };
     loop {
         let mut has_grown = false;
-        for (read, Recorded { call, .. }) in calls.iter().enumerate() {
+        for (read, RecordedCall { call, .. }) in calls.iter().enumerate() {
             for &(cell, value) in call.cells.iter().filter(|_| !call.is_write) {
                 let source = writes_to(cell).find(|(_, written)| *written == value);
                 let source = source.map(|(index, _)| index);
@@ -115,11 +115,12 @@ fn order(calls: &[Recorded]) -> Result<(), [usize; 2]> {
 
 #[test]
 fn stale_torn_and_reordered_reads_are_violations() {
-    let is_consistent = |calls: &[(Moment, Moment, bool, [u64; 2])]| {
-        let record = |&(from, to, is_write, values): &(Moment, Moment, bool, [u64; 2])| {
-            let (machine, cells) = (from.to_string(), values.into_iter().enumerate().collect());
-            Recorded { call: RangeCall { machine, from, is_write, cells }, to, line: 0 }
-        };
+    let is_consistent = |calls: &[(LogicalTime, LogicalTime, bool, [u64; 2])]| {
+        let record =
+            |&(from, to, is_write, values): &(LogicalTime, LogicalTime, bool, [u64; 2])| {
+                let (machine, cells) = (from.to_string(), values.into_iter().enumerate().collect());
+                RecordedCall { call: RangeCall { machine, from, is_write, cells }, to, line: 0 }
+            };
         check(&calls.iter().map(record).collect::<Vec<_>>()).is_ok()
     };
     let (first, slow) = ((1, 2, true, [1, 1]), (3, 20, true, [2, 2]));

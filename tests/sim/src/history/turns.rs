@@ -1,6 +1,6 @@
 //! Checks counters that programs increment in turn, under the lock of their file.
 
-use super::Moment;
+use super::LogicalTime;
 use std::time::Duration;
 
 /// A machine that is unreachable for longer than a session can lose its lock (SEMANTICS P19). It
@@ -12,13 +12,13 @@ const LOST: Duration = Duration::from_secs(7);
 #[derive(Clone, Debug)]
 pub(super) struct Turn {
     pub(super) machine: String,
-    pub(super) since: (Moment, Duration),
+    pub(super) since: (LogicalTime, Duration),
     /// When it unlocked; `None` if it died.
-    pub(super) left: Option<(Moment, Duration)>,
+    pub(super) left: Option<(LogicalTime, Duration)>,
     /// The number that it read.
     pub(super) found: Option<u64>,
     /// When the next number became visible to all clients.
-    pub(super) counted: Option<Moment>,
+    pub(super) counted: Option<LogicalTime>,
     /// Its line in the log.
     pub(super) line: usize,
 }
@@ -66,7 +66,7 @@ pub(super) fn check(turns: &[Turn]) -> Result<(), (String, Vec<usize>)> {
 mod tests {
     use super::*;
 
-    fn turn((since, left): (Moment, Moment), found: u64) -> Turn {
+    fn turn((since, left): (LogicalTime, LogicalTime), found: u64) -> Turn {
         let at = |moment| (moment, Duration::from_millis(moment));
         let (since, left, counted) = (at(since), Some(at(left)), Some(left + 1));
         Turn { machine: "one".into(), since, left, found: Some(found), counted, line: 0 }
@@ -79,9 +79,13 @@ mod tests {
         assert!(check(&[one.clone(), turn((2, 6), 1)]).is_err(), "both had the lock");
         assert!(check(&[one.clone(), turn((4, 6), 0)]).is_err(), "one was lost");
         assert!(check(&[one.clone(), turn((4, 6), 2)]).is_err(), "nobody wrote 2");
-        let unheard = Turn { counted: None, ..turn((2, 20_000), 1) };
+        let unreachable_periods = Turn { counted: None, ..turn((2, 20_000), 1) };
         assert_eq!(
-            check(&[one.clone(), turn((4, 6), 1), Turn { since: (3, LOST), ..unheard }]),
+            check(&[
+                one.clone(),
+                turn((4, 6), 1),
+                Turn { since: (3, LOST), ..unreachable_periods }
+            ]),
             Ok(())
         );
         let doubtful = Turn { counted: None, ..one };

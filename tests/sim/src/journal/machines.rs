@@ -24,7 +24,7 @@ use turmoil::Sim;
 pub type Result<T> = std::result::Result<T, String>;
 type Job = Box<dyn FnOnce(Arc<Kernel>) -> Pin<Box<dyn Future<Output = ()>>>>;
 /// Receives the result of a job.
-pub type Running<T> = Rc<RefCell<Option<T>>>;
+pub type LiveProcesses<T> = Rc<RefCell<Option<T>>>;
 
 /// The next job of a machine, which starts once it has mounted.
 #[derive(Default)]
@@ -68,7 +68,7 @@ impl Machines<'_> {
 
     pub fn inject(&mut self, fault: Fault) {
         self.world.history.note(&fault);
-        let Ok(()) = fault.happen(&mut self.sim, |_| Ok::<_, std::convert::Infallible>(()));
+        let Ok(()) = fault.inject_into(&mut self.sim, |_| Ok::<_, std::convert::Infallible>(()));
     }
 
     /// Lets time pass until `is_done`, or for `longest`. Returns whether it is done.
@@ -89,8 +89,8 @@ impl Machines<'_> {
         &self,
         machine: &str,
         job: impl AsyncFnOnce(Arc<Kernel>) -> T + 'static,
-    ) -> Running<T> {
-        let (running, inbox) = (Running::default(), &self.inboxes[machine]);
+    ) -> LiveProcesses<T> {
+        let (running, inbox) = (LiveProcesses::default(), &self.inboxes[machine]);
         let result = running.clone();
         inbox.job.replace(Some(Box::new(|kernel| {
             Box::pin(async move { _ = result.replace(Some(job(kernel).await)) })
@@ -99,13 +99,13 @@ impl Machines<'_> {
         running
     }
 
-    pub fn finish<T>(&mut self, running: &Running<T>) -> Result<T> {
+    pub fn finish<T>(&mut self, running: &LiveProcesses<T>) -> Result<T> {
         self.wait(ENDED, || running.borrow().is_some())?;
         running.take().ok_or_else(|| "a call never returns".to_owned())
     }
 
     /// Starts a call in the directory `dir`.
-    pub fn call(&self, machine: &str, dir: Ino, call: Call) -> Running<Outcome<()>> {
+    pub fn call(&self, machine: &str, dir: Ino, call: Call) -> LiveProcesses<Outcome<()>> {
         let (history, name) = (self.world.history.clone(), machine.to_owned());
         self.begin(machine, async move |kernel| {
             history.note(format_args!("{name}: {call:?}"));

@@ -17,7 +17,7 @@ use crate::scenario::Interruption;
 use crate::server::SERVER;
 use crate::world::World;
 use dfs_core::Ino;
-use machines::{Machines, Result, Running};
+use machines::{LiveProcesses, Machines, Result};
 use model::{Call, Data, Model, Tree, data_of, is_file};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -44,7 +44,7 @@ struct Round<'a, 'sim> {
     done: Vec<Call>,
     /// A call that has not returned, or that failed because of a conflict.
     doubtful: Option<Call>,
-    running: Option<Running<Outcome<()>>>,
+    running: Option<LiveProcesses<Outcome<()>>>,
 }
 
 /// Runs the simulation.

@@ -1,7 +1,7 @@
 //! Helpers shared by the system calls.
 
 use dfs_client::clock::{Clock, SystemClock};
-use dfs_client::sending;
+use dfs_client::direct_send;
 use dfs_core::access::Credentials;
 use dfs_core::{BootTime, Code, Result};
 use std::future::poll_fn;
@@ -26,7 +26,8 @@ pub(super) fn serve<'a, T: Send + 'a>(
 ) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {
     let mut work = Box::pin(work);
     Box::pin(async move {
-        let begun = poll_fn(|cx| Poll::Ready(sending::allowed(|| work.as_mut().poll(cx)))).await;
+        let begun =
+            poll_fn(|cx| Poll::Ready(direct_send::allowed(|| work.as_mut().poll(cx)))).await;
         match begun {
             Poll::Ready(done) => done,
             Poll::Pending => work.await,

@@ -53,7 +53,7 @@ impl Kernel {
                 Some(made) => made?,
                 None => vfs.create(&who(), dir, name.as_bytes(), mode, flags).await?,
             };
-            self.told(&entry).await;
+            self.record_entry(&entry).await;
             let ino = entry.attr.ino;
             {
                 let mut cache = self.cache();

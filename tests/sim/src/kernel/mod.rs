@@ -21,7 +21,7 @@ pub use cache::Stat;
 pub use calls::Outcome;
 pub use files::{MODE, Open};
 pub use names::DIR_MODE;
-pub use sink::Notified;
+pub use sink::KernelHandle;
 
 use crate::machine;
 use cache::Cache;
@@ -86,7 +86,7 @@ impl Kernel {
     }
 
     /// The driver replies with an entry, through which the kernel learns of an inode.
-    async fn told(&self, entry: &Entry) {
+    async fn record_entry(&self, entry: &Entry) {
         self.arriving.record_sent(entry.attr.ino);
         woken().await;
     }

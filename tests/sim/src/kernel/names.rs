@@ -37,7 +37,7 @@ impl Kernel {
         let (ino, ttl) = match found {
             Found::Absent { ttl } => (None, ttl),
             Found::Entry(entry) => {
-                self.told(&entry).await;
+                self.record_entry(&entry).await;
                 self.cache().set_attr(&entry, asked, now());
                 (Some(entry.attr.ino), entry.ttl)
             }
@@ -110,7 +110,7 @@ impl Kernel {
         let _names = locks.inode.write().await;
         let epoch = self.cache().epoch;
         let entry = code(serve(request).await)?;
-        self.told(&entry).await;
+        self.record_entry(&entry).await;
         let ino = entry.attr.ino;
         let mut cache = self.cache();
         cache.set_attr(&entry, ANYHOW, now());
@@ -149,7 +149,7 @@ impl Kernel {
         let epoch = self.cache().epoch;
         let linked = serve(self.vfs.link(&who(), ino, dir, new.as_bytes())).await;
         let entry = code(linked)?;
-        self.told(&entry).await;
+        self.record_entry(&entry).await;
         let mut cache = self.cache();
         cache.set_attr(&entry, ANYHOW, now());
         cache.set_name(dir, new, dentry(Some(ino), now(), entry.ttl, epoch));

@@ -11,16 +11,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The notifier's handle to the kernel, valid while its machine runs.
-pub struct Notified(Weak<Kernel>);
+pub struct KernelHandle(Weak<Kernel>);
 
-impl Notified {
+impl KernelHandle {
     /// A handle to this kernel.
-    pub fn new(kernel: &Arc<Kernel>) -> Notified {
-        Notified(Arc::downgrade(kernel))
+    pub fn new(kernel: &Arc<Kernel>) -> KernelHandle {
+        KernelHandle(Arc::downgrade(kernel))
     }
 }
 
-impl Sink for Notified {
+impl Sink for KernelHandle {
     fn attr(&self, ino: Ino) -> bool {
         let Some(kernel) = self.0.upgrade() else { return true };
         let has = kernel.cache().forget_attr(ino);

@@ -1,7 +1,7 @@
 //! Operations on file data.
 
 use super::{Place, Program, ended};
-use crate::history::{Moment, Register, Value, Write};
+use crate::history::{LogicalTime, Register, Value, Write};
 use crate::kernel::Open;
 use dfs_client::vfs::OpenFlags;
 use dfs_core::Code;
@@ -23,24 +23,24 @@ impl Program {
             Err(code) => {
                 let line = self.history.end(from, code);
                 if code == Code::NotFound {
-                    self.saw(at, from, None, line);
+                    self.record_lookup(at, from, None, line);
                 }
                 return;
             }
         };
-        let line = self.look_into(&open, from, from).await;
-        self.saw(at, from, Some(open.ino), line);
+        let line = self.read_and_record(&open, from, from).await;
+        self.record_lookup(at, from, Some(open.ino), line);
         if self.random.random_bool(self.scenario.lingers) {
             // The file may be removed or replaced meanwhile; the open descriptor keeps working.
             self.linger(Duration::from_secs(1)).await;
             let call = self.begin(format!("read {at} again"));
-            self.look_into(&open, from, call).await;
+            self.read_and_record(&open, from, call).await;
         }
         let _ = self.kernel.close(open).await;
     }
 
     /// Reads a file that was opened at `from`, and returns the log line.
-    async fn look_into(&self, open: &Open, from: Moment, call: Moment) -> usize {
+    async fn read_and_record(&self, open: &Open, from: LogicalTime, call: LogicalTime) -> usize {
         let read = self.kernel.read(open).await.map(|bytes| (bytes.len(), values(&bytes)));
         let line = self.history.end(call, (open.ino, &read));
         let Ok((_, values)) = read else { return line };
@@ -138,7 +138,7 @@ impl Program {
     }
 
     /// Records an open for writing that failed.
-    fn open_failed(&self, at: Place<'_>, from: Moment, making: Write, code: Code) {
+    fn open_failed(&self, at: Place<'_>, from: LogicalTime, making: Write, code: Code) {
         let line = self.history.end(from, code);
         // An open without `O_NONBLOCK` waits for the lease.
         if code == Code::WouldBlock {

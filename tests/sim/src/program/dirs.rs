@@ -42,10 +42,10 @@ impl Program {
             Ok(dir) => {
                 let (dir, home) = inside(dir);
                 FILES.iter().for_each(|name| {
-                    self.saw(Place { dir, home: &home, name }, from, None, line);
+                    self.record_lookup(Place { dir, home: &home, name }, from, None, line);
                 });
             }
-            Err(Code::NotFound) => self.saw(at, from, None, line),
+            Err(Code::NotFound) => self.record_lookup(at, from, None, line),
             Err(_) => {}
         }
     }
@@ -58,7 +58,7 @@ impl Program {
         let Ok(listed) = listed else { return };
         for name in FILES.into_iter().chain([SYMLINK]) {
             let ino = listed.get(name).copied();
-            self.saw(Place { dir, home, name }, from, ino, line);
+            self.record_lookup(Place { dir, home, name }, from, ino, line);
         }
     }
 }

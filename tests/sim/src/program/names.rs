@@ -17,10 +17,10 @@ impl Program {
         let line = self.history.end(from, found);
         match found {
             Ok(stat) => {
-                self.saw(at, from, Some(stat.ino), line);
+                self.record_lookup(at, from, Some(stat.ino), line);
                 self.history.read(Register::Mode(stat.ino), from, mode(stat.mode), line);
             }
-            Err(Code::NotFound) => self.saw(at, from, None, line),
+            Err(Code::NotFound) => self.record_lookup(at, from, None, line),
             Err(_) => {}
         }
         found.ok()
@@ -45,7 +45,7 @@ impl Program {
         let value = linked.map_or(Value::Some, Value::Inode);
         ended(making, &linked.map(drop), value, line);
         if let Ok(ino) = linked {
-            self.saw(at, from, Some(ino), line);
+            self.record_lookup(at, from, Some(ino), line);
         }
     }
 
@@ -86,7 +86,7 @@ impl Program {
         let line = self.history.end(from, removed);
         ended(removing, &removed, Value::Nothing, line);
         if removed == Err(Code::NotFound) {
-            self.saw(at, from, None, line);
+            self.record_lookup(at, from, None, line);
         }
     }
 
@@ -100,7 +100,7 @@ impl Program {
         ended(arriving, &renamed, Value::Some, line);
         // With two directories, the missing entry may be the other directory.
         if renamed == Err(Code::NotFound) && at.dir == to.dir {
-            self.saw(at, from, None, line);
+            self.record_lookup(at, from, None, line);
         }
     }
 

@@ -3,7 +3,7 @@
 use super::content::values;
 use super::pair::{PAIR, REPLY};
 use super::{FILES, Place, Program};
-use crate::history::{Moment, Register, Value};
+use crate::history::{LogicalTime, Register, Value};
 use crate::network::Channel;
 use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::{Code, Ino};
@@ -20,7 +20,7 @@ type Outcome<T> = Result<T, Code>;
 type Files = BTreeMap<&'static str, (Ino, Vec<Value>)>;
 
 /// A snapshot, and its files at the first reading.
-pub struct Taken {
+pub struct SnapshotRecord {
     path: String,
     files: Files,
 }
@@ -107,11 +107,11 @@ impl Program {
         let Ok((pair, files)) = found else { return };
         pair.iter().for_each(|pair| self.check_pair(pair, from, line));
         self.check_home(home, &files, from, line);
-        self.snapshots.push(Taken { path, files });
+        self.snapshots.push(SnapshotRecord { path, files });
         self.read_again().await;
     }
 
-    fn check_pair(&self, files: &Files, from: Moment, line: usize) {
+    fn check_pair(&self, files: &Files, from: LogicalTime, line: usize) {
         let [left, right] =
             PAIR.map(|name| files.get(name).map_or(vec![Value::Nothing], |file| file.1.clone()));
         if left != right || left.len() != 1 {
@@ -121,10 +121,10 @@ impl Program {
         self.history.read(Register::Pair, from, left[0].clone(), line);
     }
 
-    fn check_home(&self, dir: Ino, files: &Files, from: Moment, line: usize) {
+    fn check_home(&self, dir: Ino, files: &Files, from: LogicalTime, line: usize) {
         for name in FILES {
             let at = Place { dir, home: &self.machine, name };
-            self.saw(at, from, files.get(name).map(|file| file.0), line);
+            self.record_lookup(at, from, files.get(name).map(|file| file.0), line);
         }
         for (ino, values) in files.values() {
             for value in values {
@@ -135,7 +135,7 @@ impl Program {
 
     async fn read_again(&mut self) {
         let index = self.random.random_range(0..self.snapshots.len());
-        let Taken { path, files } = &self.snapshots[index];
+        let SnapshotRecord { path, files } = &self.snapshots[index];
         let from = self.begin(format!("read {path} again"));
         let again = read(self.channel(), path, &FILES).await;
         self.history.end(from, &again);

@@ -1,9 +1,9 @@
 //! The scenarios that each concentrate on one part of the protocol.
 
-use super::{Editing, Faults, GENERAL, Homes, Interruption, LARGE, Scenario, Trouble};
-use crate::fault::{Ambush, Outage};
+use super::{ClusterEvent, EditingMode, Faults, GENERAL, Homes, Interruption, LARGE, Scenario};
+use crate::fault::{CallTrigger, Outage};
 use crate::mix::Verb::*;
-use crate::network::Flaws;
+use crate::network::FaultRates;
 use std::time::Duration;
 
 const CONTENDED: Scenario = Scenario {
@@ -47,14 +47,14 @@ const SNAPSHOTS: Scenario = Scenario {
 
 const JOURNAL: Scenario = Scenario { clients: Some(2), calls: 12, ..CONTENDED };
 
-const DELAYS: Flaws = Flaws { delays: 0.1, ..Flaws::NONE };
+const DELAYS: FaultRates = FaultRates { delays: 0.1, ..FaultRates::NONE };
 const SYNC: Scenario =
-    Scenario { calls: 30, flaws: Flaws { delays: 0.02, ..Flaws::NONE }, ..GENERAL };
+    Scenario { calls: 30, flaws: FaultRates { delays: 0.02, ..FaultRates::NONE }, ..GENERAL };
 /// Outages in milliseconds: within a session term, and beyond it.
 const BRIEF: std::ops::Range<u64> = 20..300;
 const LONG: std::ops::Range<u64> = 16_000..32_000;
 
-const NO_AMBUSH: Ambush = Ambush {
+const NO_AMBUSH: CallTrigger = CallTrigger {
     calls: &[],
     caller: None,
     server: None,
@@ -65,9 +65,9 @@ const NO_AMBUSH: Ambush = Ambush {
 const UNSAVED: Duration = Duration::from_millis(30);
 
 pub(super) const FOCUSED: &[Scenario] = &[
-    Scenario { name: "failover", faults: Faults::Cluster(Trouble::Failures), ..CLUSTER },
-    Scenario { name: "drain", faults: Faults::Cluster(Trouble::Drain), ..CLUSTER },
-    Scenario { name: "rollback", faults: Faults::Cluster(Trouble::Rollback), ..CLUSTER },
+    Scenario { name: "failover", faults: Faults::Cluster(ClusterEvent::Failures), ..CLUSTER },
+    Scenario { name: "drain", faults: Faults::Cluster(ClusterEvent::Drain), ..CLUSTER },
+    Scenario { name: "rollback", faults: Faults::Cluster(ClusterEvent::Rollback), ..CLUSTER },
     Scenario {
         name: "transactions",
         mix: &[(Transact, 2), (ReadPair, 3), (Shrink, 1)],
@@ -133,14 +133,14 @@ pub(super) const FOCUSED: &[Scenario] = &[
         name: "stragglers",
         mix: &[(Replace, 3), (Unlink, 2), (Rename, 3), (Chmod, 4), (Stat, 4)],
         calls: 60,
-        flaws: Flaws { resets: 0.03, ..Flaws::NONE },
+        flaws: FaultRates { resets: 0.03, ..FaultRates::NONE },
         ..CONTENDED
     },
     // The server executes a call, and restarts before the caller has the reply.
     Scenario {
         name: "lost-replies",
         mix: &[(Replace, 3), (Unlink, 2), (Rename, 2), (Stat, 1)],
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["open", "rename"],
             caller: Some(Outage::CutInbound),
             server: Some(Outage::Kill),
@@ -154,7 +154,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         name: "lost-delegations",
         mix: &[(Replace, 3), (Unlink, 2), (Race, 2), (Stat, 3), (List, 2)],
         homes: Homes::Own(Some(0.3)),
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["write", "make"],
             server: Some(Outage::Kill),
             times: 6,
@@ -169,7 +169,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         clients: Some(4),
         flaws: DELAYS,
         calls: 50,
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["unlink"],
             caller: Some(Outage::Kill),
             server: Some(Outage::Kill),
@@ -184,7 +184,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         mix: &[(Replace, 2), (Read, 5), (Append, 1), (ReadLog, 1)],
         homes: Homes::Own(Some(0.1)),
         unsaved: UNSAVED,
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["write", "close"],
             caller: Some(Outage::Kill),
             times: 6,
@@ -199,8 +199,8 @@ pub(super) const FOCUSED: &[Scenario] = &[
         clients: Some(2),
         calls: 30,
         pause: Duration::from_millis(150),
-        flaws: Flaws { delays: 0.25, ..Flaws::NONE },
-        faults: Faults::Ambush(Ambush {
+        flaws: FaultRates { delays: 0.25, ..FaultRates::NONE },
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["close"],
             caller: Some(Outage::Hold),
             lasts_ms: 10_500..17_000,
@@ -214,7 +214,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         name: "missed-grace",
         mix: &[(Count, 1)],
         calls: 12,
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["count"],
             caller: Some(Outage::Cut),
             server: Some(Outage::Kill),
@@ -230,7 +230,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         homes: Homes::Own(Some(0.5)),
         size: Some(LARGE),
         calls: 12,
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["write"],
             server: Some(Outage::PowerLoss),
             server_after_ms: 200,
@@ -247,7 +247,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         lingers: 0.6,
         unsaved: UNSAVED,
         calls: 10,
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["write"],
             caller: Some(Outage::Hold),
             lasts_ms: 10_000..20_000,
@@ -263,7 +263,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         clients: Some(2),
         unsaved: UNSAVED,
         calls: 10,
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["close"],
             caller: Some(Outage::Kill),
             lasts_ms: 28_000..32_000,
@@ -272,13 +272,13 @@ pub(super) const FOCUSED: &[Scenario] = &[
         }),
         ..CONTENDED
     },
-    Scenario { name: "sync-alone", faults: Faults::Sync(Editing::Alone), ..SYNC },
-    Scenario { name: "sync-races", faults: Faults::Sync(Editing::Together), ..SYNC },
-    Scenario { name: "sync-outages", faults: Faults::Sync(Editing::WithOutages), ..SYNC },
+    Scenario { name: "sync-alone", faults: Faults::Sync(EditingMode::Alone), ..SYNC },
+    Scenario { name: "sync-races", faults: Faults::Sync(EditingMode::Together), ..SYNC },
+    Scenario { name: "sync-outages", faults: Faults::Sync(EditingMode::WithOutages), ..SYNC },
     // A seed in `regressions.txt` has this position.
     GENERAL,
     // Recalls overtake replies, and requests are retransmitted.
-    Scenario { name: "tokens", flaws: Flaws { resets: 0.01, ..DELAYS }, ..TOKENS },
+    Scenario { name: "tokens", flaws: FaultRates { resets: 0.01, ..DELAYS }, ..TOKENS },
     Scenario {
         name: "token-crashes",
         size: None,
@@ -291,7 +291,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         name: "token-lapses",
         calls: 40,
         pause: Duration::from_millis(150),
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["read", "write"],
             caller: Some(Outage::Hold),
             lasts_ms: 16_000..19_000,
@@ -305,7 +305,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         name: "token-restarts",
         size: Some(LARGE),
         calls: 15,
-        faults: Faults::Ambush(Ambush {
+        faults: Faults::CallTrigger(CallTrigger {
             calls: &["write"],
             server: Some(Outage::Kill),
             server_after_ms: 60,
@@ -320,7 +320,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         name: "failover-delegations",
         mix: &[(Replace, 3), (Unlink, 2), (Race, 2), (Stat, 3), (List, 2)],
         homes: Homes::Own(Some(0.3)),
-        faults: Faults::Cluster(Trouble::Ambushes),
+        faults: Faults::Cluster(ClusterEvent::Ambushes),
         ..CONTENDED
     },
     // A writer evicts readers that keep returning, and changes the attributes of files early.
@@ -361,7 +361,7 @@ pub(super) const FOCUSED: &[Scenario] = &[
         unsaved: Duration::from_millis(4),
         calls: 300,
         pause: Duration::from_millis(1),
-        flaws: Flaws { resets: 0.01, delays: 0.3 },
+        flaws: FaultRates { resets: 0.01, delays: 0.3 },
         ..CONTENDED
     },
     Scenario {
@@ -381,14 +381,14 @@ pub(super) const FOCUSED: &[Scenario] = &[
         clients: Some(2),
         calls: 200,
         pause: Duration::from_millis(4),
-        flaws: Flaws { delays: 0.3, ..Flaws::NONE },
+        flaws: FaultRates { delays: 0.3, ..FaultRates::NONE },
         ..SNAPSHOTS
     },
     Scenario { name: "snapshot-crashes", size: None, faults: Faults::Random, ..SNAPSHOTS },
     Scenario {
         name: "snapshot-failover",
         mix: &[(Replace, 6), (Unlink, 2), (Rename, 1), (Transact, 1), (Snapshot, 4)],
-        faults: Faults::Cluster(Trouble::Failures),
+        faults: Faults::Cluster(ClusterEvent::Failures),
         ..CLUSTER
     },
     GENERAL,
@@ -404,5 +404,5 @@ pub(super) const FOCUSED: &[Scenario] = &[
         faults: Faults::Journal(Interruption::Conflicts),
         ..JOURNAL
     },
-    Scenario { name: "partial", faults: Faults::Cluster(Trouble::Partial), ..CLUSTER },
+    Scenario { name: "partial", faults: Faults::Cluster(ClusterEvent::Partial), ..CLUSTER },
 ];

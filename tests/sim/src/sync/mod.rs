@@ -12,7 +12,7 @@ mod user;
 
 use crate::fault::{self, Fault};
 use crate::history::History;
-use crate::scenario::{Editing, Scenario};
+use crate::scenario::{EditingMode, Scenario};
 use crate::server::{self, SERVER};
 use crate::world::{self, ENDED};
 use crate::{Failure, disk, machine};
@@ -65,7 +65,7 @@ fn flushed(fd: RawFd) -> bool {
 /// Runs the simulation and returns its events.
 pub fn run(
     seed: u64,
-    editing: Editing,
+    editing: EditingMode,
     folder: &Path,
     server: Dialer,
     mut random: StdRng,
@@ -83,7 +83,7 @@ pub fn run(
 impl Site {
     fn create(
         seed: u64,
-        editing: Editing,
+        editing: EditingMode,
         folder: &Path,
         server: &Dialer,
         history: &History,
@@ -103,7 +103,7 @@ impl Site {
         })?;
         disk::OTHER_DISKS.get_or_init(|| flushed);
         let client = |number: usize| {
-            let users = if editing == Editing::Alone { 1 } else { count };
+            let users = if editing == EditingMode::Alone { 1 } else { count };
             let edits = if number <= users { Scenario::of(seed).calls } else { 0 };
             let home = machines.join(format!("client{number}"));
             Client::new(&home, server.clone(), StdRng::from_rng(&mut random), edits)
@@ -137,7 +137,7 @@ impl Site {
     fn simulate(
         self: &Rc<Self>,
         seed: u64,
-        editing: Editing,
+        editing: EditingMode,
         folder: &Path,
         random: &mut StdRng,
     ) -> Result<()> {
@@ -150,7 +150,7 @@ impl Site {
         (0..self.early_clients().len()).for_each(|index| self.start(&mut sim, index));
         let interval = *EDIT_INTERVALS_MS.choose(random).expect("an interval");
         let mut plan = match editing {
-            Editing::WithOutages => self.outages(interval, random),
+            EditingMode::WithOutages => self.outages(interval, random),
             _ => VecDeque::new(),
         };
         let (mut finished, mut stable, mut next_status) = (None, 0, STATUS_INTERVAL);
@@ -219,7 +219,7 @@ impl Site {
         {
             return client.lose_power(random, || sim.crash(name.as_str()));
         }
-        fault.happen(sim, |_| {
+        fault.inject_into(sim, |_| {
             disk.metadata.lose_power(random.random());
             disk::lose_power(&disk.folder, random)
         })
@@ -253,7 +253,7 @@ impl Site {
         }))
     }
 
-    fn check_lines(&self, editing: Editing) -> Result<()> {
+    fn check_lines(&self, editing: EditingMode) -> Result<()> {
         let image = self.clients[0].image()?;
         let tree = image.synced();
         for (path, content) in &tree {
@@ -263,7 +263,7 @@ impl Site {
         if let Some(line) = live.difference(&found).next() {
             return Err(format!("line {line} is lost").into());
         }
-        if editing != Editing::Alone {
+        if editing != EditingMode::Alone {
             return Ok(());
         }
         if let Some(line) = found.difference(&live).next() {

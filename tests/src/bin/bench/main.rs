@@ -65,9 +65,9 @@ fn options(words: &[String]) -> Result<Options, String> {
         let mut value = || words.next().ok_or(format!("{option} needs a value"));
         match option {
             "--side" => {
-                let (label, folder, cold) =
+                let (label, directory, cold) =
                     (value()?.to_owned(), value()?.into(), value()?.to_owned());
-                options.sides.push(Side { label, folder, cold });
+                options.sides.push(Side { label, directory, cold });
             }
             "--only" => options.groups = chosen(GROUPS, value()?)?,
             "--scale" => options.scale = number(option, value()?)?,

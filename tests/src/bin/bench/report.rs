@@ -1,6 +1,6 @@
 //! Benchmark results, formatted as a table of ratios and as JSON.
 
-use crate::rows::{Better, ROWS, Row};
+use crate::rows::{Preference, ROWS, Row};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -38,8 +38,8 @@ impl Report {
     fn best(&self, row: &Row, label: &str) -> Option<f64> {
         let values = self.values.get(&(row.name, label.to_owned()))?.iter().copied();
         match row.better {
-            Better::Higher => values.reduce(f64::max),
-            Better::Lower => values.reduce(f64::min),
+            Preference::Higher => values.reduce(f64::max),
+            Preference::Lower => values.reduce(f64::min),
         }
     }
 
@@ -58,8 +58,8 @@ impl Report {
             text += &format!("| {} | {} |", row.name, row.unit);
             for (number, value) in values.iter().enumerate() {
                 let ratio = value.zip(values[0]).map(|(value, base)| match row.better {
-                    Better::Higher => value / base,
-                    Better::Lower => base / value,
+                    Preference::Higher => value / base,
+                    Preference::Lower => base / value,
                 });
                 text += &match (value, ratio) {
                     (Some(value), Some(ratio)) if number > 0 => {

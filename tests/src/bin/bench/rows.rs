@@ -2,7 +2,7 @@
 
 /// Which of two values is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Better {
+pub enum Preference {
     /// Rates.
     Higher,
     /// Times.
@@ -17,15 +17,15 @@ pub struct Row {
     /// The unit of the value.
     pub unit: &'static str,
     /// Whether higher or lower is better.
-    pub better: Better,
+    pub better: Preference,
 }
 
 const fn rate(name: &'static str, unit: &'static str) -> Row {
-    Row { name, unit, better: Better::Higher }
+    Row { name, unit, better: Preference::Higher }
 }
 
 const fn time(name: &'static str, unit: &'static str) -> Row {
-    Row { name, unit, better: Better::Lower }
+    Row { name, unit, better: Preference::Lower }
 }
 
 /// All rows, in table order. Warm means previously accessed; cold means nothing is cached.

@@ -159,7 +159,7 @@ impl File {
     pub(crate) fn new(working: Arc<WorkingFile>, adrift: Option<Fence>) -> File {
         let (ver, size) = (working.version(), base_size(&working));
         let machine = match adrift {
-            Some(fence) => InodeState::adrift(COMMIT_EVERY, fence),
+            Some(fence) => InodeState::recovered_dirty(COMMIT_EVERY, fence),
             None => InodeState::new(COMMIT_EVERY),
         };
         File {

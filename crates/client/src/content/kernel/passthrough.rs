@@ -99,7 +99,7 @@ impl Passthrough {
         }
         let gone = file.wait_until(|state| !waits(state));
         if tokio::time::timeout(PASSTHROUGH_WAIT, gone).await.is_err() {
-            file.lock().mode.lasts();
+            file.lock().mode.close_wait_expired();
         }
     }
 

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, FsError, Result};
+use jiff::tz::Offset;
 use std::collections::HashSet;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
-use time::UtcDateTime;
 use zip::write::{FullFileOptions, StreamWriter};
 use zip::{CompressionMethod, DateTime, ZipWriter};
 
@@ -141,9 +141,10 @@ fn options(mode: u32, mtime: Timestamp) -> Result<FullFileOptions<'static, 'stat
 
 /// `None` outside the years 1980 to 2107.
 fn dos_time(time: Timestamp) -> Option<DateTime> {
-    let utc = UtcDateTime::from_unix_timestamp(time.seconds).ok()?;
-    let (year, (hour, minute, second)) = (utc.year().try_into().ok()?, utc.as_hms());
-    DateTime::from_date_and_time(year, utc.month().into(), utc.day(), hour, minute, second).ok()
+    let utc = Offset::UTC.to_datetime(jiff::Timestamp::from_second(time.seconds).ok()?);
+    let [month, day, hour, minute, second] =
+        [utc.month(), utc.day(), utc.hour(), utc.minute(), utc.second()].map(|n| n as u8);
+    DateTime::from_date_and_time(utc.year().try_into().ok()?, month, day, hour, minute, second).ok()
 }
 
 /// Percent-encodes bytes that are not UTF-8, and backslashes, which Windows reads as separators.

@@ -2,7 +2,7 @@
 
 use super::harness::{World, name, user};
 use crate::nameserver::op::*;
-use dfs_core::access::{Credentials, Privilege, Privileges, Realm};
+use dfs_core::access::{Credentials, Privilege, Privileges, UserNamespace};
 use dfs_core::attr::{Kind, SetAttr, SetTime};
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
@@ -121,12 +121,13 @@ fn chown_privilege_does_not_clear_set_id_bits() {
 
 #[test]
 fn user_namespace_privileges_cover_only_mapped_ids() {
-    let realm = Realm { uids: vec![Range::new(1000, 1003)], gids: vec![Range::new(100, 103)] };
+    let realm =
+        UserNamespace { uids: vec![Range::new(1000, 1003)], gids: vec![Range::new(100, 103)] };
     let inside = |realm| Credentials {
         privileges: Privileges::of_user(0).within(realm),
         ..user(1002, 102, &[])
     };
-    let elsewhere = Realm { uids: vec![Range::new(5000, 6000)], ..realm.clone() };
+    let elsewhere = UserNamespace { uids: vec![Range::new(5000, 6000)], ..realm.clone() };
     let (mut w, f, _) = world();
     let chmod = SetAttr { mode: Some(0o600), ..SetAttr::default() };
     let op = SetAttributes { ino: f, set: chmod, opened: false, at: None };

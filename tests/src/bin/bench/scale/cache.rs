@@ -101,9 +101,9 @@ fn read(cluster: &mut Cluster, cache: u64, size: u64) -> Result<(Duration, u64),
 }
 
 /// Returns the peak disk usage of a directory while `work` runs, in bytes.
-fn watching(folder: &Path, work: impl FnOnce() -> Result<(), Failure>) -> Result<u64, Failure> {
+fn watching(directory: &Path, work: impl FnOnce() -> Result<(), Failure>) -> Result<u64, Failure> {
     let (ended, most) = (AtomicBool::new(false), AtomicU64::new(0));
-    let look = || most.fetch_max(sys::disk_usage(folder), Ordering::Relaxed);
+    let look = || most.fetch_max(sys::disk_usage(directory), Ordering::Relaxed);
     std::thread::scope(|scope| {
         let watcher = scope.spawn(|| {
             while !ended.load(Ordering::Relaxed) {

@@ -76,11 +76,11 @@ impl Cluster {
         self.server = Some(child);
         match line.starts_with("dfs-server ready") {
             true => Ok(()),
-            false => Err(format!("the server did not start: {}", self.last_words()).into()),
+            false => Err(format!("the server did not start: {}", self.log_tail()).into()),
         }
     }
 
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(self.dir.join("server.log")).unwrap_or_default();
         log.lines().last().unwrap_or("the log is empty").to_owned()
     }

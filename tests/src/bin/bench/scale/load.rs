@@ -117,19 +117,19 @@ impl Loader<'_> {
         for number in first..first + count {
             let (name, mode) = (Name::new(format!("dir-{number:06}").as_bytes())?, 0o755.into());
             let dir =
-                self.carry_out(&mut batch, &Mkdir { dir: Ino::ROOT, name, mode, made: None })?.ino;
+                self.execute_op(&mut batch, &Mkdir { dir: Ino::ROOT, name, mode, made: None })?.ino;
             made.push(dir);
             for file in 0..PER_DIR {
                 let (name, mode) = (Name::new(file_name(file).as_bytes())?, NewMode::from(0o644));
                 let create = Create { dir, name, mode, exclusive: true };
-                self.carry_out(&mut batch, &create)?;
+                self.execute_op(&mut batch, &create)?;
             }
         }
         self.commit(&batch)?;
         Ok(made)
     }
 
-    fn carry_out(&mut self, batch: &mut Batch, op: &dyn Op) -> Result<Attr, Failure> {
+    fn execute_op(&mut self, batch: &mut Batch, op: &dyn Op) -> Result<Attr, Failure> {
         let cx = Context { who: &self.who, cookie_key: &self.cookie_key };
         let (store, numbers) = (self.store, &mut self.numbers);
         let mut txn = Txn { store, batch, numbers, now: self.now };

@@ -98,9 +98,9 @@ pub fn run(words: &[String]) -> Result<(), String> {
     }
 }
 
-type Parsed = (Bench, Vec<&'static (&'static str, Part)>, Option<PathBuf>);
+type ParsedOptions = (Bench, Vec<&'static (&'static str, Part)>, Option<PathBuf>);
 
-fn options(words: &[String]) -> Result<Parsed, String> {
+fn options(words: &[String]) -> Result<ParsedOptions, String> {
     let (mut bin, mut work, mut json) = (None, None, None);
     let (mut scale, mut parts) = (1.0, PARTS.iter().collect());
     for pair in words.chunks(2) {

@@ -43,7 +43,7 @@ pub fn sessions(bench: &mut Bench) -> Result<(), Failure> {
             let rounds = step as u64 * ROUNDS..(step as u64 + 1) * ROUNDS;
             let mut times = Vec::new();
             for number in rounds {
-                times.push(told(&writer, &open, &file_name(number)).await?);
+                times.push(outcome_text(&writer, &open, &file_name(number)).await?);
             }
             bench.report.add(PART, "change told to all", size, median(times));
         }
@@ -84,7 +84,7 @@ async fn grow(
 
 /// Times a change, in ms, to a file on which all of `open` hold a callback promise, and checks that
 /// all see it.
-async fn told(writer: &Vfs, open: &[Arc<Vfs>], name: &str) -> Result<f64, Failure> {
+async fn outcome_text(writer: &Vfs, open: &[Arc<Vfs>], name: &str) -> Result<f64, Failure> {
     let (root, who) = (writer.root(), Credentials::root());
     let ino = find(writer, root, name).await?;
     let held = all(open.iter().map(|vfs| holds(Arc::clone(vfs), name.to_owned()))).await?;
