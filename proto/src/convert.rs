@@ -302,17 +302,17 @@ pub fn credentials_to(who: &Credentials) -> v1::Caller {
     }
 }
 
-fn namespace_from(realm: &v1::UserNamespace) -> UserNamespace {
+fn namespace_from(realm: &v1::Realm) -> UserNamespace {
     let range = |ids: &v1::IdRange| Range::of_len(ids.first.into(), ids.count.into());
     let ranges = |list: &[v1::IdRange]| list.iter().map(range).collect();
     UserNamespace { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
 }
 
-fn namespace_to(realm: &UserNamespace) -> v1::UserNamespace {
+fn namespace_to(realm: &UserNamespace) -> v1::Realm {
     // Ranges of users and groups are read as 32 bits each.
     let range = |ids: &Range| v1::IdRange { first: ids.start as u32, count: ids.len() as u32 };
     let ranges = |list: &[Range]| list.iter().map(range).collect();
-    v1::UserNamespace { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
+    v1::Realm { uids: ranges(&realm.uids), gids: ranges(&realm.gids) }
 }
 
 /// The wire form of an identity.
@@ -352,7 +352,7 @@ mod tests {
         let root = credentials_to(&Credentials::root());
         assert_eq!((root.capabilities, root.realm.clone()), (None, None));
         assert_eq!(credentials_from(&root), Credentials::root());
-        let strange = v1::Caller { realm: Some(v1::UserNamespace::default()), ..root };
+        let strange = v1::Caller { realm: Some(v1::Realm::default()), ..root };
         assert_eq!(credentials_from(&strange), Credentials::root(), "an empty realm is ignored");
     }
 }

@@ -31,7 +31,7 @@ fn backup_includes_closed_files_and_mounts_see_the_restore() {
             );
             move |dir: &Path| shell::script(LIMIT, dir, &script)
         };
-        let want = w.folder("want");
+        let want = w.subdirectory("want");
         make("x")(&want);
         make("x")(a.path());
         let (backup, data) = (w.dir().join("backup"), server.data().to_path_buf());

@@ -1,8 +1,8 @@
 //! The disk cache: its size limit, full client and server disks, and data corruption.
 
+mod corruption;
 mod full;
 mod many;
-mod rot;
 
 use dfs_tests::mount::Mount;
 use dfs_tests::{shell, sizes, sys, tree, world};

@@ -39,7 +39,7 @@ fn daemons_reopen_their_logs_on_sighup() {
 #[test]
 fn exiting_daemon_does_not_unmount_other_mounts() {
     world::run(LIMIT, |w| {
-        let (server, place) = (w.server(), w.folder("mnt-a"));
+        let (server, place) = (w.server(), w.subdirectory("mnt-a"));
         let tmpfs = |name: &str| {
             shell::script(
                 LIMIT,

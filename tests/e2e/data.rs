@@ -1,12 +1,12 @@
 //! Close-to-open consistency of file data across mounts (PROTOCOL G2, G4).
 
 mod follow;
-mod given;
 mod mapped;
 mod mapped_stores;
-mod over;
 mod pages;
 mod passthrough;
+mod preloaded;
+mod process_exit;
 mod racing;
 mod space;
 

@@ -3,10 +3,10 @@
 
 mod content;
 mod handles;
-mod lasting;
 mod many;
 mod names;
 mod shared;
+mod stable_handles;
 mod unnamed;
 
 use dfs_tests::mount::Mount;
@@ -58,15 +58,15 @@ type KnownDifference = (&'static str, &'static str);
 fn compare(groups: &'static [(&'static str, Group)], known: &'static [KnownDifference]) {
     world::run(Duration::from_secs(300), move |w| {
         let (_server, a) = one_mount(w);
-        let local = w.folder("local");
+        let local = w.subdirectory("local");
         let mut answers = 0;
         let (mut wrong, mut differ) = (Vec::new(), 0);
         for (name, group) in groups {
             let [here, there] = [&local, &a.path().to_path_buf()].map(|side| {
-                let folder = side.join(name);
-                std::fs::create_dir(&folder).unwrap();
+                let work_dir = side.join(name);
+                std::fs::create_dir(&work_dir).unwrap();
                 let mut answers = CallResults::default();
-                group(&folder, &mut answers);
+                group(&work_dir, &mut answers);
                 answers.0
             });
             assert_eq!(here.len(), there.len(), "{name}: the result counts differ");

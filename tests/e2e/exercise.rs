@@ -26,9 +26,9 @@ fn play(folders: &[&Path], shape: Shape, random: rand::rngs::StdRng, operations:
 #[test]
 fn exercise_holds_on_a_local_disk() {
     world::run(Duration::from_secs(120), |w| {
-        let folder = w.folder("local");
+        let work_dir = w.subdirectory("local");
         let shape = Shape { direct: false, ..SMALL };
-        play(&[&folder, &folder, &folder], shape, w.random(1), 2_000);
+        play(&[&work_dir, &work_dir, &work_dir], shape, w.random(1), 2_000);
         w.say("2000 operations on a local disk, all match the image");
     });
 }

@@ -80,7 +80,7 @@ fn command_uploads_several_files_over_a_slow_uplink() {
         let (network, hosts) = Network::new(w, 2);
         let server = w.server_builder().on(&hosts[0]).start();
         network.throttle(&hosts[0], "128kbit", "1s");
-        let (bytes, source) = (random_bytes(w), w.folder("source"));
+        let (bytes, source) = (random_bytes(w), w.subdirectory("source"));
         let parts = || bytes.chunks(SLOW_BYTES / 3 + 1).enumerate();
         parts().for_each(|(n, part)| fs::write(source.join(n.to_string()), part).unwrap());
         dfs(&hosts[1], &server, &["put", source.to_str().unwrap(), "/copy"]);
@@ -124,7 +124,7 @@ fn clone_of_a_running_mount_gets_its_own_session() {
         let first = w.mount(&server, "first");
         let mut held = File::create(first.at("lock")).unwrap();
         held.lock().unwrap();
-        let cache = w.folder("cloned");
+        let cache = w.subdirectory("cloned");
         fs::copy(first.cache().join("uuid"), cache.join("uuid")).unwrap();
         let mut clone = w.mount_builder(&server, "clone").cache(&cache).start();
         let is_refused = File::open(clone.at("lock")).unwrap().try_lock().is_err();

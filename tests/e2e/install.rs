@@ -3,9 +3,9 @@
 //! The tests run in a private mount namespace and write to overlays, so the machine's /sbin, /etc
 //! and /usr/local are not modified.
 
-use dfs_tests::cover::SystemOverlay;
 use dfs_tests::process::Process;
 use dfs_tests::server::Server;
+use dfs_tests::system_overlay::SystemOverlay;
 use dfs_tests::world::World;
 use dfs_tests::{fusectl, programs, shell, sys, wait, world};
 use nix::libc;
@@ -41,10 +41,11 @@ impl System {
     fn covered(w: &World) -> System {
         dfs_fixtures::require_program("fusermount3");
         let system = System {
-            covers: ["/usr/local", "/sbin"].map(|folder| SystemOverlay::over(w, folder)),
+            covers: ["/usr/local", "/sbin"].map(|work_dir| SystemOverlay::over(w, work_dir)),
             script: programs::workspace().join("scripts/install"),
             open: PathBuf::from("/mnt"),
-            _others: ["/etc", "/mnt", "/var/cache"].map(|folder| SystemOverlay::over(w, folder)),
+            _others: ["/etc", "/mnt", "/var/cache"]
+                .map(|work_dir| SystemOverlay::over(w, work_dir)),
         };
         // Hide any existing installation, so that it cannot stand in for the one under test.
         shell::script(STEP, w.dir(), HIDE_INSTALLATION);
@@ -86,7 +87,7 @@ struct Point {
 }
 
 fn point(w: &World, name: &str) -> Point {
-    let path = w.folder(name).canonicalize().unwrap();
+    let path = w.subdirectory(name).canonicalize().unwrap();
     w.left().mount(&path);
     let cache = w.dir().join(format!("cache-{name}"));
     Point { path, options: format!("cache={},cache_size=1g", cache.display()) }

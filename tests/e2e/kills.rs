@@ -2,17 +2,17 @@
 //! hangs.
 
 mod acknowledged;
-mod answered;
-mod behind;
+mod buffered_writes;
 mod client;
 mod closed;
 mod early;
-mod made;
-mod named;
+mod new_directories;
+mod new_names;
 mod notifying;
 mod power;
 mod refused;
 mod relaxed;
+mod scenario;
 mod unflushed;
 
 use acknowledged::Acknowledged;

@@ -1,10 +1,10 @@
 //! Record locks and flock(2) on two mounts, as on ext4.
 
 mod model;
+mod persistent;
 mod processes;
 mod queries;
 mod random;
-mod standing;
 mod worker;
 
 use dfs_proto::v1::LockKind;
@@ -35,7 +35,7 @@ fn open(path: &Path) -> File {
 fn locks_of_random_calls_equal_those_of_ext4() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let local = w.folder("local");
+        let local = w.subdirectory("local");
         let mut game = random::PageWriter::new([&local, &local], [a.path(), b.path()], w.random(1));
         let steps = sizes::lock_calls();
         for number in 0..steps {
@@ -190,7 +190,7 @@ fn locks_are_released_with_the_descriptor_the_process_and_the_mount() {
 fn locks_of_random_processes_equal_those_of_ext4() {
     world::run(Duration::from_secs(3600), |w| {
         let (server, a, b) = w.two_mounts();
-        let (local, out) = (w.folder("local"), w.folder("out"));
+        let (local, out) = (w.subdirectory("local"), w.subdirectory("out"));
         let mut play = processes::ProcessLockComparison::new(
             &server,
             &local,
@@ -221,7 +221,7 @@ fn locks_are_granted_to_all_waiters_in_turn() {
         for number in 0..6 {
             let file = [&a, &b][number % 2].at("f");
             let mut worker = Worker::start(&[file], &w.dir().join(format!("out-{number}")));
-            worker.tell(WHOLE);
+            worker.send_order(WHOLE);
             worker.waits("a queued worker");
             line.push_back(worker);
         }
@@ -241,7 +241,7 @@ fn locks_are_granted_to_all_waiters_in_turn() {
             match served % 2 {
                 0 => worker.kill(),
                 _ => {
-                    worker.tell(Order::Close { file: 0 });
+                    worker.send_order(Order::Close { file: 0 });
                     assert_eq!(worker.answer("a close"), 0);
                 }
             }
@@ -267,12 +267,12 @@ fn locks_are_listed_with_their_holders() {
                 len: 4,
             },
         ] {
-            worker.tell(order);
+            worker.send_order(order);
             assert_eq!(worker.answer("a lock"), 0);
         }
         random::lock(&file, libc::F_RDLCK, 100, 0).unwrap();
         let mut waiter = Worker::start(&[b.at("f")], &w.dir().join("out-b"));
-        waiter.tell(WHOLE);
+        waiter.send_order(WHOLE);
         waiter.waits("a lock that is held");
         let listed = wait::until(STEP, "all are listed", || {
             Some(admin::locks(&server)).filter(|listed| listed.len() == 4)
@@ -327,18 +327,18 @@ fn locks_that_cross_on_two_mounts_are_a_deadlock() {
             command.stdout(File::create(out).unwrap());
             Running::start_with_input(command)
         };
-        let said = |out: &Path| std::fs::read_to_string(out).unwrap();
+        let replies = |out: &Path| std::fs::read_to_string(out).unwrap();
         let mut one = start(a.at("f"), a.at("g"), &out_a);
         let mut two = start(b.at("g"), b.at("f"), &out_b);
         for out in [&out_a, &out_b] {
-            wait::until_true(STEP, "the first locks", || said(out) == "one\n");
+            wait::until_true(STEP, "the first locks", || replies(out) == "one\n");
         }
         one.input("\n");
         two.input("\n");
         // One process gets EDEADLK and exits. The other then holds both locks.
         one.end_within(STEP);
         two.end_within(STEP);
-        let mut ends = [said(&out_a), said(&out_b)];
+        let mut ends = [replies(&out_a), replies(&out_b)];
         ends.sort();
         assert_eq!(ends, [format!("one\n{}\n", libc::EDEADLK), "one\nboth\n".to_owned()]);
     });

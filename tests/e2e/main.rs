@@ -1,6 +1,5 @@
 //! End-to-end tests with real servers, daemons and kernel mounts. The harness is `dfs_tests`.
 
-mod asked;
 mod backup;
 mod budgets;
 mod cache;
@@ -12,7 +11,6 @@ mod data;
 mod edges;
 mod exercise;
 mod garbage;
-mod gone;
 mod growth;
 mod history;
 mod hosts;
@@ -23,6 +21,7 @@ mod libraries;
 mod locks;
 mod mistakes;
 mod model;
+mod mount_queries;
 mod names;
 mod options;
 mod permissions;
@@ -32,6 +31,7 @@ mod quotas;
 mod restores;
 mod secured;
 mod server;
+mod server_outages;
 mod sharing;
 mod space;
 mod strict;

@@ -133,7 +133,7 @@ fn run(cells: Vec<Cell>) {
 }
 
 fn passes(w: &World, cell: Cell) -> bool {
-    let (dir, started) = (w.folder(&cell.to_string().replace('/', "-")), Instant::now());
+    let (dir, started) = (w.subdirectory(&cell.to_string().replace('/', "-")), Instant::now());
     let result = catch_unwind(AssertUnwindSafe(|| match cell {
         Cell::Mistake(layout, State::Backup, mistake) => backups::run(w, &dir, layout, mistake),
         Cell::Mistake(layout, state @ (State::SyncJournal | State::SyncedDirectory), mistake) => {

@@ -149,7 +149,7 @@ impl Run {
 
 fn compare_with_model(stream: u64) {
     world::run(Duration::from_secs(600), move |w| {
-        let (server, local) = (w.server(), w.folder("model"));
+        let (server, local) = (w.server(), w.subdirectory("model"));
         let cache = format!("cache_size={}m", sizes::CACHE_MIB);
         let mounts = ["a", "b"].map(|name| w.mount_builder(&server, name).option(&cache).start());
         let sides = [0, 1].map(|mount| Side::new(mounts[mount].path(), false));

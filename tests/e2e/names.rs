@@ -241,8 +241,8 @@ fn names_listing_is_cached_by_the_kernel_until_a_change() {
         std::fs::create_dir(a.at("d")).unwrap();
         let mut want: Vec<String> = (0..500).map(|n| format!("f{n:03}")).collect();
         want.iter().for_each(|name| std::fs::write(a.at("d").join(name), b"x").unwrap());
-        let folder = File::open(a.at("d")).unwrap();
-        let mut open = Dir::read_from(&folder).unwrap();
+        let work_dir = File::open(a.at("d")).unwrap();
+        let mut open = Dir::read_from(&work_dir).unwrap();
         let mut list = move || {
             open.rewind();
             let names =
@@ -344,9 +344,9 @@ fn regression_working_directory_follows_a_rename_elsewhere() {
             let begun = Instant::now();
             std::fs::rename(b.at(from), b.at(to)).unwrap();
             if begun.elapsed() >= WAITS {
-                wait::until_true(Duration::from_secs(20), now, || program.folder() == a.at(now));
+                wait::until_true(Duration::from_secs(20), now, || program.work_dir() == a.at(now));
             }
-            assert_eq!(program.folder(), a.at(now), "{from} is {to}");
+            assert_eq!(program.work_dir(), a.at(now), "{from} is {to}");
         }
     });
 }
@@ -368,7 +368,7 @@ fn regression_working_directory_follows_a_move_out_of_a_busy_directory() {
             wait::until_true(
                 Duration::from_secs(20),
                 "the working directory to follow the move",
-                || program.folder() == a.at(to),
+                || program.work_dir() == a.at(to),
             );
         }
     });

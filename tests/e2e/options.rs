@@ -109,7 +109,7 @@ fn options_cache_of_a_live_mount_is_rejected_immediately() {
 fn options_cache_is_taken_over_from_an_exiting_daemon() {
     world::run(LIMIT, |w| {
         let server = w.server();
-        let (one, two) = (w.folder("one"), w.folder("two"));
+        let (one, two) = (w.subdirectory("one"), w.subdirectory("two"));
         let cache = w.dir().join("cache");
         w.left().mount(&one);
         w.left().mount(&two);
@@ -242,13 +242,17 @@ fn options_unix_socket_and_subtree_can_be_mounted() {
 fn regression_daemon_leaves_the_callers_process_group_only_after_mounting() {
     world::run(LIMIT, |w| {
         let server = w.server();
-        let (mountpoint, log) = (w.folder("mnt"), w.dir().join("fuse.log"));
+        let (mountpoint, log) = (w.subdirectory("mnt"), w.dir().join("fuse.log"));
         w.left().mount(&mountpoint);
         // The daemon cannot get as far as mounting until the server resumes.
         server.process().stop();
         let mut command = Command::new(programs::ours("dfs-fuse"));
         command.arg(server.source()).arg(&mountpoint).arg("-o");
-        command.arg(format!("cache={},log_file={}", w.folder("cache").display(), log.display()));
+        command.arg(format!(
+            "cache={},log_file={}",
+            w.subdirectory("cache").display(),
+            log.display()
+        ));
         let mut helper = shell::Running::start(command);
         wait::until_true(LIMIT, "the daemon's log", || log.exists());
         let daemon = Process::running(helper.pid()).unwrap().children()[0];

@@ -40,8 +40,8 @@ fn acl_of(random: &mut StdRng, uids: Range<u32>, gids: Range<u32>) -> Vec<Entry>
 
 /// Lets every user enter these directories and create files in them.
 pub fn open_to_all(folders: &[&Path]) {
-    for folder in folders {
-        std::fs::set_permissions(folder, Permissions::from_mode(0o777)).unwrap();
+    for work_dir in folders {
+        std::fs::set_permissions(work_dir, Permissions::from_mode(0o777)).unwrap();
     }
 }
 
@@ -49,7 +49,7 @@ pub fn open_to_all(folders: &[&Path]) {
 fn permissions_of_random_calls_equal_those_of_ext4() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let local = w.folder("local");
+        let local = w.subdirectory("local");
         open_to_all(&[w.dir(), &local, a.path()]);
         let mut random = w.random(1);
         let (steps, mut done) = (sizes::permission_calls(), 0);

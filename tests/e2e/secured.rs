@@ -116,7 +116,7 @@ fn user_owns_the_same_files_regardless_of_the_local_uid() {
         shell::script(LIMIT, host.path(), prepare);
 
         let (here, line) =
-            (w.folder("client"), administer(server.data(), "invite user --as daemon"));
+            (w.subdirectory("client"), administer(server.data(), "invite user --as daemon"));
         std::os::unix::fs::chown(&here, Some(65534), Some(65534)).unwrap();
         // Make /dev/fuse accessible to all in this namespace; some machines restrict it to root.
         let device = "mknod fuse c 10 229; chmod 666 fuse; mount --bind fuse /dev/fuse

@@ -208,10 +208,10 @@ fn sharing_reader_keeps_its_working_directory_and_follows_a_move() {
         command.arg("1000").current_dir(reader.at("t/d0"));
         let program = shell::Running::start(command);
         take_over(&server, &writer);
-        assert_eq!(program.folder(), reader.at("t/d0"));
+        assert_eq!(program.work_dir(), reader.at("t/d0"));
         fs::rename(writer.at("t/d0"), writer.at("t/moved")).unwrap();
         // The rename waits only briefly for the other mount's lookup.
-        wait::until_true(LIMIT, "the new path", || program.folder() == reader.at("t/moved"));
+        wait::until_true(LIMIT, "the new path", || program.work_dir() == reader.at("t/moved"));
     });
 }
 

@@ -3,8 +3,8 @@
 //! it replaced or removed it.
 
 mod hosts;
-mod line;
 mod machine;
+mod proxy;
 mod rollback;
 mod rules;
 mod versions;
@@ -15,8 +15,8 @@ use dfs_tests::server::Server;
 use dfs_tests::shell::{self, Running};
 use dfs_tests::world::World;
 use dfs_tests::{programs, sizes, sys, world};
-use line::Line;
 use nix::sys::signal::Signal;
+use proxy::Line;
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -51,15 +51,15 @@ fn sync_converges_and_loses_nothing() {
     world::run(Duration::from_secs(200), |w| {
         let server = w.server();
         let mount = w.mount(&server, "m");
-        for folder in ["tree", "yard"] {
-            std::fs::create_dir(mount.at(folder)).unwrap();
+        for work_dir in ["tree", "yard"] {
+            std::fs::create_dir(mount.at(work_dir)).unwrap();
         }
-        w.folder("yard");
+        w.subdirectory("yard");
         let line = Line::to(server.address());
         let mut synced =
             SyncSetup { world: w, server: &server, mount: &mount, line, daemons: vec![] };
         for dir in 0..DIRS {
-            w.folder(&format!("dir{dir}"));
+            w.subdirectory(&format!("dir{dir}"));
             let daemon = synced.daemon(dir);
             synced.daemons.push(daemon);
         }

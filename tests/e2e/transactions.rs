@@ -33,10 +33,10 @@ fn acl_of(path: &Path, kind: &str) -> Option<Vec<u8>> {
 
 /// Runs a script in a mount.
 fn run(mount: &Mount, script: &str) -> Output {
-    let (dfs, folder) =
+    let (dfs, work_dir) =
         (programs::ours("dfs"), mount.path().parent().expect("a mount has a parent directory"));
-    let (dfs, folder) = (dfs.display(), folder.display());
-    let line = format!("TMPDIR='{folder}' '{dfs}' txn run sh -ec '{script}'");
+    let (dfs, work_dir) = (dfs.display(), work_dir.display());
+    let line = format!("TMPDIR='{work_dir}' '{dfs}' txn run sh -ec '{script}'");
     shell::try_script(STEP, mount.path(), &line)
 }
 
@@ -44,7 +44,7 @@ fn run(mount: &Mount, script: &str) -> Output {
 /// overlay itself, as in many containers.
 fn require_overlayfs(w: &World) {
     let [lower, upper, work, merged] =
-        ["lower", "upper", "work", "merged"].map(|name| w.folder(&format!("probe/{name}")));
+        ["lower", "upper", "work", "merged"].map(|name| w.subdirectory(&format!("probe/{name}")));
     let [lower, upper, work] = [&lower, &upper, &work].map(|path| path.display());
     let options = format!("lowerdir={lower},upperdir={upper},workdir={work}");
     let kind = Some("overlay");
@@ -57,7 +57,7 @@ fn require_overlayfs(w: &World) {
 /// user other than root gets the FUSE overlay; with 600, overlayfs.
 fn set_fuse_mode(w: &World, mode: &str) {
     let script = format!("mknod -m {mode} fuse c 10 229; mount --bind fuse /dev/fuse");
-    shell::script(STEP, &w.folder(&format!("device-{mode}")), &script);
+    shell::script(STEP, &w.subdirectory(&format!("device-{mode}")), &script);
 }
 
 /// Returns a script that writes `number` to all files, recreating some. File 1 is written last.
@@ -234,7 +234,7 @@ fn run_with_other(
     user: &str,
     (command, other): (&str, &str),
 ) -> (Output, String) {
-    let tools = w.folder("tools");
+    let tools = w.subdirectory("tools");
     let (tools, there) = (tools.display(), b.at("t"));
     let prepare = format!(
         "cp -n '{}' '{tools}/dfs'; chmod 1777 '{tools}'; rm -rf t '{tools}/seen'; mkdir t; \
@@ -256,7 +256,7 @@ fn run_with_other(
 /// The listing of [`TREE`] on a local disk after a script.
 fn on_local_disk(w: &World, script: &str) -> String {
     let text = format!("rm -rf t; mkdir t; cd t; {TREE}\n{script}\n{LISTING}");
-    shell::script(STEP, &w.folder("local"), &text)
+    shell::script(STEP, &w.subdirectory("local"), &text)
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn conflicts_are_found_across_a_restart_of_the_server() {
         for (other, code) in [("echo 1 > spare/new", 0), ("mv page new", 1), ("chmod 600 page", 1)]
         {
             shell::script(STEP, a.path(), &format!("rm -rf ./*; {TREE}"));
-            let gate = w.folder(&format!("gate {other}").replace('/', " "));
+            let gate = w.subdirectory(&format!("gate {other}").replace('/', " "));
             let (at, runs) = (gate.display(), a.clone());
             let script = format!(
                 "sed -i s/p/q/ page; cd \"{at}\"; : > ready; until test -e go; do sleep 0.05; done"
@@ -409,7 +409,7 @@ fn regression_directory_moved_without_root_keeps_its_contents_and_attributes() {
         let (_server, a, b) = w.two_mounts();
         require_overlayfs(w);
         set_fuse_mode(w, "600");
-        let (tools, dfs) = (w.folder("tools"), programs::ours("dfs"));
+        let (tools, dfs) = (w.subdirectory("tools"), programs::ours("dfs"));
         let (tools, dfs) = (tools.display(), dfs.display());
         let prepare = format!(
             "cp '{dfs}' '{tools}'; chmod 1777 '{tools}'; mkdir t; chown 65534:65534 t; cd t
@@ -452,7 +452,7 @@ fn regression_relative_path_in_a_mount_never_means_the_root() {
             shell::script(STEP, a.path(), &format!("mkdir -p build p/build; cd p; {line}"));
             assert!(b.at("build").exists() && !b.at("p/build").exists(), "{line}");
         }
-        let other_server = w.server_builder().data(&w.folder("other-data")).start();
+        let other_server = w.server_builder().data(&w.subdirectory("other-data")).start();
         let unrelated = w.mount(&other_server, "unrelated");
         let line = format!("mkdir d; cd d; DFS_SERVER='{named}' '{dfs}' ls");
         assert_eq!(shell::script(STEP, unrelated.path(), &line), "build\np\n");
@@ -466,7 +466,7 @@ fn special_files_on_the_server_are_moved_but_not_copied_or_overwritten() {
     world::run(LIMIT, |w| {
         let server = w.server();
         let a = w.mount(&server, "a");
-        let (dfs, local) = (programs::ours("dfs"), w.folder("local"));
+        let (dfs, local) = (programs::ours("dfs"), w.subdirectory("local"));
         let (dfs, local) = (dfs.display(), local.display());
         shell::script(STEP, a.path(), "mkfifo pipe; echo data > f");
         for line in ["cp pipe f", "cp f pipe", "put f pipe", &format!("get pipe '{local}'")] {

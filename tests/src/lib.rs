@@ -7,7 +7,6 @@
 
 pub mod admin;
 pub mod budget;
-pub mod cover;
 pub mod disk;
 pub mod fusectl;
 mod isolated;
@@ -16,9 +15,9 @@ pub mod logs;
 pub mod mapping;
 pub mod mount;
 pub mod network;
-pub mod person;
 pub mod process;
 pub mod programs;
+pub mod raw_calls;
 pub mod realtime;
 pub mod register;
 pub mod relay;
@@ -28,9 +27,10 @@ pub mod server;
 pub mod shell;
 pub mod sizes;
 pub mod sys;
+pub mod system_overlay;
 pub mod terminal;
+pub mod test_user;
 pub mod tree;
-pub mod unwrapped;
 pub mod wait;
 pub mod world;
 

@@ -16,7 +16,7 @@ const OWN_NAMES: u32 = 6;
 /// One of several processes that contend for a directory. Its private names must behave as if it
 /// were alone, and operations on shared names may fail only in ways that a race explains.
 pub struct Contender<'a> {
-    folder: &'a Path,
+    work_dir: &'a Path,
     id: u32,
     random: StdRng,
     own: BTreeSet<String>,
@@ -24,10 +24,10 @@ pub struct Contender<'a> {
 }
 
 impl<'a> Contender<'a> {
-    /// Creates contender number `id` for `folder`.
-    pub fn new(folder: &'a Path, id: u32, seed: u64) -> Contender<'a> {
+    /// Creates contender number `id` for `work_dir`.
+    pub fn new(work_dir: &'a Path, id: u32, seed: u64) -> Contender<'a> {
         let random = StdRng::seed_from_u64(seed.wrapping_add(u64::from(id)));
-        Contender { folder, id, random, own: BTreeSet::new(), operations: 0 }
+        Contender { work_dir, id, random, own: BTreeSet::new(), operations: 0 }
     }
 
     /// Runs for `time`. Returns the number of operations, or the first violation.
@@ -46,7 +46,7 @@ impl<'a> Contender<'a> {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.work_dir.join(name)
     }
 
     fn own_name(&mut self) -> Result<(), String> {
@@ -88,7 +88,7 @@ impl<'a> Contender<'a> {
 
     /// Checks that a listing has no duplicates and shows exactly this process's private names.
     fn list(&mut self) -> Result<(), String> {
-        let names = crate::sys::names(self.folder).map_err(|e| format!("list: {e}"))?;
+        let names = crate::sys::names(self.work_dir).map_err(|e| format!("list: {e}"))?;
         let unique: BTreeSet<&String> = names.iter().collect();
         if unique.len() != names.len() {
             return Err(format!("a name is listed twice: {names:?}"));

@@ -5,7 +5,7 @@
 //! for 5 s. Deadlines of seconds need only [`keep_in_memory`]. Shorter ones also need [`Realtime`].
 
 use crate::process::Process;
-use crate::unwrapped::set_realtime;
+use crate::raw_calls::set_realtime;
 use crate::world::World;
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;

@@ -31,18 +31,18 @@ pub fn output_within(limit: Duration, mut command: Command) -> Output {
     Output { status, stdout: read(&out), stderr: read(&err) }
 }
 
-/// Runs a shell script in `folder` and returns its output. Panics unless it succeeds in time.
-pub fn script(limit: Duration, folder: &Path, text: &str) -> String {
-    let output = try_script(limit, folder, text);
+/// Runs a shell script in `work_dir` and returns its output. Panics unless it succeeds in time.
+pub fn script(limit: Duration, work_dir: &Path, text: &str) -> String {
+    let output = try_script(limit, work_dir, text);
     assert!(output.status.success(), "{text}: {}", describe(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Like [`script`], but accepts any exit status. The script itself changes into the directory, so
 /// that a hung mount cannot block the test process.
-pub fn try_script(limit: Duration, folder: &Path, text: &str) -> Output {
+pub fn try_script(limit: Duration, work_dir: &Path, text: &str) -> Output {
     let mut command = Command::new("sh");
-    command.args(["-ec", &format!("cd \"$0\"\n{text}")]).arg(folder);
+    command.args(["-ec", &format!("cd \"$0\"\n{text}")]).arg(work_dir);
     // The user's git configuration and default server must not affect the test.
     command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_SYSTEM", "/dev/null");
     command.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", "core.excludesFile");
@@ -89,7 +89,7 @@ impl Running {
     }
 
     /// Returns its working directory. A removed directory ends in ` (deleted)`.
-    pub fn folder(&self) -> std::path::PathBuf {
+    pub fn work_dir(&self) -> std::path::PathBuf {
         std::fs::read_link(format!("/proc/{}/cwd", self.pid())).expect("it runs")
     }
 

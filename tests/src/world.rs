@@ -128,7 +128,7 @@ impl World {
     }
 
     /// Creates a subdirectory of the test's directory.
-    pub fn folder(&self, name: &str) -> PathBuf {
+    pub fn subdirectory(&self, name: &str) -> PathBuf {
         let path = self.dir().join(name);
         std::fs::create_dir_all(&path).expect("cannot create a directory");
         path
@@ -136,7 +136,7 @@ impl World {
 
     /// Mounts a tmpfs of `mib` MiB in the test's directory. It is unmounted when the test ends.
     pub fn small_disk(&self, name: &str, mib: u64) -> PathBuf {
-        let path = self.folder(name).canonicalize().expect("it was just made");
+        let path = self.subdirectory(name).canonicalize().expect("it was just made");
         self.left.mount(&path);
         let (kind, size) = (Some("tmpfs"), format!("size={mib}m"));
         mount(kind, &path, kind, MsFlags::empty(), Some(&size[..])).expect("cannot mount a tmpfs");

@@ -10,22 +10,22 @@ use std::collections::BTreeSet;
 struct Table {
     letter: char,
     rows: u32,
-    folder: &'static str,
+    work_dir: &'static str,
     /// Rows that are not implemented, each with the page that explains why.
     dropped: &'static [(u32, &'static str)],
 }
 
 const TABLES: &[Table] = &[
-    Table { letter: 'S', rows: 15, folder: "crates/core/src/session/", dropped: &[] },
-    Table { letter: 'K', rows: 18, folder: "crates/core/src/grant/", dropped: &[] },
+    Table { letter: 'S', rows: 15, work_dir: "crates/core/src/session/", dropped: &[] },
+    Table { letter: 'K', rows: 18, work_dir: "crates/core/src/grant/", dropped: &[] },
     Table {
         letter: 'H',
         rows: 12,
-        folder: "crates/core/src/callback/",
+        work_dir: "crates/core/src/callback/",
         dropped: &[(6, "docs/internals/design/kernel.md")],
     },
     // Numbered in the module, in the order of table 9.4.
-    Table { letter: 'I', rows: 12, folder: "crates/core/src/inode_state/", dropped: &[] },
+    Table { letter: 'I', rows: 12, work_dir: "crates/core/src/inode_state/", dropped: &[] },
 ];
 
 #[test]
@@ -34,7 +34,7 @@ fn rows_have_a_branch_and_a_test() {
     let tests = source::test_files(&all);
     let mut findings = Vec::new();
     for table in TABLES {
-        let machine = || all.iter().filter(|f| f.path.starts_with(table.folder));
+        let machine = || all.iter().filter(|f| f.path.starts_with(table.work_dir));
         let is_test = |file: &&File| tests.contains(&file.path.as_str());
         let branches: BTreeSet<u32> = machine()
             .filter(|file| !is_test(file))
@@ -89,7 +89,7 @@ impl Table {
         let missing = expected.difference(found).map(|row| (row, "in no"));
         let unknown = found.difference(&expected).map(|row| (row, "not in the table, but in a"));
         let say = |(row, what): (&u32, &str)| {
-            format!("{}{row}: {what} {place} in {}", self.letter, self.folder)
+            format!("{}{row}: {what} {place} in {}", self.letter, self.work_dir)
         };
         missing.chain(unknown).map(say).collect()
     }
@@ -97,7 +97,7 @@ impl Table {
 
 #[test]
 fn rows_missing_and_unknown_are_found() {
-    let table = Table { letter: 'K', rows: 3, folder: "x/", dropped: &[(2, "why")] };
+    let table = Table { letter: 'K', rows: 3, work_dir: "x/", dropped: &[(2, "why")] };
     assert_eq!(table.mentions("// K1, K12: aK3 K3x K"), [1, 12]);
     assert_eq!(table.named("k1_and_k3_or_k"), [1, 3]);
     assert_eq!(table.compare("place", &[1, 3].into()), [""; 0]);

@@ -198,8 +198,7 @@ fn certificate_is_refreshed_when_due_and_kept_on_failure() {
         answers.send(made.ok_or_else(|| failed("no more"))).unwrap();
     }
     let asked = Mutex::new(asked);
-    let present =
-        CurrentCertificate::new(move || asked.lock().unwrap().try_recv().unwrap()).unwrap();
+    let present = CurrentCertificate::new(move || asked.lock().try_recv().unwrap()).unwrap();
     let (second, kept, same) = (present.get(), present.get(), present.get());
     assert!(Arc::ptr_eq(&second, &kept) && Arc::ptr_eq(&kept, &same), "the retry is delayed");
 }

@@ -50,6 +50,7 @@ use crate::clock::Clock;
 use crate::storage::metadata::records::Point;
 use crate::storage::metadata::{Batch, Durability, MetaStore};
 use crate::storage::objects::Objects;
+use crate::tasks::Tasks;
 use catalog::Catalog;
 use coherence::Coherence;
 use coherence::changes::Changes;
@@ -197,6 +198,10 @@ pub struct NameServer {
 }
 
 impl NameServer {
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.state.tasks
+    }
+
     /// Converts the caller of a request from its wire form, applying root squash.
     pub fn caller(&self, caller: &v1::Caller) -> Caller {
         let who = self.effective_credentials(dfs_proto::convert::credentials_from(caller));

@@ -46,7 +46,7 @@ impl Paths {
         (size, block): (u64, u64),
         client: &mut impl ResumableSource,
     ) -> Result<Attr> {
-        let (interrupted, tasks) = (&self.server.uploads.interrupted, &self.server.state.tasks);
+        let (interrupted, tasks) = (&self.server.uploads.interrupted, self.server.tasks());
         let (uid, root) = (user.who.uid, user.who.reach.root);
         let destination = Destination { uid, root, place: place.clone() };
         let mut attempt = interrupted.begin(&destination, &user.client).await;

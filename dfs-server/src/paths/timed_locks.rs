@@ -101,7 +101,7 @@ impl Paths {
         let token = self.locks.table().take(now, number, whose, term, Arc::new(lease))?;
         let (server, locks) = (self.server.clone(), self.locks.clone());
         // The task ends with the lock.
-        self.server.state.tasks.spawn("lock expiry", async move {
+        self.server.tasks().spawn("lock expiry", async move {
             while let Some((_, ends)) = { locks.table().term(token) } {
                 tokio::time::sleep(ends.since(server.clock.now())).await;
                 // Release their leases after unlocking the table.

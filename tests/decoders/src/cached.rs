@@ -1,6 +1,6 @@
 //! Decoders for the client's on-disk formats.
 
-use crate::{Decoder, folder, unsealed, wire};
+use crate::{Decoder, unsealed, wire, work_dir};
 use dfs_client::cache::{Cache, Owner, Unsaved};
 use dfs_client::recovered::{Meta, RecoveryArea};
 use dfs_core::range::Range;
@@ -21,8 +21,12 @@ const SIZE: usize = 100_000;
 pub const ROOM: u64 = 1 << 30;
 
 /// Opens a cache that holds `FILE`, filled with sevens, and runs `work` on it.
-pub fn cache(folder: &Path, size: usize, work: impl FnOnce(&Cache) -> Checked<()>) -> Checked<()> {
-    let cache = Cache::open(folder, ROOM)?;
+pub fn cache(
+    work_dir: &Path,
+    size: usize,
+    work: impl FnOnce(&Cache) -> Checked<()>,
+) -> Checked<()> {
+    let cache = Cache::open(work_dir, ROOM)?;
     let file = cache.open_file(FILE, 3, size as u64)?;
     file.fill(3, 0, &vec![7; size])?;
     file.set_owner(Owner { fence: Fence(5), path: b"/a/b".to_vec(), uid: 1000 })?;
@@ -30,11 +34,11 @@ pub fn cache(folder: &Path, size: usize, work: impl FnOnce(&Cache) -> Checked<()
 }
 
 fn file_of(size: usize, path: &str, work: impl FnOnce(&Cache) -> Checked<()>) -> Vec<u8> {
-    let (folder, mut bytes) = (folder(), Vec::new());
-    let worked = cache(folder.path(), size, |cache| {
+    let (work_dir, mut bytes) = (work_dir(), Vec::new());
+    let worked = cache(work_dir.path(), size, |cache| {
         work(cache)?;
         // Read while the cache is open, because closing it removes some files.
-        bytes = std::fs::read(folder.path().join(path)).expect("it is there");
+        bytes = std::fs::read(work_dir.path().join(path)).expect("it is there");
         Ok(())
     });
     worked.expect("there is room");
@@ -52,14 +56,14 @@ fn work(cache: &Cache) -> Checked<()> {
 
 /// Opens a cache with these files twice and checks that both find the same unsaved data.
 fn unsaved(files: [(&str, &[u8]); 3]) -> Result<Vec<Unsaved>, String> {
-    let folder = folder();
+    let work_dir = work_dir();
     for (path, bytes) in files {
-        let path = folder.path().join(path);
+        let path = work_dir.path().join(path);
         std::fs::create_dir_all(path.parent().expect("it has a folder")).expect("there is room");
         std::fs::write(path, bytes).expect("there is room");
     }
     let look = || -> Checked<Vec<Unsaved>> {
-        let cache = Cache::open(folder.path(), ROOM)?;
+        let cache = Cache::open(work_dir.path(), ROOM)?;
         if let Some(file) = cache.get(FILE)? {
             file.read(Range::new(0, SIZE as u64), &mut Vec::new())?;
         }
@@ -156,8 +160,8 @@ pub const DEFERRED: Decoder = Decoder {
         vec![deferred(&[commit.clone(), CommitReq { ino: 9, ..commit }])]
     },
     read: |input| {
-        let folder = folder();
-        let path = folder.path().join("deferred");
+        let work_dir = work_dir();
+        let path = work_dir.path().join("deferred");
         std::fs::write(&path, input).expect("there is room");
         let left = dfs_client::left_by_earlier(&path).map_err(|error| error.to_string())?;
         Ok(deferred(&left))
@@ -177,9 +181,9 @@ pub const DEFERRED: Decoder = Decoder {
 pub const MANIFEST: Decoder = Decoder {
     name: "manifest",
     samples: || {
-        let (folder, recovered) = (folder(), folder());
+        let (work_dir, recovered) = (work_dir(), work_dir());
         let mut text = Vec::new();
-        let saved = cache(folder.path(), SIZE, |cache| {
+        let saved = cache(work_dir.path(), SIZE, |cache| {
             work(cache)?;
             let area = RecoveryArea::open(recovered.path(), ROOM, Duration::ZERO)?;
             let (path, reason) = (b"/a\n\xff".to_vec(), "the file is gone".to_owned());
@@ -193,9 +197,10 @@ pub const MANIFEST: Decoder = Decoder {
         vec![text]
     },
     read: |input| {
-        let folder = folder();
-        std::fs::write(folder.path().join("a.txt"), input).expect("there is room");
-        let entry = RecoveryArea::of(folder.path()).get("a").map_err(|error| error.to_string())?;
+        let work_dir = work_dir();
+        std::fs::write(work_dir.path().join("a.txt"), input).expect("there is room");
+        let entry =
+            RecoveryArea::of(work_dir.path()).get("a").map_err(|error| error.to_string())?;
         assert_eq!(entry.name, "a");
         Ok(input.to_vec())
     },

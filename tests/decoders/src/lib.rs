@@ -85,7 +85,7 @@ impl Decoder {
 fn unsealed(_: &mut [u8]) {}
 
 /// Creates a temporary directory for one input, in memory if possible.
-fn folder() -> tempfile::TempDir {
+fn work_dir() -> tempfile::TempDir {
     let made = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     made.expect("cannot create a temporary directory")
 }

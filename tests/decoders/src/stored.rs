@@ -1,6 +1,6 @@
 //! Decoders for the server's on-disk formats.
 
-use crate::{Decoder, folder, unsealed, wire};
+use crate::{Decoder, unsealed, wire, work_dir};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::name::Name;
@@ -39,34 +39,34 @@ pub const ANSWER: Decoder = Decoder {
 const LOG_FILE: &str = "meta.log-a";
 const OTHER_FILE: &str = "meta.log-b";
 
-fn open_log(folder: &Path) -> Checked<Logged<MemoryStore>> {
-    Logged::open(MemoryStore::new(), &folder.join("meta"), 0)
+fn open_log(work_dir: &Path) -> Checked<Logged<MemoryStore>> {
+    Logged::open(MemoryStore::new(), &work_dir.join("meta"), 0)
 }
 
 /// Opens a store that crashed in its first generation, with `log` as that generation's log.
 fn replay(log: &[u8]) -> Checked<Batch> {
-    let folder = folder();
-    let (first, killed) = (open_log(folder.path())?, MemoryStore::new());
+    let work_dir = work_dir();
+    let (first, killed) = (open_log(work_dir.path())?, MemoryStore::new());
     first.raise_epoch()?;
     let mut position = Batch::default();
     for name in ["log.next", "log.open"] {
         position.numbers.extend(first.number(name)?.map(|number| (name.into(), number)));
     }
     killed.commit(killed.epoch()?, Seq(0), &position, Durability::Strict)?;
-    let copy = crate::folder();
-    let previous = std::fs::copy(folder.path().join(OTHER_FILE), copy.path().join(OTHER_FILE));
+    let copy = crate::work_dir();
+    let previous = std::fs::copy(work_dir.path().join(OTHER_FILE), copy.path().join(OTHER_FILE));
     previous.and_then(|_| std::fs::write(copy.path().join(LOG_FILE), log)).expect("there is room");
     rows(&Logged::open(killed, &copy.path().join("meta"), 0)?)
 }
 
 /// Returns the log of a store after these commits.
 fn log_of(batches: &[Batch]) -> Checked<Vec<u8>> {
-    let folder = folder();
-    let store = open_log(folder.path())?;
+    let work_dir = work_dir();
+    let store = open_log(work_dir.path())?;
     for (batch, number) in batches.iter().zip(1..) {
         store.commit(store.epoch()?, Seq(number), batch, Durability::Relaxed)?;
     }
-    Ok(std::fs::read(folder.path().join(LOG_FILE)).expect("it is there"))
+    Ok(std::fs::read(work_dir.path().join(LOG_FILE)).expect("it is there"))
 }
 
 /// Builds a batch with a row of every kind and `len` bytes of inline file data.
@@ -156,12 +156,12 @@ const FOOTER: usize = 64;
 
 /// Returns the object file that stores this data.
 fn object_of(content: &[u8]) -> Checked<Vec<u8>> {
-    let folder = folder();
-    let (store, _) = ObjectStore::open(folder.path(), OBJECTS)?;
+    let work_dir = work_dir();
+    let (store, _) = ObjectStore::open(work_dir.path(), OBJECTS)?;
     let mut writer = store.create(OBJECT_NAME, content.len() as u64)?;
     writer.write(content, crc32c::crc32c(content))?;
     writer.finish()?;
-    Ok(std::fs::read(folder.path().join(ObjectStore::place(OBJECT_NAME))).expect("it is there"))
+    Ok(std::fs::read(work_dir.path().join(ObjectStore::place(OBJECT_NAME))).expect("it is there"))
 }
 
 const OBJECTS: objects::Options = objects::Options { durability: Durability::Relaxed, reserve: 0 };
@@ -174,11 +174,11 @@ pub const OBJECT: Decoder = Decoder {
         contents.map(|content| object_of(&content).expect("there is room")).to_vec()
     },
     read: |input| {
-        let folder = folder();
-        let path = folder.path().join(ObjectStore::place(OBJECT_NAME));
+        let work_dir = work_dir();
+        let path = work_dir.path().join(ObjectStore::place(OBJECT_NAME));
         std::fs::create_dir_all(path.parent().expect("it has folders")).expect("there is room");
         std::fs::write(path, input).expect("there is room");
-        let (store, _) = ObjectStore::open(folder.path(), OBJECTS).map_err(error_text)?;
+        let (store, _) = ObjectStore::open(work_dir.path(), OBJECTS).map_err(error_text)?;
         let len = store.content_len(OBJECT_NAME).map_err(error_text)?;
         let content = store.read(OBJECT_NAME, 0, len.unwrap_or_default()).map_err(error_text)?;
         object_of(&content).map_err(error_text)

@@ -2,7 +2,7 @@
 //!
 //! An input consists of the column index, the value's type and the value's bytes.
 
-use crate::{Decoder, cached, folder, stored, unsealed};
+use crate::{Decoder, cached, stored, unsealed, work_dir};
 use dfs_client::cache::Cache;
 use dfs_core::range::Range;
 use dfs_core::{FsError, Result as Checked, Seq};
@@ -43,11 +43,11 @@ fn changed(
     input: &[u8],
     read: impl FnOnce(&Path) -> Checked<()>,
 ) -> Result<Vec<u8>, String> {
-    let folder = folder();
-    let path = folder.path().join(name);
+    let work_dir = work_dir();
+    let path = work_dir.path().join(name);
     std::fs::write(&path, database).expect("there is room");
     change(&path, input).expect("the database is intact");
-    read(folder.path()).map(|()| input.to_vec()).map_err(|error: FsError| error.to_string())
+    read(work_dir.path()).map(|()| input.to_vec()).map_err(|error: FsError| error.to_string())
 }
 
 /// One no-op input per column.
@@ -62,8 +62,8 @@ pub const METADATA: Decoder = Decoder {
     read: |input| {
         static DATABASE: OnceLock<Vec<u8>> = OnceLock::new();
         let database = DATABASE.get_or_init(|| {
-            let folder = folder();
-            let path = folder.path().join("meta.db");
+            let work_dir = work_dir();
+            let path = work_dir.path().join("meta.db");
             let store = SqliteStore::open(&path).expect("there is room");
             let epoch = store.epoch().expect("a new one has one");
             let batch = stored::batch(300);
@@ -72,8 +72,8 @@ pub const METADATA: Decoder = Decoder {
             drop(store);
             std::fs::read(path).expect("it is there")
         });
-        changed(("meta.db", database), input, |folder| {
-            let store = SqliteStore::open(&folder.join("meta.db"))?;
+        changed(("meta.db", database), input, |work_dir| {
+            let store = SqliteStore::open(&work_dir.join("meta.db"))?;
             store.each_object(&mut |_| {})?;
             stored::rows(&store).map(drop)
         })
@@ -88,13 +88,13 @@ pub const INDEX: Decoder = Decoder {
     read: |input| {
         static DATABASE: OnceLock<Vec<u8>> = OnceLock::new();
         let database = DATABASE.get_or_init(|| {
-            let folder = folder();
-            let kept = cached::cache(folder.path(), 1000, |cache| cache.persist().map(drop));
+            let work_dir = work_dir();
+            let kept = cached::cache(work_dir.path(), 1000, |cache| cache.persist().map(drop));
             kept.expect("there is room");
-            std::fs::read(folder.path().join("index.db")).expect("it is there")
+            std::fs::read(work_dir.path().join("index.db")).expect("it is there")
         });
-        changed(("index.db", database), input, |folder| {
-            let cache = Cache::open(folder, cached::ROOM)?;
+        changed(("index.db", database), input, |work_dir| {
+            let cache = Cache::open(work_dir, cached::ROOM)?;
             for file in cache.list() {
                 if let Some(file) = cache.get(file.ino)? {
                     file.read(Range::new(0, 2000), &mut Vec::new())?;

@@ -2,8 +2,8 @@
 
 use super::{CallResults, Group, KnownDifference};
 use dfs_tests::mapping::{Mapping, Sharing};
-use dfs_tests::person::TestUser;
-use dfs_tests::{shell, sys, unwrapped};
+use dfs_tests::test_user::TestUser;
+use dfs_tests::{raw_calls, shell, sys};
 use nix::libc;
 use rustix::fs::{FallocateFlags, Mode, OFlags, SeekFrom};
 use rustix::io::ReadWriteFlags;
@@ -216,8 +216,8 @@ fn pipes(directory: &Path, answers: &mut CallResults) {
     let bytes: Vec<u8> = (0..50_000u32).map(|number| (number % 251) as u8).collect();
     let (from, to) = (write(&directory.join("from"), &bytes), write(&directory.join("to"), b""));
     let (reader, writer) = std::io::pipe().unwrap();
-    answers.call("splice to a pipe", unwrapped::splice(&from, &writer, 20_000));
-    answers.call("splice from a pipe", unwrapped::splice(&reader, &to, 20_000));
+    answers.call("splice to a pipe", raw_calls::splice(&from, &writer, 20_000));
+    answers.call("splice from a pipe", raw_calls::splice(&reader, &to, 20_000));
     answers.note("same", std::fs::read(directory.join("to")).unwrap() == bytes[..20_000]);
     let (mine, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
     answers
@@ -228,7 +228,7 @@ fn pipes(directory: &Path, answers: &mut CallResults) {
     answers.call("sendfile at the end", rustix::fs::sendfile(&mine, &from, Some(&mut 50_000), 10));
     let appending = sys::open(&directory.join("to"), libc::O_WRONLY | libc::O_APPEND).unwrap();
     (&writer).write_all(b"more").unwrap();
-    answers.call("splice to one that appends", unwrapped::splice(&reader, &appending, 4));
+    answers.call("splice to one that appends", raw_calls::splice(&reader, &appending, 4));
 }
 
 fn append(directory: &Path, answers: &mut CallResults) {

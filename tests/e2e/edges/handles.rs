@@ -1,7 +1,7 @@
 //! Handles that outlive their paths, file system totals and stable inode numbers.
 
 use super::{CallResults, Group, KnownDifference};
-use dfs_tests::{sys, unwrapped, wait};
+use dfs_tests::{raw_calls, sys, wait};
 use nix::libc;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -19,18 +19,18 @@ fn handles(dir: &Path, answers: &mut CallResults) {
     std::fs::write(&path, b"content").unwrap();
     std::fs::create_dir_all(dir.join("d/e")).unwrap();
     let on = File::open(dir).unwrap();
-    let handle = unwrapped::name_to_handle(&path).unwrap();
-    let inner = unwrapped::name_to_handle(&dir.join("d/e")).unwrap();
+    let handle = raw_calls::name_to_handle(&path).unwrap();
+    let inner = raw_calls::name_to_handle(&dir.join("d/e")).unwrap();
     let read = |handle| {
         let mut text = String::new();
-        unwrapped::open_by_handle(&on, handle, libc::O_RDONLY)?
+        raw_calls::open_by_handle(&on, handle, libc::O_RDONLY)?
             .read_to_string(&mut text)
             .map(|_| text)
     };
     answers.call("open by handle", read(&handle));
     std::fs::rename(&path, dir.join("d/g")).unwrap();
     answers.call("after a rename", read(&handle));
-    let directory = unwrapped::open_by_handle(&on, &inner, libc::O_RDONLY);
+    let directory = raw_calls::open_by_handle(&on, &inner, libc::O_RDONLY);
     answers.done("a directory", directory);
     let open = File::open(dir.join("d/g")).unwrap();
     std::fs::remove_file(dir.join("d/g")).unwrap();

@@ -1,7 +1,7 @@
 //! `O_TMPFILE` and birth times, seen from two mounts.
 
-use dfs_tests::person::TestUser;
 use dfs_tests::secured::administer;
+use dfs_tests::test_user::TestUser;
 use dfs_tests::{shell, sys, tree, world};
 use nix::libc;
 use rustix::fs::{AtFlags, CWD, linkat};

@@ -12,7 +12,7 @@ const NAMES: u32 = 30;
 
 /// The expected state of one directory, based on acknowledged changes.
 pub struct Acknowledged {
-    folder: PathBuf,
+    work_dir: PathBuf,
     random: StdRng,
     /// File data by name; `None` for directories.
     known: BTreeMap<String, Option<Vec<u8>>>,
@@ -21,9 +21,9 @@ pub struct Acknowledged {
 
 impl Acknowledged {
     /// Creates the directory.
-    pub fn new(folder: PathBuf, random: StdRng) -> Acknowledged {
-        std::fs::create_dir(&folder).unwrap();
-        Acknowledged { folder, random, known: BTreeMap::new(), changes: 0 }
+    pub fn new(work_dir: PathBuf, random: StdRng) -> Acknowledged {
+        std::fs::create_dir(&work_dir).unwrap();
+        Acknowledged { work_dir, random, known: BTreeMap::new(), changes: 0 }
     }
 
     /// Changes acknowledged so far.
@@ -35,7 +35,7 @@ impl Acknowledged {
     /// must take effect exactly once (G9).
     pub fn change(&mut self) {
         let name = format!("n{}", self.random.random_range(0..NAMES));
-        let path = self.folder.join(&name);
+        let path = self.work_dir.join(&name);
         match (self.known.get(&name), self.random.random_range(0..4)) {
             (None, 0) => {
                 std::fs::create_dir(&path).unwrap_or_else(|e| panic!("mkdir {name}: {e}"));
@@ -59,7 +59,7 @@ impl Acknowledged {
     fn write(&mut self, name: &str, new: bool) {
         let length = self.random.random_range(1..60_000);
         let bytes = dfs_tests::tree::random_bytes(&mut self.random, length);
-        let path = self.folder.join(name);
+        let path = self.work_dir.join(name);
         let opened = if new { File::create_new(&path) } else { File::create(&path) };
         let mut file = opened.unwrap_or_else(|e| panic!("create {name}: {e}"));
         file.write_all(&bytes).unwrap_or_else(|e| panic!("write {name}: {e}"));
@@ -72,7 +72,7 @@ impl Acknowledged {
         if self.known.contains_key(&to) {
             return;
         }
-        let (from, onto) = (self.folder.join(name), self.folder.join(&to));
+        let (from, onto) = (self.work_dir.join(name), self.work_dir.join(&to));
         std::fs::rename(from, onto).unwrap_or_else(|e| panic!("rename {name} {to}: {e}"));
         let moved = self.known.remove(name).expect("only known names are renamed");
         self.known.insert(to, moved);
@@ -80,16 +80,16 @@ impl Acknowledged {
 
     /// Asserts that the mount at `root` shows exactly the expected state.
     pub fn check(&self, root: &Path) {
-        let folder = root.join(self.folder.file_name().expect("a folder has a name"));
+        let work_dir = root.join(self.work_dir.file_name().expect("a folder has a name"));
         let names: Vec<String> = self.known.keys().cloned().collect();
         let mut sorted = names.clone();
         sorted.sort();
-        assert_eq!(sys::names(&folder).unwrap(), sorted, "{}", folder.display());
+        assert_eq!(sys::names(&work_dir).unwrap(), sorted, "{}", work_dir.display());
         for (name, content) in &self.known {
             match content {
-                None => assert!(folder.join(name).is_dir(), "{name}"),
+                None => assert!(work_dir.join(name).is_dir(), "{name}"),
                 Some(bytes) => {
-                    let read = std::fs::read(folder.join(name)).unwrap();
+                    let read = std::fs::read(work_dir.join(name)).unwrap();
                     assert!(&read == bytes, "{name}: {} bytes, other content", read.len());
                 }
             }

@@ -76,9 +76,9 @@ fn kills_of_client_and_server_together_lose_nothing_acknowledged() {
             drop(file);
             server.start();
             a.again();
-            let (path, folder) = (a.at("f"), a.at(format!("d{round}")));
+            let (path, work_dir) = (a.at("f"), a.at(format!("d{round}")));
             let read = wait::within(BACK_WITHIN, "read", move || {
-                assert!(folder.is_dir());
+                assert!(work_dir.is_dir());
                 std::fs::read(path).unwrap()
             });
             assert_eq!(read.len(), saved.len());
@@ -125,7 +125,7 @@ fn until_indexed(w: &World, mount: &Mount, name: &str) {
     let file = std::fs::metadata(mount.at(name)).unwrap();
     let (ino, size) = (file.ino(), file.len());
     // The daemon locks the database, so a copy is read. A torn copy fails and is made again.
-    let (cache, copy) = (mount.cache().display(), w.folder("index"));
+    let (cache, copy) = (mount.cache().display(), w.subdirectory("index"));
     let script = format!(
         "rm -f index.db*; cp '{cache}'/index.db* .\n\
          python3 -c 'import sqlite3; index = sqlite3.connect(\"index.db\")\n\

@@ -1,7 +1,7 @@
 //! Crashes of the client, the server or both right after a close. Closing a new file returns as
 //! soon as its commit is sent (`docs/internals/design/delegated-directories.md`).
 
-use super::behind;
+use super::scenario;
 use dfs_tests::mount::Mount;
 use dfs_tests::{sizes, tree, wait, world};
 use rand::RngExt;
@@ -65,13 +65,13 @@ fn nothing_is_put_aside(mount: &Mount) {
 
 #[test]
 fn kills_of_a_client_that_has_just_closed_files_show_them_to_others() {
-    world::run(LIMIT, |w| behind::kills_of_the_client(w, Files::close, Files::check));
+    world::run(LIMIT, |w| scenario::kills_of_the_client(w, Files::close, Files::check));
 }
 
 #[test]
 fn kills_of_the_server_lose_no_file_that_was_just_closed() {
     world::run(LIMIT, |w| {
-        behind::kills_of_the_server(w, sizes::client_kills(), Files::close, Files::check);
+        scenario::kills_of_the_server(w, sizes::client_kills(), Files::close, Files::check);
     });
 }
 

@@ -1,10 +1,10 @@
 //! Changes that return before the server has them, and those that must not
 //! (`docs/internals/design/delegated-directories.md`). The server is stopped while they are made.
 
-use dfs_tests::cover::SystemOverlay;
 use dfs_tests::mount::Mount;
 use dfs_tests::realtime::{Realtime, keep_in_memory};
 use dfs_tests::server::Server;
+use dfs_tests::system_overlay::SystemOverlay;
 use dfs_tests::{programs, shell, sys, tree, wait, world};
 use std::fs::{self, File};
 use std::io::Write;
@@ -299,7 +299,7 @@ fn regression_cache_with_unconfirmed_changes_refuses_another_file_system() {
     world::run(LIMIT, |w| {
         keep_in_memory(w);
         let server = w.server_builder().short_session().start();
-        let other = w.server_builder().data(&w.folder("other")).start();
+        let other = w.server_builder().data(&w.subdirectory("other")).start();
         let mut a = w.mount(&server, "a");
         acknowledge_and_lose(&server, &a, every_kind_of_change);
         a.kill();

@@ -22,42 +22,42 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
 /// Alternately creates a file and fsyncs it, and creates a directory and fsyncs its parent.
 struct Saver {
-    folder: PathBuf,
+    work_dir: PathBuf,
     files: Vec<(String, u64, usize)>,
     folders: Vec<String>,
 }
 
 impl Saver {
-    fn new(folder: PathBuf) -> Saver {
-        std::fs::create_dir(&folder).unwrap();
-        Saver { folder, files: Vec::new(), folders: Vec::new() }
+    fn new(work_dir: PathBuf) -> Saver {
+        std::fs::create_dir(&work_dir).unwrap();
+        Saver { work_dir, files: Vec::new(), folders: Vec::new() }
     }
 
     fn step(&mut self, n: u64) {
         // Inline content, one object, several.
         let length = [300, 90_000, 5_000_000][(n % 3) as usize];
         let name = format!("f{n}");
-        let mut file = File::create_new(self.folder.join(&name)).unwrap();
+        let mut file = File::create_new(self.work_dir.join(&name)).unwrap();
         file.write_all(&tree::version_bytes(n, length)).unwrap();
         file.sync_all().unwrap();
         self.files.push((name, n, length));
         let name = format!("d{n}");
-        std::fs::create_dir(self.folder.join(&name)).unwrap();
-        File::open(&self.folder).unwrap().sync_all().unwrap();
+        std::fs::create_dir(self.work_dir.join(&name)).unwrap();
+        File::open(&self.work_dir).unwrap().sync_all().unwrap();
         self.folders.push(name);
     }
 
     fn check(&self, root: &Path) {
-        let folder = root.join(self.folder.file_name().unwrap());
+        let work_dir = root.join(self.work_dir.file_name().unwrap());
         for (name, ver, length) in &self.files {
             // Reading the whole file proves that all its objects exist.
-            let read = std::fs::read(folder.join(name)).unwrap();
+            let read = std::fs::read(work_dir.join(name)).unwrap();
             assert_eq!((tree::version_of(&read), read.len()), (Ok(*ver), *length), "{name}");
         }
         for name in &self.folders {
-            assert!(folder.join(name).is_dir(), "{name} is gone");
+            assert!(work_dir.join(name).is_dir(), "{name} is gone");
         }
-        assert_eq!(sys::names(&folder).unwrap().len(), self.files.len() + self.folders.len());
+        assert_eq!(sys::names(&work_dir).unwrap().len(), self.files.len() + self.folders.len());
     }
 }
 
@@ -67,9 +67,9 @@ fn kills_of_a_relaxed_server_lose_nothing_synced() {
         let server = w.server_builder().arg("--durability=relaxed").start();
         let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
         let stop = Arc::new(AtomicBool::new(false));
-        let (folder, done) = (a.at("saver"), stop.clone());
+        let (work_dir, done) = (a.at("saver"), stop.clone());
         let saver = wait::start("saver", move || {
-            let mut saver = Saver::new(folder);
+            let mut saver = Saver::new(work_dir);
             let mut n = 0;
             while !done.load(Ordering::Relaxed) {
                 saver.step(n);
@@ -77,9 +77,9 @@ fn kills_of_a_relaxed_server_lose_nothing_synced() {
             }
             saver
         });
-        let (folder, random, done) = (b.at("worker"), w.random(1), stop.clone());
+        let (work_dir, random, done) = (b.at("worker"), w.random(1), stop.clone());
         let worker = wait::start("worker", move || {
-            let mut known = Acknowledged::new(folder, random);
+            let mut known = Acknowledged::new(work_dir, random);
             while !done.load(Ordering::Relaxed) {
                 known.change();
             }

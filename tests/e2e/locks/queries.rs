@@ -25,7 +25,7 @@ fn process_query(file: &File, byte: i64) -> i32 {
 fn regression_lock_query_ignores_only_the_callers_own_lock() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let disk = w.folder("disk");
+        let disk = w.subdirectory("disk");
         for (here, elsewhere) in [(disk.as_path(), disk.as_path()), (a.path(), b.path())] {
             std::fs::write(here.join("f"), "").unwrap();
             let [own, copy, remote] =

@@ -65,7 +65,7 @@ impl Worker {
         let path = format!("/proc/{}/syscall", self.process.pid());
         let calls = [libc::SYS_fcntl, libc::SYS_flock].map(|number| format!("{number} "));
         wait::until_true(SERVED, &format!("{what}: in the call"), || {
-            assert_eq!(self.said(), None, "{what}: does not wait");
+            assert_eq!(self.replies(), None, "{what}: does not wait");
             let seen = std::fs::read_to_string(&path).unwrap();
             calls.iter().any(|call| seen.starts_with(call))
         });
@@ -73,7 +73,7 @@ impl Worker {
 
     /// Returns whether there is an unconsumed result.
     pub fn has_answer(&self) -> bool {
-        self.said().is_some()
+        self.replies().is_some()
     }
 
     pub fn pid(&self) -> i32 {
@@ -91,13 +91,13 @@ impl Worker {
     }
 
     fn next(&mut self, what: &str) -> String {
-        let line = wait::until(SERVED, what, || self.said());
+        let line = wait::until(SERVED, what, || self.replies());
         self.heard += 1;
         line
     }
 
     /// The next line, once it is complete.
-    fn said(&self) -> Option<String> {
+    fn replies(&self) -> Option<String> {
         let text = std::fs::read_to_string(&self.out).unwrap();
         let whole = text.rfind('\n').map_or("", |end| &text[..=end]);
         whole.lines().nth(self.heard).map(str::to_owned)

@@ -2,9 +2,9 @@
 
 use super::{LIMIT, open_to_all};
 use dfs_core::access::{Acl, Entry, Tag};
-use dfs_tests::person::TestUser;
 use dfs_tests::shell;
 use dfs_tests::sys::{self, errno};
+use dfs_tests::test_user::TestUser;
 use dfs_tests::world::{self, World};
 use nix::libc;
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode};
@@ -38,7 +38,7 @@ pub struct Place {
 /// Runs `calls` on a local disk and on two mounts, and asserts that the results are equal.
 pub fn same_as_local(w: &World, calls: impl Fn(&Place) -> Vec<String>) {
     let (_server, a, b) = w.two_mounts();
-    let local = w.folder("local");
+    let local = w.subdirectory("local");
     open_to_all(&[w.dir(), &local, a.path()]);
     let wanted = calls(&Place { here: local.clone(), there: local });
     let got = calls(&Place { here: a.at(""), there: b.at("") });

@@ -3,7 +3,7 @@
 use super::calls::{ALICE, BOB, Place, STAFF, outcome_text, same_as_local};
 use super::{LIMIT, open_to_all};
 use dfs_core::access::{Acl, Entry, Tag};
-use dfs_tests::person::TestUser;
+use dfs_tests::test_user::TestUser;
 use dfs_tests::{sys, world};
 use rustix::fs::{CWD, FileType, Mode};
 use std::fs::{File, OpenOptions, Permissions};

@@ -3,8 +3,8 @@
 
 use super::acl_of;
 use dfs_core::access::Entry;
-use dfs_tests::person::TestUser;
 use dfs_tests::sys::errno;
+use dfs_tests::test_user::TestUser;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps};

@@ -2,9 +2,9 @@
 
 use super::calls::{ALICE, BOB, STAFF, alice, bob, mode_of, root};
 use super::{LIMIT, open_to_all};
-use dfs_tests::person::TestUser;
 use dfs_tests::shell::Running;
 use dfs_tests::sys::{self, errno};
+use dfs_tests::test_user::TestUser;
 use dfs_tests::{wait, world};
 use nix::libc;
 use nix::unistd::truncate;
@@ -105,20 +105,20 @@ fn regression_refusal_of_one_user_leaves_the_working_directories_of_others() {
         server.stop();
         let server = w.server_builder().data(server.data()).arg("--root-squash").start();
         let a = w.mount(&server, "squashed");
-        let folder = a.at("d/in");
+        let work_dir = a.at("d/in");
         let script = format!(
             "mkdir -p {0} && chmod 700 {0}/.. && cd {0} && exec sleep 1000",
-            folder.display()
+            work_dir.display()
         );
         let mut command = Command::new("sh");
         command.args(["-c", &script]).uid(ALICE).gid(STAFF);
         let program = Running::start(command);
-        wait::until_true(LIMIT, "a program in the folder", || program.folder() == folder);
+        wait::until_true(LIMIT, "a program in the folder", || program.work_dir() == work_dir);
         // After the restart the kernel revalidates every name.
         server.kill_and_restart();
         assert!(std::fs::read_dir(a.at("d")).is_err(), "root is squashed");
-        let _ = std::fs::metadata(&folder);
-        assert_eq!(program.folder(), folder);
+        let _ = std::fs::metadata(&work_dir);
+        assert_eq!(program.work_dir(), work_dir);
     });
 }
 

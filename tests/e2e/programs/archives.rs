@@ -10,7 +10,7 @@ use std::path::Path;
 fn tar_and_diff() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let sources = w.folder("sources");
+        let sources = w.subdirectory("sources");
         let script = format!(
             "cp -r '{}/crates/core' '{}/proto' . && ln -s core link && ln proto/build.rs hard \
              && mkdir -p 'odd names/ü' && echo x > 'odd names/ü/a b' && chmod 600 hard",
@@ -91,8 +91,8 @@ fn acl(named: u16) -> Vec<u8> {
 }
 
 /// Creates a tree with every kind of entry and attribute.
-fn everything(folder: &Path) {
-    shell::script(STEP, folder, EVERYTHING);
+fn everything(work_dir: &Path) {
+    shell::script(STEP, work_dir, EVERYTHING);
     // CAP_NET_RAW, permitted and effective.
     let capability = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
     for (name, attribute, value) in [
@@ -103,9 +103,9 @@ fn everything(folder: &Path) {
         ("plain/random", "trusted.note", b"secret".to_vec()),
         ("capable", "security.capability", capability),
     ] {
-        sys::set_xattr(&folder.join(name), attribute, &value).unwrap();
+        sys::set_xattr(&work_dir.join(name), attribute, &value).unwrap();
     }
-    shell::script(STEP, folder, TIMES);
+    shell::script(STEP, work_dir, TIMES);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn rsync_copies_everything() {
     world::run(LIMIT, |w| {
         dfs_fixtures::require_program("rsync");
         let (_server, a, b) = w.two_mounts();
-        let sources = w.folder("sources");
+        let sources = w.subdirectory("sources");
         everything(&sources);
         let rsync = |options: &str, mount: &Mount| {
             let to = mount.at("tree");
@@ -146,7 +146,7 @@ fn rsync_copies_everything() {
 fn tar_keeps_acls_attributes_and_holes() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let (sources, back) = (w.folder("sources"), w.folder("back"));
+        let (sources, back) = (w.subdirectory("sources"), w.subdirectory("back"));
         everything(&sources);
         let options = "--xattrs --xattrs-include='*' --acls";
         let create = format!("tar {options} --sparse -cf ../archive .");
@@ -171,7 +171,7 @@ fn cp_and_zip_round_trip() {
             dfs_fixtures::require_program(name);
         }
         let (_server, a, b) = w.two_mounts();
-        let (sources, back) = (w.folder("sources"), w.folder("back"));
+        let (sources, back) = (w.subdirectory("sources"), w.subdirectory("back"));
         everything(&sources);
         for how in ["always", "auto"] {
             // Copy to the mount, within it from the other client, and back.

@@ -94,9 +94,9 @@ fn make_of_a_c_project() {
         assert!(built.contains("-o build/theap.o"), "{built}");
         let run = "./build/hello; LD_PRELOAD=$PWD/build/libproject.so cat Makefile | wc -l";
         let nothing = "make: Nothing to be done for 'all'.\n";
-        for folder in [&there, &here] {
-            assert_eq!(shell::script(STEP, folder, "make"), nothing);
-            let printed = shell::script(STEP, folder, run);
+        for work_dir in [&there, &here] {
+            assert_eq!(shell::script(STEP, work_dir, "make"), nothing);
+            let printed = shell::script(STEP, work_dir, run);
             assert!(printed.starts_with("built with version 3"), "{printed}");
             assert!(printed.ends_with(&format!("{}\n", MAKEFILE.lines().count())), "{printed}");
         }
@@ -166,10 +166,10 @@ fn npm_installs_a_tree() {
              (cd packages && npm pack --silent ./p* >/dev/null)
              mkdir app && cd app && npm init -y >/dev/null
              npm install --offline --no-audit --no-fund ../packages/*.tgz";
-        let home = w.folder("home");
-        let npm = |mount: &Mount, folder: &str, text: &str| {
+        let home = w.subdirectory("home");
+        let npm = |mount: &Mount, work_dir: &str, text: &str| {
             let text = format!("export HOME='{}'\n{text}", home.display());
-            shell::script(STEP, &mount.at(folder), &text)
+            shell::script(STEP, &mount.at(work_dir), &text)
         };
         let printed = npm(&a, "", make);
         assert!(printed.contains("added 30 packages"), "{printed}");

@@ -78,10 +78,10 @@ print(library.abs(-41))\"";
 fn running_programs_keep_what_they_started_with() {
     world::run(LIMIT, |w| {
         let (_server, a, b) = w.two_mounts();
-        let local = w.folder("local");
-        for (folder, other) in [(a.path(), b.path()), (local.as_path(), local.as_path())] {
-            shell::script(STEP, folder, "cp $(command -v cat) program; cp program same");
-            let mut command = Command::new(folder.join("program"));
+        let local = w.subdirectory("local");
+        for (work_dir, other) in [(a.path(), b.path()), (local.as_path(), local.as_path())] {
+            shell::script(STEP, work_dir, "cp $(command -v cat) program; cp program same");
+            let mut command = Command::new(work_dir.join("program"));
             command.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut child = command.spawn().unwrap();
             let (mut input, mut output) =
@@ -94,16 +94,16 @@ fn running_programs_keep_what_they_started_with() {
             };
             answers(b"before");
             // A running program cannot be opened for writing on the same mount.
-            let open = sys::open(&folder.join("program"), nix::libc::O_WRONLY).map(drop);
+            let open = sys::open(&work_dir.join("program"), nix::libc::O_WRONLY).map(drop);
             assert_eq!(open.map_err(sys::errno), Err(nix::libc::ETXTBSY));
             // Replace the program from the other mount, as a package manager does.
             shell::script(STEP, other, "cp $(command -v ls) new && mv new program");
             answers(b"replaced");
             let exe = format!("cmp /proc/{}/exe same && ! cmp -s program same", child.id());
-            shell::script(STEP, folder, &exe);
+            shell::script(STEP, work_dir, &exe);
             shell::script(STEP, other, "rm program");
             answers(b"removed");
-            shell::script(STEP, folder, &format!("cmp /proc/{}/exe same", child.id()));
+            shell::script(STEP, work_dir, &format!("cmp /proc/{}/exe same", child.id()));
             drop(input);
             let end = wait::start("end of a program", move || child.wait().unwrap());
             assert!(end.within(STEP).success());
@@ -153,7 +153,7 @@ fn disk_image_on_the_mount() {
     world::run(LIMIT, |w| {
         dfs_fixtures::require_program("mkfs.ext4");
         let (_server, a, b) = w.two_mounts();
-        let inside = w.folder("inside");
+        let inside = w.subdirectory("inside");
         let sources = programs::workspace().join("crates/core");
         let mount = |image: &Mount, options: &str| {
             let command = format!("mount -o loop{options} '{}'", image.at("image").display());

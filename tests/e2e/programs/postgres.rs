@@ -43,14 +43,14 @@ struct Postgres {
 impl Postgres {
     /// Creates an empty database cluster in `mount`.
     fn make(w: &world::World, mount: &Path) -> Postgres {
-        let (data, sockets) = (mount.join("pg"), w.folder("sockets"));
+        let (data, sockets) = (mount.join("pg"), w.subdirectory("sockets"));
         std::fs::set_permissions(w.dir(), PermissionsExt::from_mode(0o755)).unwrap();
         let id = |what| shell::script(STEP, w.dir(), what).trim().parse().unwrap();
         let user = (id("id -u postgres"), id("id -g postgres"));
         std::fs::create_dir(&data).unwrap();
-        for folder in [&data, &sockets] {
-            chown(folder, Some(user.0), Some(user.1)).unwrap();
-            std::fs::set_permissions(folder, PermissionsExt::from_mode(0o700)).unwrap();
+        for work_dir in [&data, &sockets] {
+            chown(work_dir, Some(user.0), Some(user.1)).unwrap();
+            std::fs::set_permissions(work_dir, PermissionsExt::from_mode(0o700)).unwrap();
         }
         let log = w.dir().join("postgres.log");
         w.left().log("postgres", &log);

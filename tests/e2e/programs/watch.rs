@@ -19,12 +19,12 @@ struct Watch {
 }
 
 impl Watch {
-    fn start(folder: &Path, log: PathBuf, what: &str) -> Watch {
+    fn start(work_dir: &Path, log: PathBuf, what: &str) -> Watch {
         dfs_fixtures::require_program("inotifywait");
         let errors = log.with_extension("errors");
         let mut command = Command::new("sh");
         command.args(["-c", &format!("exec inotifywait -m --format '%w%f %e' {what}")]);
-        command.current_dir(folder).stdin(Stdio::null());
+        command.current_dir(work_dir).stdin(Stdio::null());
         command.stdout(std::fs::File::create(&log).unwrap());
         command.stderr(std::fs::File::create(&errors).unwrap());
         let running = Running::start(command);
@@ -56,12 +56,12 @@ const CHANGES: &str = "
 fn watched_changes_of_one_mount_are_those_of_ext4() {
     world::run(LIMIT, |w| {
         let (_server, a, _b) = w.two_mounts();
-        let local = w.folder("local");
-        let seen = [&local, a.path()].map(|folder| {
-            shell::script(STEP, folder, "mkdir -p w/old && echo x > w/old/in");
-            let name = if folder == local { "events-local" } else { "events-mount" };
-            let watch = Watch::start(folder, w.dir().join(name), "w w/old");
-            shell::script(STEP, folder, CHANGES);
+        let local = w.subdirectory("local");
+        let seen = [&local, a.path()].map(|work_dir| {
+            shell::script(STEP, work_dir, "mkdir -p w/old && echo x > w/old/in");
+            let name = if work_dir == local { "events-local" } else { "events-mount" };
+            let watch = Watch::start(work_dir, w.dir().join(name), "w w/old");
+            shell::script(STEP, work_dir, CHANGES);
             // The kernel coalesces identical consecutive events that are still unread.
             let events = watch.until("w/end CLOSE_WRITE,CLOSE");
             let mut events: Vec<String> = events.lines().map(str::to_owned).collect();

@@ -31,7 +31,7 @@ pub fn server(w: &World) -> Server {
 
 impl<'w> Machine<'w> {
     pub fn new(w: &'w World, name: &str, server: &str) -> Machine<'w> {
-        let (home, program) = (w.folder(name), w.dir().join("dfs"));
+        let (home, program) = (w.subdirectory(name), w.dir().join("dfs"));
         fs::set_permissions(w.dir(), Permissions::from_mode(0o755)).unwrap();
         // The user may not be able to reach the build directory.
         if !program.exists() {

@@ -27,7 +27,7 @@ struct User {
 
 impl User {
     fn new(w: &World) -> User {
-        let ((server, a, b), home) = (w.two_mounts(), w.folder("home"));
+        let ((server, a, b), home) = (w.two_mounts(), w.subdirectory("home"));
         super::require_overlayfs(w);
         set_fuse_mode(w, "666");
         fs::copy(programs::ours("dfs"), home.join("dfs")).unwrap();
@@ -295,7 +295,7 @@ fn process_that_outlives_the_command_gets_errors() {
 fn mapped_write_that_cannot_be_staged_fails_the_transaction() {
     world::run(LIMIT, |w| {
         dfs_fixtures::require_program("python3");
-        let (user, small) = (User::new(w), w.folder("small"));
+        let (user, small) = (User::new(w), w.subdirectory("small"));
         shell::script(STEP, &small, "mount -t tmpfs -o size=1m tmpfs \"$PWD\"");
         w.left().mount(&small);
         let program = "import mmap; f = open(\"big\", \"w+b\"); f.truncate(4 << 20)\n\

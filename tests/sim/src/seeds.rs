@@ -22,7 +22,7 @@ struct LiveProcesses {
     seed: u64,
     child: Child,
     /// Its output. A pipe would block a simulation that prints a lot.
-    said: File,
+    output: File,
     since: Instant,
 }
 
@@ -192,13 +192,13 @@ impl Seeds {
     }
 
     fn start(self, program: &Path, seed: u64) -> io::Result<LiveProcesses> {
-        let said = tempfile::tempfile()?;
+        let output = tempfile::tempfile()?;
         let mut command = Command::new(program);
-        command.args(["--seed", &seed.to_string()]).stdout(said.try_clone()?);
+        command.args(["--seed", &seed.to_string()]).stdout(output.try_clone()?);
         if let Some(fault) = self.planted {
             command.args(["--planted", &format!("{fault:?}")]);
         }
-        Ok(LiveProcesses { seed, child: command.spawn()?, said, since: Instant::now() })
+        Ok(LiveProcesses { seed, child: command.spawn()?, output, since: Instant::now() })
     }
 }
 
@@ -211,13 +211,13 @@ impl LiveProcesses {
             return Ok(Some(Some(format!("seed {}: does not end", self.seed))));
         }
         let Some(status) = self.child.try_wait()? else { return Ok(None) };
-        let mut said = String::new();
-        self.said.rewind()?;
-        self.said.read_to_string(&mut said)?;
-        if !status.success() && said.is_empty() {
-            said = format!("seed {}: {status}", self.seed);
+        let mut output = String::new();
+        self.output.rewind()?;
+        self.output.read_to_string(&mut output)?;
+        if !status.success() && output.is_empty() {
+            output = format!("seed {}: {status}", self.seed);
         }
-        Ok(Some((!status.success()).then_some(said)))
+        Ok(Some((!status.success()).then_some(output)))
     }
 }
 

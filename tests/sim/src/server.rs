@@ -30,7 +30,7 @@ pub struct Disk {
     /// Metadata.
     pub metadata: Arc<MemoryStore>,
     /// The directory with the objects.
-    pub folder: PathBuf,
+    pub work_dir: PathBuf,
     /// The rate error of its clock, in thousandths.
     pub hurry: i32,
 }
@@ -50,7 +50,7 @@ impl clock::Clock for Clock {
 
 /// Serves the disk until the machine dies.
 pub async fn run(disk: Arc<Disk>, running: Rc<LiveProcesses>) -> turmoil::Result {
-    let objects = Arc::new(open_objects(&disk.folder)?);
+    let objects = Arc::new(open_objects(&disk.work_dir)?);
     let (store, clock) = (disk.metadata.clone(), Arc::new(Clock(disk.hurry)));
     let server = NameServer::start(store, objects, clock, settings())?;
     running.serves(&server);

@@ -22,7 +22,7 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
     let mut sim = world::network(world.seed, latency).build();
     let hurry = random.random_range(-server::HURRY_MAX..=server::HURRY_MAX);
     let disk =
-        Arc::new(Disk { metadata: Arc::default(), folder: world.folder.join(SERVER), hurry });
+        Arc::new(Disk { metadata: Arc::default(), work_dir: world.work_dir.join(SERVER), hurry });
     let (of_server, running) = (disk.clone(), world.running.clone());
     sim.host(SERVER, move || server::run(of_server.clone(), running.clone()));
     world.start_clients(&mut sim);
@@ -33,7 +33,7 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
             (Vec::new(), None)
         }
     };
-    let mut disks = Disks::new(vec![disk.folder.clone()]);
+    let mut disks = Disks::new(vec![disk.work_dir.clone()]);
     let (mut happened, mut ambushes) = (0, trigger.map_or(0, |trigger| trigger.times));
     while !world.has_verified() {
         let (now, before) = (sim.elapsed(), world.history.last());
@@ -47,7 +47,7 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
                 if machine == SERVER {
                     disk.metadata.lose_power(random.random());
                 }
-                disk::lose_power(&world.folder.join(machine), &mut random)
+                disk::lose_power(&world.work_dir.join(machine), &mut random)
             });
             lost.map_err(|error| format!("a disk in memory: {error}"))?;
             check_storage(&disk, &mut disks)?;

@@ -46,7 +46,7 @@ pub struct World {
     rwlock: bool,
     pub history: History,
     pub running: Rc<LiveProcesses>,
-    pub folder: PathBuf,
+    pub work_dir: PathBuf,
     /// Calls that programs have made, by machine and number.
     calls: RefCell<BTreeMap<(String, usize), usize>>,
     /// An ambush holds the messages of a client.
@@ -77,7 +77,7 @@ pub async fn mount(name: &str, world: &World) -> turmoil::Result<Arc<Kernel>> {
     let notifier = Notifier::new(machine::THREADS);
     let vfs = loop {
         let config = config(name, world);
-        disk::boot(&world.folder.join(name))?;
+        disk::boot(&world.work_dir.join(name))?;
         match Vfs::start(config, notifier.clone(), Handle::current()).await {
             Ok(vfs) => break Arc::new(vfs),
             Err(error) => _ = world.history.note(format_args!("{name}: cannot mount: {error}")),
@@ -148,7 +148,7 @@ async fn client(name: String, world: Rc<World>) -> turmoil::Result {
 }
 
 impl World {
-    pub fn new(seed: u64, random: &mut StdRng, folder: &Path, server: Dialer) -> World {
+    pub fn new(seed: u64, random: &mut StdRng, work_dir: &Path, server: Dialer) -> World {
         let scenario = Scenario::of(seed);
         let count = scenario.clients.unwrap_or(random.random_range(2..=4));
         let clients: Vec<_> = (1..=count).map(|n| format!("client{n}")).collect();
@@ -170,7 +170,7 @@ impl World {
             rwlock,
             history: History::default(),
             running: Rc::default(),
-            folder: folder.to_owned(),
+            work_dir: work_dir.to_owned(),
             calls: RefCell::default(),
             is_ambushed: Cell::new(false),
             healed: Cell::new(false),
@@ -184,7 +184,7 @@ impl World {
     /// checked.
     pub fn visited_by(&self, visitor: &str) -> World {
         let mut random = StdRng::seed_from_u64(self.seed);
-        let world = World::new(self.seed, &mut random, &self.folder, self.server.clone());
+        let world = World::new(self.seed, &mut random, &self.work_dir, self.server.clone());
         World { clients: vec![visitor.to_owned()], ..world }
     }
 
@@ -246,7 +246,7 @@ pub fn config(name: &str, world: &World) -> Config {
     Config {
         server: Address::Network(world.server.clone(), StoreDialer(network::dial)),
         subtree: Vec::new(),
-        cache_dir: world.folder.join(name).join("cache"),
+        cache_dir: world.work_dir.join(name).join("cache"),
         cache_bytes: 64 << 20,
         read_only: false,
         patience: RetryPolicy::Hard,

@@ -12,7 +12,7 @@ use dfs_proto::call::Reply;
 use dfs_proto::status;
 use dfs_proto::v1::admin_server::Admin;
 use dfs_proto::v1::*;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 #[tonic::async_trait]
 impl Admin for Services {

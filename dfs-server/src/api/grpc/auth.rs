@@ -9,7 +9,7 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::{credentials_to, time_to};
 use dfs_proto::v1::auth_server::Auth;
 use dfs_proto::v1::{self, *};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
 impl Services {
     /// With failover: the address of ZooKeeper, and those of the name servers.

@@ -13,7 +13,7 @@ use dfs_proto::status::to_error;
 use dfs_proto::v1::name_server_server::NameServer;
 use dfs_proto::v1::*;
 use std::time::Duration;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Streaming};
 
 fn store_of(store: Option<StoreInfo>) -> Result<StoreInfo> {
     let named = store.filter(|store| !store.address.is_empty());

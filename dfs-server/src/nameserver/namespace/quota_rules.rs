@@ -80,7 +80,7 @@ impl Mutator {
         if !held.is_empty() {
             // The client acknowledges only after it has this change's reply.
             let coherence = self.coherence.clone();
-            let recall = async move { coherence.end_delegations(&held).await };
+            let recall = async move { drop(coherence.end_delegations(&held).await) };
             self.state.tasks.spawn("delegation recall", recall);
         }
         !near.is_empty()

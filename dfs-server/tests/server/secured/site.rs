@@ -29,7 +29,7 @@ pub type Certified = (CertificateDer<'static>, PrivatePkcs8KeyDer<'static>);
 pub struct Site {
     process: Process,
     stores: Vec<(Process, String)>,
-    folder: tempfile::TempDir,
+    work_dir: tempfile::TempDir,
     /// `HOST:PORT`
     pub address: String,
     data: String,
@@ -55,7 +55,7 @@ impl Site {
 
     /// Invites a file store and starts it.
     pub async fn add_store(&mut self, name: &str) {
-        let data = self.folder.path().join(name).display().to_string();
+        let data = self.work_dir.path().join(name).display().to_string();
         let line = self.invite(name, &["--store"]).to_string();
         administer(&["join", &line, "--data", &data]);
         let args = ["--role=store".to_owned(), format!("--name-server={}", self.address)];
@@ -67,17 +67,17 @@ impl Site {
 
     /// The client certificate of a store.
     pub fn certified_store(&self, store: &str) -> Certified {
-        let folder = self.folder.path().join(store).join("security");
-        let read = |name: &str| std::fs::read(folder.join(name)).unwrap();
+        let work_dir = self.work_dir.path().join(store).join("security");
+        let read = |name: &str| std::fs::read(work_dir.join(name)).unwrap();
         (read("client.crt").into(), read("client.key").into())
     }
 
     /// Whether the second store has a file of an object.
     pub fn has(&self, name: ObjectName) -> bool {
         let name = format!("{}.{}.{}", name.ino, name.born, name.n);
-        let mut folders = vec![self.folder.path().join("store/objects")];
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).unwrap() {
+        let mut folders = vec![self.work_dir.path().join("store/objects")];
+        while let Some(work_dir) = folders.pop() {
+            for entry in std::fs::read_dir(work_dir).unwrap() {
                 let path = entry.unwrap().path();
                 if path.is_dir() {
                     folders.push(path);
@@ -91,14 +91,14 @@ impl Site {
 
     /// A server with these options.
     pub async fn start_with(args: &[&str]) -> Site {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("data").display().to_string();
+        let work_dir = tempfile::tempdir().unwrap();
+        let data = work_dir.path().join("data").display().to_string();
         administer(&["secure", "--data", &data]);
         let args = args.iter().map(|arg| (*arg).to_owned());
         let (process, running) = Process::start_with(Path::new(&data), args);
         let address = running.url.trim_start_matches("http://").to_owned();
         until_it_listens(&address).await;
-        Site { process, stores: Vec::new(), folder, address, data }
+        Site { process, stores: Vec::new(), work_dir, address, data }
     }
 
     /// Kills a single server, and restarts it on another address.

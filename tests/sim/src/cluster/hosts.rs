@@ -37,7 +37,7 @@ const REPLY: Duration = Duration::from_secs(2);
 /// What the processes share, and what outlives them.
 pub struct Site {
     /// Has one directory per machine.
-    pub folder: PathBuf,
+    pub work_dir: PathBuf,
     pub plan: Plan,
     pub coordinator: Coordinator,
     pub database: RefCell<Arc<MemoryStore>>,
@@ -73,7 +73,7 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
         watched.lost().await;
         its_site.deposed.borrow_mut().insert(its_name);
     });
-    let (disk, oracle) = (site.folder.join(&name), site.folder.join("coordinator"));
+    let (disk, oracle) = (site.work_dir.join(&name), site.work_dir.join("coordinator"));
     std::fs::create_dir_all(&oracle)?;
     let replicas = Replicas::open(site.plan, false, Oracle::Alone(oracle), clock.clone()).await?;
     let local = server::open_objects(&disk)?;
@@ -101,7 +101,7 @@ async fn lead(site: Rc<Site>, name: String, term: Term) -> turmoil::Result {
 
 /// A file store.
 pub async fn file_store(site: Rc<Site>, name: String) -> turmoil::Result {
-    let disk = site.folder.join(&name);
+    let disk = site.work_dir.join(&name);
     let objects = server::open_objects(&disk)?;
     let copies = ReplicaIndex::open(&disk.join("data/copies.db"))?;
     let leaders = LeaderDiscovery::Listed(NAME_SERVERS.map(address).into());

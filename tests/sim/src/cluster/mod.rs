@@ -123,7 +123,7 @@ impl<'a> Run<'a> {
         let plan = Plan { replicas, stores: stores.len(), is_shared: true, ..Plan::default() };
         world.history.note(format_args!("{} stores, {replicas} replicas", stores.len()));
         let site = Rc::new(Site {
-            folder: world.folder.clone(),
+            work_dir: world.work_dir.clone(),
             plan,
             coordinator,
             database: RefCell::default(),
@@ -152,7 +152,7 @@ impl<'a> Run<'a> {
             random,
             active: Vec::new(),
             orders,
-            disks: Disks::new(stores.iter().map(|store| world.folder.join(store)).collect()),
+            disks: Disks::new(stores.iter().map(|store| world.work_dir.join(store)).collect()),
             machines: [&NAME_SERVERS.map(String::from)[..], &stores, &world.clients].concat(),
             set_aside: None,
             checked: Duration::ZERO,
@@ -232,7 +232,7 @@ impl<'a> Run<'a> {
             kind != Kind::Drain && outages.any(|(_, other, _)| other == machine)
         };
         let Some(machine) = machine.filter(|machine| !is_down(machine)) else { return Ok(()) };
-        let (disk, referenced) = (self.site.folder.join(&machine), self.referenced());
+        let (disk, referenced) = (self.site.work_dir.join(&machine), self.referenced());
         self.world.history.note(format_args!("{kind:?} of {machine} begins"));
         match kind {
             Kind::Kill => self.sim.crash(machine.as_str()),
@@ -264,7 +264,7 @@ impl<'a> Run<'a> {
             Kind::Isolation => self.set_isolated(machine, false),
             Kind::Drain => self.orders.borrow_mut().push_back((address(machine), true)),
             Kind::CutFrom(peers) => self.set_cut(machine, peers, false),
-            Kind::FailingDisk => disk::set_failing(&self.site.folder.join(machine), false),
+            Kind::FailingDisk => disk::set_failing(&self.site.work_dir.join(machine), false),
             Kind::Corruption => {}
         }
     }
@@ -305,7 +305,7 @@ impl<'a> Run<'a> {
         self.load(right);
         for client in clients {
             // With an empty cache, every byte has to come from the stores.
-            std::fs::remove_dir_all(self.site.folder.join(&client)).map_err(|e| e.to_string())?;
+            std::fs::remove_dir_all(self.site.work_dir.join(&client)).map_err(|e| e.to_string())?;
             self.sim.bounce(client);
         }
         Ok(())

@@ -53,8 +53,8 @@ impl Machines<'_> {
     pub fn start(world: &Rc<World>, random: &mut StdRng) -> Self {
         let latency = Duration::from_millis(random.random_range(2..fault::LATENCY_MAX_MS));
         let mut sim = world::network(world.seed, latency).build();
-        let folder = world.folder.join(SERVER);
-        let disk = Arc::new(Disk { metadata: Arc::default(), folder, hurry: 0 });
+        let work_dir = world.work_dir.join(SERVER);
+        let disk = Arc::new(Disk { metadata: Arc::default(), work_dir, hurry: 0 });
         let running = world.running.clone();
         sim.host(SERVER, move || server::run(disk.clone(), running.clone()));
         let inboxes: BTreeMap<_, Rc<Inbox>> =

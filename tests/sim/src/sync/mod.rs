@@ -66,14 +66,14 @@ fn flushed(fd: RawFd) -> bool {
 pub fn run(
     seed: u64,
     editing: EditingMode,
-    folder: &Path,
+    work_dir: &Path,
     server: Dialer,
     mut random: StdRng,
 ) -> std::result::Result<Vec<String>, Failure> {
     let history = History::default();
     history.note(format_args!("scenario {}", Scenario::of(seed).name));
-    let result = Site::create(seed, editing, folder, &server, &history)
-        .and_then(|site| site.simulate(seed, editing, folder, &mut random));
+    let result = Site::create(seed, editing, work_dir, &server, &history)
+        .and_then(|site| site.simulate(seed, editing, work_dir, &mut random));
     match result {
         Ok(()) => Ok(history.log()),
         Err(error) => Err(Failure::after(error.to_string(), history.log())),
@@ -84,11 +84,11 @@ impl Site {
     fn create(
         seed: u64,
         editing: EditingMode,
-        folder: &Path,
+        work_dir: &Path,
         server: &Dialer,
         history: &History,
     ) -> Result<Rc<Site>> {
-        let (machines, mut random) = (folder.join("clients"), StdRng::seed_from_u64(!seed));
+        let (machines, mut random) = (work_dir.join("clients"), StdRng::seed_from_u64(!seed));
         std::fs::create_dir(&machines)?;
         let machines = machines.canonicalize()?;
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
@@ -138,13 +138,13 @@ impl Site {
         self: &Rc<Self>,
         seed: u64,
         editing: EditingMode,
-        folder: &Path,
+        work_dir: &Path,
         random: &mut StdRng,
     ) -> Result<()> {
         let latency = Duration::from_millis(random.random_range(2..fault::LATENCY_MAX_MS));
         let mut sim = world::network(seed, latency).build();
-        let folder = folder.join(SERVER);
-        let disk = Arc::new(server::Disk { metadata: Arc::default(), folder, hurry: 0 });
+        let work_dir = work_dir.join(SERVER);
+        let disk = Arc::new(server::Disk { metadata: Arc::default(), work_dir, hurry: 0 });
         let of_server = disk.clone();
         sim.host(SERVER, move || server::run(of_server.clone(), Rc::default()));
         (0..self.early_clients().len()).for_each(|index| self.start(&mut sim, index));
@@ -221,7 +221,7 @@ impl Site {
         }
         fault.inject_into(sim, |_| {
             disk.metadata.lose_power(random.random());
-            disk::lose_power(&disk.folder, random)
+            disk::lose_power(&disk.work_dir, random)
         })
     }
 

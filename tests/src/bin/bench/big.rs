@@ -17,7 +17,7 @@ const SECONDS: Duration = Duration::from_secs(3);
 
 /// Measures a write with fsync and close, cold and warm reads, and a warm read through mmap.
 pub fn sequential(run: &mut Run<'_>) {
-    let (path, mib) = (run.folder().join("big"), run.count(1024));
+    let (path, mib) = (run.work_dir().join("big"), run.count(1024));
     run.rate("seq-write", mib, || write(&path, mib));
     if let Err(error) = run.cold() {
         return run.record("seq-read-cold", Err(error));
@@ -33,7 +33,7 @@ pub fn sequential(run: &mut Run<'_>) {
 
 /// Measures random page reads of a cached file, and in-place writes with a final fsync.
 pub fn random(run: &mut Run<'_>) {
-    let (path, mib) = (run.folder().join("random"), run.count(256));
+    let (path, mib) = (run.work_dir().join("random"), run.count(256));
     let pages = mib * MIB / PAGE;
     let mut random = StdRng::seed_from_u64(1);
     if let Err(error) = write(&path, mib).and_then(|()| read(&path, mib)) {

@@ -67,7 +67,7 @@ fn options(words: &[String]) -> Result<Options, String> {
             "--side" => {
                 let (label, directory, cold) =
                     (value()?.to_owned(), value()?.into(), value()?.to_owned());
-                options.sides.push(Side { label, directory, cold });
+                options.sides.push(Side { label, work_dir: directory, cold });
             }
             "--only" => options.groups = chosen(GROUPS, value()?)?,
             "--scale" => options.scale = number(option, value()?)?,

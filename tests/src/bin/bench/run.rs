@@ -10,7 +10,7 @@ pub struct Side {
     /// The name of its column.
     pub label: String,
     /// The directory in which workloads run.
-    pub folder: PathBuf,
+    pub work_dir: PathBuf,
     /// A shell command that empties the client's caches.
     pub cold: String,
 }
@@ -20,7 +20,7 @@ pub struct Run<'a> {
     side: &'a Side,
     scale: f64,
     report: &'a mut Report,
-    folder: PathBuf,
+    work_dir: PathBuf,
 }
 
 /// The error of a failed workload.
@@ -29,19 +29,20 @@ pub type Failure = Box<dyn std::error::Error>;
 impl<'a> Run<'a> {
     /// Creates the working directory.
     pub fn new(side: &'a Side, scale: f64, report: &'a mut Report) -> Result<Run<'a>, String> {
-        let folder = side.folder.join(format!("bench-{}", std::process::id()));
-        std::fs::create_dir(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
-        Ok(Run { side, scale, report, folder })
+        let work_dir = side.work_dir.join(format!("bench-{}", std::process::id()));
+        std::fs::create_dir(&work_dir).map_err(|e| format!("{}: {e}", work_dir.display()))?;
+        Ok(Run { side, scale, report, work_dir })
     }
 
     /// Removes the working directory.
     pub fn end(self) -> Result<(), String> {
-        std::fs::remove_dir_all(&self.folder).map_err(|e| format!("{}: {e}", self.folder.display()))
+        std::fs::remove_dir_all(&self.work_dir)
+            .map_err(|e| format!("{}: {e}", self.work_dir.display()))
     }
 
     /// Returns the working directory.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn work_dir(&self) -> &Path {
+        &self.work_dir
     }
 
     /// Scales a count by this run's scale factor.

@@ -46,9 +46,9 @@ fn each(paths: &[PathBuf], work: impl Fn(&Path) -> Result<(), Failure>) -> Resul
 }
 
 /// Makes the same calls as `ls -lR` and returns the number of files.
-fn list(folder: &Path) -> Result<u64, Failure> {
+fn list(work_dir: &Path) -> Result<u64, Failure> {
     let mut files = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(work_dir)? {
         let entry = entry?;
         files += match entry.metadata()?.is_dir() {
             true => list(&entry.path())?,
@@ -58,8 +58,8 @@ fn list(folder: &Path) -> Result<u64, Failure> {
     Ok(files)
 }
 
-fn list_all(folder: &Path, want: u64) -> Result<(), Failure> {
-    match list(folder)? {
+fn list_all(work_dir: &Path, want: u64) -> Result<(), Failure> {
+    match list(work_dir)? {
         found if found == want => Ok(()),
         found => Err(format!("{found} of {want} files are listed").into()),
     }
@@ -67,7 +67,7 @@ fn list_all(folder: &Path, want: u64) -> Result<(), Failure> {
 
 /// Creates, stats, lists, reads, renames and removes small files sequentially.
 pub fn files(run: &mut Run<'_>) {
-    let (top, files) = (run.folder().join("small"), run.count(5_000));
+    let (top, files) = (run.work_dir().join("small"), run.count(5_000));
     let made = match paths(&top, files) {
         Ok(made) => made,
         Err(error) => return run.record("create", Err(error)),
@@ -99,7 +99,7 @@ fn cold_and_warm(
 /// Creates small files with eight concurrent writers.
 pub fn parallel(run: &mut Run<'_>) {
     let files = run.count(5_000);
-    let made = match paths(&run.folder().join("parallel"), files) {
+    let made = match paths(&run.work_dir().join("parallel"), files) {
         Ok(made) => made,
         Err(error) => return run.record("create-8", Err(error)),
     };
@@ -117,14 +117,14 @@ pub fn parallel(run: &mut Run<'_>) {
 /// Creates and removes directories.
 pub fn directories(run: &mut Run<'_>) {
     let count = run.count(1_000);
-    let paths: Vec<_> = (0..count).map(|n| run.folder().join(format!("d{n:05}"))).collect();
+    let paths: Vec<_> = (0..count).map(|n| run.work_dir().join(format!("d{n:05}"))).collect();
     run.rate("mkdir", count, || each(&paths, |path| Ok(std::fs::create_dir(path)?)));
     run.rate("rmdir", count, || each(&paths, |path| Ok(std::fs::remove_dir(path)?)));
 }
 
 /// Appends lines to a log, with an fsync after each.
 pub fn append_and_sync(run: &mut Run<'_>) {
-    let (path, lines) = (run.folder().join("log"), run.count(500));
+    let (path, lines) = (run.work_dir().join("log"), run.count(500));
     run.rate("append-fsync", lines, || {
         let mut log = File::options().append(true).create(true).open(&path)?;
         (0..lines).try_for_each(|number| {
@@ -140,7 +140,7 @@ type Call = fn(&Path) -> Result<(), Failure>;
 /// The median time of one call by a client that has nothing cached.
 pub fn latency(run: &mut Run<'_>) {
     let files = run.count(2_000);
-    let made = paths(&run.folder().join("latency"), files);
+    let made = paths(&run.work_dir().join("latency"), files);
     let made = match made.and_then(|made| each(&made, create).map(|()| shuffled(&made))) {
         Ok(made) => made,
         Err(error) => return run.record("stat-p50", Err(error)),

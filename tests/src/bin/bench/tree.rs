@@ -11,7 +11,7 @@ const NEEDLE: &str = "the needle in this haystack";
 
 /// Unpacks, commits, copies, searches and removes a tree of 5,000 text files.
 pub fn tree(run: &mut Run<'_>) {
-    let (top, files) = (run.folder().to_owned(), run.count(5_000));
+    let (top, files) = (run.work_dir().to_owned(), run.count(5_000));
     let archive = match archive(files) {
         Ok(archive) => archive,
         Err(error) => return run.record("tar-extract", Err(error)),
@@ -54,17 +54,17 @@ pub fn tree(run: &mut Run<'_>) {
 
 /// A tar file of text files of 200 bytes to 60 KB, the same on every machine, on a local disk.
 fn archive(files: u64) -> Result<PathBuf, Failure> {
-    let folder = std::env::temp_dir().join(format!("dfs-bench-{}", std::process::id()));
-    let packed = folder.with_extension("tar");
+    let work_dir = std::env::temp_dir().join(format!("dfs-bench-{}", std::process::id()));
+    let packed = work_dir.with_extension("tar");
     let mut random = StdRng::seed_from_u64(7);
     for number in 0..files {
         let path =
-            folder.join(format!("tree/m{:02}/s{:03}/f{number:05}.c", number % 20, number % 300));
+            work_dir.join(format!("tree/m{:02}/s{:03}/f{number:05}.c", number % 20, number % 300));
         std::fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
         std::fs::write(path, text(&mut random, number % 100 == 0))?;
     }
-    command(Command::new("tar").arg("-cf").arg(&packed).arg("-C").arg(&folder).arg("tree"))?;
-    std::fs::remove_dir_all(folder)?;
+    command(Command::new("tar").arg("-cf").arg(&packed).arg("-C").arg(&work_dir).arg("tree"))?;
+    std::fs::remove_dir_all(work_dir)?;
     Ok(packed)
 }
 

@@ -15,25 +15,25 @@ pub struct SystemOverlay {
 }
 
 impl SystemOverlay {
-    /// Mounts a writable overlay on `folder`.
-    pub fn over(world: &World, folder: &str) -> SystemOverlay {
-        let folder = Path::new(folder).canonicalize().expect("the system directory exists");
-        let layers = memory(world, &format!("cover{}", folder.display()).replace('/', "-"));
+    /// Mounts a writable overlay on `work_dir`.
+    pub fn over(world: &World, work_dir: &str) -> SystemOverlay {
+        let work_dir = Path::new(work_dir).canonicalize().expect("the system directory exists");
+        let layers = memory(world, &format!("cover{}", work_dir.display()).replace('/', "-"));
         let [upper, work] = ["upper", "work"].map(|name| layers.join(name));
         for layer in [&upper, &work] {
             std::fs::create_dir(layer).expect("cannot create an overlay directory");
         }
         let options = format!(
             "lowerdir={},upperdir={},workdir={}",
-            folder.display(),
+            work_dir.display(),
             upper.display(),
             work.display()
         );
         let kind = Some("overlay");
-        mount(kind, &folder, kind, MsFlags::empty(), Some(options.as_str()))
-            .unwrap_or_else(|e| panic!("overlay on {}: {e}", folder.display()));
-        world.left().mount(&folder);
-        SystemOverlay { directory: folder, upper }
+        mount(kind, &work_dir, kind, MsFlags::empty(), Some(options.as_str()))
+            .unwrap_or_else(|e| panic!("overlay on {}: {e}", work_dir.display()));
+        world.left().mount(&work_dir);
+        SystemOverlay { directory: work_dir, upper }
     }
 
     /// Lists the visible files, and again as `written PATH` those that were added or changed.
@@ -49,9 +49,9 @@ impl SystemOverlay {
 
 /// Mounts a tmpfs in the test directory.
 fn memory(world: &World, name: &str) -> PathBuf {
-    let folder = world.folder(name);
+    let work_dir = world.subdirectory(name);
     let (kind, none) = (Some("tmpfs"), MsFlags::empty());
-    mount(kind, &folder, kind, none, Some("mode=755")).expect("cannot mount a tmpfs");
-    world.left().mount(&folder);
-    folder
+    mount(kind, &work_dir, kind, none, Some("mode=755")).expect("cannot mount a tmpfs");
+    world.left().mount(&work_dir);
+    work_dir
 }

@@ -1,7 +1,7 @@
 //! Directory trees created right before another client reads them or a process is killed. `mkdir`
 //! returns as soon as the request is sent (`docs/internals/design/delegated-directories.md`).
 
-use super::behind;
+use super::scenario;
 use dfs_tests::mount::Mount;
 use dfs_tests::{sizes, tree, wait, world};
 use rand::RngExt;
@@ -64,17 +64,17 @@ fn check(mount: &Mount, directory: &str, made: &ExpectedTree) {
 
 #[test]
 fn new_directories_are_immediately_visible_to_other_clients() {
-    world::run(LIMIT, |w| behind::while_others_read(w, make, check));
+    world::run(LIMIT, |w| scenario::while_others_read(w, make, check));
 }
 
 #[test]
 fn kills_of_a_client_keep_just_created_directories() {
-    world::run(LIMIT, |w| behind::kills_of_the_client(w, make, check));
+    world::run(LIMIT, |w| scenario::kills_of_the_client(w, make, check));
 }
 
 #[test]
 fn kills_of_the_server_keep_just_created_directories() {
-    world::run(LIMIT, |w| behind::kills_of_the_server(w, 2 * sizes::client_kills(), make, check));
+    world::run(LIMIT, |w| scenario::kills_of_the_server(w, 2 * sizes::client_kills(), make, check));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! New files renamed or linked right before another client reads them or a process is killed. These
 //! calls return as soon as the request is sent (`docs/internals/design/delegated-directories.md`).
 
-use super::behind;
+use super::scenario;
 use dfs_tests::mount::Mount;
 use dfs_tests::{sizes, sys, tree, wait, world};
 use rand::RngExt;
@@ -56,17 +56,17 @@ fn check(mount: &Mount, directory: &str, count: &usize) {
 
 #[test]
 fn new_names_are_immediately_visible_to_other_clients() {
-    world::run(LIMIT, |w| behind::while_others_read(w, store_some, check));
+    world::run(LIMIT, |w| scenario::while_others_read(w, store_some, check));
 }
 
 #[test]
 fn kills_of_a_client_keep_just_assigned_names() {
-    world::run(LIMIT, |w| behind::kills_of_the_client(w, store_some, check));
+    world::run(LIMIT, |w| scenario::kills_of_the_client(w, store_some, check));
 }
 
 #[test]
 fn kills_of_the_server_keep_just_assigned_names() {
     world::run(LIMIT, |w| {
-        behind::kills_of_the_server(w, 2 * sizes::client_kills(), store_some, check);
+        scenario::kills_of_the_server(w, 2 * sizes::client_kills(), store_some, check);
     });
 }

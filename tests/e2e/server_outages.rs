@@ -303,22 +303,22 @@ fn regression_gone_server_leaves_working_directories_on_soft_mounts() {
         keep_in_memory(w);
         let server = w.server();
         let a = w.mount_builder(&server, "a").option("soft=2").start();
-        let folder = a.at("d/in");
-        std::fs::create_dir_all(&folder).unwrap();
+        let work_dir = a.at("d/in");
+        std::fs::create_dir_all(&work_dir).unwrap();
         let mut command = Command::new("sleep");
-        command.arg("1000").current_dir(&folder);
+        command.arg("1000").current_dir(&work_dir);
         let program = shell::Running::start(command);
         server.kill();
-        let path = folder.clone();
+        let path = work_dir.clone();
         wait::within(LIMIT, "an error", move || {
             wait::until_true(LIMIT, "an error", || {
                 std::fs::metadata(&path).is_err_and(|e| sys::errno(e) == libc::EIO)
             });
         });
-        assert_eq!(program.folder(), folder);
+        assert_eq!(program.work_dir(), work_dir);
         server.start();
-        wait::until_true(BACK_WITHIN, "the server", || std::fs::metadata(&folder).is_ok());
-        assert_eq!(program.folder(), folder);
-        std::fs::write(folder.join("f"), "text").unwrap();
+        wait::until_true(BACK_WITHIN, "the server", || std::fs::metadata(&work_dir).is_ok());
+        assert_eq!(program.work_dir(), work_dir);
+        std::fs::write(work_dir.join("f"), "text").unwrap();
     });
 }
