@@ -69,7 +69,6 @@ pub struct Cli {
     /// Server to connect to: HOST, HOST:PORT or unix:/path
     #[arg(long, global = true, value_name = "SERVER", help_heading = "Server")]
     pub server: Option<String>,
-    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }

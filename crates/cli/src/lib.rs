@@ -18,6 +18,7 @@ mod source;
 mod txn;
 
 use args::BandwidthArg;
+use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand as NoSubcommand;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use command::history::{self, snapshot, trash, versions};
@@ -27,7 +28,7 @@ use command::{
 };
 use dfs_paths::address::Source;
 use dfs_paths::client::{Bandwidth, Client};
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::mounts;
 pub use dfs_paths::row;
 use dfs_paths::transfer::{cp, put};
@@ -63,7 +64,7 @@ fn run() -> Result<()> {
     }
     let (cli, name) = match parse(definition, &args) {
         Ok(parsed) => parsed,
-        Err(error) if error.use_stderr() && error.kind() != HELP => {
+        Err(error) if error.use_stderr() && error.kind() != NoSubcommand => {
             let (what, hint) = cli::brief(&error.render().to_string());
             return Err(Failure::usage(what).hint(hint));
         }
@@ -74,7 +75,7 @@ fn run() -> Result<()> {
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::of_system("runtime", &error))?;
+    let runtime = runtime.about("runtime")?;
     let result = runtime.block_on(async {
         let (source, named) = Box::pin(source(&cli)).await?;
         let result = Box::pin(execute(&cli, &name, &source, named)).await;
@@ -85,10 +86,6 @@ fn run() -> Result<()> {
     runtime.shutdown_timeout(CLEANUP_TIMEOUT);
     result
 }
-
-/// The clap error for a command line without a subcommand.
-const HELP: clap::error::ErrorKind =
-    clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
 
 /// Returns the parsed arguments and the name of the subcommand.
 fn parse(definition: clap::Command, args: &[OsString]) -> clap::error::Result<(Cli, String)> {
@@ -118,6 +115,7 @@ async fn source(cli: &Cli) -> Result<(Source, ServerChoice)> {
         Some(source) if source.here.is_empty() => ServerChoice::Server,
         Some(_) => ServerChoice::Directory,
     };
+    let (chosen, _) = source::choose(&settings)?;
     let source = match (&cli.command, named_source) {
         // A named directory is the other side of the sync, wherever the command is started.
         (Command::Sync(_), Some(source)) if named == ServerChoice::Directory => source,
@@ -131,16 +129,10 @@ async fn source(cli: &Cli) -> Result<(Source, ServerChoice)> {
             | Command::Login(_)
             | Command::Txn(Txn { run: Some(_), .. }),
             _,
-        ) => source::choose(&settings)?.0,
+        ) => chosen,
         // A sync waits for the server that it has used.
-        (Command::Sync(args), None)
-            if dfs_sync::is_known(&source::choose(&settings)?.0, &args.dir) =>
-        {
-            source::choose(&settings)?.0
-        }
-        (_, None) if settings.mounted.is_none() => {
-            Box::pin(login::default_source(source::choose(&settings)?.0)).await
-        }
+        (Command::Sync(args), None) if dfs_sync::is_known(&chosen, &args.dir) => chosen,
+        (_, None) if settings.mounted.is_none() => Box::pin(login::default_source(chosen)).await,
         _ => same_tree::confirm(&settings).await?,
     };
     Ok((source, named))
@@ -196,7 +188,7 @@ async fn execute(cli: &Cli, name: &str, source: &Source, named: ServerChoice) ->
         Command::Locks(args) => command::locks::run(&client().await?, here, args).await,
         Command::Stores(args) => stores::run(&client().await?, args).await,
         Command::Backup(args) if args.verify => backup::verify(args),
-        Command::Backup(args) if args.list => backup::list(args),
+        Command::Backup(args) if args.list => backup::list(&args.dir, args.json),
         Command::Backup(args) => backup::run(&client().await?, args).await,
         Command::Restore(args) => backup::restore(args),
         Command::Fsck(args) => maintenance::fsck(&client().await?, args).await,

@@ -1,7 +1,7 @@
 //! Runs the other dfs programs. This includes `dfs SOURCE DIR -o OPTIONS`, which mount.fuse(8)
 //! calls for the file system type `fuse.dfs`.
 
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
@@ -33,8 +33,7 @@ pub fn exec_program(name: &str, args: &[OsString]) -> Result<()> {
 
 /// Runs another dfs program with one option and returns its output.
 pub fn output_of(name: &str, option: &str) -> Result<String> {
-    let message = program(name).arg(option).output();
-    let message = message.map_err(|error| Failure::of_system(name, &error))?;
+    let message = program(name).arg(option).output().about(name)?;
     match message.status.success() {
         true => Ok(String::from_utf8_lossy(&message.stdout).into_owned()),
         false => Err(Failure::new(name, format_args!("{option} failed with {}", message.status))),

@@ -22,19 +22,19 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request to a mount daemon.
 pub trait DaemonRequest: Clone + Send + 'static {
+    const TIMEOUT: Duration;
     /// The reply type.
     type Reply: Send + 'static;
     /// Converts the request to its wire form.
     fn into_wire(self) -> Ask;
     /// Extracts the reply, if it has the expected type.
     fn from_wire(answer: Answer) -> Option<Self::Reply>;
-    /// The timeout.
-    fn timeout() -> Duration;
 }
 
 macro_rules! requests {
     ($($kind:ident: $request:ident -> $answer:ident within $within:ident,)*) => {$(
         impl DaemonRequest for $request {
+            const TIMEOUT: Duration = $within;
             type Reply = $answer;
             fn into_wire(self) -> Ask {
                 Ask::$kind(self)
@@ -44,9 +44,6 @@ macro_rules! requests {
                     Answer::$kind(answer) => Some(answer),
                     _ => None,
                 }
-            }
-            fn timeout() -> Duration {
-                $within
             }
         }
     )*};
@@ -67,16 +64,11 @@ pub async fn request_all<Q: DaemonRequest>(
     mounts: Vec<Mount>,
     request: Q,
 ) -> Vec<(Mount, Result<Q::Reply>)> {
-    let asked: Vec<_> = mounts
-        .into_iter()
-        .map(|mount| {
-            let request = request.clone();
-            tokio::spawn(async move {
-                let answer = request_mount(&mount, request).await;
-                (mount, answer)
-            })
-        })
-        .collect();
+    let spawn = |mount: Mount| {
+        let request = request.clone();
+        tokio::spawn(async move { (mount.clone(), request_mount(&mount, request).await) })
+    };
+    let asked: Vec<_> = mounts.into_iter().map(spawn).collect();
     let mut answers = Vec::new();
     for answer in asked {
         answers.push(dfs_paths::failure::joined(answer.await));
@@ -94,7 +86,7 @@ pub async fn request_mount<Q: DaemonRequest>(mount: &Mount, request: Q) -> Resul
             "if the daemon has exited, unmount and mount again; otherwise it is older than this dfs, or in another network namespace",
         ));
     };
-    match timeout(Q::timeout(), round_trip(&socket, mount, request)).await {
+    match timeout(Q::TIMEOUT, round_trip(&socket, mount, request)).await {
         Ok(answered) => answered.map_err(|error| match error.message.as_str() {
             "" => failure(errno::text(error.code)),
             message => failure(&text::safe(message.as_bytes())),

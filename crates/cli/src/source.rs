@@ -27,17 +27,13 @@ pub struct SourceSettings<'a> {
     pub mounted: Option<Source>,
 }
 
-impl<'a> SourceSettings<'a> {
-    /// The name and value of the setting with which the user specified a server.
-    pub fn named(&self) -> Option<(&'static str, &'a str)> {
-        let variable = self.variable.map(dfs_core::text::trim).filter(|text| !text.is_empty());
-        let by_flag = self.flag.map(|flag| ("--server", flag));
-        by_flag.or(variable.map(|text| ("$DFS_SERVER", text)))
-    }
-
+impl SourceSettings<'_> {
     /// The server and directory that the user names, whatever the current directory is.
     pub fn named_source(&self) -> Result<Option<Source>> {
-        let Some((by, text)) = self.named() else { return Ok(None) };
+        let variable = self.variable.map(dfs_core::text::trim).filter(|text| !text.is_empty());
+        let by_variable = variable.map(|text| ("$DFS_SERVER", text));
+        let named = self.flag.map(|flag| ("--server", flag)).or(by_variable);
+        let Some((by, text)) = named else { return Ok(None) };
         parse(text).map(Some).map_err(|why| {
             Failure::usage(format!("{by} '{text}' {why}"))
                 .hint("write HOST, HOST:PORT or unix:/path")

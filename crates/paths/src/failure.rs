@@ -1,5 +1,6 @@
 //! Errors of the command: a one-line message and an optional hint.
 
+use crate::path::TreePath;
 use crate::progress::Progress;
 use crate::{mounts, text};
 use dfs_core::{Code, FsError, errno};
@@ -47,13 +48,6 @@ pub struct Message {
     is_fatal: bool,
     /// The exit code.
     code: u8,
-}
-
-impl Message {
-    /// The message without the hint.
-    pub fn line(&self) -> &str {
-        &self.line
-    }
 }
 
 impl Failure {
@@ -143,7 +137,7 @@ impl Failure {
     /// The one-line message without the hint.
     pub fn brief(&self) -> &str {
         match self {
-            Failure::Message(message) => message.line(),
+            Failure::Message(message) => &message.line,
             _ => "",
         }
     }
@@ -182,6 +176,29 @@ impl From<io::Error> for Failure {
     }
 }
 
+/// Converts the error of a result into a [`Failure`] that names its subject.
+pub trait Context<T>: Sized {
+    /// The subject is a name, an operation or a path on the server.
+    fn about(self, subject: impl fmt::Display) -> Result<T>;
+
+    /// The subject is a local path.
+    fn at_path(self, path: &Path) -> Result<T> {
+        self.about(text::shown(path))
+    }
+}
+
+impl<T> Context<T> for io::Result<T> {
+    fn about(self, subject: impl fmt::Display) -> Result<T> {
+        self.map_err(|error| Failure::of_system(subject, &error))
+    }
+}
+
+impl<T> Context<T> for dfs_core::Result<T> {
+    fn about(self, subject: impl fmt::Display) -> Result<T> {
+        self.map_err(|error| Failure::of_server(subject, &error))
+    }
+}
+
 /// The text of the error code, plus the server's message unless the code is self-explanatory.
 fn explain(error: &FsError) -> String {
     let is_plain = matches!(
@@ -211,7 +228,7 @@ pub fn joined<T>(ended: std::result::Result<T, JoinError>) -> T {
 
 /// Starts to receive a signal.
 pub fn listen(kind: SignalKind) -> Result<Signal> {
-    signal(kind).map_err(|error| Failure::of_system("signals", &error))
+    signal(kind).about("signals")
 }
 
 /// Reports errors on individual items immediately, so that the command can continue.
@@ -253,6 +270,12 @@ impl ErrorReporter {
         self.any = true;
         self.progress.eprint(&failure.text());
         Ok(())
+    }
+
+    /// Reports that access to these paths below `dir` is denied.
+    pub fn add_denied(&mut self, dir: &TreePath, paths: &[Vec<u8>]) -> Result<()> {
+        let denied = |path| Failure::of_server(dir.below(path), &Code::AccessDenied.into());
+        paths.iter().try_for_each(|path| self.add(denied(path)))
     }
 
     /// Calls [`ErrorReporter::add`] if `result` is an error.

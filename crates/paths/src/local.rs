@@ -14,10 +14,7 @@ const STATUS: &str = "/proc/self/status";
 
 /// The credentials for requests. `command` identifies this process to clients that wait for it.
 pub fn caller(command: &str) -> dfs_proto::v1::User {
-    let host = match host() {
-        host if host.is_empty() => "unknown host".to_owned(),
-        host => host,
-    };
+    let host = Some(host()).filter(|host| !host.is_empty()).unwrap_or("unknown host".into());
     dfs_proto::v1::User {
         uid: user(),
         gid: group(),

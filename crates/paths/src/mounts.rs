@@ -131,17 +131,14 @@ pub fn all_mounts() -> Vec<Mount> {
 }
 
 fn choose(table: &[u8], cwd: &Path, path: Option<&Path>, named: Option<&str>) -> Vec<Mount> {
-    let one = match path {
-        Some(path) => return at(table, &path::lexical(cwd, path)).into_iter().collect(),
-        None => at(table, cwd).filter(|_| named.is_none()),
-    };
-    match one {
-        Some(mount) => vec![mount],
-        None => {
-            let is_meant = |mount: &Mount| named.is_none_or(|server| mount.source.server == server);
-            all(table).into_iter().filter(is_meant).collect()
-        }
+    if let Some(path) = path {
+        return at(table, &path::lexical(cwd, path)).into_iter().collect();
     }
+    if let Some(mount) = at(table, cwd).filter(|_| named.is_none()) {
+        return vec![mount];
+    }
+    let is_meant = |mount: &Mount| named.is_none_or(|server| mount.source.server == server);
+    all(table).into_iter().filter(is_meant).collect()
 }
 
 /// The contents of the mount table; empty if it cannot be read.

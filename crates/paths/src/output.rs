@@ -12,6 +12,8 @@ pub struct Output {
     terminal: bool,
 }
 
+pub use Align::{Left, Right};
+
 /// How a column of a table is aligned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Align {
@@ -23,18 +25,12 @@ pub enum Align {
 
 impl Default for Output {
     fn default() -> Output {
-        Output::new()
+        let stdout = std::io::stdout();
+        Output { terminal: stdout.is_terminal(), stdout: BufWriter::new(stdout) }
     }
 }
 
 impl Output {
-    /// Standard output of this process.
-    pub fn new() -> Output {
-        let stdout = std::io::stdout();
-        let terminal = stdout.is_terminal();
-        Output { stdout: BufWriter::new(stdout), terminal }
-    }
-
     /// Escapes a name on a terminal, and leaves it unchanged otherwise.
     pub fn name<'n>(&self, name: &'n [u8]) -> Cow<'n, [u8]> {
         match self.terminal {
@@ -58,14 +54,10 @@ impl Output {
         Ok(writeln!(self.stdout, "{line}")?)
     }
 
-    /// One JSON document.
+    /// Prints the JSON document that is the whole output, and flushes it.
     pub fn json(&mut self, value: &Value) -> Result<()> {
-        Ok(writeln!(self.stdout, "{value:#}")?)
-    }
-
-    /// One JSON document on a line of its own.
-    pub fn json_line(&mut self, value: &Value) -> Result<()> {
-        Ok(writeln!(self.stdout, "{value}")?)
+        writeln!(self.stdout, "{value:#}")?;
+        self.flush()
     }
 
     /// Whether standard output is a terminal.
@@ -75,10 +67,7 @@ impl Output {
 
     /// Prints a table. Names of arbitrary length belong in the last column.
     pub fn table(&mut self, aligns: &[Align], rows: &[Vec<Vec<u8>>]) -> Result<()> {
-        for line in lay_out(aligns, rows) {
-            self.stdout.write_all(&line)?;
-        }
-        Ok(())
+        lay_out(aligns, rows).iter().try_for_each(|line| Ok(self.stdout.write_all(line)?))
     }
 
     /// Flushes the buffer.

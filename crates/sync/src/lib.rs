@@ -152,9 +152,7 @@ fn check_same_remote(
 
 /// Works on a temporary copy of the journal, so it needs no lock.
 async fn dry_run(state_dir: &StateDir, source: &Source, options: &Options) -> Result<()> {
-    let copy = tempfile::tempdir();
-    let copy = copy.map_err(|error| Failure::of_local(&std::env::temp_dir(), &error))?;
-    Journal::copy(&state_dir.path, copy.path())?;
+    let copy = Journal::temporary_copy(&state_dir.path)?;
     let sides =
         RunSetup::new(state_dir, copy.path(), source, options)?.sides(options.confirm).await?;
     preview::run(&Arc::new(sides), options.confirm).await

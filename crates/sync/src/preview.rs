@@ -7,7 +7,7 @@ use crate::start::reconcile::{RemoteTree, remote_tree};
 use crate::step::diverged;
 use dfs_core::BootTime;
 use dfs_core::sync::{DeletionBurst, Direction, EntryContent, Follow, OneWay, Step, above};
-use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::failure::{Context, ErrorReporter, Result};
 use dfs_paths::output::Output;
 use dfs_paths::text;
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ pub async fn run(sides: &Arc<Sides>, confirmed: bool) -> Result<()> {
             renamed.extend([&path[..], from]);
         }
     }
-    let (mut output, mut deleted) = (Output::new(), [0; 2]);
+    let (mut output, mut deleted) = (Output::default(), [0; 2]);
     for (path, plan) in &plans {
         let is_renamed = matches!(plan, Plan::Step(_)) && renamed.contains(&path[..]);
         if is_renamed || above(path).any(|dir| renamed.contains(dir)) {
@@ -94,7 +94,7 @@ async fn paths(sides: &Sides, errors: &mut ErrorReporter) -> Result<BTreeSet<Vec
         0 => Ok(RemoteTree::new()),
         _ => remote_tree(&sides.remote.client, &sides.remote.path).await,
     };
-    let there = there.map_err(|error| Failure::of_server(&sides.remote.path, &error))?.into_iter();
+    let there = there.about(&sides.remote.path)?.into_iter();
     let there = there
         .filter(|(path, one)| !sides.ignore.has(path, one.state.thing == EntryContent::Directory));
     let here = watcher::scan(&sides.root, b"", &sides.ignore, None);

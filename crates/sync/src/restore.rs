@@ -6,9 +6,9 @@ use crate::local::workdir::{self, TEMPORARY};
 use crate::sides::access::OWNER_WRITE;
 use dfs_core::sync::{above, is_below};
 use dfs_core::time::Timestamp;
-use dfs_paths::failure::{ErrorReporter, Failure, Result};
-use dfs_paths::output::{Align, Output};
-use dfs_paths::text;
+use dfs_paths::failure::{Context, ErrorReporter, Failure, Result};
+use dfs_paths::output::{Left, Output, Right};
+use dfs_paths::{row, text};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -20,7 +20,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 fn open(dir: &Path) -> Result<(Arc<Root>, Retention)> {
-    let root = Arc::new(Root::open(dir).map_err(|error| Failure::of_local(dir, &error))?);
+    let root = Arc::new(Root::open(dir).at_path(dir)?);
     if !root.work_path("").is_dir() {
         let failure = Failure::new(text::shown(dir), "is not a synced directory");
         return Err(match root.path.ancestors().find(|top| top.join(WORK_DIR).is_dir()) {
@@ -34,7 +34,7 @@ fn open(dir: &Path) -> Result<(Arc<Root>, Retention)> {
 
 /// Prints the kept files, oldest first.
 pub fn list_kept(dir: &Path, json: bool) -> Result<()> {
-    let (area, mut output) = (open(dir)?.1, Output::new());
+    let (area, mut output) = (open(dir)?.1, Output::default());
     let time = |file: &KeptFile| Timestamp { seconds: file.seconds, nanos: 0 };
     if json {
         let object = |(id, file): (&u64, &KeptFile)| {
@@ -48,15 +48,12 @@ pub fn list_kept(dir: &Path, json: bool) -> Result<()> {
         };
         output.json(&area.files.iter().map(object).collect())?;
     } else if !area.files.is_empty() {
-        let mut rows = vec![["ID", "TIME", "REASON", "SIZE", "PATH"].map(Vec::from).to_vec()];
+        let mut rows = vec![row!["ID", "TIME", "REASON", "SIZE", "PATH"]];
         for (id, file) in &area.files {
             let (when, size) = (text::minute(time(file)), text::size(file.stamp.size));
-            let path = text::safe(&file.path).into_owned();
-            rows.push(
-                [format!("@{id}"), when, file.reason.clone(), size, path].map(Vec::from).into(),
-            );
+            rows.push(row![format!("@{id}"), when, &*file.reason, size, &*text::safe(&file.path)]);
         }
-        output.table(&[Align::Left, Align::Left, Align::Left, Align::Right, Align::Left], &rows)?;
+        output.table(&[Left, Left, Left, Right, Left], &rows)?;
     }
     output.flush()
 }
@@ -72,7 +69,7 @@ pub fn restore(dir: &Path, wanted: &OsStr) -> Result<()> {
         let failure = Failure::new(text::safe(wanted.as_bytes()), "no kept file matches");
         return Err(failure.hint("`dfs sync DIR --kept` lists the files"));
     }
-    let (mut output, mut errors) = (Output::new(), ErrorReporter::new());
+    let (mut output, mut errors) = (Output::default(), ErrorReporter::new());
     for id in selection {
         let path = &area.files[&id].path;
         match copy_back(&root, &area.at(id), path, id) {

@@ -14,7 +14,7 @@ use crate::state::dir::StateDir;
 use crate::state::report::Report;
 use dfs_paths::address::Source;
 use dfs_paths::client::WatchUpdate;
-use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
+use dfs_paths::failure::{Context, ErrorReporter, Failure, Result, joined};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -42,8 +42,7 @@ type Events = mpsc::Receiver<Vec<LocalEvent>>;
 /// Synchronizes until an error occurs or, with `--once`, until nothing is left to do.
 pub async fn synchronize(state_dir: &StateDir, source: &Source, options: &Options) -> Result<()> {
     let mut start = RunSetup::new(state_dir, &state_dir.path, source, options)?;
-    let described = state_dir.describe(&source.server);
-    described.map_err(|error| Failure::of_local(&state_dir.path, &error))?;
+    state_dir.describe(&source.server).at_path(&state_dir.path)?;
     let result = Box::pin(repeat_runs(&mut start, state_dir, options)).await;
     if let (Err(failure), false) = (&result, options.once) {
         // `--status` shows why the daemon has exited. The first error decides the result.

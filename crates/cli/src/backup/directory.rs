@@ -6,7 +6,7 @@
 
 use dfs_core::data_dir::{BACKUP, LOCK, LOST_FOUND};
 use dfs_core::extent::ObjectName;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::text;
 use dfs_proto::backup::{
     FORMAT, MANIFEST, METADATA, OBJECTS, SECURED_MARKER, SECURITY, object_at, object_path,
@@ -24,23 +24,17 @@ const PARTIAL: &str = "previous-incomplete";
 
 /// A locked backup directory.
 pub struct Directory {
-    root: PathBuf,
+    pub root: PathBuf,
     _lock: File,
     staged: u64,
 }
 
 /// A file in the staging directory. It is removed if it is dropped before it is installed.
 pub struct StagedFile {
-    temp: PathBuf,
+    /// Its current location.
+    pub temp: PathBuf,
     /// Its destination, relative to the backup.
     pub path: String,
-}
-
-impl StagedFile {
-    /// Its current location.
-    pub fn temp(&self) -> &Path {
-        &self.temp
-    }
 }
 
 impl Drop for StagedFile {
@@ -48,11 +42,6 @@ impl Drop for StagedFile {
         // It is gone if it was installed, and the next run removes what remains.
         let _ = fs::remove_file(&self.temp);
     }
-}
-
-/// Converts an error about a local path.
-pub fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
-    |error| Failure::of_local(path, &error)
 }
 
 impl Directory {
@@ -69,7 +58,7 @@ impl Directory {
             }
             _ => {}
         }
-        let parent = root.canonicalize().map_err(failed(root))?.with_file_name("");
+        let parent = root.canonicalize().at_path(root)?.with_file_name("");
         if parent.ends_with(GENERATIONS) && parent.with_file_name(BACKUP).is_dir() {
             // It is removed only if it is empty, and thus was just created.
             let _ = fs::remove_dir(root);
@@ -82,21 +71,16 @@ impl Directory {
             return Err(Failure::new(text::shown(root), "is neither empty nor a backup").hint(hint));
         }
         let staging = root.join(BACKUP);
-        make_dir(&staging).map_err(failed(&staging))?;
+        make_dir(&staging).at_path(&staging)?;
         let busy =
             || Failure::new(text::shown(root), "a server or another backup uses this directory");
         let lock = try_lock(root)?.ok_or_else(busy)?;
         // The staged files of an interrupted run.
         for name in names_in(&staging)?.iter().filter(|name| is_staged(name)) {
-            fs::remove_file(staging.join(name)).map_err(failed(&staging))?;
+            fs::remove_file(staging.join(name)).at_path(&staging)?;
         }
         sync(root.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new(".")))?;
         Ok(Directory { root: root.to_path_buf(), _lock: lock, staged: 0 })
-    }
-
-    /// The location of the backup.
-    pub fn root(&self) -> &Path {
-        &self.root
     }
 
     /// The location of a file of the backup.
@@ -113,7 +97,7 @@ impl Directory {
                 let path = format!("{dir}/{name}");
                 if let Some(object) = object_at(&path) {
                     let place = self.at(&path);
-                    let file = fs::symlink_metadata(&place).map_err(failed(&place))?;
+                    let file = fs::symlink_metadata(&place).at_path(&place)?;
                     found.extend(file.is_file().then_some((object, file.len())));
                 } else if !is_leaf && name.len() == 2 && self.at(&path).is_dir() {
                     pending.push(path);
@@ -127,14 +111,14 @@ impl Directory {
     pub fn create(&mut self, path: &str) -> Result<(StagedFile, File)> {
         let temp = self.next_temp();
         let file = File::options().write(true).create_new(true).mode(0o600).open(&temp);
-        let file = file.map_err(failed(&temp))?;
+        let file = file.at_path(&temp)?;
         Ok((StagedFile { temp, path: path.into() }, file))
     }
 
     /// Stages a hard link to the backup's file `original`.
     pub fn stage_link(&mut self, path: &str, original: &str) -> Result<StagedFile> {
         let temp = self.next_temp();
-        fs::hard_link(self.at(original), &temp).map_err(failed(&self.at(path)))?;
+        fs::hard_link(self.at(original), &temp).at_path(&self.at(path))?;
         Ok(StagedFile { temp, path: path.into() })
     }
 
@@ -146,7 +130,7 @@ impl Directory {
     /// Stages a file with these contents.
     pub fn stage(&mut self, path: &str, contents: &[u8]) -> Result<StagedFile> {
         let (staged, mut file) = self.create(path)?;
-        file.write_all(contents).map_err(failed(&self.at(path)))?;
+        file.write_all(contents).at_path(&self.at(path))?;
         Ok(staged)
     }
 
@@ -156,8 +140,8 @@ impl Directory {
         for staged in files {
             sync(&staged.temp)?;
             let place = self.at(&staged.path);
-            make_parents(&self.root, &place, &mut dirs).map_err(failed(&place))?;
-            fs::rename(&staged.temp, &place).map_err(failed(&place))?;
+            make_parents(&self.root, &place, &mut dirs).at_path(&place)?;
+            fs::rename(&staged.temp, &place).at_path(&place)?;
         }
         dirs.iter().try_for_each(|dir| sync(dir))
     }
@@ -166,7 +150,7 @@ impl Directory {
     pub fn remove_manifest(&self) -> Result<()> {
         let path = self.at(MANIFEST);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(&path)(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).at_path(&path),
             _ => sync(&self.at(BACKUP)),
         }
     }
@@ -174,7 +158,7 @@ impl Directory {
     /// Removes an object that the installed metadata does not refer to.
     pub fn remove_object(&self, object: ObjectName) -> Result<()> {
         let path = self.at(&object_path(object));
-        fs::remove_file(&path).map_err(failed(&path))
+        fs::remove_file(&path).at_path(&path)
     }
 
     /// Keeps the current metadata and these objects as a backup of their own in a new directory
@@ -192,14 +176,14 @@ impl Directory {
         let partial = self.at(PARTIAL);
         if partial.exists() {
             // An interrupted run left it, before it changed any of the originals.
-            fs::remove_dir_all(&partial).map_err(failed(&partial))?;
+            fs::remove_dir_all(&partial).at_path(&partial)?;
         }
-        make_dir(&partial.join(BACKUP)).map_err(failed(&partial))?;
+        make_dir(&partial.join(BACKUP)).at_path(&partial)?;
         let mut dirs = BTreeSet::from([partial.clone()]);
         for object in objects {
             let path = object_path(object);
             let (old, new) = (self.at(&path), partial.join(&path));
-            make_parents(&partial, &new, &mut dirs).map_err(failed(&new))?;
+            make_parents(&partial, &new, &mut dirs).at_path(&new)?;
             if fs::hard_link(&old, &new).is_err() {
                 copy(&old, &new)?;
             }
@@ -208,7 +192,7 @@ impl Directory {
         for path in [SECURED_MARKER, METADATA, FORMAT, MANIFEST] {
             if self.at(path).is_file() {
                 let new = partial.join(path);
-                make_parents(&partial, &new, &mut dirs).map_err(failed(&new))?;
+                make_parents(&partial, &new, &mut dirs).at_path(&new)?;
                 copy(&self.at(path), &new)?;
             }
         }
@@ -216,8 +200,8 @@ impl Directory {
         try_lock(&partial)?;
         dirs.iter().try_for_each(|dir| sync(dir))?;
         let mut parents = BTreeSet::new();
-        make_parents(&self.root, place, &mut parents).map_err(failed(place))?;
-        fs::rename(&partial, place).map_err(failed(place))?;
+        make_parents(&self.root, place, &mut parents).at_path(place)?;
+        fs::rename(&partial, place).at_path(place)?;
         parents.iter().try_for_each(|dir| sync(dir))
     }
 }
@@ -252,8 +236,7 @@ fn is_empty_or_backup(root: &Path) -> Result<bool> {
 /// Locks a backup; `None` if another process uses it.
 pub fn try_lock(root: &Path) -> Result<Option<File>> {
     let path = root.join(LOCK);
-    let file = File::options().create(true).append(true).mode(0o600).open(&path);
-    let file = file.map_err(failed(&path))?;
+    let file = File::options().create(true).append(true).mode(0o600).open(&path).at_path(&path)?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
@@ -265,10 +248,10 @@ pub fn try_lock(root: &Path) -> Result<Option<File>> {
 pub fn names_in(dir: &Path) -> Result<Vec<String>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(failed(dir))?,
+        entries => entries.at_path(dir)?,
     };
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect::<io::Result<_>>().map_err(failed(dir))
+    names.collect::<io::Result<_>>().at_path(dir)
 }
 
 fn make_dir(path: &Path) -> io::Result<()> {
@@ -287,7 +270,7 @@ fn make_parents(root: &Path, place: &Path, unsynced: &mut BTreeSet<PathBuf>) -> 
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::copy(from, to).map_err(failed(to))?;
+    fs::copy(from, to).at_path(to)?;
     // The time only names the backup, and some disks refuse to set it.
     let _ = fs::metadata(from).and_then(|old| File::open(to)?.set_modified(old.modified()?));
     sync(to)
@@ -295,5 +278,5 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 
 /// Makes a file or the entries of a directory durable.
 pub fn sync(path: &Path) -> Result<()> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(failed(path))
+    File::open(path).and_then(|file| file.sync_all()).at_path(path)
 }

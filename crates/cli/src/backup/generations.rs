@@ -3,13 +3,13 @@
 //! The time of a backup is the modification time of its metadata. A generation appears and
 //! disappears by one rename, and is deleted only under a rule that is known.
 
-use super::directory::{self, Directory, GENERATIONS, failed, names_in, sync};
+use super::directory::{self, Directory, GENERATIONS, names_in, sync};
 use super::retention::{RetentionArgs, Rule, Time};
 use dfs_core::data_dir::BACKUP;
 use dfs_core::extent::ObjectName;
-use dfs_paths::failure::{Failure, Result};
-use dfs_paths::output::{Align, Output};
-use dfs_paths::text;
+use dfs_paths::failure::{Context, Failure, Result};
+use dfs_paths::output::{Left, Output};
+use dfs_paths::{row, text};
 use dfs_proto::backup::{self as layout, FORMAT, METADATA, object_path};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ struct Entry {
 
 /// Applies the options to the remembered rule and stores the result. `None`: the rule is lost.
 pub fn update_rule(backup: &mut Directory, keep: RetentionArgs) -> Result<Option<Rule>> {
-    let rule = keep.apply(rule_of(backup.root())?);
+    let rule = keep.apply(rule_of(&backup.root)?);
     if let Some(text) = rule.map(Rule::encode)
         && !fs::read(backup.at(RULE)).is_ok_and(|stored| stored == text.as_bytes())
     {
@@ -53,21 +53,21 @@ fn rule_of(root: &Path) -> Result<Option<Rule>> {
 /// Keeps the current backup, which has these objects, as a generation.
 pub fn archive(backup: &Directory, objects: impl Iterator<Item = ObjectName>) -> Result<()> {
     let crc = |dir: &Path| File::open(dir.join(METADATA)).and_then(layout::checksum).ok();
-    let mut time = time_of(backup.root())?;
-    while fs::symlink_metadata(place(backup.root(), time)).is_ok() {
-        if crc(&place(backup.root(), time)) == crc(backup.root()) {
+    let mut time = time_of(&backup.root)?;
+    while fs::symlink_metadata(place(&backup.root, time)).is_ok() {
+        if crc(&place(&backup.root, time)) == crc(&backup.root) {
             // An interrupted run has kept it.
             return Ok(());
         }
         time.0 += 1;
     }
-    backup.copy_to(&place(backup.root(), time), objects)
+    backup.copy_to(&place(&backup.root, time), objects)
 }
 
 /// Dates the staged metadata after the current backup, and returns its time.
 pub fn stamp(backup: &Directory, metadata: &Path) -> Time {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
-    let next = time_of(backup.root()).ok().map(|last| last.0.saturating_add(1));
+    let next = time_of(&backup.root).ok().map(|last| last.0.saturating_add(1));
     let time = next.filter(|next| (now..now + AHEAD_SECONDS_MAX).contains(next)).unwrap_or(now);
     let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(time.cast_unsigned());
     // On a disk that refuses this, the time of the last write serves.
@@ -79,16 +79,16 @@ pub fn stamp(backup: &Directory, metadata: &Path) -> Time {
 pub fn prune(backup: &Directory, rule: Rule, now: Time) -> Result<()> {
     let expired = backup.at(EXPIRED);
     if expired.exists() {
-        fs::remove_dir_all(&expired).map_err(failed(&expired))?;
+        fs::remove_dir_all(&expired).at_path(&expired)?;
     }
-    for time in rule.expired(&times(backup.root())?, now) {
-        let dir = place(backup.root(), time);
+    for time in rule.expired(&times(&backup.root)?, now) {
+        let dir = place(&backup.root, time);
         let Some(lock) = directory::try_lock(&dir)? else { continue };
-        fs::rename(&dir, &expired).map_err(failed(&dir))?;
+        fs::rename(&dir, &expired).at_path(&dir)?;
         // NFS cannot remove the directory of an open file.
         drop(lock);
         sync(&backup.at(GENERATIONS))?;
-        fs::remove_dir_all(&expired).map_err(failed(&expired))?;
+        fs::remove_dir_all(&expired).at_path(&expired)?;
     }
     Ok(())
 }
@@ -96,7 +96,7 @@ pub fn prune(backup: &Directory, rule: Rule, now: Time) -> Result<()> {
 /// Links a repaired object into the generations that share its corrupt file, the inode `corrupt`.
 pub fn share_repair(backup: &mut Directory, object: ObjectName, corrupt: u64) -> Result<()> {
     let path = object_path(object);
-    for time in times(backup.root())? {
+    for time in times(&backup.root)? {
         let shared = format!("{GENERATIONS}/{time}/{path}");
         if fs::symlink_metadata(backup.at(&shared)).is_ok_and(|file| file.ino() == corrupt) {
             let staged = backup.stage_link(&shared, &path)?;
@@ -116,28 +116,26 @@ pub fn find(root: &Path, name: &str) -> Result<PathBuf> {
     })
 }
 
-/// `dfs backup --list`
+/// Prints the generations of a backup.
 pub fn list(root: &Path, as_json: bool) -> Result<()> {
     let (entries, rule) = (entries(root)?, rule_of(root)?.map(|rule| rule.to_string()));
-    let mut out = Output::new();
+    let mut out = Output::default();
     if as_json {
         let entry =
             |entry: &Entry| json!({"name": entry.name, "directory": text::shown(&entry.dir)});
         let entries: Vec<_> = entries.iter().map(entry).collect();
-        out.json(&json!({"generations": entries, "retention": rule}))?;
-    } else {
-        let row = |name: &str, dir: &str| vec![name.into(), dir.into()];
-        let mut rows = vec![row("GENERATION", "DIRECTORY")];
-        rows.extend(entries.iter().map(|entry| row(&entry.name, &text::shown(&entry.dir))));
-        out.table(&[Align::Left; 2], &rows)?;
-        out.line(&format!("retention: {}", rule.as_deref().unwrap_or("missing or corrupt")))?;
+        return out.json(&json!({"generations": entries, "retention": rule}));
     }
+    let mut rows = vec![row!["GENERATION", "DIRECTORY"]];
+    rows.extend(entries.iter().map(|entry| row![&*entry.name, &*text::shown(&entry.dir)]));
+    out.table(&[Left; 2], &rows)?;
+    out.line(&format!("retention: {}", rule.as_deref().unwrap_or("missing or corrupt")))?;
     out.flush()
 }
 
 /// The current backup, the generations from new to old, and the directories `previous-N`.
 fn entries(root: &Path) -> Result<Vec<Entry>> {
-    fs::metadata(root).map_err(failed(root))?;
+    fs::metadata(root).at_path(root)?;
     // The generations stay usable if the current backup is lost.
     let current = time_of(root).ok().filter(|_| root.join(BACKUP).is_dir());
     let earlier = times(root)?.into_iter().rev().filter(|time| Some(*time) != current);
@@ -173,5 +171,5 @@ fn place(root: &Path, time: Time) -> PathBuf {
 
 fn time_of(root: &Path) -> Result<Time> {
     let path = root.join(METADATA);
-    Ok(Time(fs::metadata(&path).map_err(failed(&path))?.mtime()))
+    Ok(Time(fs::metadata(&path).at_path(&path)?.mtime()))
 }

@@ -3,9 +3,9 @@
 //! Both sides are read from their `meta.db` (docs/internals/formats.md), so this also works for servers and
 //! backups of earlier releases.
 
-use super::directory::{Directory, failed};
+use super::directory::Directory;
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_proto::backup::delta::immutable_uri;
 use dfs_proto::backup::{self as layout, Manifest};
 use rusqlite::{Connection, OpenFlags};
@@ -76,7 +76,7 @@ pub fn compare(
 
 /// Whether a run has ever installed metadata in this directory.
 fn is_complete(backup: &Directory) -> Result<bool> {
-    let exists = |name| backup.at(name).try_exists().map_err(failed(&backup.at(name)));
+    let exists = |name| backup.at(name).try_exists().at_path(&backup.at(name));
     Ok(exists(layout::METADATA)? || exists(layout::FORMAT)?)
 }
 

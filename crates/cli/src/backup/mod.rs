@@ -12,6 +12,7 @@ use dfs_paths::client::Client;
 use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
 use dfs_paths::output::Output;
 use dfs_paths::text;
+pub use generations::list;
 use retention::RetentionArgs;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -71,11 +72,6 @@ pub fn restore(args: &Restore) -> Result<()> {
     mount::exec_program("dfs-server", &words)
 }
 
-/// Prints the generations of a backup.
-pub fn list(args: &Backup) -> Result<()> {
-    generations::list(&args.dir, args.json)
-}
-
 /// Executes `dfs-server`, as [`restore`] does.
 pub fn verify(args: &Backup) -> Result<()> {
     mount::exec_program("dfs-server", &["--verify".into(), args.dir.clone().into()])
@@ -95,7 +91,7 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
     if let Some(failure) = summary.unpruned {
         complaints.add(failure)?;
     }
-    let mut out = Output::new();
+    let mut out = Output::default();
     if let Some(previous) = summary.previous {
         out.line(&format!("the previous backup is kept in {}", text::shown(&previous)))?;
     }

@@ -5,13 +5,13 @@
 //! not refer to, delete expired generations. The directory is a complete backup after every step.
 //! An update that may lose something keeps the previous backup for good.
 
-use super::directory::{Directory, StagedFile, failed};
+use super::directory::{Directory, StagedFile};
 use super::retention::{Rule, Time};
 use super::{Backup as Options, generations, history};
 use dfs_core::data_dir::{BACKUP, LOCK};
 use dfs_core::extent::ObjectName;
 use dfs_paths::client::{Client, Snapshot};
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::progress::Progress;
 use dfs_paths::text;
 use dfs_proto::backup::delta::Database;
@@ -84,7 +84,7 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
     update.summary.all_bytes = files.iter().map(|file| file.bytes).sum();
     let staged = update.stage_metadata(&files, secured)?;
     let metadata = staged.iter().find(|staged| staged.path == layout::METADATA);
-    let metadata = metadata.ok_or_else(|| Failure::line("the server sent no metadata"))?.temp();
+    let metadata = &metadata.ok_or_else(|| Failure::line("the server sent no metadata"))?.temp;
     let (identity, conflict) = history::compare(&update.directory, old.as_ref(), metadata)?;
     if let Some(conflict) = conflict {
         if !options.force {
@@ -96,7 +96,7 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
         // Another history may use the same object names for other data.
         update.intact.clear();
     }
-    let metadata_crc = File::open(metadata).and_then(layout::checksum).map_err(failed(metadata))?;
+    let metadata_crc = File::open(metadata).and_then(layout::checksum).at_path(metadata)?;
     let time = generations::stamp(&update.directory, metadata);
     let rule = generations::update_rule(&mut update.directory, options.keep)?;
     update.fetch_objects(&files)?;
@@ -203,9 +203,9 @@ impl Update<'_> {
         if self.receive(&file, &mut out, &Progress::none())? == 0 {
             return Ok(None);
         }
-        let mut delta = BufReader::new(File::open(delta.temp()).map_err(failed(delta.temp()))?);
+        let mut delta = BufReader::new(File::open(&delta.temp).at_path(&delta.temp)?);
         let (new, _) = self.directory.create(layout::METADATA)?;
-        Ok(old.apply_delta(&mut delta, new.temp()).is_ok().then_some(new))
+        Ok(old.apply_delta(&mut delta, &new.temp).is_ok().then_some(new))
     }
 
     /// Writes the next requested file to `out` and returns its length.
@@ -222,7 +222,7 @@ impl Update<'_> {
             if len > file.bytes {
                 return Err(Failure::new(&file.path, "is longer than the server announced"));
             }
-            out.write_all(&part.data).map_err(failed(&self.directory.at(&file.path)))?;
+            out.write_all(&part.data).at_path(&self.directory.at(&file.path))?;
             progress.add(part.data.len() as u64);
             if part.end {
                 self.summary.new_bytes += len;

@@ -35,17 +35,22 @@ pub async fn run(client: &Client, here: &[u8], args: &Cat) -> Result<()> {
 
 async fn print(client: &Client, path: &TreePath) -> Result<()> {
     let mut content = client.transfers().fetch(path).await?;
-    let (pieces, mut received) = mpsc::channel(PIECES_AHEAD);
+    print_pieces(async |to| receive(&mut content, to, &Progress::none()).await).await
+}
+
+/// Prints the pieces that `send` produces.
+pub async fn print_pieces(send: impl AsyncFnOnce(mpsc::Sender<Piece>) -> Result<()>) -> Result<()> {
+    let (pieces, received) = mpsc::channel(PIECES_AHEAD);
     // Write on another thread, so that a slow reader cannot stall the connection's keep-alives.
-    let writing = tokio::task::spawn_blocking(move || write(|| received.blocking_recv()));
-    let received = receive(&mut content, pieces, &Progress::none()).await;
-    joined(writing.await).map_err(Failure::from).and(received)
+    let writing = tokio::task::spawn_blocking(move || write(received));
+    let sent = send(pieces).await;
+    joined(writing.await).map_err(Failure::from).and(sent)
 }
 
 /// Writes pieces to standard output until the end of the file.
-pub fn write(mut next: impl FnMut() -> Option<Piece>) -> io::Result<()> {
+fn write(mut pieces: mpsc::Receiver<Piece>) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
-    while let Some(piece) = next() {
+    while let Some(piece) = pieces.blocking_recv() {
         match piece {
             Piece::Data(data) => stdout.write_all(&data)?,
             Piece::Hole(len) => {

@@ -6,7 +6,7 @@ use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::{Failure, Result};
 use dfs_paths::mounts::{self, Mount};
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output};
 use dfs_paths::{local, row, text};
 use dfs_proto::health::{check, of_status};
 use dfs_proto::json;
@@ -62,15 +62,15 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
     let mut checks = match replies {
         Err(_) if !must_answer => Vec::new(),
         Ok(replies) => checks(&replies),
-        Err(Failure::Message(message)) => {
-            let found = message.line().trim_start_matches("server ").to_owned();
+        Err(failure @ Failure::Message(_)) => {
+            let found = failure.brief().trim_start_matches("server ").to_owned();
             let hint = "check that dfs-server is running and read its log, or use --server";
             vec![check("server", false, found, Some(hint))]
         }
         Err(other) => return Err(other),
     };
     checks.extend(mounts.iter().flat_map(|(mount, answer)| of_mount(mount, answer)));
-    let mut out = Output::new();
+    let mut out = Output::default();
     if args.table.json {
         out.json(&checks.iter().map(json::health_check).collect())?;
     } else {
@@ -78,20 +78,12 @@ pub async fn run(server: &str, args: &Health, named: Option<&str>) -> Result<()>
         for c in &checks {
             let separator = if c.hint.is_empty() { "" } else { "; " };
             let text = format!("{}{separator}{}", c.found, c.hint);
-            rows.push(row![
-                if !c.ok {
-                    "FAILED"
-                } else if c.warning {
-                    "warning"
-                } else {
-                    "ok"
-                },
-                &*c.name,
-                out.name(text.as_bytes())
-            ]);
+            let passed = if c.warning { "warning" } else { "ok" };
+            let state = if c.ok { passed } else { "FAILED" };
+            rows.push(row![state, &*c.name, out.name(text.as_bytes())]);
             rows.extend(c.paths.iter().map(|path| row!["", "", out.name(path)]));
         }
-        out.table(&[Align::Left; 3], &rows)?;
+        out.table(&[Left; 3], &rows)?;
     }
     out.flush()?;
     if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Failure::Reported) }
@@ -137,42 +129,24 @@ fn checks(replies: &Replies) -> Vec<HealthCheck> {
     let waiting = locks.iter().filter(|lock| lock.waiting_ms.is_some()).count();
     let is_long = |ms: u64| Duration::from_millis(ms) >= LOCK_WAIT_THRESHOLD;
     let long = locks.iter().filter(|lock| lock.waiting_ms.is_some_and(is_long)).count();
-    let when = |is, hint| if is { Some(hint) } else { None };
     let other = status.version != env!("CARGO_PKG_VERSION");
-    let mut checks = vec![check(
-        "server",
-        true,
-        format!("version {}, replied in {}", status.version, text::duration(*latency)),
-        when(other, concat!("this is dfs ", env!("CARGO_PKG_VERSION"), ": update the older one")),
-    )];
+    let found = format!("version {}, replied in {}", status.version, text::duration(*latency));
+    let hint = concat!("this is dfs ", env!("CARGO_PKG_VERSION"), ": update the older one");
+    let mut checks = vec![check("server", true, found, other.then_some(hint))];
     checks.extend(of_status(status));
     checks.extend(reported.clone().unwrap_or_else(|| Vec::from_iter(of_stores(stores))));
     if !operator {
         return checks;
     }
-    checks.extend([
-        check(
-            "clients",
-            true,
-            format!("{} active, {unreachable} unreachable", sessions.len() - unreachable),
-            when(
-                unreachable > 0,
-                "`dfs clients` lists them; their unsaved data is on their local disks",
-            ),
-        ),
-        check(
-            "leases",
-            true,
-            format!("{} held, {waiters} waiting", grants.len()),
-            when(waiters > 0, "`dfs leases` shows the holders"),
-        ),
-        check(
-            "locks",
-            true,
-            format!("{} held, {waiting} waiting", locks.len() - waiting),
-            when(long > 0, "some for over a minute: `dfs locks` shows the holders"),
-        ),
-    ]);
+    let found = format!("{} active, {unreachable} unreachable", sessions.len() - unreachable);
+    let hint = "`dfs clients` lists them; their unsaved data is on their local disks";
+    checks.push(check("clients", true, found, (unreachable > 0).then_some(hint)));
+    let found = format!("{} held, {waiters} waiting", grants.len());
+    let hint = "`dfs leases` shows the holders";
+    checks.push(check("leases", true, found, (waiters > 0).then_some(hint)));
+    let found = format!("{} held, {waiting} waiting", locks.len() - waiting);
+    let hint = "some for over a minute: `dfs locks` shows the holders";
+    checks.push(check("locks", true, found, (long > 0).then_some(hint)));
     checks.extend(replies.persistent.clone());
     checks
 }

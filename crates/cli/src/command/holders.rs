@@ -7,10 +7,10 @@ use dfs_core::attr::Kind;
 use dfs_core::sync::is_below;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::json::{self, access};
-use dfs_proto::v1::{GrantInfo, LockInfo};
+use dfs_proto::v1::{GrantInfo, LockInfo, SessionInfo};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
 
@@ -30,22 +30,18 @@ pub struct ListArgs {
 pub async fn leases(client: &Client, here: &[u8], args: &ListArgs) -> Result<()> {
     let (table, mut grants) = (args.table, client.admin().grants().await?);
     let sessions = client.admin().sessions().await?;
-    let holder = |sid| match sessions.iter().find(|session| session.sid == sid) {
-        Some(session) => session.description.clone(),
-        None => format!("session {sid}"),
-    };
+    let holder = |sid| client_of(&sessions, sid);
     let paths = Paths::of(client, grants.iter().map(|grant| grant.ino)).await;
     let wanted = PathFilter::of(client, here, args).await?;
     grants.retain(|grant| wanted.matches(grant.ino, &paths));
-    let mut out = Output::new();
+    let mut out = Output::default();
     if table.json {
         let line = |info: &GrantInfo| {
             let mut line = json::lease(info, Some(&holder(info.sid)));
             line["path"] = paths.text(info.ino).into();
             line
         };
-        out.json(&grants.iter().map(line).collect())?;
-        return out.flush();
+        return out.json(&grants.iter().map(line).collect());
     }
     let mut rows = vec![row!["ACCESS", "STATE", "WAITERS", "CLIENT", "FILE"]];
     for info in &grants {
@@ -63,7 +59,6 @@ pub async fn leases(client: &Client, here: &[u8], args: &ListArgs) -> Result<()>
             out.name(&paths.display(info.ino)),
         ]);
     }
-    use Align::{Left, Right};
     out.table(&[Left, Left, Right, Left, Left], &rows)?;
     out.flush()
 }
@@ -75,15 +70,14 @@ pub async fn locks(client: &Client, here: &[u8], args: &ListArgs, leases: bool) 
     let (table, mut locks) = (args.table, client.admin().all_locks(file, leases).await?);
     let paths = Paths::of(client, locks.iter().map(|lock| lock.ino)).await;
     locks.retain(|lock| wanted.matches(lock.ino, &paths));
-    let mut out = Output::new();
+    let mut out = Output::default();
     if table.json {
         let line = |info: &LockInfo| {
             let mut line = json::lock(info);
             line["path"] = paths.text(info.ino).into();
             line
         };
-        out.json(&locks.iter().map(line).collect())?;
-        return out.flush();
+        return out.json(&locks.iter().map(line).collect());
     }
     let mut rows = vec![row!["STATE", "ACCESS", "KIND", "BYTES", "PID", "CLIENT", "FILE"]];
     for info in &locks {
@@ -103,7 +97,6 @@ pub async fn locks(client: &Client, here: &[u8], args: &ListArgs, leases: bool) 
             out.name(&paths.display(info.ino)),
         ]);
     }
-    use Align::{Left, Right};
     out.table(&[Left, Left, Left, Left, Right, Left, Left], &rows)?;
     out.flush()
 }
@@ -145,6 +138,12 @@ impl PathFilter {
             }
         }
     }
+}
+
+/// The description of the client that has a session.
+pub(super) fn client_of(sessions: &[SessionInfo], sid: u64) -> String {
+    let session = sessions.iter().find(|session| session.sid == sid);
+    session.map_or_else(|| format!("session {sid}"), |session| session.description.clone())
 }
 
 /// The client name and user that own a persistent lock.

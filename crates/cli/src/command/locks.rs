@@ -33,15 +33,14 @@ pub async fn run(client: &Client, here: &[u8], args: &Locks) -> Result<()> {
     };
     let path = client.resolve(here, path).await?;
     let broken = client.admin().break_locks(&path).await?;
-    let (path, mut out) = (path.absolute(), Output::new());
+    let (path, mut out) = (path.absolute(), Output::default());
     if args.held.table.json {
         let entry = |holder| {
             let mut entry = to_json(holder);
             entry["path"] = String::from_utf8_lossy(&path).into();
             entry
         };
-        out.json(&broken.iter().map(entry).collect())?;
-        return out.flush();
+        return out.json(&broken.iter().map(entry).collect());
     }
     for holder in &broken {
         let text = format!(": broke the {}", describe(holder));

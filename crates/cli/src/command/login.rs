@@ -91,7 +91,7 @@ fn known(server: &str, name: &str) -> Result<()> {
         true => format!("mount -t fuse.dfs {server} /mnt"),
         false => format!("dfs-fuse {server} DIR"),
     };
-    let mut output = Output::new();
+    let mut output = Output::default();
     output.line(&format!(
         "logged in to {server} as {name}; try `{mount}` or `dfs ls --server {server}`"
     ))?;

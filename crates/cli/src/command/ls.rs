@@ -8,7 +8,7 @@ use dfs_core::attr::Kind;
 use dfs_paths::client::{Client, Entry, Filter, Page};
 use dfs_paths::failure::{ErrorReporter, Failure, Result};
 use dfs_paths::local::Names;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::path::{self, TreePath};
 use dfs_paths::{row, text};
 use std::collections::HashMap;
@@ -27,7 +27,6 @@ pub struct Ls {
     /// Use the state at this time: '10m ago', '2026-01-31 10:00'
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub at: Option<String>,
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// Directory, file, or quoted pattern with *, ?, [a-z], {a,b} or **
@@ -38,7 +37,6 @@ pub struct Ls {
 /// `dfs find`
 #[derive(Debug, Args)]
 pub struct Find {
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// Quoted pattern with *, ?, [a-z], {a,b} or **; one with a / matches the path relative to PATH
@@ -79,7 +77,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
         }
         (None, None) => return Err(Failure::of_server(path, &Code::NotFound.into())),
     };
-    let mut out = Output::new();
+    let mut out = Output::default();
     let found: Vec<_> = page.entries.iter().map(|e| (dir.below(&e.path), e)).collect();
     if args.table.json {
         out.json(&found.iter().map(|(path, entry)| to_json(path, &entry.attr)).collect())?;
@@ -93,7 +91,7 @@ pub async fn ls(client: &Client, here: &[u8], args: &Ls) -> Result<()> {
 /// Prints the matches below a directory, in the order in which the server finds them.
 pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
     let dir = client.resolve(here, &args.path).await?.without_dot();
-    let (mut out, mut errors) = (Output::new(), ErrorReporter::new());
+    let (mut out, mut errors) = (Output::default(), ErrorReporter::new());
     if args.glob.starts_with('/') {
         eprintln!(
             "hint: a pattern is relative to PATH; `dfs find '*' PATH` lists a whole directory"
@@ -114,7 +112,6 @@ pub async fn find(client: &Client, here: &[u8], args: &Find) -> Result<()> {
     }
     if args.table.json {
         out.json(&documents.into())?;
-        out.flush()?;
     }
     errors.end()
 }
@@ -128,9 +125,7 @@ fn pattern(glob: &[u8]) -> Result<&str> {
 /// Reports the directories that could not be listed.
 fn report_inaccessible(dir: &TreePath, page: &Page) -> Result<()> {
     let mut errors = ErrorReporter::new();
-    for path in &page.inaccessible {
-        errors.add(Failure::of_server(dir.below(path), &Code::AccessDenied.into()))?;
-    }
+    errors.add_denied(dir, &page.inaccessible)?;
     errors.end()
 }
 
@@ -141,7 +136,7 @@ fn by_directory(dir: &TreePath, page: &Page, long: bool) -> Result<()> {
         let (above, name) = path::split(&entry.path);
         inside.entry(above).or_default().push((TreePath::new(b"", name), entry));
     }
-    let (mut out, mut names) = (Output::new(), Names::default());
+    let (mut out, mut names) = (Output::default(), Names::default());
     let dirs = page.entries.iter().filter(|entry| entry.attr.kind == Kind::Directory);
     for (at, below) in [&b""[..]].into_iter().chain(dirs.map(|d| d.path.as_slice())).enumerate() {
         if at > 0 {
@@ -180,6 +175,5 @@ fn print(
         ]
     };
     let rows: Vec<_> = found.iter().map(line).collect();
-    use Align::{Left, Right};
     out.table(&[Left, Right, Left, Left, Right, Left, Left], &rows)
 }

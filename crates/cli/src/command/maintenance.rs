@@ -21,7 +21,6 @@ pub struct RateLimit {
 /// `dfs fsck`
 #[derive(Debug, Args)]
 pub struct Fsck {
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// Also verify the checksums of all file data, as `dfs scrub` does
@@ -30,7 +29,6 @@ pub struct Fsck {
     /// Repair the problems that can be fixed without data loss
     #[arg(long)]
     pub repair: bool,
-    /// Rate limit.
     #[command(flatten)]
     pub pace: RateLimit,
 }
@@ -38,10 +36,8 @@ pub struct Fsck {
 /// `dfs scrub`
 #[derive(Debug, Args)]
 pub struct Scrub {
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
-    /// Rate limit.
     #[command(flatten)]
     pub pace: RateLimit,
 }
@@ -49,7 +45,6 @@ pub struct Scrub {
 /// `dfs gc`
 #[derive(Debug, Args)]
 pub struct Gc {
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// Only report what would be removed
@@ -71,14 +66,10 @@ pub async fn scrub(client: &Client, args: &Scrub) -> Result<()> {
 
 /// Checks the file system, prints the findings, and fails if there are any.
 pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
-    let request = CheckReq {
-        user: None,
-        data: args.data,
-        repair: args.repair,
-        bytes_per_second: args.pace.rate,
-    };
+    let Fsck { data, repair, pace, .. } = *args;
+    let request = CheckReq { user: None, data, repair, bytes_per_second: pace.rate };
     let mut check = client.maintenance().check(request).await?;
-    let (mut out, mut found) = (Output::new(), Vec::new());
+    let (mut out, mut found) = (Output::default(), Vec::new());
     let (mut progress, mut done) = (Progress::none(), 0);
     let inodes = loop {
         let news = check.next().await?;
@@ -157,7 +148,7 @@ pub async fn gc(client: &Client, args: &Gc) -> Result<()> {
     }
     let CleanRep { removed, removed_bytes, waiting, waiting_bytes, kept, .. } = reply;
     let CleanRep { quarantined, quarantined_bytes, purged, purged_bytes, suspended, .. } = reply;
-    let mut out = Output::new();
+    let mut out = Output::default();
     if args.table.json {
         out.json(&json!([{
             "dry_run": args.dry_run,
@@ -180,16 +171,12 @@ pub async fn gc(client: &Client, args: &Gc) -> Result<()> {
             out.line(&format!("{waiting} more are unreferenced and not due yet, {bytes}"))?;
         }
         if purged > 0 {
-            out.line(&format!(
-                "{purged} objects {verb} from quarantine, {}",
-                text::size(purged_bytes)
-            ))?;
+            let bytes = text::size(purged_bytes);
+            out.line(&format!("{purged} objects {verb} from quarantine, {bytes}"))?;
         }
         if quarantined > 0 {
-            out.line(&format!(
-                "{quarantined} objects in quarantine, {}",
-                text::size(quarantined_bytes)
-            ))?;
+            let bytes = text::size(quarantined_bytes);
+            out.line(&format!("{quarantined} objects in quarantine, {bytes}"))?;
         }
     }
     out.flush()?;

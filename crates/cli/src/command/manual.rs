@@ -3,8 +3,8 @@
 use clap::{Args, Command};
 use clap_complete::{Shell, generate};
 use clap_mangen::Man;
-use clap_mangen::roff::{Inline, Roff, bold, roman};
-use dfs_paths::failure::{Failure, Result};
+use clap_mangen::roff::{Roff, bold, roman};
+use dfs_paths::failure::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,8 @@ const PROGRAMS: [(&str, &[&str]); 2] = [("dfs-server", &[]), ("dfs-fuse", &["mou
 /// Pages have no date, so that builds are reproducible.
 const NO_DATE: &str = " ";
 
+const SOURCE: &str = concat!("dfs ", env!("CARGO_PKG_VERSION"));
+
 /// `dfs manual`
 #[derive(Debug, Args)]
 pub struct Manual {
@@ -22,8 +24,7 @@ pub struct Manual {
 }
 
 /// Writes everything below a directory, laid out as in `/usr/share`.
-pub fn write(definition: Command, args: &Manual) -> Result<()> {
-    let mut definition = definition;
+pub fn write(mut definition: Command, args: &Manual) -> Result<()> {
     definition.build();
     for command in definition.get_subcommands().filter(|command| !command.is_hide_set()) {
         page_of(command.clone(), &args.dir)?;
@@ -50,27 +51,22 @@ pub fn write(definition: Command, args: &Manual) -> Result<()> {
 }
 
 fn page_of(command: Command, dir: &Path) -> Result<()> {
-    let page = Man::new(command).date(NO_DATE).source(source()).manual("dfs");
+    let page = Man::new(command).date(NO_DATE).source(SOURCE).manual("dfs");
     let mut text = Vec::new();
     page.render(&mut text)?;
     save(&dir.join("man/man1").join(page.get_filename()), &text)
 }
 
-fn source() -> String {
-    format!("dfs {}", env!("CARGO_PKG_VERSION"))
-}
-
 fn save(path: &Path, content: &[u8]) -> Result<()> {
     let above = path.parent().unwrap_or(path);
-    let written = fs::create_dir_all(above).and_then(|()| fs::write(path, content));
-    written.map_err(|error| Failure::of_local(path, &error))
+    fs::create_dir_all(above).and_then(|()| fs::write(path, content)).at_path(path)
 }
 
 /// Converts a help text to a manual page. The first line is the summary, a line that ends in a
 /// colon starts a section, and two or more spaces separate an option from its description.
 fn page_from(program: &str, help: &str) -> String {
     let mut page = Roff::new();
-    page.control("TH", [program, "8", NO_DATE, &source(), "dfs"]);
+    page.control("TH", [program, "8", NO_DATE, SOURCE, "dfs"]);
     let (what, rest) = help.split_once('\n').unwrap_or((help, ""));
     page.control("SH", ["NAME"]).text([roman(format!("{program} - {}", what.to_lowercase()))]);
     let (mut section, mut lines) = ("", rest.lines().peekable());
@@ -106,8 +102,7 @@ fn page_from(program: &str, help: &str) -> String {
                 section = "DESCRIPTION";
                 page.control("SH", [section]);
             }
-            let text: Vec<Inline> = vec![roman(with_rest(text))];
-            page.control("PP", []).text(text);
+            page.control("PP", []).text([roman(with_rest(text))]);
         }
     }
     page.render()

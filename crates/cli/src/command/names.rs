@@ -69,12 +69,9 @@ impl Mover<'_> {
         let name = own_name(&from, "move")?;
         let source = self.client.stat(&from).await?;
         let is_dir = source.attr.kind == Kind::Directory;
-        let (to, there) = match transfer::destination_kind(
-            self.sources,
-            is_dir,
-            &self.to,
-            self.destination.as_ref(),
-        )? {
+        let kind =
+            transfer::destination_kind(self.sources, is_dir, &self.to, self.destination.as_ref());
+        let (to, there) = match kind? {
             DestinationKind::Inside => {
                 (self.to.below(name), self.client.find(&self.to.below(name)).await?)
             }

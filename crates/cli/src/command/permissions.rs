@@ -1,10 +1,9 @@
 //! `dfs chown` and `dfs chmod`
 
 use clap::Args;
-use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind, MODE_MASK, SetAttr};
 use dfs_paths::client::{Client, Filter};
-use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::failure::{Context, ErrorReporter, Failure, Result};
 use dfs_paths::local;
 use std::ffi::OsString;
 
@@ -116,12 +115,7 @@ impl Targets {
                     let all = Filter { recursive: true, glob: "" };
                     let page = client.pages(&top, all).remaining().await?;
                     found.extend(page.entries.into_iter().map(|it| (top.below(&it.path), it.attr)));
-                    for closed in &page.inaccessible {
-                        errors.add(Failure::of_server(
-                            top.below(closed),
-                            &Code::AccessDenied.into(),
-                        ))?;
-                    }
+                    errors.add_denied(&top, &page.inaccessible)?;
                 }
                 Ok(())
             };
@@ -131,7 +125,7 @@ impl Targets {
             for (path, attr) in found.iter().rev() {
                 let Some(set) = change(attr) else { continue };
                 let done = Box::pin(client.set_attrs(attr, set)).await;
-                errors.take(done.map_err(|error| Failure::of_server(path, &error)))?;
+                errors.take(done.about(path))?;
             }
         }
         errors.end()

@@ -6,7 +6,7 @@ use dfs_core::quota::{Limits, Usage};
 use dfs_paths::client::{Client, history_failure};
 use dfs_paths::failure::Result;
 use dfs_paths::local::{self, Names};
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::v1::{QuotaInfo, QuotasReq, SetQuotaReq, quota_info, set_quota_req};
 use serde_json::{Value, json};
@@ -83,22 +83,18 @@ pub async fn run(client: &Client, here: &[u8], args: &Quota) -> Result<()> {
     let (account, bytes, inodes) = match &args.action {
         Action::List(table) => {
             let listed = client.history().list_quotas(QuotasReq::default()).await;
-            return list(&listed.map_err(|error| history_failure(&error))?.quotas, *table);
+            return list(&listed.map_err(history_failure)?.quotas, *table);
         }
         Action::Set { account, limits } => (account, limits.size, limits.inodes),
         Action::Remove(account) => (account, Some(NONE), Some(NONE)),
     };
+    use set_quota_req::Account::{Gid, Place, Uid};
     let account = match &account.path {
-        Some(path) => {
-            Some(set_quota_req::Account::Place(client.resolve(here, path).await?.place()))
-        }
-        None => account
-            .user
-            .map(set_quota_req::Account::Uid)
-            .or(account.group.map(set_quota_req::Account::Gid)),
+        Some(path) => Some(Place(client.resolve(here, path).await?.place())),
+        None => account.user.map(Uid).or(account.group.map(Gid)),
     };
     let set = client.history().set_quota(SetQuotaReq { user: None, account, bytes, inodes }).await;
-    match &set.map_err(|error| history_failure(&error))?.quotas[..] {
+    match &set.map_err(history_failure)?.quotas[..] {
         [] => Ok(()),
         quota => list(quota, Table { json: false }),
     }
@@ -123,10 +119,9 @@ fn to_json(quota: &QuotaInfo) -> Value {
 }
 
 fn list(quotas: &[QuotaInfo], table: Table) -> Result<()> {
-    let (mut out, mut names) = (Output::new(), Names::default());
+    let (mut out, mut names) = (Output::default(), Names::default());
     if table.json {
-        out.json(&quotas.iter().map(to_json).collect())?;
-        return out.flush();
+        return out.json(&quotas.iter().map(to_json).collect());
     }
     let mut rows = vec![row!["USED", "SIZE", "INODES", "LIMIT", "USE", "QUOTA"]];
     for quota in quotas {
@@ -147,7 +142,6 @@ fn list(quotas: &[QuotaInfo], table: Table) -> Result<()> {
             out.name(&account),
         ]);
     }
-    use Align::{Left, Right};
     out.table(&[Right, Right, Right, Right, Right, Left], &rows)?;
     out.flush()
 }

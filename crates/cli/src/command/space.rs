@@ -7,7 +7,7 @@ use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, Ino};
 use dfs_paths::client::{Client, Entry, Filter};
 use dfs_paths::failure::{ErrorReporter, Failure, Result};
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
 use dfs_proto::v1::{HistoryStatusReq, UsageReq};
@@ -15,10 +15,13 @@ use serde_json::json;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 
+/// The errors after which `dfs du` walks the tree. A walk also reports what it can of a directory
+/// that may not be searched.
+const NO_COUNTS: [Code; 3] = [Code::NotSupported, Code::TooOld, Code::AccessDenied];
+
 /// `dfs du`
 #[derive(Debug, Args)]
 pub struct Du {
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// Walk the tree, which also counts hard links that are charged to other directories
@@ -76,14 +79,7 @@ impl Usage {
         loop {
             let page = match client.history().usage(request.clone()).await {
                 Ok(page) => page,
-                // A walk also reports what it can of a directory that may not be searched.
-                Err(error)
-                    if request.cookie == 0
-                        && matches!(
-                            error.code,
-                            Code::NotSupported | Code::TooOld | Code::AccessDenied
-                        ) =>
-                {
+                Err(error) if request.cookie == 0 && NO_COUNTS.contains(&error.code) => {
                     return Ok(false);
                 }
                 Err(error) => return Err(Failure::of_server(dir, &error)),
@@ -91,10 +87,7 @@ impl Usage {
             for entry in page.entries {
                 self.count(&entry.name, Space { bytes: entry.bytes, files: entry.files });
                 if entry.closed {
-                    errors.add(Failure::of_server(
-                        dir.below(&entry.name),
-                        &Code::AccessDenied.into(),
-                    ))?;
+                    errors.add_denied(dir, &[entry.name.to_vec()])?;
                 }
             }
             match page.next {
@@ -113,9 +106,7 @@ impl Usage {
         let mut pages = client.pages(dir, Filter { recursive: true, glob: "" });
         while let Some(page) = pages.next().await? {
             page.entries.iter().for_each(|entry| self.add(entry));
-            for closed in &page.inaccessible {
-                errors.add(Failure::of_server(dir.below(closed), &Code::AccessDenied.into()))?;
-            }
+            errors.add_denied(dir, &page.inaccessible)?;
         }
         Ok(())
     }
@@ -139,7 +130,7 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
         usage.walk(client, &path, &mut errors).await?;
     }
     let entries = usage.by_size();
-    let mut out = Output::new();
+    let mut out = Output::default();
     if args.table.json {
         let line = |(name, space): &(&[u8], Space)| {
             let path = path.below(name).absolute();
@@ -157,7 +148,7 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
             rows.push(row![text::size(space.bytes), space.files.to_string(), name]);
         }
         rows.push(row![text::size(usage.sum.bytes), usage.sum.files.to_string(), "total"]);
-        out.table(&[Align::Right, Align::Right, Align::Left], &rows)?;
+        out.table(&[Right, Right, Left], &rows)?;
     }
     out.flush()?;
     errors.end()
@@ -167,14 +158,10 @@ pub async fn du(client: &Client, here: &[u8], args: &Du) -> Result<()> {
 pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
     let status = client.admin().status().await?;
     // An earlier release has no history.
-    let history = client
-        .history()
-        .status(HistoryStatusReq::default())
-        .await
-        .ok()
-        .filter(|usage| usage.enabled);
+    let history = client.history().status(HistoryStatusReq::default()).await;
+    let history = history.ok().filter(|usage| usage.enabled);
     let (total, free) = (status.total_bytes, status.available_bytes);
-    let mut out = Output::new();
+    let mut out = Output::default();
     if table.json {
         out.json(&json!([{
             "server": server,
@@ -202,17 +189,11 @@ pub async fn df(client: &Client, server: &str, table: Table) -> Result<()> {
                 server,
             ],
         ];
-        use Align::{Left, Right};
         out.table(&[Right, Right, Right, Right, Right, Left], &rows)?;
         if let Some(usage) = history {
-            let parts = [
-                usage.live_bytes,
-                usage.history_bytes,
-                usage.snapshot_bytes,
-                usage.trash_bytes,
-                status.quarantined_bytes,
-            ];
-            let [live, history, snapshots, trash, quarantine] = parts.map(text::size);
+            let [live, history] = [usage.live_bytes, usage.history_bytes].map(text::size);
+            let [snapshots, trash] = [usage.snapshot_bytes, usage.trash_bytes].map(text::size);
+            let quarantine = text::size(status.quarantined_bytes);
             out.line(&format!("live {live}, history {history}, snapshots {snapshots}, trash {trash}, quarantine {quarantine}"))?;
         }
         if status.quarantined > 0 {

@@ -7,7 +7,7 @@ use dfs_core::hex;
 use dfs_paths::client::Client;
 use dfs_paths::failure::{ErrorReporter, Result};
 use dfs_paths::local::Names;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
 use serde_json::{Value, json};
@@ -16,7 +16,6 @@ use std::ffi::OsString;
 /// `dfs stat`
 #[derive(Debug, Args)]
 pub struct Stat {
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// Files and directories on the server
@@ -26,23 +25,17 @@ pub struct Stat {
 
 /// Shows the attributes of each path.
 pub async fn run(client: &Client, here: &[u8], args: &Stat) -> Result<()> {
-    let (mut out, mut names) = (Output::new(), Names::default());
+    let (mut out, mut names) = (Output::default(), Names::default());
     let (mut errors, mut documents) = (ErrorReporter::new(), Vec::new());
     for written in &args.paths {
         let found = async {
             let path = client.resolve(here, written).await?;
             client.stat(&path).await.map(|entry| (path, entry))
         };
-        let (path, entry) = match found.await {
-            Ok(found) => found,
-            Err(failure) => {
-                errors.add(failure)?;
-                continue;
-            }
-        };
-        match args.table.json {
-            true => documents.push(to_json(&path, &entry.attr)),
-            false => show(&mut out, &mut names, &path, &entry.attr)?,
+        match found.await {
+            Ok((path, entry)) if args.table.json => documents.push(to_json(&path, &entry.attr)),
+            Ok((path, entry)) => show(&mut out, &mut names, &path, &entry.attr)?,
+            Err(failure) => errors.add(failure)?,
         }
     }
     if args.table.json {
@@ -77,7 +70,7 @@ fn show(out: &mut Output, names: &mut Names, path: &TreePath, attr: &Attr) -> Re
     if attr.kind == Kind::Symlink {
         rows.push(row!["target", out.name(&attr.link_target)]);
     }
-    out.table(&[Align::Left, Align::Left], &rows)
+    out.table(&[Left, Left], &rows)
 }
 
 /// Formats type and permissions as ls(1) does: `-rw-r--r--`.

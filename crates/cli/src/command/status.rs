@@ -7,7 +7,7 @@ use crate::mount_request::request_all;
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{mounts, row, text};
 use dfs_proto::json::{self, durability};
 use dfs_proto::v1::{MountStatusReq, StatusRep};
@@ -34,7 +34,7 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
         Err(_) if !must_answer => None,
         replies => Some(replies),
     };
-    let mut out = Output::new();
+    let mut out = Output::default();
     if args.table.json {
         let mut status = match &replies {
             Some(Ok((status, clients))) => json::status(status, *clients),
@@ -53,7 +53,7 @@ pub async fn status(server: &str, args: &Status, named: Option<&str>) -> Result<
             if at > 0 {
                 out.line("")?;
             }
-            out.table(&[Align::Left, Align::Left], rows)?;
+            out.table(&[Left, Left], rows)?;
         }
     }
     out.flush()?;
@@ -89,10 +89,9 @@ fn rows(server: &str, status: &StatusRep, clients: Option<usize>) -> Vec<Vec<Vec
 /// Lists the clients.
 pub async fn clients(client: &Client, table: Table) -> Result<()> {
     let sessions = client.admin().sessions().await?;
-    let mut out = Output::new();
+    let mut out = Output::default();
     if table.json {
-        out.json(&sessions.iter().map(json::session).collect())?;
-        return out.flush();
+        return out.json(&sessions.iter().map(json::session).collect());
     }
     let mut rows = vec![row!["SESSION", "STATE", "PROMISES", "UNACKED", "CLIENT"]];
     for session in &sessions {
@@ -104,7 +103,6 @@ pub async fn clients(client: &Client, table: Table) -> Result<()> {
             out.name(session.description.as_bytes()),
         ]);
     }
-    use Align::{Left, Right};
     out.table(&[Right, Left, Right, Right, Left], &rows)?;
     out.flush()
 }

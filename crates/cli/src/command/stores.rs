@@ -6,7 +6,7 @@ use dfs_core::stores::MAINTENANCE_MAX;
 use dfs_core::time::Timestamp;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::json;
 use dfs_proto::v1::{RebalanceProgress, StoresRep};
@@ -65,10 +65,9 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
         return Ok(());
     }
     let stores = client.admin().stores().await?;
-    let mut out = Output::new();
+    let mut out = Output::default();
     if args.table.json {
-        out.json(&json::stores(&stores))?;
-        return out.flush();
+        return out.json(&json::stores(&stores));
     }
     let mut rows = vec![row!["STATE", "COPIES", "STORED", "FREE", "GROUP", "STORE"]];
     for store in &stores.stores {
@@ -81,7 +80,6 @@ pub async fn run(client: &Client, args: &Stores) -> Result<()> {
             out.name(store.address.as_bytes()),
         ]);
     }
-    use Align::{Left, Right};
     out.table(&[Left, Right, Right, Right, Left, Left], &rows)?;
     match (stores.stores.is_empty(), stores.missing) {
         (true, _) if stores.planned > 0 => out.line("no file store is registered")?,

@@ -5,7 +5,7 @@ use crate::args::Table;
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::v1::{ClientTraffic, TrafficRep};
 use serde_json::json;
@@ -25,7 +25,6 @@ pub struct Top {
     /// Print one sample and exit; implied by --json
     #[arg(long)]
     pub once: bool,
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
 }
@@ -43,7 +42,7 @@ struct Rate {
 pub async fn run(client: &Client, server: &str, args: Top) -> Result<()> {
     let once = args.once || args.table.json;
     let work = async {
-        let mut out = Output::new();
+        let mut out = Output::default();
         let mut before = client.admin().traffic().await?;
         loop {
             tokio::time::sleep(SPAN).await;
@@ -119,7 +118,6 @@ fn show(out: &mut Output, rates: &[Rate], table: Table, most: usize) -> Result<(
             out.name(rate.client.as_bytes()),
         ]);
     }
-    use Align::{Left, Right};
     out.table(&[Right, Right, Right, Left], &rows)
 }
 

@@ -4,7 +4,7 @@ use crate::args::Table;
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::Result;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::row;
 use dfs_proto::v1::Holder;
 use serde_json::json;
@@ -13,7 +13,6 @@ use std::ffi::OsString;
 /// `dfs who-has`
 #[derive(Debug, Args)]
 pub struct WhoHas {
-    /// Output format.
     #[command(flatten)]
     pub table: Table,
     /// A file or a directory on the server
@@ -28,7 +27,7 @@ pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
         Holder { ver, .. } if *ver == found.ver => "current",
         _ => "old",
     };
-    let mut out = Output::new();
+    let mut out = Output::default();
     if args.table.json {
         let line = |holder: &Holder| {
             json!({
@@ -46,8 +45,7 @@ pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
             line
         };
         let locks = found.persistent_locks.iter().map(lock_line);
-        out.json(&found.holders.iter().map(line).chain(locks).collect())?;
-        return out.flush();
+        return out.json(&found.holders.iter().map(line).chain(locks).collect());
     }
     let mut rows = vec![row!["VERSION", "STATE", "CLIENT"]];
     for holder in &found.holders {
@@ -58,6 +56,6 @@ pub async fn run(client: &Client, here: &[u8], args: &WhoHas) -> Result<()> {
         let lock = super::locks::describe(holder);
         rows.push(row![found.ver.to_string(), "locked", out.name(lock.as_bytes())]);
     }
-    out.table(&[Align::Right, Align::Left, Align::Left], &rows)?;
+    out.table(&[Right, Left, Left], &rows)?;
     out.flush()
 }

@@ -1,8 +1,8 @@
 //! The attributes that a commit takes from the upper layer.
 
-use super::upper::{self, of_local};
+use super::upper;
 use dfs_core::attr::{MODE_MASK, SetAttr, SetTime};
-use dfs_paths::failure::Result;
+use dfs_paths::failure::{Context, Result};
 use dfs_paths::local;
 use dfs_paths::transfer::mtime;
 use dfs_paths::xattrs::{self, Xattrs};
@@ -33,12 +33,12 @@ pub fn committed_xattrs(path: &Path, is_overlayfs: bool) -> Result<Xattrs> {
             || is_overlayfs && name == ACCESS_ACL
             || local::is_root() && is_privileged(name)
     };
-    of_local(path, xattrs::read_matching(path, is_committed))
+    xattrs::read_matching(path, is_committed).at_path(path)
 }
 
 /// The extended attribute `name` of a path, as a list of at most one entry.
 pub fn xattr(path: &Path, name: &[u8]) -> Result<Xattrs> {
-    of_local(path, xattrs::read_matching(path, |other| other == name))
+    xattrs::read_matching(path, |other| other == name).at_path(path)
 }
 
 /// The mode that lets the caller change a directory; `None` if it is unnecessary or cannot be set.

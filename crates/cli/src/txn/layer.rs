@@ -9,11 +9,11 @@ use super::attributes::{
     unprotected_mode, with_mtime, xattr,
 };
 use super::plan::Plan;
-use super::upper::{self, names, of_local};
+use super::upper::{self, names};
 use dfs_client::rpc::transaction::Content;
 use dfs_core::attr::{MODE_MASK, S_ISGID, SetAttr};
 use dfs_core::time::Timestamp;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::TreePath;
 use dfs_paths::text;
 use dfs_paths::transfer::replace::temporary_name;
@@ -82,7 +82,7 @@ impl Layer<'_> {
     fn walk(&self, renamed: BTreeMap<PathBuf, PathBuf>) -> Result<Walk<'_>> {
         let (plan, links, parked, removed, copies) = Default::default();
         let mut walk = Walk { layer: self, plan, links, renamed, parked, removed, copies };
-        let (top, now) = (Path::new(""), of_local(self.upper, self.upper.metadata())?);
+        let (top, now) = (Path::new(""), self.upper.metadata().at_path(self.upper)?);
         let old = LowerEntry { path: top.into(), meta: self.top.clone() };
         walk.unprotect(top, &old);
         for (name, origin) in self.linked.iter().flatten() {
@@ -167,7 +167,7 @@ impl Walk<'_> {
     /// temporary `name` keeps the file while the other names change.
     fn store_linked(&mut self, name: &Path, origin: &Path) -> Result<()> {
         let upper = self.layer.upper.join(name);
-        let new = of_local(&upper, upper.symlink_metadata())?;
+        let new = upper.symlink_metadata().at_path(&upper)?;
         let old = self.old(origin)?.filter(|old| upper::original(&upper) == Some(old.meta.ino()));
         let old = old.ok_or_else(|| conflict(label(origin)))?;
         for dir in origin.ancestors().skip(1) {
@@ -241,7 +241,7 @@ impl Walk<'_> {
     /// `lower` is the old path; `None` if the transaction itself has freed the name.
     fn entry(&mut self, path: &Path, lower: Option<PathBuf>) -> Result<()> {
         let upper = self.layer.upper.join(path);
-        let new = of_local(&upper, upper.symlink_metadata())?;
+        let new = upper.symlink_metadata().at_path(&upper)?;
         let mut old = lower.as_deref().map(|lower| self.old(lower)).transpose()?.flatten();
         let source = self.renamed.get(path).cloned();
         if let (Some(lower), None) = (&lower, &old) {
@@ -265,12 +265,8 @@ impl Walk<'_> {
             self.remove(path, &replaced)?;
         }
         if let Some(source) = source {
-            let to = self.layer.place(path);
-            self.plan.change(
-                &label(path),
-                self.layer.place(&self.parked[&source]),
-                What::MoveToFree(to),
-            );
+            let (from, to) = (self.layer.place(&self.parked[&source]), self.layer.place(path));
+            self.plan.change(&label(path), from, What::MoveToFree(to));
             old = Some(self.old(&source)?.ok_or_else(|| conflict(label(&source)))?);
         } else if let (Some(ino), None) = (original, self.layer.baseline.time) {
             // An older server notices only this way that the file was removed.
@@ -289,7 +285,7 @@ impl Walk<'_> {
         } else if kind.is_file() {
             self.store(path, &upper, new, old)
         } else if kind.is_symlink() {
-            let target = of_local(&upper, upper.read_link())?;
+            let target = upper.read_link().at_path(&upper)?;
             self.change(path, What::MakeLink(target.as_os_str().as_bytes().to_vec().into()));
             self.change(path, What::Set(set_attr_to(&with_mtime(new, SetAttr::default()))));
             Ok(())
@@ -324,7 +320,7 @@ impl Walk<'_> {
         let mode = new.mode() & MODE_MASK;
         let parent = self.layer.upper.join(path).with_file_name("");
         // Creating a directory takes this bit from the parent, not from the mode.
-        let own_setgid = (mode ^ of_local(&parent, parent.metadata())?.mode()) & S_ISGID != 0;
+        let own_setgid = (mode ^ parent.metadata().at_path(&parent)?.mode()) & S_ISGID != 0;
         self.change(path, What::MakeDir(mode | OWNER_ALL));
         let set =
             SetAttr { mode: own_setgid.then_some(mode | OWNER_ALL), ..changed_attrs(new, None) };
@@ -475,7 +471,7 @@ impl Walk<'_> {
         let lower = self.layer.lower.join(path);
         match lower.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            found => Ok(Some(LowerEntry { path: path.into(), meta: of_local(&lower, found)? })),
+            found => Ok(Some(LowerEntry { path: path.into(), meta: found.at_path(&lower)? })),
         }
     }
 

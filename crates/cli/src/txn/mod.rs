@@ -17,7 +17,7 @@ use dfs_client::rpc::transaction::Transaction;
 use dfs_core::Code;
 use dfs_core::time::Timestamp;
 use dfs_paths::client::Client;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result, listen};
 use dfs_paths::path::TreePath;
 use dfs_paths::{local, mounts, text};
 use dfs_proto::call::Reply;
@@ -33,7 +33,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::UNIX_EPOCH;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 /// The description of the file format in `--help`.
 pub const LINES: &str = "\
@@ -87,7 +87,7 @@ pub async fn file(client: &Client, here: &[u8], file: &Path) -> Result<()> {
         b"-" => std::io::stdin().read_to_end(&mut input),
         _ => std::fs::File::open(file).and_then(|mut file| file.read_to_end(&mut input)),
     };
-    read.map_err(|error| Failure::of_local(file, &error))?;
+    read.at_path(file)?;
     let name = if file == Path::new("-") { "standard input".into() } else { text::shown(file) };
     let mut plan = Plan::default();
     for line in script::parse(&name, &input, here)? {
@@ -127,7 +127,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
     })?;
     let mut view = private::View::new(at.clone(), layer_dir.path(), command)?;
     let upper = private::upper(layer_dir.path());
-    let top = upper::of_local(&upper, upper.metadata())?;
+    let top = upper.metadata().at_path(&upper)?;
     let server = view.start_server();
     let ended = wait_for(view, server.as_ref()).await?;
     if !ended.success() {
@@ -157,8 +157,7 @@ pub async fn run(command: &[OsString]) -> Result<()> {
 
 /// Runs the command of a view. Signals from the terminal are left to the command.
 async fn wait_for(view: private::View, server: Option<&Server>) -> Result<ExitStatus> {
-    let interrupts = signal(SignalKind::interrupt());
-    let mut interrupts = interrupts.map_err(|error| Failure::of_system("signals", &error))?;
+    let mut interrupts = listen(SignalKind::interrupt())?;
     let mut command = tokio::task::spawn_blocking(move || view.run());
     // A signal that is passed on to the server thread arrives here again, and must not loop.
     let mut is_echo = false;

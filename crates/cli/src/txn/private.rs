@@ -7,7 +7,7 @@
 use super::attributes::DEFAULT_ACL;
 use super::overlay::{self, Server};
 use clap::Args;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::{local, mounts, text};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -68,17 +68,16 @@ impl View {
         // New files must not inherit a default ACL of the temporary directory. Most have none.
         let _ = rustix::fs::removexattr(layer_dir, DEFAULT_ACL);
         for layer in [upper(layer_dir), work_dir(layer_dir)] {
-            std::fs::create_dir(&layer).map_err(|error| Failure::of_local(&layer, &error))?;
+            std::fs::create_dir(&layer).at_path(&layer)?;
         }
         // The view takes the attributes of its top directory from the upper layer.
         let (top, shown) = (upper(layer_dir), at.metadata());
-        let shown = shown.map_err(|error| Failure::of_local(&at, &error))?;
+        let shown = shown.at_path(&at)?;
         if local::is_root() {
             // Root in a container may lack this right; then the view shows root as the owner.
             let _ = chown(&top, Some(shown.uid()), Some(shown.gid()));
         }
-        set_permissions(&top, shown.permissions())
-            .map_err(|error| Failure::of_local(&top, &error))?;
+        set_permissions(&top, shown.permissions()).at_path(&top)?;
         Ok(View { fuse: false, at, layer_dir: layer_dir.into(), command: command.into() })
     }
 
@@ -95,11 +94,11 @@ impl View {
     /// Runs the command and waits for it. Only a single-threaded process can enter a new namespace,
     /// so this starts a second `dfs` process, which executes the command.
     pub fn run(&self) -> Result<ExitStatus> {
-        let own = std::env::current_exe().map_err(|error| Failure::of_system("dfs", &error))?;
+        let own = std::env::current_exe().about("dfs")?;
         let mut inside = Command::new(own);
         inside.args(["txn", "inside"]).args(self.fuse.then_some("--fuse"));
         inside.args([&self.at, &self.layer_dir]).arg("--").args(&self.command);
-        let ended = inside.status().map_err(|error| Failure::of_system("dfs", &error));
+        let ended = inside.status().about("dfs");
         // Overlayfs leaves a directory that only root could remove. It is absent if that mount
         // failed.
         let _ =
@@ -115,7 +114,7 @@ impl View {
                 .hint("TMPDIR must be a directory of a local file system")
         })?;
         // Re-enter the current directory through the overlay.
-        std::env::set_current_dir(&here).map_err(|error| Failure::of_local(&here, &error))?;
+        std::env::set_current_dir(&here).at_path(&here)?;
         let Some((program, args)) = self.command.split_first() else { return Ok(()) };
         let error = Command::new(program).args(args).exec();
         Err(Failure::of_local(Path::new(program), &error))

@@ -5,7 +5,7 @@ use dfs_client::rpc::transaction::Content;
 use dfs_core::attr::{Kind, MODE_MASK, SetAttr, SetTime};
 use dfs_core::name::Name;
 use dfs_paths::client::Client;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::{self, TreePath};
 use dfs_paths::transfer::mtime;
 use dfs_paths::{local, text};
@@ -115,12 +115,12 @@ impl Line {
             Action::Change(what) => plan.change(&label, path.place(), what),
             Action::Move(to) => plan.change(&label, path.place(), What::Move(to.place())),
             Action::Put(local) => {
-                let meta = local.metadata().map_err(|error| Failure::of_system(&label, &error))?;
+                let meta = local.metadata().about(&label)?;
                 if !meta.is_file() {
                     let failure = Failure::new(label, "the source is not a regular file");
                     return Err(failure.hint("`mkdir` creates directories"));
                 }
-                std::fs::File::open(&local).map_err(|error| Failure::of_system(&label, &error))?;
+                std::fs::File::open(&local).about(&label)?;
                 let mode = meta.permissions().mode() & MODE_MASK;
                 let differs = current().await.is_some_and(|old| (old.mode ^ mode) & 0o777 != 0);
                 let set = SetAttr {

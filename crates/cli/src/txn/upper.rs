@@ -1,7 +1,7 @@
 //! The format of an overlay's upper layer, as `overlayfs.rst` of the kernel documentation describes
 //! it.
 
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Result};
 use dfs_paths::local;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
 use std::collections::BTreeMap;
@@ -18,16 +18,11 @@ const MARK_MAX: usize = 4096;
 /// Bytes that a comparison reads at a time.
 const COMPARED_BYTES: u64 = 1 << 20;
 
-/// Adds the path to an error.
-pub fn of_local<T>(path: &Path, done: io::Result<T>) -> Result<T> {
-    done.map_err(|error| Failure::of_local(path, &error))
-}
-
 /// The names in a directory, sorted.
 pub fn names(dir: &Path) -> Result<Vec<PathBuf>> {
-    let entries = of_local(dir, std::fs::read_dir(dir))?;
+    let entries = std::fs::read_dir(dir).at_path(dir)?;
     let names = entries.map(|entry| entry.map(|entry| entry.file_name().into()));
-    let mut names = of_local(dir, names.collect::<io::Result<Vec<_>>>())?;
+    let mut names = names.collect::<io::Result<Vec<_>>>().at_path(dir)?;
     names.sort();
     Ok(names)
 }
@@ -61,10 +56,10 @@ pub fn original(path: &Path) -> Option<u64> {
 
 /// Whether a copy still has the data of the lower file.
 pub fn has_same_data(copy: &Path, lower: &Path) -> Result<bool> {
-    let files = (of_local(copy, File::open(copy))?, of_local(lower, File::open(lower))?);
+    let files = (File::open(copy).at_path(copy)?, File::open(lower).at_path(lower)?);
     let next = |path: &Path, file: &File| {
         let mut data = Vec::new();
-        of_local(path, file.take(COMPARED_BYTES).read_to_end(&mut data)).map(|_| data)
+        file.take(COMPARED_BYTES).read_to_end(&mut data).at_path(path).map(|_| data)
     };
     loop {
         let (new, old) = (next(copy, &files.0)?, next(lower, &files.1)?);
@@ -83,7 +78,7 @@ pub fn renamed_directories(upper: &Path) -> Result<BTreeMap<PathBuf, PathBuf>> {
         for name in names(&upper.join(&dir))? {
             let (path, mut old) = (dir.join(&name), lower.join(&name));
             let full = upper.join(&path);
-            if !of_local(&full, full.symlink_metadata())?.is_dir() {
+            if !full.symlink_metadata().at_path(&full)?.is_dir() {
                 continue;
             }
             if let Some(redirect) = mark(&full, "redirect").filter(|_| !is_opaque(&full)) {

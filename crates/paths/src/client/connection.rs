@@ -1,14 +1,14 @@
 //! The channel to a server, and the credentials that its requests carry.
 
 use super::retries::with_grace_retries;
-use dfs_core::Result;
 use dfs_core::limits::MESSAGE_MAX;
+use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::Reply;
 use dfs_proto::status;
 use dfs_proto::v1::User;
 use dfs_proto::v1::paths_client::PathsClient;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Response, Status, Streaming};
 
 /// What all parts of a client share.
 pub struct Connection {
@@ -38,5 +38,16 @@ impl Connection {
 
 /// The reply of a unary call, or the error of the transport or the server.
 pub fn decode<R: Reply>(reply: Result<Response<R>, Status>) -> Result<R> {
-    reply.map_err(|s| status::to_error(&s))?.into_inner().into_result()
+    body(reply)?.into_result()
+}
+
+/// The reply or the stream of replies of a call, or the error of the transport.
+pub fn body<T>(reply: Result<Response<T>, Status>) -> Result<T> {
+    reply.map(Response::into_inner).map_err(|s| status::to_error(&s))
+}
+
+/// The next reply of a stream. If the stream has ended, the error has the message `ended`.
+pub async fn next_reply<R: Reply>(replies: &mut Streaming<R>, ended: &'static str) -> Result<R> {
+    let message = replies.message().await.map_err(|s| status::to_error(&s))?;
+    message.ok_or_else(|| FsError::new(Code::Unavailable, ended))?.into_result()
 }

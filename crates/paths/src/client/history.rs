@@ -16,13 +16,13 @@ pub struct History<'a> {
 }
 
 /// The messages of these services say more than their codes, and name their paths.
-pub fn failure(error: &FsError) -> Failure {
+pub fn failure(error: FsError) -> Failure {
     match error.code {
         Code::TooOld => {
             Failure::line("the server is too old for history and quotas").hint("upgrade dfs-server")
         }
-        Code::Unavailable | Code::Grace(_) => Failure::of_server("server", error),
-        _ if error.message.is_empty() => Failure::of_server("server", error),
+        Code::Unavailable | Code::Grace(_) => Failure::of_server("server", &error),
+        _ if error.message.is_empty() => Failure::of_server("server", &error),
         _ => Failure::line(text::safe(error.message.as_bytes())),
     }
 }

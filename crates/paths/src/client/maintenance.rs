@@ -1,14 +1,11 @@
 //! Maintenance calls: consistency checks, garbage collection and backup snapshots.
 
-use super::connection::{Connection, decode};
+use super::connection::{Connection, body, decode, next_reply};
 use super::data::check;
 use super::with_grace_retries;
-use crate::failure::{Failure, Result};
+use crate::failure::{Context, Result};
 use bytes::Bytes;
 use dfs_core::limits::MESSAGE_MAX;
-use dfs_core::{Code, FsError};
-use dfs_proto::call::Reply;
-use dfs_proto::status;
 use dfs_proto::v1::care_client::CareClient;
 use dfs_proto::v1::{BackupFile, BackupRep, BackupReq, CheckRep, CheckReq, CleanRep, CleanReq};
 use std::time::Duration;
@@ -51,10 +48,7 @@ pub struct Check(Streaming<CheckRep>);
 impl Check {
     /// Returns the progress, and the findings since the previous call.
     pub async fn next(&mut self) -> Result<CheckRep> {
-        let reply = self.0.message().await.map_err(|s| status::to_error(&s));
-        let cut_off = || FsError::new(Code::Unavailable, "the check was interrupted");
-        let reply = reply.and_then(|reply| reply.ok_or_else(cut_off)?.into_result());
-        reply.map_err(|error| Failure::of_server("check", &error))
+        next_reply(&mut self.0, "the check was interrupted").await.about("check")
     }
 }
 
@@ -71,9 +65,7 @@ impl Maintenance<'_> {
     /// Starts a consistency check on the server. Fills in the caller's credentials.
     pub async fn check(&self, request: CheckReq) -> Result<Check> {
         let request = CheckReq { user: self.connection.user(), ..request };
-        let reply = self.service().check(request).await;
-        let reply = reply.map_err(|s| Failure::of_server("check", &status::to_error(&s)))?;
-        Ok(Check(reply.into_inner()))
+        body(self.service().check(request).await).map(Check).about("check")
     }
 
     /// Removes unreferenced objects or, in a dry run, only reports them.
@@ -82,7 +74,7 @@ impl Maintenance<'_> {
             let request = CleanReq { user: self.connection.user(), ..request.clone() };
             decode(self.service().clean(request).await)
         });
-        reply.await.map_err(|error| Failure::of_server("objects", &error))
+        reply.await.about("objects")
     }
 
     /// Takes a snapshot, retrying until the server's grace period has ended.
@@ -93,8 +85,7 @@ impl Maintenance<'_> {
             let first = BackupReq { user, keeps_damaged: true, ..BackupReq::default() };
             // The channel is new and holds one message.
             let _ = requests.try_send(first);
-            let replies = self.service().backup(ReceiverStream::new(asked)).await;
-            let replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
+            let replies = body(self.service().backup(ReceiverStream::new(asked)).await)?;
             let mut snapshot = Snapshot {
                 requests,
                 replies,
@@ -111,40 +102,38 @@ impl Maintenance<'_> {
                 }
             }
         });
-        begun.await.map_err(|error| failed(&error))
+        begun.await.about("backup")
     }
 }
 
 impl Snapshot {
     async fn next(&mut self) -> dfs_core::Result<BackupRep> {
-        let reply = self.replies.message().await.map_err(|s| status::to_error(&s))?;
-        let cut_off = || FsError::new(Code::Unavailable, "the backup was interrupted");
-        let mut reply = reply.ok_or_else(cut_off)?.into_result()?;
+        let mut reply = next_reply(&mut self.replies, "the backup was interrupted").await?;
         self.damaged.append(&mut reply.damaged);
         Ok(reply)
     }
 
     /// Requests files. Their chunks arrive in the same order.
     pub fn request(&self, files: Vec<u64>) {
-        let ask = self.requests.clone();
-        tokio::spawn(async move {
-            for files in files.chunks(FILES_PER_REQUEST) {
-                let request = BackupReq { files: files.to_vec(), ..BackupReq::default() };
-                if ask.send(request).await.is_err() {
-                    return;
-                }
-            }
-        });
+        let request = |files: &[u64]| BackupReq { files: files.to_vec(), ..BackupReq::default() };
+        self.send_all(files.chunks(FILES_PER_REQUEST).map(request).collect());
     }
 
     /// Requests the delta from the metadata with these digests. It arrives like a file.
     pub fn request_delta(&self, mut rest: Bytes) {
-        let ask = self.requests.clone();
+        let mut requests = Vec::new();
+        while !rest.is_empty() {
+            let digests = rest.split_to(rest.len().min(DIGEST_BYTES_PER_REQUEST));
+            requests.push(BackupReq { digests, delta: rest.is_empty(), ..BackupReq::default() });
+        }
+        self.send_all(requests);
+    }
+
+    fn send_all(&self, requests: Vec<BackupReq>) {
+        let sender = self.requests.clone();
         tokio::spawn(async move {
-            while !rest.is_empty() {
-                let digests = rest.split_to(rest.len().min(DIGEST_BYTES_PER_REQUEST));
-                let request = BackupReq { digests, delta: rest.is_empty(), ..BackupReq::default() };
-                if ask.send(request).await.is_err() {
+            for request in requests {
+                if sender.send(request).await.is_err() {
                     return;
                 }
             }
@@ -166,12 +155,8 @@ impl Snapshot {
 
     /// Receives the next chunk of the requested files.
     pub async fn part(&mut self) -> Result<Part> {
-        let BackupRep { data, crc, end, .. } = self.next().await.map_err(|error| failed(&error))?;
-        check(&data, crc).map_err(|error| failed(&error))?;
+        let BackupRep { data, crc, end, .. } = self.next().await.about("backup")?;
+        check(&data, crc).about("backup")?;
         Ok(Part { data, end })
     }
-}
-
-fn failed(error: &FsError) -> Failure {
-    Failure::of_server("backup", error)
 }

@@ -22,7 +22,7 @@ pub use raw::{Watch, WatchUpdate};
 pub use retries::Retries;
 pub(crate) use retries::with_grace_retries;
 
-use crate::failure::{Failure, Result};
+use crate::failure::{Context, Failure, Result};
 use crate::local;
 use crate::path::TreePath;
 use bandwidth::Pacers;
@@ -214,8 +214,7 @@ impl Client {
 
     async fn node(&self, place: Place) -> dfs_core::Result<Entry> {
         let request = StatReq { user: self.connection.user(), place: Some(place) };
-        let reply = self.connection.call(&request, PathsClient::stat);
-        entry_of(reply.await?.node)
+        entry_of(self.connection.call(&request, PathsClient::stat).await?.node)
     }
 
     /// Lists a directory page by page.
@@ -269,7 +268,7 @@ impl Client {
         let request =
             MoveReq { user, from: Some(from.place()), to: Some(to.place()), noreplace: false };
         let reply = self.connection.call(&request, PathsClient::r#move);
-        reply.await.map(drop).map_err(|error| Failure::of_server(format!("{from} to {to}"), &error))
+        reply.await.map(drop).about(format!("{from} to {to}"))
     }
 
     /// Copies a file or symbolic link to `to`, replacing an existing file.
@@ -278,8 +277,7 @@ impl Client {
         let request =
             CopyReq { user, from: Some(from.place()), to: Some(to.place()), noreplace: false };
         let reply = self.connection.call(&request, PathsClient::copy);
-        let copied = reply.await.and_then(|reply| entry_of(reply.node));
-        copied.map_err(|error| Failure::of_server(format!("{from} to {to}"), &error))
+        reply.await.and_then(|reply| entry_of(reply.node)).about(format!("{from} to {to}"))
     }
 
     /// Executes all changes atomically: see [`Transaction::submit`].
@@ -293,21 +291,14 @@ impl Pages {
     /// Returns the next page, or `None` after the last.
     pub async fn next(&mut self) -> Result<Option<Page>> {
         let Some(request) = self.request.take() else { return Ok(None) };
-        let reply = self.connection.call(&request, PathsClient::list);
-        let page = async {
-            let reply: ListRep = reply.await?;
-            let (shown, hidden): (Vec<_>, Vec<_>) =
-                reply.nodes.into_iter().partition(|node| node.attr.is_some());
-            let entries = shown.into_iter().map(|node| entry_of(Some(node)));
-            let inaccessible =
-                reply.closed.into_iter().chain(hidden.into_iter().map(|node| node.path));
-            let inaccessible = inaccessible.map(String::into_bytes).collect();
-            Ok((
-                Page { entries: entries.collect::<dfs_core::Result<_>>()?, inaccessible },
-                reply.next,
-            ))
-        };
-        let (page, next) = page.await.map_err(|error| Failure::of_server(&self.dir, &error))?;
+        let ListRep { nodes, closed, next, .. } =
+            self.connection.call(&request, PathsClient::list).await.about(&self.dir)?;
+        let (shown, hidden): (Vec<_>, Vec<_>) =
+            nodes.into_iter().partition(|node| node.attr.is_some());
+        let entries = shown.into_iter().map(|node| entry_of(Some(node)).about(&self.dir));
+        let inaccessible = closed.into_iter().chain(hidden.into_iter().map(|node| node.path));
+        let inaccessible = inaccessible.map(String::into_bytes).collect();
+        let page = Page { entries: entries.collect::<Result<_>>()?, inaccessible };
         if !next.is_empty() {
             self.request = Some(ListReq { after: next, ..request });
         }

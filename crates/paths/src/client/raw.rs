@@ -1,5 +1,6 @@
 //! Calls that return the server's error code, for callers that handle specific errors.
 
+use super::connection::{body, next_reply};
 use super::{Client, Entry, entry_of, path_of};
 use crate::copy_access::acl_with_mode;
 use crate::path::TreePath;
@@ -10,15 +11,15 @@ use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::identity::Identity;
 use dfs_core::sync::{EntryContent, RemoteState, SyncedAttrs};
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, Result};
 use dfs_proto::call::Reply;
+use dfs_proto::convert;
 use dfs_proto::v1::change::What;
 use dfs_proto::v1::paths_client::PathsClient;
 use dfs_proto::v1::{
     ChangeReq, DeleteReq, HistoryReq, ListReq, MakeDirReq, MakeLinkReq, MoveReq, Place, TableRep,
     UserXattrsReq, WatchTableReq, Xattr, place,
 };
-use dfs_proto::{convert, status};
 use tonic::Streaming;
 
 impl Client {
@@ -41,8 +42,7 @@ impl Client {
         checkpoint: bool,
     ) -> Result<Option<(Identity, Option<u64>)>> {
         let request = HistoryReq { start, checkpoint };
-        let reply = self.connection.call(&request, PathsClient::history);
-        match reply.await {
+        match self.connection.call(&request, PathsClient::history).await {
             Ok(reply) => {
                 let last = Some(reply.last_seq).filter(|seq| *seq != 0);
                 Ok(convert::identity_from(reply.identity).map(|identity| (identity, last)))
@@ -56,8 +56,7 @@ impl Client {
     pub async fn can_list(&self, dir: &TreePath) -> Result<bool> {
         let (user, place) = (self.connection.user(), Some(dir.place()));
         let request = ListReq { user, place, limit: 1, ..ListReq::default() };
-        let reply = self.connection.call(&request, PathsClient::list);
-        match reply.await {
+        match self.connection.call(&request, PathsClient::list).await {
             Ok(reply) => Ok(reply.nodes.iter().all(|node| node.attr.is_some())),
             Err(error) if error.code == Code::AccessDenied => Ok(false),
             Err(error) => Err(error),
@@ -68,8 +67,7 @@ impl Client {
     pub async fn make_single_dir(&self, path: &TreePath, mode: u32) -> Result<Entry> {
         let (user, place) = (self.connection.user(), Some(path.place()));
         let request = MakeDirReq { user, place, mode: Some(mode), parents: false };
-        let reply = self.connection.call(&request, PathsClient::make_dir);
-        entry_of(reply.await?.node)
+        entry_of(self.connection.call(&request, PathsClient::make_dir).await?.node)
     }
 
     /// Renames `from` to `to`, which must not exist.
@@ -77,8 +75,7 @@ impl Client {
         let user = self.connection.user();
         let request =
             MoveReq { user, from: Some(from.place()), to: Some(to.place()), noreplace: true };
-        let reply = self.connection.call(&request, PathsClient::r#move);
-        reply.await.map(drop)
+        self.connection.call(&request, PathsClient::r#move).await.map(drop)
     }
 
     /// Removes a file, symlink or empty directory. Fails with `StaleVersion` if it differs from
@@ -92,8 +89,7 @@ impl Client {
             if_version: is_file.then_some(seen.version),
             if_file_id: Some(seen.ino),
         };
-        let reply = self.connection.call(&request, PathsClient::delete);
-        reply.await.map(drop)
+        self.connection.call(&request, PathsClient::delete).await.map(drop)
     }
 
     /// Creates a symbolic link.
@@ -235,16 +231,14 @@ impl Client {
     async fn set_at(&self, place: Place, set: SetAttr) -> Result<()> {
         let (user, place) = (self.connection.user(), Some(place));
         let request = ChangeReq { user, place, set: Some(convert::set_attr_to(&set)) };
-        let reply = self.connection.call(&request, PathsClient::change);
-        reply.await.map(drop)
+        self.connection.call(&request, PathsClient::change).await.map(drop)
     }
 
     /// Starts watching a directory tree or, if `flat`, only the directory's own entries.
     pub async fn watch(&self, dir: &TreePath, flat: bool) -> Result<Watch> {
         let (user, place) = (self.connection.user(), Some(dir.place()));
         let request = WatchTableReq { user, place, flat };
-        let reply = self.connection.paths().watch_table(request).await;
-        Ok(Watch { stream: reply.map_err(|s| status::to_error(&s))?.into_inner() })
+        Ok(Watch { stream: body(self.connection.paths().watch_table(request).await)? })
     }
 }
 
@@ -273,10 +267,8 @@ pub struct WatchUpdate {
 impl Watch {
     /// Receives the next message.
     pub async fn next(&mut self) -> Result<WatchUpdate> {
-        let message = self.stream.message().await.map_err(|s| status::to_error(&s))?;
-        let cut = || FsError::new(Code::Unavailable, "the server closed the watch stream");
         let TableRep { begins: starts_listing, nodes, gone: removed, complete, .. } =
-            message.ok_or_else(cut)?.into_result()?;
+            next_reply(&mut self.stream, "the server closed the watch stream").await?;
         let found = nodes.into_iter().map(|node| entry_of(Some(node))).collect::<Result<_>>()?;
         let removed = removed.into_iter().map(path_of).collect::<Result<_>>()?;
         Ok(WatchUpdate { starts_listing, found, removed, complete })

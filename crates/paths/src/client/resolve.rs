@@ -66,15 +66,14 @@ impl Client {
         }
         if time < time_of(status.oldest) {
             let oldest = text::second(time_of(status.oldest));
-            return Err(Failure::line(format!(
-                "history does not reach back to '{shown}': it begins at {oldest}"
-            )));
+            let text = format!("history does not reach back to '{shown}': it begins at {oldest}");
+            return Err(Failure::line(text));
         }
         Ok(format!("@{time}"))
     }
 
     async fn history_status(&self) -> Result<HistoryStatusRep> {
-        self.history().status(HistoryStatusReq::default()).await.map_err(|e| history_failure(&e))
+        self.history().status(HistoryStatusReq::default()).await.map_err(history_failure)
     }
 
     /// Replaces a relative time in a path, which would lead each request to a later tree.
@@ -106,22 +105,17 @@ impl Client {
         match self.find(&tree).await? {
             Some(_) if !name.is_empty() && !name.contains('/') => Ok(tree),
             _ if name.starts_with('@') => Err(Failure::new(dir, "it did not exist at that time")),
-            _ => Err(Failure::new(
-                dir,
-                format!("no snapshot '{}' has it", text::safe(name.as_bytes())),
-            )
-            .hint("`dfs snapshot list` shows the snapshots")),
+            _ => {
+                let text = format!("no snapshot '{}' has it", text::safe(name.as_bytes()));
+                Err(Failure::new(dir, text).hint("`dfs snapshot list` shows the snapshots"))
+            }
         }
     }
 
     /// The root of the tree at a time, if one is given.
     pub async fn root_at(&self, time: Option<&str>) -> Result<TreePath> {
         let root = TreePath::new(b"", b"/");
-        match time {
-            Some(time) => {
-                Box::pin(async { self.old_tree(&root, &self.time_name(time).await?).await }).await
-            }
-            None => Ok(root),
-        }
+        let Some(time) = time else { return Ok(root) };
+        Box::pin(async { self.old_tree(&root, &self.time_name(time).await?).await }).await
     }
 }

@@ -66,31 +66,22 @@ impl Engine {
     /// Queues every path whose scanned state differs from the journal.
     pub(super) fn handle_scan(&mut self, from: &[u8], below: Scan) {
         let now = self.now();
-        let mut changed: Vec<Vec<u8>> = Vec::new();
-        {
-            let journal = self.sides.journal.lock();
-            let found: HashSet<&[u8]> = below.found.iter().map(|(path, _)| &path[..]).collect();
-            let is_closed = |path: &[u8]| {
-                below.unreadable.iter().any(|(dir, _)| dir.is_empty() || is_below(path, dir))
-            };
-            let gone = journal.below(from).map(|(path, _)| path);
-            let gone = gone.filter(|path| !found.contains(&path[..]) && !is_closed(path));
-            changed.extend(gone.cloned());
-        }
-        let news = below
-            .found
-            .into_iter()
-            .filter(|(path, meta)| !self.sides.is_unchanged_locally(path, meta));
-        changed.extend(news.map(|(path, _)| path));
-        for path in changed {
-            self.enqueue(&path, now);
-        }
+        let found: HashSet<&[u8]> = below.found.iter().map(|(path, _)| &path[..]).collect();
+        let is_closed = |path: &[u8]| {
+            below.unreadable.iter().any(|(dir, _)| dir.is_empty() || is_below(path, dir))
+        };
+        let is_gone = |path: &&Vec<u8>| !found.contains(&path[..]) && !is_closed(path);
+        let journal = self.sides.journal.lock();
+        let mut changed: Vec<_> =
+            journal.below(from).map(|(path, _)| path).filter(is_gone).cloned().collect();
+        drop(journal);
+        let mut news = below.found;
+        news.retain(|(path, meta)| !self.sides.is_unchanged_locally(path, meta));
+        changed.extend(news.into_iter().map(|(path, _)| path));
+        changed.iter().for_each(|path| self.enqueue(path, now));
         let is_rescanned = |dir: &Vec<u8>| from.is_empty() || dir == from || is_below(dir, from);
-        let before: HashSet<Vec<u8>> = self
-            .unreadable
-            .extract_if(.., |dir, _| is_rescanned(dir))
-            .map(|(dir, _)| dir)
-            .collect();
+        let before = self.unreadable.extract_if(.., |dir, _| is_rescanned(dir));
+        let before: HashSet<Vec<u8>> = before.map(|(dir, _)| dir).collect();
         for (path, error) in below.unreadable {
             let why = Refusal::System(error);
             if !self.deletions.once && !before.contains(&path) {
@@ -139,10 +130,8 @@ impl Engine {
                 && self.sides.journal.lock().get(&path).is_none()
         };
         // Most events come from our own changes.
-        if meta
-            .as_ref()
-            .is_some_and(|meta| self.sides.is_unchanged_locally(&path, meta) || is_ignored(meta))
-        {
+        let is_own = |meta: &Metadata| self.sides.is_unchanged_locally(&path, meta);
+        if meta.as_ref().is_some_and(|meta| is_own(meta) || is_ignored(meta)) {
             return Ok(());
         }
         self.queue.postpone(&path, due, POSTPONE_MAX);

@@ -4,7 +4,7 @@ use crate::sides::Sides;
 use crate::state::report::{self, Decision};
 use dfs_core::BootTime;
 use dfs_core::sync::{DELETIONS_ALWAYS_ALLOWED, DeletionBurst, is_below};
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -108,8 +108,7 @@ impl DeletionGuard {
             return Ok(());
         }
         self.requested_at = asked;
-        report::save_requested_counts(&self.state_dir, asked)
-            .map_err(|error| Failure::of_local(&self.state_dir, &error))
+        report::save_requested_counts(&self.state_dir, asked).at_path(&self.state_dir)
     }
 
     /// Returns the paths that may be deleted now, each with whether it must go after its

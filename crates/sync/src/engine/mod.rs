@@ -57,7 +57,7 @@ struct Attempts {
 }
 
 /// The paths of a step or a batch, with their outcomes.
-type Outcomes = Vec<(Vec<u8>, std::result::Result<Outcome, StepError>)>;
+type Outcomes = Vec<(Vec<u8>, Result<Outcome, StepError>)>;
 
 /// The scheduler: the known state of both sides and the pending work.
 pub struct Engine {
@@ -199,9 +199,7 @@ impl Engine {
             waiting: waiting + usize::from(!self.is_scanned()),
             copies,
             stopped: self.deletions.stopped.clone(),
-            is_unreachable: self
-                .unreachable_since
-                .is_some_and(|since| since.elapsed() > UNREACHABLE_DELAY),
+            is_unreachable: self.unreachable_for().is_some_and(|time| time > UNREACHABLE_DELAY),
             problems: self.problems().map(line).collect(),
         }
     }
@@ -443,15 +441,14 @@ impl Engine {
 
     fn queue_records(&mut self, above: &[u8]) {
         let now = self.now();
-        let below: Vec<Vec<u8>> =
-            self.sides.journal.lock().below(above).map(|(path, _)| path.clone()).collect();
+        let below = self.sides.journal.lock().paths_below(above);
         below.iter().for_each(|path| self.enqueue(path, now));
     }
 }
 
 /// Whether the blocked paths below a path are tried again. A directory that waits to become empty
 /// must release them, or each would wait for the other.
-fn releases_entries(outcome: &std::result::Result<Outcome, StepError>) -> bool {
+fn releases_entries(outcome: &Result<Outcome, StepError>) -> bool {
     matches!(
         outcome,
         Ok(Outcome::Synchronized | Outcome::Again { .. } | Outcome::Copied(_))

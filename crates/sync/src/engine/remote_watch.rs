@@ -38,10 +38,6 @@ async fn forward(
     to: &mpsc::Sender<Result<WatchUpdate>>,
 ) -> Result<()> {
     let mut watch = client.watch(remote, false).await?;
-    loop {
-        let update = watch.next().await?;
-        if to.send(Ok(update)).await.is_err() {
-            return Ok(());
-        }
-    }
+    while to.send(Ok(watch.next().await?)).await.is_ok() {}
+    Ok(())
 }

@@ -27,13 +27,8 @@ pub struct Submounts {
 impl Submounts {
     /// Reads the mount points below `root`.
     pub fn read(root: &Path) -> io::Result<Submounts> {
-        let table = File::open(TABLE)?;
-        Ok(Submounts {
-            root: root.to_owned(),
-            table,
-            points: mount_points(root)?,
-            has_changed: false,
-        })
+        let (table, points) = (File::open(TABLE)?, mount_points(root)?);
+        Ok(Submounts { root: root.to_owned(), table, points, has_changed: false })
     }
 
     /// Whether the mount points are unchanged.

@@ -4,7 +4,7 @@ use super::fs::{Root, is_absent, proc_path};
 use super::ignore::Ignore;
 use crate::host::Host;
 use dfs_core::sync::is_below;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::join;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use parking_lot::Mutex;
@@ -55,11 +55,8 @@ impl LocalWatcher {
             let failure = Failure::of_system("cannot create an inotify instance", &error.into());
             failure.hint("too many instances are in use: raise fs.inotify.max_user_instances")
         })?;
-        let watcher = Arc::new(LocalWatcher {
-            inotify,
-            dirs: Mutex::default(),
-            is_incomplete: AtomicBool::new(false),
-        });
+        let (dirs, is_incomplete) = Default::default();
+        let watcher = Arc::new(LocalWatcher { inotify, dirs, is_incomplete });
         let (send, seen) = mpsc::channel(QUEUE);
         let watching = watcher.clone();
         // The thread blocks in a read until the process exits.
@@ -71,7 +68,7 @@ impl LocalWatcher {
                 }
             }
         });
-        started.map_err(|error| Failure::of_system("cannot start the inotify thread", &error))?;
+        started.about("cannot start the inotify thread")?;
         Ok((watcher, seen))
     }
 

@@ -8,6 +8,7 @@ use dfs_core::sync::Direction;
 use dfs_core::time::Timestamp;
 use dfs_paths::failure::{Failure, Result};
 use dfs_paths::path::TreePath;
+use dfs_paths::text::shown;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
@@ -67,12 +68,8 @@ pub fn write_mark(root: &Root) -> io::Result<Vec<u8>> {
 
 /// The generation, if it can be read.
 pub fn generation(root: &Root) -> Option<u64> {
-    std::fs::read_to_string(root.work_path(GENERATION))
-        .ok()?
-        .split_whitespace()
-        .next()?
-        .parse()
-        .ok()
+    let text = std::fs::read_to_string(root.work_path(GENERATION)).ok()?;
+    text.split_whitespace().next()?.parse().ok()
 }
 
 /// Writes the generation durably.
@@ -103,11 +100,8 @@ pub fn direction(root: &Root) -> Result<Direction> {
         text => text.unwrap_or_default(),
     };
     Direction::named(text.trim()).ok_or_else(|| {
-        Failure::new(
-            dfs_paths::text::shown(&root.path),
-            "the direction of the last run is unreadable",
-        )
-        .hint("give it with --direction")
+        Failure::new(shown(&root.path), "the direction of the last run is unreadable")
+            .hint("give it with --direction")
     })
 }
 
@@ -175,7 +169,7 @@ pub fn probe(root: &Root) -> Result<()> {
         None => Ok(()),
         Some(defect) => {
             let text = format!("cannot sync on this file system: {defect}");
-            Err(Failure::new(dfs_paths::text::shown(&root.path), text)
+            Err(Failure::new(shown(&root.path), text)
                 .hint("use a directory on ext4, XFS, Btrfs or tmpfs with the default options"))
         }
     }

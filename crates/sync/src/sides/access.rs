@@ -8,8 +8,7 @@ use crate::error::{Refusal, StepError};
 use crate::local::fs::Root;
 use crate::state::journal::{Journal, ModeChange};
 use dfs_core::Code;
-use dfs_core::sync::Direction;
-use dfs_core::sync::{SyncedAttrs, above};
+use dfs_core::sync::{Direction, SyncedAttrs, above};
 use parking_lot::Mutex;
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -88,12 +87,8 @@ impl WriteAccess {
             return Ok(false);
         }
         for path in paths {
-            self.journal.lock().add_mode_change(&ModeChange {
-                path: path.to_vec(),
-                is_local,
-                ino,
-                mode,
-            })?;
+            let change = ModeChange { path: path.to_vec(), is_local, ino, mode };
+            self.journal.lock().add_mode_change(&change)?;
         }
         self.chmod(paths[0], is_local, mode, mode | OWNER_WRITE).await?;
         Ok(true)

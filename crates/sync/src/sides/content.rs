@@ -31,21 +31,15 @@ impl Checksummer {
     /// Adds the next piece.
     pub fn add(&mut self, piece: &Piece) {
         match piece {
-            Piece::Data(data) => {
-                self.hasher.write(data);
-                self.size += data.len() as u64;
-            }
+            Piece::Data(data) => self.hasher.write(data),
             Piece::Hole(len) => {
-                let mut left = *len;
-                while left > 0 {
-                    let part = left.min(ZEROS.len() as u64);
-                    self.hasher.write(&ZEROS[..part as usize]);
-                    left -= part;
+                for done in (0..*len).step_by(ZEROS.len()) {
+                    self.hasher.write(&ZEROS[..(len - done).min(ZEROS.len() as u64) as usize]);
                 }
-                self.size = self.size.saturating_add(*len);
             }
             Piece::End => {}
         }
+        self.size = self.size.saturating_add(piece.length());
     }
 
     /// The checksum of all pieces.

@@ -61,9 +61,8 @@ impl Guard {
             // A concurrent step may have dropped the record.
             return self.journal.lock().get(path).map(drop).ok_or(StepError::Changed);
         };
-        let below: Vec<_> = self.journal.lock().below(&dir).map(|(path, _)| path.clone()).collect();
-        let missing = below.into_iter().filter(|path| self.restored_parent(path).is_some());
-        let missing: Vec<_> = missing.collect();
+        let mut missing = self.journal.lock().paths_below(&dir);
+        missing.retain(|path| self.restored_parent(path).is_some());
         let text = "is older than files that it lacks, as after a restore: they are copied again";
         self.log.warn(&Refusal::Rule(text).to_failure(&dir));
         self.journal.lock().forget_paths(&missing)?;

@@ -195,12 +195,8 @@ impl Sides {
                 return Box::pin(self.read_changed(local, others)).await.map(Some);
             }
         };
-        Ok(Some(LocalEntry {
-            location,
-            state: State { thing: content, kept },
-            stamp,
-            is_growing: false,
-        }))
+        let state = State { thing: content, kept };
+        Ok(Some(LocalEntry { location, state, stamp, is_growing: false }))
     }
 
     /// Adds the checksum of a changed file if it is growing, or if one of `others` has its size.

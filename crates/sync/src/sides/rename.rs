@@ -32,10 +32,9 @@ impl RenameDetector<'_> {
         let olds = self.journal.lock().paths_of(new)?;
         for old in olds {
             let Some(record) = self.journal.lock().get(&old).cloned() else { continue };
-            let agreed = Inodes {
-                here: recorded_ino(record.stamp.ino),
-                there: recorded_ino(record.stored.ino),
-            };
+            let [local, remote] =
+                [record.stamp.ino, record.stored.ino].map(|ino| (ino != 0).then_some(ino));
+            let agreed = Inodes { here: local, there: remote };
             let is_other = |here: &LocalEntry| {
                 agreed.here == new.here && !self.is_same(here, &record, &old, path)
             };
@@ -80,8 +79,4 @@ impl RenameDetector<'_> {
             (here, before) => here == before,
         }
     }
-}
-
-fn recorded_ino(ino: u64) -> Option<u64> {
-    Some(ino).filter(|ino| *ino != 0)
 }

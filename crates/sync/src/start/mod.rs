@@ -24,7 +24,7 @@ use crate::step::OWNER_ACCESS;
 use dfs_core::sync::Direction;
 use dfs_paths::address::Source;
 use dfs_paths::client::{Client, Entry, Piece};
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::TreePath;
 use dfs_paths::text;
 use reconcile::{ROOT, Reconciler, recorded_remote};
@@ -63,8 +63,7 @@ impl<'a> RunSetup<'a> {
         source: &'a Source,
         options: &'a Options,
     ) -> Result<RunSetup<'a>> {
-        let mut root = Root::open(&state_dir.dir)
-            .map_err(|error| Failure::of_local(&state_dir.dir, &error))?;
+        let mut root = Root::open(&state_dir.dir).at_path(&state_dir.dir)?;
         let outside = state_dir.path.join(WORK_DIR);
         let only_uploads = options.direction.map_or(outside.is_dir(), |it| it == Direction::Upload);
         root.outside_work_dir = (only_uploads && !root.is_writable()).then_some(outside);
@@ -114,8 +113,7 @@ impl<'a> RunSetup<'a> {
         let known =
             self.options.direction.or(Direction::named(&String::from_utf8_lossy(&recorded)));
         self.direction = known.map_or_else(|| workdir::direction(&root), Ok)?;
-        let mounts = Submounts::read(&root.path);
-        let mounts = mounts.map_err(|error| Failure::of_system("the mount table", &error))?;
+        let mounts = Submounts::read(&root.path).about("the mount table")?;
         let mut reconciler =
             Reconciler { root: &root, journal: &mut journal, log: &log, confirmed };
         if !self.options.dry_run && root.work_path("").is_dir() {

@@ -7,7 +7,7 @@ use crate::state::journal::Journal;
 use crate::state::server::{SERVER, ServerState};
 use dfs_core::identity::FileSystemId;
 use dfs_paths::address::Source;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use std::path::Path;
 use std::time::Duration;
 
@@ -59,13 +59,11 @@ async fn observe(
 ) -> Result<Option<FileSystemId>> {
     let client = state_dir.host.connect(&source.server, options.bandwidth).await?;
     let observed = ServerState::default().observe(&client, false).await;
-    Ok(observed.map_err(|error| Failure::of_server(&source.server, &error))?.0.id)
+    Ok(observed.about(&source.server)?.0.id)
 }
 
 /// The file system that the journal in a state directory is for. Another process may be using it.
 fn recorded(state_dir: &Path) -> Result<Option<FileSystemId>> {
-    let copy = tempfile::tempdir();
-    let copy = copy.map_err(|error| Failure::of_local(&std::env::temp_dir(), &error))?;
-    Journal::copy(state_dir, copy.path())?;
+    let copy = Journal::temporary_copy(state_dir)?;
     Ok(ServerState::decode(&Journal::open(copy.path())?.value(SERVER)?.unwrap_or_default()).id)
 }

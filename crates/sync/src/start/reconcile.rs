@@ -71,8 +71,7 @@ impl Reconciler<'_> {
         // An earlier release recorded no mount points.
         let before = self.journal.value(MOUNTS)?.unwrap_or_else(|| mounts.encode());
         for point in mounts.changed_since(&before) {
-            let below = self.journal.below(&point).map(|(path, _)| path.clone());
-            let hidden: Vec<_> = below.chain([point.clone()]).collect();
+            let hidden = [self.journal.paths_below(&point), vec![point]].concat();
             self.journal.forget_paths(&hidden)?;
         }
         self.journal.set_value(MOUNTS, &mounts.encode())

@@ -10,7 +10,7 @@ use crate::local::fs::Root;
 use crate::local::workdir;
 use dfs_core::sync::Direction;
 use dfs_paths::address::Source;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::output::Output;
 use dfs_paths::text;
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -40,8 +40,7 @@ pub struct StateDir {
 impl StateDir {
     /// Locates the state directory for a directory and a server.
     pub fn of(source: &Source, dir: &Path) -> Result<StateDir> {
-        let found = dir.canonicalize().or_else(|_| std::path::absolute(dir));
-        let dir = found.map_err(|error| Failure::of_local(dir, &error))?;
+        let dir = dir.canonicalize().or_else(|_| std::path::absolute(dir)).at_path(dir)?;
         let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
         let state_dir = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
         let state = state.filter(|path| path.is_absolute()).or_else(state_dir);
@@ -116,7 +115,7 @@ impl StateDir {
             });
         };
         let running = running.is_some();
-        let mut output = Output::new();
+        let mut output = Output::default();
         output.line(&if running { line } else { format!("not running; last status: {line}") })?;
         for detail in details {
             output.line(&detail)?;
@@ -131,6 +130,6 @@ impl StateDir {
 
     /// Tells the running process what to do about the deletions that it has stopped at.
     pub fn answer(&self, answer: Decision) -> Result<()> {
-        report::answer(&self.path, answer).map_err(|error| Failure::of_local(&self.path, &error))
+        report::answer(&self.path, answer).at_path(&self.path)
     }
 }

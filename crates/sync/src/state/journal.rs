@@ -5,7 +5,7 @@
 use crate::local::fs::{CONFLICT, Stamp};
 use dfs_core::sync::{EntryContent, Inodes, RemoteState, State, SyncedAttrs, Watermark, below};
 use dfs_core::time::Timestamp;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -116,22 +116,15 @@ impl Journal {
             let sql = "SELECT count(*) > 0 FROM sqlite_master WHERE name = 'agreed'";
             db.query_row(sql, [], |row| row.get::<_, bool>(0))
         };
-        let open = || {
+        let open = || -> rusqlite::Result<_> {
             if format < FORMAT && begun()? {
                 db.execute_batch(TO_2)?;
             }
             db.execute_batch(TABLES)?;
-            let mut records = BTreeMap::new();
-            {
-                let mut all = db.prepare("SELECT * FROM agreed")?;
-                let mut rows = all.query([])?;
-                while let Some(row) = rows.next()? {
-                    records.insert(row.get::<_, Vec<u8>>(0)?, record(row)?);
-                }
-            }
-            Ok(records)
+            let entry = |row: &Row<'_>| Ok((row.get::<_, Vec<u8>>(0)?, record(row)?));
+            db.prepare("SELECT * FROM agreed")?.query_map([], entry)?.collect()
         };
-        let records = open().map_err(|error| failure(&file, &error))?;
+        let records: BTreeMap<_, _> = open().map_err(|error| failure(&file, &error))?;
         let files = records.values().filter(|record| is_file(record)).count();
         let copies = records.iter().filter(|(path, record)| is_copy(path, record));
         let copies = copies.map(|(path, _)| path.clone()).collect();
@@ -144,15 +137,17 @@ impl Journal {
         state_dir.join("journal.db").exists()
     }
 
-    /// Copies the journal of one state directory, if it has one, into another.
-    pub fn copy(from: &Path, to: &Path) -> Result<()> {
+    /// A temporary state directory with a copy of the journal, if `from` has one.
+    pub fn temporary_copy(from: &Path) -> Result<tempfile::TempDir> {
+        let to = tempfile::tempdir().at_path(&std::env::temp_dir())?;
         let file = from.join("journal.db");
-        if !Journal::exists(from) {
-            return Ok(());
+        if file.exists() {
+            let copy = to.path().join("journal.db").to_string_lossy().into_owned();
+            let copied =
+                Connection::open(&file).and_then(|db| db.execute("VACUUM INTO ?1", [copy]));
+            copied.map_err(|error| failure(&file, &error))?;
         }
-        let copy = to.join("journal.db").to_string_lossy().into_owned();
-        let copied = Connection::open(&file).and_then(|db| db.execute("VACUUM INTO ?1", [copy]));
-        copied.map(drop).map_err(|error| failure(&file, &error))
+        Ok(to)
     }
 
     /// A watermark that covers all records.
@@ -170,6 +165,11 @@ impl Journal {
         self.records.range(below(dir))
     }
 
+    /// The paths of all records below a directory.
+    pub fn paths_below(&self, dir: &[u8]) -> Vec<Vec<u8>> {
+        self.below(dir).map(|(path, _)| path.clone()).collect()
+    }
+
     /// The number of records that are not directories.
     pub fn files(&self) -> usize {
         self.files
@@ -182,14 +182,11 @@ impl Journal {
 
     /// Records the synchronized state of a path; `None` if neither side has it.
     pub fn set(&mut self, path: &[u8], record: Option<Record>) -> Result<()> {
-        let written = match &record {
-            Some(record) => insert(&self.db, path, record),
-            None => self
-                .db
-                .prepare_cached("DELETE FROM agreed WHERE path = ?1")
-                .and_then(|mut statement| statement.execute(params![path])),
-        };
-        written.map_err(|error| failure(&self.file, &error))?;
+        if let Some(record) = &record {
+            insert(&self.db, path, record).map_err(|error| failure(&self.file, &error))?;
+        } else {
+            self.run("DELETE FROM agreed WHERE path = ?1", params![path])?;
+        }
         self.needs_checkpoint = true;
         self.watermark = record.iter().fold(self.watermark, |mark, new| mark.with(&new.stored));
         match record.as_ref().is_some_and(|record| is_copy(path, record)) {
@@ -226,10 +223,8 @@ impl Journal {
 
     /// Moves the records of `from` and its descendants to `to`.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<()> {
-        let all = |journal: &Journal, at: &[u8]| {
-            let below = journal.below(at).map(|(path, _)| path.clone());
-            below.chain([at.to_vec()]).collect::<Vec<_>>()
-        };
+        let all =
+            |journal: &Journal, at: &[u8]| journal.paths_below(at).into_iter().chain([at.to_vec()]);
         self.run("BEGIN", params![])?;
         for old in all(self, to) {
             self.set(&old, None)?;
@@ -470,10 +465,8 @@ fn record(row: &Row<'_>) -> rusqlite::Result<Record> {
         ctime: Timestamp { seconds: row.get(9)?, nanos: row.get(10)? },
     };
     let (version, ino) = (row.get::<_, i64>(7)? as u64, row.get::<_, i64>(13)? as u64);
-    Ok(Record {
-        stored: RemoteState { state: State { thing: content, kept }, version, ino },
-        stamp,
-    })
+    let stored = RemoteState { state: State { thing: content, kept }, version, ino };
+    Ok(Record { stored, stamp })
 }
 
 #[cfg(test)]

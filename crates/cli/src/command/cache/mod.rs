@@ -6,12 +6,14 @@ mod unused;
 use crate::args::Table;
 use crate::mount_request::request_mount;
 use clap::{Args, Subcommand};
-use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::failure::{ErrorReporter, Result};
 use dfs_paths::mounts::{self, Mount};
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
+use dfs_paths::progress::Progress;
 use dfs_paths::{row, text};
 use dfs_proto::v1::{
-    CacheCheckReq, CacheDropReq, CacheFetchReq, CacheListReq, CachePinReq, CachedFile, PinnedFile,
+    CacheCheckReq, CacheDropReq, CacheFetchReq, CacheListReq, CachePinReq, CachedFile,
+    MountStatusReq, PinnedFile,
 };
 use selection::Selection;
 use serde_json::json;
@@ -24,7 +26,6 @@ const SHOWN_MAX: usize = 100;
 /// `dfs cache`
 #[derive(Debug, Args)]
 pub struct Cache {
-    /// The subcommand.
     #[command(subcommand)]
     pub action: Action,
 }
@@ -78,11 +79,7 @@ pub async fn run(args: &Cache, named: Option<&str>) -> Result<()> {
 async fn for_each_path(paths: &Paths, work: impl AsyncFn(Selection) -> Result<()>) -> Result<()> {
     let mut errors = ErrorReporter::new();
     for path in &paths.paths {
-        let done = match Selection::find(path) {
-            Ok(selection) => work(selection).await,
-            Err(failure) => Err(failure),
-        };
-        errors.take(done)?;
+        errors.take(async { work(Selection::find(path)?).await }.await)?;
     }
     errors.end()
 }
@@ -91,7 +88,7 @@ async fn pin(selection: Selection) -> Result<()> {
     let files = selection.in_tree().await?;
     let pin = files.iter().map(|file| PinnedFile { ino: file.ino, size: file.size }).collect();
     request_mount(&selection.mount, CachePinReq { pin, unpin: Vec::new() }).await?;
-    fetch(&selection, &files).await
+    fetch(&selection.mount, &files).await
 }
 
 async fn unpin(selection: Selection) -> Result<()> {
@@ -103,24 +100,20 @@ async fn unpin(selection: Selection) -> Result<()> {
 async fn warm(selection: Selection) -> Result<()> {
     let files = selection.in_tree().await?;
     let wanted: u64 = files.iter().map(|file| file.size).sum();
-    let limit =
-        request_mount(&selection.mount, dfs_proto::v1::MountStatusReq {}).await?.limit_bytes;
+    let limit = request_mount(&selection.mount, MountStatusReq {}).await?.limit_bytes;
     if wanted > limit {
         let (wanted, limit) = (text::size(wanted), text::size(limit));
         return Err(selection.failure(format!("needs {wanted}, but the cache limit is {limit}")));
     }
-    fetch(&selection, &files).await
+    fetch(&selection.mount, &files).await
 }
 
 /// Downloads files into the cache, chunk by chunk.
-async fn fetch(selection: &Selection, files: &[CachedFile]) -> Result<()> {
-    let progress =
-        dfs_paths::progress::Progress::with_total(files.iter().map(|file| file.size).sum());
+async fn fetch(mount: &Mount, files: &[CachedFile]) -> Result<()> {
+    let progress = Progress::with_total(files.iter().map(|file| file.size).sum());
     for file in files {
         let (ino, mut from) = (file.ino, 0);
-        while let Some(next) =
-            request_mount(&selection.mount, CacheFetchReq { ino, from }).await?.next
-        {
+        while let Some(next) = request_mount(mount, CacheFetchReq { ino, from }).await?.next {
             progress.add(next - from);
             from = next;
         }
@@ -136,7 +129,7 @@ async fn drop_clean(selection: Selection) -> Result<()> {
     let inos = files.iter().map(|file| file.ino).collect();
     let dropped = request_mount(&selection.mount, CacheDropReq { inos }).await?;
     let stay = if pinned > 0 { format!(", {pinned} pinned files kept") } else { String::new() };
-    let mut out = Output::new();
+    let mut out = Output::default();
     out.line(&format!("{} evicted{stay}", text::size(dropped.bytes)))?;
     out.flush()
 }
@@ -153,7 +146,7 @@ async fn check(selection: Selection) -> Result<()> {
             damaged += part.damaged_bytes;
         }
     }
-    let mut out = Output::new();
+    let mut out = Output::default();
     out.line(&format!("{} checked, {} damaged", text::size(bytes), text::size(damaged)))?;
     out.flush()?;
     match damaged {
@@ -185,7 +178,7 @@ async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -
             Err(failure) => errors.add(failure)?,
         }
     }
-    let mut out = Output::new();
+    let mut out = Output::default();
     let path = |(mount, file): &(Mount, CachedFile)| mount.local_path(&file.path);
     if table.json {
         let line = |found: &(Mount, CachedFile)| {
@@ -209,7 +202,6 @@ async fn ls(path: Option<&std::path::Path>, table: Table, named: Option<&str>) -
             let (here, size) = (text::size(found.1.bytes), text::size(found.1.size));
             rows.push(row![here, size, state(&found.1), name]);
         }
-        use Align::{Left, Right};
         out.table(&[Right, Right, Left, Left], &rows)?;
         if found.len() > SHOWN_MAX {
             out.line(&format!("and {} more: --json lists all", found.len() - SHOWN_MAX))?;
@@ -226,9 +218,4 @@ fn state(file: &CachedFile) -> &'static str {
         (false, true) => "pinned",
         (false, false) => "",
     }
-}
-
-/// Builds an error about a path.
-fn failure(path: &std::path::Path, what: impl std::fmt::Display) -> Failure {
-    Failure::new(text::shown(path), what)
 }

@@ -1,7 +1,6 @@
 //! Resolves a local path to the files that it covers, without accessing the mount. The server lists
 //! directories, and the mount daemon reports which files are cached.
 
-use super::failure;
 use crate::mount_request::request_mount;
 use dfs_core::Ino;
 use dfs_core::attr::Kind;
@@ -9,6 +8,7 @@ use dfs_paths::client::{Client, Entry, Filter};
 use dfs_paths::failure::{Failure, Result};
 use dfs_paths::mounts::{self, Mount};
 use dfs_paths::path::{self, TreePath};
+use dfs_paths::text;
 use dfs_proto::v1::{CacheListReq, CachedFile};
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -28,13 +28,13 @@ impl Selection {
         let path = path::lexical(&mounts::current_dir(), written);
         match mounts::at(&mounts::table(), &path) {
             Some(mount) => Ok(Selection { mount, path, written: written.to_owned() }),
-            None => Err(failure(written, "not in a dfs mount")),
+            None => Err(Failure::new(text::shown(written), "not in a dfs mount")),
         }
     }
 
     /// Builds an error about this path.
     pub fn failure(&self, what: impl Display) -> Failure {
-        failure(&self.written, what)
+        Failure::new(text::shown(&self.written), what)
     }
 
     /// Lists all files at or below this path, according to the server.
@@ -69,12 +69,10 @@ impl Selection {
         if self.path == self.mount.at && self.mount.root == Path::new("/") {
             return Ok(cached);
         }
-        let tree = self.in_tree().await?;
-        let below: HashMap<u64, CachedFile> =
-            tree.into_iter().map(|file| (file.ino, file)).collect();
-        let named = |file: CachedFile| {
-            Some(CachedFile { path: below.get(&file.ino)?.path.clone(), ..file })
-        };
+        let tree = self.in_tree().await?.into_iter();
+        let paths: HashMap<_, _> = tree.map(|file| (file.ino, file.path)).collect();
+        let named =
+            |file: CachedFile| Some(CachedFile { path: paths.get(&file.ino)?.clone(), ..file });
         Ok(cached.into_iter().filter_map(named).collect())
     }
 }

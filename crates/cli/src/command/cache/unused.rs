@@ -3,8 +3,8 @@
 use crate::args::Table;
 use clap::Args;
 use dfs_client::cache::home;
-use dfs_paths::failure::{Failure, Result};
-use dfs_paths::output::{Align, Output};
+use dfs_paths::failure::{Context, Result};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use serde_json::json;
 use std::os::unix::ffi::OsStrExt;
@@ -22,13 +22,13 @@ pub struct Unused {
 /// Lists the unused caches in this user's default cache directory, and removes old ones.
 pub fn run(args: &Unused) -> Result<()> {
     let caches = home::caches();
-    let unused = home::unused(&caches).map_err(|error| Failure::of_local(&caches, &error))?;
-    let mut out = Output::new();
+    let unused = home::unused(&caches).at_path(&caches)?;
+    let mut out = Output::default();
     let (mut lines, mut rows) =
         (Vec::new(), vec![row!["SIZE", "UNUSED", "STATE", "SOURCE", "CACHE"]]);
     for cache in &unused {
         let removed = args.remove.map_or(Ok(false), |days| cache.remove_after(days));
-        let removed = removed.map_err(|error| Failure::of_local(&cache.folder, &error))?;
+        let removed = removed.at_path(&cache.folder)?;
         let state = match (removed, cache.precious) {
             (true, _) => "removed",
             (false, true) => "may have unsaved work",
@@ -52,10 +52,7 @@ pub fn run(args: &Unused) -> Result<()> {
     }
     match args.table.json {
         true => out.json(&lines.into())?,
-        false => {
-            use Align::{Left, Right};
-            out.table(&[Right, Right, Left, Left, Left], &rows)?;
-        }
+        false => out.table(&[Right, Right, Left, Left, Left], &rows)?,
     }
     out.flush()
 }

@@ -1,10 +1,9 @@
 //! `dfs snapshot diff`
 
 use crate::args::Table;
-use dfs_core::Code;
 use dfs_core::attr::{Attr, Kind};
 use dfs_paths::client::{Client, Filter, Piece};
-use dfs_paths::failure::{ErrorReporter, Failure, Result};
+use dfs_paths::failure::{Context, ErrorReporter, Result};
 use dfs_paths::output::Output;
 use dfs_paths::path::TreePath;
 use dfs_paths::xattrs::Xattrs;
@@ -28,8 +27,7 @@ async fn digest(client: &Client, file: &TreePath) -> Result<u64> {
 }
 
 async fn xattrs(client: &Client, path: &TreePath) -> Result<Xattrs> {
-    let mut all =
-        client.xattrs_and_acls(path).await.map_err(|error| Failure::of_server(path, &error))?;
+    let mut all = client.xattrs_and_acls(path).await.about(path)?;
     all.sort();
     Ok(all)
 }
@@ -77,12 +75,10 @@ pub async fn print(
             for entry in page.entries {
                 all.entry(entry.path).or_default()[side] = Some(entry.attr);
             }
-            for closed in &page.inaccessible {
-                errors.add(Failure::of_server(tree.below(closed), &Code::AccessDenied.into()))?;
-            }
+            errors.add_denied(tree, &page.inaccessible)?;
         }
     }
-    let (mut out, mut documents) = (Output::new(), Vec::new());
+    let (mut out, mut documents) = (Output::default(), Vec::new());
     for (path, sides) in all {
         let (mark, change, attr) = match sides {
             [None, Some(new)] => ("+ ", "added", new),

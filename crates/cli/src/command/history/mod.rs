@@ -11,7 +11,7 @@ use dfs_core::time::Timestamp;
 use dfs_paths::client::{Client, history_failure};
 use dfs_paths::failure::{ErrorReporter, Failure, Result};
 use dfs_paths::local::Names;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
 use dfs_proto::convert;
@@ -113,7 +113,7 @@ pub async fn run(client: &Client, args: &History) -> Result<()> {
     if wants_limit && status.as_ref().is_ok_and(|status| !status.limit_snapshots) {
         return Err(Failure::line("the server is too old to limit snapshots").hint("upgrade it"));
     }
-    print(&status.map_err(|error| history_failure(&error))?, args.table)
+    print(&status.map_err(history_failure)?, args.table)
 }
 
 fn retained_json(user: &v1::RetainedByUser) -> Value {
@@ -121,7 +121,7 @@ fn retained_json(user: &v1::RetainedByUser) -> Value {
 }
 
 fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
-    let mut out = Output::new();
+    let mut out = Output::default();
     let switch = |is_on| if is_on { "on" } else { "off" };
     if table.json {
         out.json(&json!({
@@ -145,12 +145,10 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
         let since =
             status.oldest.map(|time| format!(", back to {}", text::second(time_of(Some(time)))));
         let used = text::size(status.history_bytes + status.trash_bytes);
+        let trash = format!("{} for {} days", text::size(status.trash_bytes), status.trash_days);
         let mut rows = vec![
             row!["automatic", format!("{}{}", switch(status.automatic), since.unwrap_or_default())],
-            row![
-                "trash",
-                format!("{} for {} days", text::size(status.trash_bytes), status.trash_days)
-            ],
+            row!["trash", trash],
             row!["budget", format!("{used} of {}", text::size(status.budget_bytes))],
             row!["snapshots", text::size(status.snapshot_bytes)],
         ];
@@ -163,7 +161,7 @@ fn print(status: &HistoryStatusRep, table: Table) -> Result<()> {
         }
         rows.push(row!["snapshot limit", switch(status.limit_snapshots)]);
         rows.push(row!["browsing", switch(status.browsable)]);
-        out.table(&[Align::Left; 2], &rows)?;
+        out.table(&[Left; 2], &rows)?;
     }
     out.flush()
 }
@@ -188,8 +186,8 @@ async fn restore(
     };
     let (place, source) = (Some(path.place()), Some(source));
     let request = RestoreReq { user: None, place, to: to.as_ref().map(TreePath::place), source };
-    let done = client.history().restore(request).await.map_err(|error| history_failure(&error))?;
-    let (mut out, mut errors) = (Output::new(), ErrorReporter::new());
+    let done = client.history().restore(request).await.map_err(history_failure)?;
+    let (mut out, mut errors) = (Output::default(), ErrorReporter::new());
     let removed =
         if done.removed > 0 { format!(", {} removed", done.removed) } else { String::new() };
     out.line(&format!("{}: {} restored{removed}", to.as_ref().unwrap_or(path), done.restored))?;

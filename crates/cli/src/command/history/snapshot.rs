@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use dfs_paths::client::{Client, history_failure};
 use dfs_paths::failure::Result;
 use dfs_paths::local::Names;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output};
 use dfs_paths::{row, text};
 use dfs_proto::v1::restore_req::Source;
 use dfs_proto::v1::{ScheduleInfo, ScheduleReq, SnapshotInfo, SnapshotReq, SnapshotsRep};
@@ -106,7 +106,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
         }
         Action::List { path, table } => {
             let listed = client.history().list_snapshots(request(path, "").await?).await;
-            let listed = listed.map_err(|error| history_failure(&error))?;
+            let listed = listed.map_err(history_failure)?;
             if listed.snapshots.is_empty() {
                 client.stat(&client.resolve(here, path).await?).await?;
             }
@@ -131,17 +131,11 @@ pub async fn run(client: &Client, here: &[u8], args: &Snapshot) -> Result<()> {
             let [hourly, daily, weekly, monthly] = all.map(|count| count.unwrap_or(0).into());
             let schedule =
                 Some(ScheduleInfo { hourly, daily, weekly, monthly, ..ScheduleInfo::default() });
-            client
-                .history()
-                .schedule(ScheduleReq {
-                    user: None,
-                    place: request(path, "").await?.place,
-                    schedule,
-                })
-                .await
+            let place = Some(client.resolve(here, path).await?.place());
+            client.history().schedule(ScheduleReq { user: None, place, schedule }).await
         }
     };
-    reply.map(drop).map_err(|error| history_failure(&error))
+    reply.map(drop).map_err(history_failure)
 }
 
 /// The name in `.snapshots` of a snapshot or of `@TIME`.
@@ -165,47 +159,33 @@ fn to_json(snapshot: &SnapshotInfo) -> Value {
 }
 
 fn list(listed: &SnapshotsRep, table: Table) -> Result<()> {
-    let (mut out, mut names) = (Output::new(), Names::default());
-    let counts = |info: &ScheduleInfo| {
-        [
-            ("hourly", info.hourly),
-            ("daily", info.daily),
-            ("weekly", info.weekly),
-            ("monthly", info.monthly),
-        ]
+    let (mut out, mut names) = (Output::default(), Names::default());
+    let counts = |&ScheduleInfo { hourly, daily, weekly, monthly, .. }: &ScheduleInfo| {
+        [("hourly", hourly), ("daily", daily), ("weekly", weekly), ("monthly", monthly)]
     };
     if table.json {
         let schedule = |info: &ScheduleInfo| {
             let fields = counts(info).map(|(period, count)| (period, Value::from(count)));
             Value::from_iter(fields.into_iter().chain([("path", path_json(&info.path))]))
         };
-        out.json(&json!({
+        return out.json(&json!({
             "snapshots": Value::from_iter(listed.snapshots.iter().map(to_json)),
             "schedules": Value::from_iter(listed.schedules.iter().map(schedule)),
-        }))?;
-        return out.flush();
+        }));
     }
     let mut rows = vec![row!["TIME", "USER", "NAME", "PATH"]];
     for info in &listed.snapshots {
         let path =
             [&absolute(&info.path)[..], if info.removed { b" (removed)" } else { b"" }].concat();
-        let time = text::second(time_of(info.time));
-        rows.push(row![
-            time,
-            names.user(info.creator),
-            out.name(info.name.as_bytes()),
-            out.name(&path)
-        ]);
+        let (time, user) = (text::second(time_of(info.time)), names.user(info.creator));
+        rows.push(row![time, user, out.name(info.name.as_bytes()), out.name(&path)]);
     }
-    out.table(&[Align::Left; 4], &rows)?;
+    out.table(&[Left; 4], &rows)?;
     for info in &listed.schedules {
         let kept = counts(info).into_iter().filter(|(_, count)| *count > 0);
         let kept: Vec<_> = kept.map(|(period, count)| format!("{count} {period}")).collect();
-        out.line(&format!(
-            "schedule of {}: {}",
-            text::safe(&absolute(&info.path)),
-            kept.join(", ")
-        ))?;
+        let path = absolute(&info.path);
+        out.line(&format!("schedule of {}: {}", text::safe(&path), kept.join(", ")))?;
     }
     out.flush()
 }

@@ -7,7 +7,7 @@ use dfs_core::attr::Kind;
 use dfs_paths::client::{Client, history_failure};
 use dfs_paths::failure::{Failure, Result};
 use dfs_paths::local::Names;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::path::TreePath;
 use dfs_paths::{row, text};
 use dfs_proto::convert;
@@ -63,8 +63,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
     match &args.action {
         Action::List { recursive, table, .. } => {
             let request = TrashReq { user: None, place: Some(path.place()), recursive: *recursive };
-            let listed = client.history().list_trash(request).await;
-            let listed = listed.map_err(|error| history_failure(&error))?;
+            let listed = client.history().list_trash(request).await.map_err(history_failure)?;
             if listed.entries.is_empty() {
                 client.stat(&path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
             }
@@ -78,7 +77,7 @@ pub async fn run(client: &Client, here: &[u8], args: &Trash) -> Result<()> {
 }
 
 fn list(listed: &TrashRep, table: Table) -> Result<()> {
-    let (mut out, mut names, mut documents) = (Output::new(), Names::default(), Vec::new());
+    let (mut out, mut names, mut documents) = (Output::default(), Names::default(), Vec::new());
     let mut rows = vec![row!["REMOVED", "BY", "SPACE", "ENTRIES", "PATH"]];
     for entry in &listed.entries {
         let (kind, time) =
@@ -96,7 +95,6 @@ fn list(listed: &TrashRep, table: Table) -> Result<()> {
             "entries": entry.entries,
         }));
     }
-    use Align::{Left, Right};
     match table.json {
         true => out.json(&documents.into())?,
         false => out.table(&[Left, Left, Right, Right, Left], &rows)?,
@@ -111,26 +109,21 @@ fn list(listed: &TrashRep, table: Table) -> Result<()> {
 
 async fn purge(client: &Client, path: &TreePath, everywhere: bool) -> Result<()> {
     let request = PurgeReq { user: None, place: Some(path.place()), everywhere };
-    let done = client.history().purge(request).await.map_err(|error| history_failure(&error))?;
+    let done = client.history().purge(request).await.map_err(history_failure)?;
     if done.purged == 0 && done.still_linked == 0 && !path.name().is_empty() {
         client.stat(path).await.map_err(|failure| failure.hint(NOT_IN_TRASH))?;
     }
-    let mut out = Output::new();
+    let mut out = Output::default();
     out.line(&format!("{path}: {} purged", done.purged))?;
-    if done.still_linked > 0 && !everywhere {
-        let count = done.still_linked;
-        out.line(&format!(
-            "{count} files keep their data: they are in the trash under other names"
-        ))?;
-        return out.flush();
+    let count = done.still_linked;
+    if count > 0 && !everywhere {
+        let text = "files keep their data: they are in the trash under other names";
+        out.line(&format!("{count} {text}"))?;
     }
     out.flush()?;
-    match done.still_linked {
-        0 => Ok(()),
-        count => Err(Failure::new(
-            path,
-            format!("{count} files that had this path still exist under other names"),
-        )
-        .hint("remove and purge those too")),
+    if count == 0 || !everywhere {
+        return Ok(());
     }
+    let text = format!("{count} files that had this path still exist under other names");
+    Err(Failure::new(path, text).hint("remove and purge those too"))
 }

@@ -5,7 +5,7 @@ use crate::args::Table;
 use clap::Args;
 use dfs_paths::client::{Client, history_failure};
 use dfs_paths::failure::Result;
-use dfs_paths::output::{Align, Output};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use dfs_proto::convert;
 use dfs_proto::v1::VersionsReq;
@@ -36,24 +36,20 @@ pub async fn run(client: &Client, here: &[u8], args: &Versions) -> Result<()> {
     }
     let listed =
         client.history().versions(VersionsReq { user: None, place: Some(path.place()) }).await;
-    let (mut out, mut documents) = (Output::new(), Vec::new());
+    let (mut out, mut documents) = (Output::default(), Vec::new());
     let mut rows = vec![row!["VERSION", "MODIFIED", "SIZE", "SOURCE"]];
-    for version in listed.map_err(|error| history_failure(&error))?.versions {
-        let attr = convert::need_attr(version.attr).map_err(|error| history_failure(&error))?;
+    for version in listed.map_err(history_failure)?.versions {
+        let attr = convert::need_attr(version.attr).map_err(history_failure)?;
         let (id, source, mtime) = (version.id, version.source, attr.mtime.to_string());
         documents.push(
             json!({"id": id, "mtime": mtime, "size": attr.size, "uid": attr.uid, "source": source}),
         );
-        rows.push(row![
-            id,
-            text::second(attr.mtime),
-            text::size(attr.size),
-            out.name(source.as_bytes())
-        ]);
+        let (modified, size) = (text::second(attr.mtime), text::size(attr.size));
+        rows.push(row![id, modified, size, out.name(source.as_bytes())]);
     }
     match args.table.json {
         true => out.json(&documents.into())?,
-        false => out.table(&[Align::Left, Align::Left, Align::Right, Align::Left], &rows)?,
+        false => out.table(&[Left, Left, Right, Left], &rows)?,
     }
     out.flush()
 }

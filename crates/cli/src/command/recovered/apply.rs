@@ -1,10 +1,10 @@
 //! `dfs recovered apply`
 
 use super::areas::RecoveredFile;
-use super::{Apply, assemble, failure};
+use super::{Apply, assemble};
 use dfs_core::Code;
 use dfs_paths::client::{Entry, Header, Retries};
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::TreePath;
 use dfs_paths::transfer::PIECES_AHEAD;
 use tokio::sync::mpsc;
@@ -99,8 +99,7 @@ pub async fn run(found: &RecoveredFile, here: &[u8], args: &Apply) -> Result<()>
         // Any group but root's was inherited from the directory.
         let own_group = dfs_paths::local::primary_group(uid).filter(|_| stored.attr.gid == 0);
         let gid = own_group.unwrap_or(stored.attr.gid);
-        let changed = client.change_owner(&stored.attr, uid, gid).await;
-        changed.map_err(|error| Failure::of_server(&target, &error))?;
+        client.change_owner(&stored.attr, uid, gid).await.about(&target)?;
     }
     let name = &found.entry.name;
     eprintln!("restored {name} to {target}; `dfs recovered drop {name}` removes the local copy");
@@ -118,8 +117,10 @@ fn explain(conflict: Conflict, found: &RecoveredFile, target: &TreePath) -> Fail
         Conflict::Partial => {
             let bytes = found.missing().iter().map(|range| range.len()).sum();
             let bytes = dfs_paths::text::size(bytes);
-            failure(found, format!("{bytes} were not in the cache, and the file has changed since"))
-                .hint("--force takes them from the current file, or writes zeros if it was deleted")
+            let text = format!("{bytes} were not in the cache, and the file has changed since");
+let hint = "--force takes them from the current file, or writes zeros if it was deleted";
+found.failure(text)
+                .hint(hint)
         }
     }
 }

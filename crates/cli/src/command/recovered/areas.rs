@@ -6,10 +6,10 @@ use dfs_client::recovered::{Entry, RecoveryArea};
 use dfs_core::Ino;
 use dfs_core::range::Range;
 use dfs_paths::address::Source;
-use dfs_paths::client::Client;
-use dfs_paths::failure::{Failure, Result};
+use dfs_paths::client::{Client, Entry as ServerEntry};
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::path::{TreePath, join};
-use dfs_paths::{mounts, text};
+use dfs_paths::{address, mounts, text};
 use dfs_proto::v1::MountStatusReq;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -51,33 +51,33 @@ impl RecoveredFile {
         self.area.data_path(&self.entry.name)
     }
 
+    /// Builds an error about this entry.
+    pub fn failure(&self, what: impl std::fmt::Display) -> Failure {
+        Failure::new(&self.entry.name, what)
+    }
+
     /// Removes it.
     pub fn remove(&self) -> Result<()> {
-        let removed = self.area.remove(&self.entry.name);
-        removed.map_err(|error| Failure::of_server(&self.entry.name, &error))
+        self.area.remove(&self.entry.name).about(&self.entry.name)
     }
 
     /// Connects to the file's server.
     pub async fn connect(&self) -> Result<Client> {
         let source = self.source.as_ref().ok_or_else(|| {
-            super::failure(self, "its cache does not record a server")
+            self.failure("its cache does not record a server")
                 .hint("specify the server with --server")
         })?;
         Client::connect(&source.server, "recovered").await
     }
 
     /// Finds the current file on the server, even if it was renamed. `None` if it was deleted.
-    pub async fn current(
-        &self,
-        client: &Client,
-    ) -> Result<Option<(TreePath, dfs_paths::client::Entry)>> {
+    pub async fn current(&self, client: &Client) -> Result<Option<(TreePath, ServerEntry)>> {
         let path = TreePath::new(b"", &self.path());
-        let is_it = |entry: &dfs_paths::client::Entry| entry.attr.ino == self.entry.ino;
+        let is_it = |entry: &ServerEntry| entry.attr.ino == self.entry.ino;
         if let Some(entry) = client.find(&path).await?.filter(is_it) {
             return Ok(Some((path, entry)));
         }
-        let names = client.names(vec![Ino(self.entry.ino.0)]).await;
-        let names = names.map_err(|error| Failure::of_server(&self.entry.name, &error))?;
+        let names = client.names(vec![Ino(self.entry.ino.0)]).await.about(&self.entry.name)?;
         let renamed = names.into_iter().find(is_it);
         Ok(renamed.map(|entry| (TreePath::new(b"", &[b"/", &entry.path[..]].concat()), entry)))
     }
@@ -104,8 +104,7 @@ pub async fn find(cache: Option<&Path>, named: Option<&str>) -> Result<Vec<Recov
 async fn caches() -> BTreeSet<PathBuf> {
     let entries = std::fs::read_dir(home::caches()).into_iter().flatten().flatten();
     let mut caches: BTreeSet<PathBuf> = entries.map(|entry| entry.path()).collect();
-    let mounts = mounts::all_mounts();
-    for (_, status) in request_all(mounts, MountStatusReq {}).await {
+    for (_, status) in request_all(mounts::all_mounts(), MountStatusReq {}).await {
         caches.extend(status.ok().map(|status| PathBuf::from(OsStr::from_bytes(&status.cache))));
     }
     caches.retain(|cache| cache.join("recovered").is_dir());
@@ -114,9 +113,8 @@ async fn caches() -> BTreeSet<PathBuf> {
 
 fn in_cache(cache: &Path, named: Option<&str>) -> Result<Vec<RecoveredFile>> {
     let area = RecoveryArea::of(&cache.join("recovered"));
-    let entries = area.list().map_err(|error| Failure::of_server(text::shown(cache), &error))?;
-    let source =
-        home::holder(cache).and_then(|holder| dfs_paths::address::parse(&holder.source).ok());
+    let entries = area.list().at_path(cache)?;
+    let source = home::holder(cache).and_then(|holder| address::parse(&holder.source).ok());
     let source = match (source, named) {
         (source, None) => source,
         (None, Some(server)) => Some(Source { server: server.to_owned(), here: Vec::new() }),

@@ -1,12 +1,10 @@
 //! Reassembles a recovered file from its cached ranges and the server's data for the rest.
 
 use super::areas::RecoveredFile;
-use super::failure;
 use crate::command::cat;
 use dfs_core::range::Range;
 use dfs_paths::client::{Content, Piece};
-use dfs_paths::failure::{Failure, Result, joined};
-use dfs_paths::transfer::PIECES_AHEAD;
+use dfs_paths::failure::{Context, Result};
 use dfs_paths::{local, text};
 use std::fs::File;
 use std::io;
@@ -22,16 +20,13 @@ pub async fn show(found: &RecoveredFile) -> Result<()> {
         true => None,
         false => Some(base(found).await?),
     };
-    let (pieces, mut received) = mpsc::channel(PIECES_AHEAD);
-    let writing = tokio::task::spawn_blocking(move || cat::write(|| received.blocking_recv()));
-    let sent = send(found, theirs, pieces).await;
-    joined(writing.await).map_err(Failure::from).and(sent)
+    cat::print_pieces(async |to| send(found, theirs, to).await).await
 }
 
 /// Downloads the version that the unsaved changes are based on.
 async fn base(found: &RecoveredFile) -> Result<Content> {
     let hint = format!("the cached part is in {}", text::shown(&found.data()));
-    let gone = || failure(found, "was only partly cached, and the rest has changed since");
+    let gone = || found.failure("was only partly cached, and the rest has changed since");
     let client = found.connect().await.map_err(|failure| failure.hint(&hint))?;
     let Some((path, _)) = found.current(&client).await? else { return Err(gone().hint(hint)) };
     let content = client.transfers().fetch(&path).await?;
@@ -49,13 +44,12 @@ pub async fn send(
     to: mpsc::Sender<Piece>,
 ) -> Result<()> {
     let path = found.data();
-    let data = File::open(&path).map_err(|error| Failure::of_local(&path, &error))?;
-    let mut theirs = theirs.map(BaseReader::new);
+    let data = File::open(&path).at_path(&path)?;
+    let mut theirs = theirs.map(|content| BaseReader { content, piece: Piece::Hole(0), at: 0 });
     let mut at = 0;
     for gap in found.missing().into_iter().chain([Range::new(found.entry.size, u64::MAX)]) {
         while at < gap.start {
-            let piece = piece(&data, Range::new(at, gap.start));
-            let piece = piece.map_err(|error| Failure::of_local(&path, &error))?;
+            let piece = piece(&data, Range::new(at, gap.start)).at_path(&path)?;
             at += piece.length();
             if to.send(piece).await.is_err() {
                 return Ok(());
@@ -100,10 +94,6 @@ struct BaseReader {
 }
 
 impl BaseReader {
-    fn new(content: Content) -> BaseReader {
-        BaseReader { content, piece: Piece::Hole(0), at: 0 }
-    }
-
     /// Returns the first piece of `part`, which must follow all earlier ranges.
     async fn next(&mut self, part: Range) -> Result<Piece> {
         while self.piece != Piece::End && self.at + self.piece.length() <= part.start {

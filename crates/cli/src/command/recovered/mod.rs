@@ -8,8 +8,8 @@ mod compare;
 use crate::args::Table;
 use areas::RecoveredFile;
 use clap::{Args, Subcommand};
-use dfs_paths::failure::{ErrorReporter, Failure, Result};
-use dfs_paths::output::{Align, Output};
+use dfs_paths::failure::{ErrorReporter, Result};
+use dfs_paths::output::{Left, Output, Right};
 use dfs_paths::{row, text};
 use serde_json::json;
 use std::ffi::OsString;
@@ -21,7 +21,6 @@ pub struct Recovered {
     /// Use only this cache directory [default: all caches, mounted or not]
     #[arg(long, global = true, value_name = "DIR")]
     pub cache: Option<PathBuf>,
-    /// The subcommand.
     #[command(subcommand)]
     pub action: Action,
 }
@@ -85,7 +84,7 @@ pub async fn run(here: &[u8], args: &Recovered, named: Option<&str>) -> Result<(
 }
 
 fn ls(found: &[RecoveredFile], table: Table) -> Result<()> {
-    let mut out = Output::new();
+    let mut out = Output::default();
     if table.json {
         let line = |found: &RecoveredFile| {
             let entry = &found.entry;
@@ -103,8 +102,7 @@ fn ls(found: &[RecoveredFile], table: Table) -> Result<()> {
                 "reason": entry.meta.reason,
             })
         };
-        out.json(&found.iter().map(line).collect())?;
-        return out.flush();
+        return out.json(&found.iter().map(line).collect());
     }
     let mut rows = vec![row!["ENTRY", "SAVED", "UNSAVED", "FILE", "REASON"]];
     for found in found {
@@ -116,12 +114,6 @@ fn ls(found: &[RecoveredFile], table: Table) -> Result<()> {
             out.name(found.entry.meta.reason.as_bytes()),
         ]);
     }
-    use Align::{Left, Right};
     out.table(&[Left, Left, Right, Left, Left], &rows)?;
     out.flush()
-}
-
-/// Builds an error about an entry.
-fn failure(found: &RecoveredFile, what: impl std::fmt::Display) -> Failure {
-    Failure::new(&found.entry.name, what)
 }

@@ -65,46 +65,31 @@ pub fn rows(out: &Output, (mount, answer): &(Mount, Result<MountStatusRep>)) -> 
             return rows;
         }
     };
-    let server = &mount.source.server;
-    rows.push(row![
-        "server",
-        match status.silent_ms {
-            _ if !status.refusal.is_empty() =>
-                format!("{server}, refuses this mount: {}", status.refusal),
-            None => format!("{server}, answers"),
-            Some(ms) => format!("{server}, does not answer: last heard {} ago", text::millis(ms)),
-        }
-    ]);
+    let state = match status.silent_ms {
+        _ if !status.refusal.is_empty() => format!("refuses this mount: {}", status.refusal),
+        None => "answers".to_owned(),
+        Some(ms) => format!("does not answer: last heard {} ago", text::millis(ms)),
+    };
+    rows.push(row!["server", format!("{}, {state}", mount.source.server)]);
     let (used, limit) = (text::size(status.used_bytes), text::size(status.limit_bytes));
     let cache = format!("{used} of {limit} in ").into_bytes();
     rows.push(row!["cache", [cache, out.name(&status.cache).into()].concat()]);
-    rows.push(row![
-        "passthrough",
-        match non_empty(&status.without_passthrough) {
-            None => "on".to_owned(),
-            Some(why) => format!("off: {why}"),
-        }
-    ]);
+    let off = non_empty(&status.without_passthrough).map(|why| format!("off: {why}"));
+    rows.push(row!["passthrough", off.as_deref().unwrap_or("on")]);
     rows.extend(unsaved(out, mount, &status.unsaved));
-    rows.push(row![
-        "recovered",
-        match status.recovered {
-            0 => "none".to_owned(),
-            n => format!("{n}: could not be saved, see `dfs recovered ls`"),
-        }
-    ]);
+    rows.push(match status.recovered {
+        0 => row!["recovered", "none"],
+        n => row!["recovered", format!("{n}: could not be saved, see `dfs recovered ls`")],
+    });
     rows
 }
 
 fn unsaved(out: &Output, mount: &Mount, files: &[UnsavedFile]) -> Vec<Vec<Vec<u8>>> {
     let bytes = text::size(files.iter().map(|file| file.bytes).sum());
-    let mut rows = vec![row![
-        "unsaved",
-        match files.len() {
-            0 => "none".to_owned(),
-            n => format!("{n} {}, {bytes}", if n == 1 { "file" } else { "files" }),
-        }
-    ]];
+    let mut rows = vec![match files.len() {
+        0 => row!["unsaved", "none"],
+        n => row!["unsaved", format!("{n} {}, {bytes}", if n == 1 { "file" } else { "files" })],
+    }];
     for file in files.iter().take(NAMED_MAX) {
         let path = path(mount, file).unwrap_or_else(|| format!("inode {}", file.ino).into_bytes());
         let mut line = out.name(&path).into_owned();
@@ -146,7 +131,7 @@ mod tests {
     }
 
     fn lines(answer: Result<MountStatusRep>) -> Vec<String> {
-        let rows = rows(&Output::new(), &(mount(), answer));
+        let rows = rows(&Output::default(), &(mount(), answer));
         let text = |cell: &Vec<u8>| String::from_utf8_lossy(cell).into_owned();
         rows.iter().map(|row| row.iter().map(text).collect::<Vec<_>>().join("|")).collect()
     }

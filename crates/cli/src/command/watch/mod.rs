@@ -37,20 +37,17 @@ pub async fn run(client: &Client, here: &[u8], args: &Watch) -> Result<()> {
     let path = client.resolve(here, &args.path).await?.without_dot();
     let is_dir = client.stat(&path).await?.attr.kind == Kind::Directory;
     // The server only watches directories, so for a file, watch its parent.
-    let dir = match is_dir {
-        true => path.clone(),
-        false => TreePath::new(here, &[args.path.as_bytes(), b"/.."].concat()),
-    };
-    let mut known = match is_dir {
-        true => Tracker::default(),
-        false => Tracker::of_one(path.name()),
+    let parent = TreePath::new(here, &[args.path.as_bytes(), b"/.."].concat());
+    let (dir, mut known) = match is_dir {
+        true => (path.clone(), Tracker::default()),
+        false => (parent, Tracker::of_one(path.name())),
     };
     let at = |below: &[u8]| if is_dir { path.below(below) } else { path.clone() };
-    let mut out = Output::new();
+    let mut out = Output::default();
     let show = |update| {
         for change in known.apply(update) {
             match args.json {
-                true => out.json_line(&object(&change, at))?,
+                true => out.line(&object(&change, at).to_string())?,
                 false => out.name_line(&line(&change, at))?,
             }
         }
@@ -68,23 +65,20 @@ async fn listen(
 ) -> Result<()> {
     let (stderr, mut is_unreachable) = (Progress::none(), false);
     loop {
-        let mut watch = client.watch(dir, flat).await;
-        let error = loop {
-            let update = match &mut watch {
-                Ok(watch) => watch.next().await,
-                Err(error) => break error.clone(),
-            };
-            match update {
-                Ok(update) => {
-                    if update.complete && std::mem::take(&mut is_unreachable) {
-                        stderr.eprint(
-                            "dfs: the server is back; reporting the changes since the disconnect\n",
-                        );
-                    }
-                    show(update)?;
+        let error = match client.watch(dir, flat).await {
+            Ok(mut watch) => loop {
+                let update = match watch.next().await {
+                    Ok(update) => update,
+                    Err(error) => break error,
+                };
+                if update.complete && std::mem::take(&mut is_unreachable) {
+                    stderr.eprint(
+                        "dfs: the server is back; reporting the changes since the disconnect\n",
+                    );
                 }
-                Err(error) => break error,
-            }
+                show(update)?;
+            },
+            Err(error) => error,
         };
         if error.code != Code::Unavailable {
             return Err(Failure::of_server(dir, &error));

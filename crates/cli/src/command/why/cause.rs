@@ -1,5 +1,6 @@
 //! Determines what a blocked call is waiting for, from the state of its mount and the server.
 
+use crate::command::holders::client_of;
 use dfs_paths::text;
 use dfs_proto::v1::{GrantInfo, LockInfo, SessionInfo, WaitingCall};
 use std::fmt;
@@ -72,10 +73,7 @@ pub fn cause(call: &WaitingCall, server_state: &ServerState) -> Cause {
             return Cause::Lock(holders);
         }
     }
-    let client = |sid| match sessions.iter().find(|session| session.sid == sid) {
-        Some(session) => session.description.clone(),
-        None => format!("session {sid}"),
-    };
+    let client = |sid| client_of(sessions, sid);
     let holds =
         |grant: &&GrantInfo| grant.ino == call.ino && grant.sid != ours && grant.waiters > 0;
     let holders: Vec<String> = grants.iter().filter(holds).map(|grant| client(grant.sid)).collect();

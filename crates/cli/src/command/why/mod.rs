@@ -93,13 +93,11 @@ async fn of_mount(mount: &Mount, waiting: WaitingRep, about: &Subject<'_>) -> Ve
             blocked.push((process, call, path));
         }
     }
-    let server_state = match blocked.is_empty() {
-        true => return Vec::new(),
-        false => {
-            let inos = blocked.iter().map(|(_, call, _)| call.ino).collect();
-            query_server(mount, waiting.session, waiting.silent_ms, inos).await
-        }
-    };
+    if blocked.is_empty() {
+        return Vec::new();
+    }
+    let inos = blocked.iter().map(|(_, call, _)| call.ino).collect();
+    let server_state = query_server(mount, waiting.session, waiting.silent_ms, inos).await;
     let with_cause = |(process, call, path)| {
         let cause = cause::cause(&call, &server_state);
         let persistent = persistent_locks(&call, &cause, &server_state);
@@ -142,9 +140,8 @@ async fn query_server(
             // An earlier server lists the record locks of all files, and no persistent locks.
             let blockers = client.admin().all_locks(Some(ino), false).await?;
             locks.extend(blockers.into_iter().filter(|lock| lock.ino == ino));
-            path_api_locks.extend(
-                client.admin().lockers(ino).await.into_iter().map(|program| (ino, program)),
-            );
+            let programs = client.admin().lockers(ino).await;
+            path_api_locks.extend(programs.into_iter().map(|program| (ino, program)));
         }
         Ok::<_, Failure>(ServerState::Available {
             session,
@@ -159,10 +156,9 @@ async fn query_server(
 }
 
 fn print(blocked: &[BlockedCall], about: &Subject<'_>, table: Table) -> Result<()> {
-    let mut out = Output::new();
+    let mut out = Output::default();
     if table.json {
-        out.json(&blocked.iter().map(BlockedCall::json).collect())?;
-        return out.flush();
+        return out.json(&blocked.iter().map(BlockedCall::json).collect());
     }
     for one in blocked {
         let path = match &one.path {

@@ -2,8 +2,8 @@
 
 use super::inodes::{Entry, Inode, Overlay, TOP, copy_times};
 use crate::txn::layer::{LinkedFiles, conflict};
-use crate::txn::upper::{self, of_local};
-use dfs_paths::failure::{Failure, Result};
+use crate::txn::upper;
+use dfs_paths::failure::{Context, Failure, Result};
 use dfs_paths::text;
 use dfs_paths::transfer::replace::temporary_name;
 use rustix::fs::Mode;
@@ -28,9 +28,9 @@ pub fn export(mut overlay: Overlay) -> Result<LinkedFiles> {
         entries.push((name, Entry { ino: Some(ino), hides_lower: false }));
     }
     let upper = overlay.upper.clone();
-    of_local(&upper, overlay.inode_mut(TOP))?.entries.extend(entries);
+    overlay.inode_mut(TOP).at_path(&upper)?.entries.extend(entries);
     let mut export = Export { overlay: &overlay, placed: HashMap::new() };
-    of_local(&upper, export.place(TOP, &upper, Some(Path::new(""))))?;
+    export.place(TOP, &upper, Some(Path::new(""))).at_path(&upper)?;
     for (ino, inode, origin) in copies(&overlay) {
         // Only another client's renames can detach a copy from the tree.
         if inode.lower_links == 1 && !export.placed.contains_key(&ino) {

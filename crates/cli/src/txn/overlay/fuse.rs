@@ -36,12 +36,6 @@ pub struct SharedOverlay {
     pub thread: OnceLock<Pid>,
 }
 
-impl SharedOverlay {
-    pub fn new(overlay: Overlay) -> SharedOverlay {
-        SharedOverlay { overlay: Mutex::new(Some(overlay)), thread: OnceLock::new() }
-    }
-}
-
 /// A name with its inode number and type.
 type DirEntry = (OsString, (u64, Kind));
 

@@ -26,7 +26,7 @@ use inodes::Overlay;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 
 pub use connection::connect;
 
@@ -45,7 +45,8 @@ impl Server {
             return None;
         }
         upper::probe(staging).ok()?;
-        let shared = Arc::new(SharedOverlay::new(Overlay::new(lower, upper, staging).ok()?));
+        let overlay = Mutex::new(Some(Overlay::new(lower, upper, staging).ok()?));
+        let shared = Arc::new(SharedOverlay { overlay, thread: OnceLock::new() });
         let (server, socket) = (Server(shared.clone()), connection::listen(staging).ok()?);
         // A failure closes the connection, which fails the command's calls.
         let serve = move || {

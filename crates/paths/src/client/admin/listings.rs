@@ -1,10 +1,11 @@
 //! The lists of the `Admin` service, assembled from their pages.
 
-use super::{Admin, admin_failure};
+use super::{Admin, admin_reply};
 use crate::client::connection::decode;
 use crate::client::with_grace_retries;
-use crate::failure::{Failure, Result};
+use crate::failure::{Context, Result};
 use crate::path::TreePath;
+use dfs_proto::status::to_error;
 use dfs_proto::v1::{
     Cursor, GrantInfo, GrantsReq, LockInfo, LocksReq, SessionInfo, SessionsReq, WhoHasRep,
     WhoHasReq,
@@ -14,18 +15,18 @@ use tonic::Status;
 impl Admin<'_> {
     /// The sessions of all clients.
     pub async fn sessions(&self) -> Result<Vec<SessionInfo>> {
-        self.all_sessions().await.map_err(admin_failure)
+        self.all_sessions().await.map_err(|s| to_error(&s)).about("server")
     }
 
     /// Like [`Admin::sessions`], but returns `None` if this user is not an operator.
     pub async fn sessions_if_permitted(&self) -> Result<Option<Vec<SessionInfo>>> {
         match self.all_sessions().await {
             Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(None),
-            shown => shown.map(Some).map_err(admin_failure),
+            shown => shown.map(Some).map_err(|s| to_error(&s)).about("server"),
         }
     }
 
-    async fn all_sessions(&self) -> std::result::Result<Vec<SessionInfo>, Status> {
+    async fn all_sessions(&self) -> Result<Vec<SessionInfo>, Status> {
         all_pages(|page| async move {
             let reply = self.service().sessions(SessionsReq { page }).await?.into_inner();
             Ok((reply.sessions, reply.next))
@@ -35,21 +36,20 @@ impl Admin<'_> {
 
     /// All leases.
     pub async fn grants(&self) -> Result<Vec<GrantInfo>> {
-        let grants = all_pages(|page| async move {
-            let reply = self.service().grants(GrantsReq { page }).await?.into_inner();
+        all_pages(|page| async move {
+            let reply = admin_reply(self.service().grants(GrantsReq { page }).await)?;
             Ok((reply.grants, reply.next))
-        });
-        grants.await.map_err(admin_failure)
+        })
+        .await
     }
 
     /// The record locks that are held, then the requests that wait.
     pub async fn locks(&self) -> Result<Vec<LockInfo>> {
         let locks = all_pages(|page| async move {
-            let reply =
-                self.service().locks(LocksReq { page, ..LocksReq::default() }).await?.into_inner();
-            Ok((reply.locks, reply.next))
+            let reply = self.service().locks(LocksReq { page, ..LocksReq::default() }).await;
+            admin_reply(reply).map(|reply| (reply.locks, reply.next))
         });
-        let mut locks = locks.await.map_err(admin_failure)?;
+        let mut locks = locks.await?;
         locks.sort_by_key(|lock| lock.waiting_ms.is_some());
         Ok(locks)
     }
@@ -63,10 +63,10 @@ impl Admin<'_> {
         let pages = all_pages(|page| async move {
             let reply = with_grace_retries(|| request(page)).await?;
             let next = reply.next;
-            Ok((vec![reply], next))
+            Ok::<_, dfs_core::FsError>((vec![reply], next))
         });
         let mut all = WhoHasRep::default();
-        for page in pages.await.map_err(|error| Failure::of_server(path, &error))? {
+        for page in pages.await.about(path)? {
             all.ver = page.ver;
             all.holders.extend(page.holders);
             all.persistent_locks.extend(page.persistent_locks);
@@ -76,11 +76,9 @@ impl Admin<'_> {
 }
 
 /// Follows the cursors. The reply of an earlier server has none and is the whole list.
-pub(super) async fn all_pages<T, E, F>(
-    fetch: impl Fn(Option<Cursor>) -> F,
-) -> std::result::Result<Vec<T>, E>
+pub(super) async fn all_pages<T, E, F>(fetch: impl Fn(Option<Cursor>) -> F) -> Result<Vec<T>, E>
 where
-    F: Future<Output = std::result::Result<(Vec<T>, Option<Cursor>), E>>,
+    F: Future<Output = Result<(Vec<T>, Option<Cursor>), E>>,
 {
     let (mut all, mut page) = (Vec::new(), Some(Cursor::default()));
     while page.is_some() {

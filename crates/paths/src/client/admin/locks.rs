@@ -1,10 +1,10 @@
 //! Lists locks of all types and breaks persistent locks.
 
 use super::listings::all_pages;
-use super::{Admin, admin_failure};
+use super::{Admin, admin_reply};
 use crate::client::connection::decode;
 use crate::client::with_grace_retries;
-use crate::failure::{Failure, Result};
+use crate::failure::{Context, Failure, Result};
 use crate::path::TreePath;
 use dfs_core::Code;
 use dfs_proto::call::Reply;
@@ -39,8 +39,7 @@ impl Admin<'_> {
     }
 
     async fn lock_page(&self, request: LocksReq) -> Result<LocksRep> {
-        let reply = self.service().locks(request).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map_err(|error| Failure::of_server("locks", &error))
+        admin_reply(self.service().locks(request).await)?.into_result().about("locks")
     }
 
     /// Removes all persistent locks of a file and returns them.

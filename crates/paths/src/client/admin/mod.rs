@@ -3,13 +3,12 @@
 mod listings;
 mod locks;
 
-use super::connection::{Connection, decode};
+use super::connection::{Connection, body, decode};
 use super::retries::with_grace_retries;
-use crate::failure::{Failure, Result};
+use crate::failure::{Context, Failure, Result};
 use dfs_core::limits::MESSAGE_MAX;
 use dfs_core::{Code, FsError};
 use dfs_proto::call::Reply;
-use dfs_proto::status;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::locks_client::LocksClient;
 use dfs_proto::v1::name_server_client::NameServerClient;
@@ -33,8 +32,7 @@ impl Admin<'_> {
 
     /// Returns the server's status.
     pub async fn status(&self) -> Result<StatusRep> {
-        let reply = self.service().status(StatusReq {}).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map_err(|error| Failure::of_server("status", &error))
+        admin_reply(self.service().status(StatusReq {}).await)?.into_result().about("status")
     }
 
     /// Lists the path API clients that hold a lock on an inode. Returns none if the call fails.
@@ -47,29 +45,27 @@ impl Admin<'_> {
 
     /// Lists the server's file stores.
     pub async fn stores(&self) -> Result<StoresRep> {
-        let reply = self.name_server().stores(StoresReq {}).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map_err(|error| Failure::of_server("stores", &error))
+        admin_reply(self.name_server().stores(StoresReq {}).await)?.into_result().about("stores")
     }
 
     /// Starts draining a store or, with `undo`, lets it accept new objects again.
     pub async fn drain(&self, store: &str, undo: bool) -> Result<()> {
         let request = DrainReq { store: store.into(), undo };
-        let reply = self.name_server().drain(request).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
+        let reply = admin_reply(self.name_server().drain(request).await)?;
+        reply.into_result().map(drop).map_err(|error| store_failure(store, &error))
     }
 
     /// Puts a store into maintenance for a time or, with `None`, ends its maintenance.
     pub async fn set_maintenance(&self, store: &str, time: Option<Duration>) -> Result<()> {
         let duration_ms = time.unwrap_or_default().as_millis() as u64;
         let request = SetMaintenanceReq { store: store.into(), duration_ms, undo: time.is_none() };
-        let reply = self.name_server().set_maintenance(request).await.map_err(admin_failure)?;
-        reply.into_inner().into_result().map(drop).map_err(|error| store_failure(store, &error))
+        let reply = admin_reply(self.name_server().set_maintenance(request).await)?;
+        reply.into_result().map(drop).map_err(|error| store_failure(store, &error))
     }
 
     /// Returns the cumulative traffic counters of each client.
     pub async fn traffic(&self) -> Result<TrafficRep> {
-        let reply = self.service().traffic(TrafficReq {}).await.map_err(admin_failure)?;
-        Ok(reply.into_inner())
+        admin_reply(self.service().traffic(TrafficReq {}).await)
     }
 
     /// As [`Admin::status`], with the server's error.
@@ -98,6 +94,7 @@ fn store_failure(store: &str, error: &FsError) -> Failure {
     }
 }
 
-fn admin_failure(status: tonic::Status) -> Failure {
-    Failure::of_server("server", &status::to_error(&status))
+/// The reply of a call. An error of the transport names the server.
+fn admin_reply<T>(reply: Result<tonic::Response<T>, tonic::Status>) -> Result<T> {
+    body(reply).about("server")
 }

@@ -32,8 +32,7 @@ impl Transfers {
         let places = paths.iter().map(TreePath::place).collect();
         let request = FetchFilesReq { user: self.connection.user(), places, with_data };
         let files = with_grace_retries(|| async {
-            let reply = self.service().fetch_files(request.clone()).await;
-            results(decode(reply)?, paths.len())
+            results(decode(self.service().fetch_files(request.clone()).await)?, paths.len())
         });
         let files = files.await?;
         self.pacers.down.pace(files.iter().flatten().map(|(_, data)| data.len()).sum()).await;
@@ -52,8 +51,7 @@ impl Transfers {
             data,
         });
         let request = StoreFilesReq { user: self.connection.user(), files: files.collect() };
-        let reply = self.service().store_files(request).await;
-        results(decode(reply)?, count)
+        results(decode(self.service().store_files(request).await)?, count)
     }
 }
 

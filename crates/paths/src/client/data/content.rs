@@ -4,7 +4,7 @@ use super::Transfers;
 use super::patch::Patch;
 use super::stream::Stream;
 use crate::client::{Entry, Piece};
-use crate::failure::{Failure, Result};
+use crate::failure::{Context, Failure, Result};
 use crate::path::TreePath;
 use dfs_core::FsError;
 use std::fs::File;
@@ -25,7 +25,7 @@ enum Source {
 impl Transfers {
     /// Starts downloading a file.
     pub async fn fetch(&self, path: &TreePath) -> Result<Content> {
-        self.content(path).await.map_err(|error| Failure::of_server(path, &error))
+        self.content(path).await.about(path)
     }
 
     /// Like [`Transfers::fetch`], but returns the server's error.

@@ -53,7 +53,11 @@ impl Parts {
         }
         let data = Bytes::from(std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK)));
         let slot = self.transfer.slot_beside(data.len() as u64, &mut self.running, joined).await;
-        let slot = check(call, slot).await?;
+        let slot = match slot {
+            // If the upload has ended, its own reply has the reason.
+            Err(FsError { code: Code::Stale, .. }) => return Err(call.failure().await),
+            slot => slot?,
+        };
         self.sent += 1;
         let (upload, crc) = (self.upload.clone(), crc32c::crc32c(&data));
         let request = SendPartReq { upload, number: self.sent, data, crc };
@@ -79,13 +83,5 @@ impl Parts {
                 },
             }
         }
-    }
-}
-
-/// If the upload has ended, its own reply has the reason.
-async fn check<T>(call: &mut Call, sent: Result<T>) -> Result<T> {
-    match sent {
-        Err(FsError { code: Code::Stale, .. }) => Err(call.failure().await),
-        sent => sent,
     }
 }

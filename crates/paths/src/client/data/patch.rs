@@ -8,13 +8,13 @@ use super::local_file::local_digests;
 use super::piece::reply;
 use super::stream::{Stream, changed};
 use super::task::Task;
+use crate::client::connection::body;
 use crate::client::{Entry, Piece, entry_of, with_grace_retries};
 use crate::failure::joined;
 use crate::path::TreePath;
 use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 use dfs_proto::blocks::{self, Digest, Hasher};
-use dfs_proto::status;
 use dfs_proto::v1::{DigestsRep, DigestsReq, Place};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -44,8 +44,7 @@ impl Transfers {
     pub async fn blocks(&self, path: &TreePath) -> Result<Option<Blocks>> {
         let request = DigestsReq { user: self.connection.user(), place: Some(path.place()) };
         let blocks = with_grace_retries(|| async {
-            let replies = self.service().digests(request.clone()).await;
-            let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
+            let mut replies = body(self.service().digests(request.clone()).await)?;
             let DigestsRep { node, block_bytes: block, .. } = reply(&mut replies).await?;
             let (entry, mut digests) = (entry_of(node)?, Vec::new());
             while digests.len() < blocks::count(entry.attr.size, block)? {

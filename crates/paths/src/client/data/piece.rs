@@ -1,10 +1,10 @@
 //! The unit in which file data is streamed.
 
+use crate::client::connection::next_reply;
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks::Hasher;
 use dfs_proto::call::Reply;
-use dfs_proto::status;
 use tonic::Streaming;
 
 /// One piece of a file. Pieces are sent in file order.
@@ -60,7 +60,5 @@ pub fn check(data: &[u8], crc: u32) -> Result<()> {
 
 /// The next reply of a transfer, or its error.
 pub async fn reply<R: Reply>(replies: &mut Streaming<R>) -> Result<R> {
-    let message = replies.message().await.map_err(|s| status::to_error(&s))?;
-    let cut = || FsError::new(Code::Unavailable, "the transfer ended prematurely");
-    message.ok_or_else(cut)?.into_result()
+    next_reply(replies, "the transfer ended prematurely").await
 }

@@ -3,13 +3,13 @@
 use super::Transfers;
 use super::direct::Download;
 use super::piece::{Piece, check, reply};
-use crate::client::connection::Connection;
+use crate::client::connection::{Connection, body};
 use crate::client::{Entry, Retries, entry_of, with_grace_retries};
 use crate::path::TreePath;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
+use dfs_proto::convert;
 use dfs_proto::v1::{FetchRep, FetchReq, Node, Place};
-use dfs_proto::{convert, status};
 use tonic::Streaming;
 
 /// A range of a file on its way from the server.
@@ -141,8 +141,7 @@ pub(super) fn changed() -> FsError {
 
 impl Fetch {
     async fn start(connection: &Connection, request: FetchReq) -> Result<(FetchRep, Fetch)> {
-        let stream = connection.paths().fetch(request).await;
-        let mut stream = Box::new(stream.map_err(|s| status::to_error(&s))?.into_inner());
+        let mut stream = Box::new(body(connection.paths().fetch(request).await)?);
         let first = reply(&mut stream).await?;
         Ok((first.clone(), Fetch { stream, first: Some(first.into()), ended: false }))
     }

@@ -1,10 +1,10 @@
 //! One call of `Paths.Upload`.
 
 use super::piece::reply;
+use crate::client::connection::body;
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks::{self, Digest};
-use dfs_proto::status;
 use dfs_proto::v1::paths_client::PathsClient;
 use dfs_proto::v1::{UploadRep, UploadReq};
 use std::time::Duration;
@@ -32,7 +32,8 @@ pub enum Part {
 pub struct Call {
     requests: mpsc::Sender<UploadReq>,
     replies: Streaming<UploadRep>,
-    keepalive_at: Instant,
+    /// When the next message is due.
+    pub keepalive_at: Instant,
 }
 
 impl Call {
@@ -44,8 +45,7 @@ impl Call {
         let (requests, stream) = mpsc::channel(1);
         // The queue is new and holds one message.
         let _ = requests.try_send(first);
-        let replies = paths.upload(ReceiverStream::new(stream)).await;
-        let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
+        let mut replies = body(paths.upload(ReceiverStream::new(stream)).await)?;
         let accepted = reply(&mut replies).await?;
         Ok((Call { requests, replies, keepalive_at: Instant::now() + KEEPALIVE }, accepted))
     }
@@ -57,11 +57,6 @@ impl Call {
             all.extend_from_slice(blocks::decode(&reply(&mut self.replies).await?.digests)?);
         }
         Ok(all)
-    }
-
-    /// When the next message is due.
-    pub fn keepalive_at(&self) -> Instant {
-        self.keepalive_at
     }
 
     /// Sends a part of the file through the name server.
@@ -97,9 +92,8 @@ impl Call {
 }
 
 fn unexpected(reply: Result<UploadRep>) -> FsError {
-    reply
-        .err()
-        .unwrap_or_else(|| FsError::new(Code::Invalid, "the server sent an unexpected reply"))
+    let unexpected = || FsError::new(Code::Invalid, "the server sent an unexpected reply");
+    reply.err().unwrap_or_else(unexpected)
 }
 
 /// Adds data and its checksum to a request.

@@ -2,14 +2,13 @@
 //! bytes in order.
 
 use super::{DirectStores, Share};
-use crate::client::connection::Connection;
+use crate::client::connection::{Connection, body};
 use crate::client::data::piece::{Piece, check, reply};
 use crate::client::data::task::Task;
 use bytes::Bytes;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::convert::object_from;
-use dfs_proto::status;
 use dfs_proto::v1::{DownloadRep, DownloadReq, FilePart, Node, Place};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -51,8 +50,7 @@ impl Download {
         // The queue is new and holds one message.
         let (user, objects_max) = (connection.user(), share.window() as u32);
         let _ = requests.try_send(DownloadReq { user, place, off: range.start, objects_max });
-        let replies = connection.paths().download(ReceiverStream::new(stream)).await;
-        let mut replies = replies.map_err(|s| status::to_error(&s))?.into_inner();
+        let mut replies = body(connection.paths().download(ReceiverStream::new(stream)).await)?;
         let DownloadRep { node, parts, .. } = reply(&mut replies).await?;
         let size = node.as_ref().and_then(|node| node.attr.as_ref()).map_or(0, |attr| attr.size);
         let mut download = Download {

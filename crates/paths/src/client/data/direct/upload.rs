@@ -109,7 +109,7 @@ impl Upload {
         let Write { object, bytes, mut task } = write;
         let mut is_written = false;
         while !self.share.0.is_suspended() {
-            if let Ok(result) = timeout_at(call.keepalive_at(), task.join()).await {
+            if let Ok(result) = timeout_at(call.keepalive_at, task.join()).await {
                 // The relay reports lasting errors.
                 is_written = result.is_ok();
                 break;

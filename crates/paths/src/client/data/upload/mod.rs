@@ -140,7 +140,7 @@ impl Transfers {
                     (None, None) => call.relay(part).await?,
                 }
             }
-            if Instant::now() >= call.keepalive_at() {
+            if Instant::now() >= call.keepalive_at {
                 call.send(UploadReq::default()).await?;
             }
         }
