@@ -102,31 +102,21 @@ impl Device {
     }
 }
 
-#[doc(hidden)]
 impl BusyPoll {
-    #[deprecated(note = "use `request_read`")]
-    pub fn asked(&self, tid: u32, op: &str) -> RequestGuard<'_> {
-        self.request_read(tid, op)
+    dfs_core::renamed! {
+        fn asked(self: &Self, tid: u32, op: &str) -> RequestGuard<'_> = request_read;
     }
 }
 
-#[doc(hidden)]
 impl Driver {
-    #[deprecated(note = "use `diagnostics`")]
-    pub fn insight(&self) -> Diagnostics {
-        self.diagnostics()
-    }
-
-    #[deprecated(note = "use `entry_builder`")]
-    pub fn entering(&self) -> EntryBuilder {
-        self.entry_builder()
+    dfs_core::renamed! {
+        fn insight(self: &Self) -> Diagnostics = diagnostics;
+        fn entering(self: &Self) -> EntryBuilder = entry_builder;
     }
 }
 
-#[doc(hidden)]
 impl RecentInodes {
-    #[deprecated(note = "use `record_sent`")]
-    pub fn told(&self, ino: Ino) {
-        self.record_sent(ino);
+    dfs_core::renamed! {
+        fn told(self: &Self, ino: Ino) = record_sent;
     }
 }

@@ -131,129 +131,40 @@ impl Metadata {
         self.confirm_link(stamp, mark, naming, dir, attr, number);
     }
 
-    #[deprecated(note = "use `reported_name`")]
-    pub fn told_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
-        self.reported_name(dir, name)
-    }
-
-    #[deprecated(note = "use `reported_directories`")]
-    pub fn told_directories(&self, push: &v1::Inval) -> (Vec<Ino>, Vec<(Ino, Name)>) {
-        self.reported_directories(push)
-    }
-
-    #[deprecated(note = "use `stamp`")]
-    pub fn asked(&self) -> RequestStamp {
-        self.stamp()
-    }
-
-    #[deprecated(note = "use `share_listing`")]
-    pub fn lend_listing(&self, dir: Ino, id: u64) -> bool {
-        self.share_listing(dir, id)
-    }
-
-    #[deprecated(note = "use `share_attr`")]
-    pub fn lend_attr(&self, ino: Ino, ttl: Duration) -> Option<Attr> {
-        self.share_attr(ino, ttl)
-    }
-
-    #[deprecated(note = "use `share_acls`")]
-    pub fn lend_acls(&self, ino: Ino) -> bool {
-        self.share_acls(ino)
-    }
-
-    #[deprecated(note = "use `share_name`")]
-    pub fn lend_name(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> bool {
-        self.share_name(dir, name, target, ttl)
-    }
-
-    #[deprecated(note = "use `record_location`")]
-    pub fn saw(&self, dir: Ino, name: &Name, target: Target) {
-        self.record_location(dir, name, target);
-    }
-
-    #[deprecated(note = "use `demote`")]
-    pub fn cheap(&self, ino: Ino) {
-        self.demote(ino);
-    }
-
-    #[deprecated(note = "use `kernel_view`")]
-    pub fn believed(&self, since: BootTime) -> Stale {
-        self.kernel_view(since)
-    }
-
-    #[deprecated(note = "use `release_promises`")]
-    pub fn give_up(&self, count: usize) -> ReleasedPromises {
-        self.release_promises(count)
-    }
-
-    #[deprecated(note = "use `forget_releases`")]
-    pub fn heard_all(&self) {
-        self.forget_releases();
-    }
-
-    #[deprecated(note = "use `release_confirmed`")]
-    pub fn heard(&self, attrs: &[Ino], dirs: &[Ino]) {
-        self.release_confirmed(attrs, dirs);
-    }
-
-    #[deprecated(note = "use `confirm_mkdir`")]
-    pub fn told_directory(
-        &self,
-        stamp: RequestStamp,
-        mark: &v1::Mark,
-        dir: Attr,
-        name: &Name,
-        attr: Attr,
-    ) -> Stale {
-        self.confirm_mkdir(stamp, mark, dir, name, attr)
-    }
-
-    #[deprecated(note = "use `undo_mkdir`")]
-    pub fn unmade_directory(&self, dir: Ino, name: &Name, ino: Ino) -> Stale {
-        self.undo_mkdir(dir, name, ino)
-    }
-
-    #[deprecated(note = "use `confirm_set_attr`")]
-    pub fn changed_early(&self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64) {
-        self.confirm_set_attr(stamp, mark, attr, number);
-    }
-
-    #[deprecated(note = "use `undo_set_attr`")]
-    pub fn not_changed(&self, dir: Ino, number: u64) {
-        self.undo_set_attr(dir, number);
-    }
-
-    #[deprecated(note = "use `undo_link`")]
-    pub fn not_named(&self, naming: &LinkOrRename, number: u64) {
-        self.undo_link(naming, number);
-    }
-
-    #[deprecated(note = "use `mark_shared`")]
-    pub fn leaves_home(&self, ino: Ino) {
-        self.mark_shared(ino);
-    }
-
-    #[deprecated(note = "use `is_being_removed`")]
-    pub fn is_leaving(&self, dir: Ino, name: &Name) -> bool {
-        self.is_being_removed(dir, name)
-    }
-
-    #[deprecated(note = "use `confirm_create`")]
-    pub fn told(&self, stamp: RequestStamp, mark: &v1::Mark, dir: Attr, name: &Name, attr: Attr) {
-        self.confirm_create(stamp, mark, dir, name, attr);
-    }
-
-    #[deprecated(note = "use `undo_create`")]
-    pub fn unmade(&self, dir: Ino, name: &Name, ino: Ino) {
-        self.undo_create(dir, name, ino);
+    dfs_core::renamed! {
+        fn told_name(self: &Self, dir: Ino, name: &Name) -> Option<Attr> = reported_name;
+        fn told_directories(self: &Self, push: &v1::Inval)
+            -> (Vec<Ino>, Vec<(Ino, Name)>) = reported_directories;
+        fn asked(self: &Self) -> RequestStamp = stamp;
+        fn lend_listing(self: &Self, dir: Ino, id: u64) -> bool = share_listing;
+        fn lend_attr(self: &Self, ino: Ino, ttl: Duration) -> Option<Attr> = share_attr;
+        fn lend_acls(self: &Self, ino: Ino) -> bool = share_acls;
+        fn lend_name(self: &Self, dir: Ino, name: &Name, target: Target, ttl: Duration)
+            -> bool = share_name;
+        fn saw(self: &Self, dir: Ino, name: &Name, target: Target) = record_location;
+        fn cheap(self: &Self, ino: Ino) = demote;
+        fn believed(self: &Self, since: BootTime) -> Stale = kernel_view;
+        fn give_up(self: &Self, count: usize) -> ReleasedPromises = release_promises;
+        fn heard_all(self: &Self) = forget_releases;
+        fn heard(self: &Self, attrs: &[Ino], dirs: &[Ino]) = release_confirmed;
+        fn told_directory(self: &Self, stamp: RequestStamp, mark: &v1::Mark, dir: Attr,
+            name: &Name, attr: Attr) -> Stale = confirm_mkdir;
+        fn unmade_directory(self: &Self, dir: Ino, name: &Name, ino: Ino) -> Stale = undo_mkdir;
+        fn changed_early(self: &Self, stamp: RequestStamp, mark: &v1::Mark, attr: Attr, number: u64)
+            = confirm_set_attr;
+        fn not_changed(self: &Self, dir: Ino, number: u64) = undo_set_attr;
+        fn not_named(self: &Self, naming: &LinkOrRename, number: u64) = undo_link;
+        fn leaves_home(self: &Self, ino: Ino) = mark_shared;
+        fn is_leaving(self: &Self, dir: Ino, name: &Name) -> bool = is_being_removed;
+        fn told(self: &Self, stamp: RequestStamp, mark: &v1::Mark, dir: Attr, name: &Name,
+            attr: Attr) = confirm_create;
+        fn unmade(self: &Self, dir: Ino, name: &Name, ino: Ino) = undo_create;
     }
 }
 
-#[doc(hidden)]
 impl HeldLocks {
-    #[deprecated(note = "use `reclaim_state`")]
-    pub fn restate(&self) -> Vec<v1::ReclaimLock> {
-        self.reclaim_state()
+    dfs_core::renamed! {
+        fn restate(self: &Self) -> Vec<v1::ReclaimLock> = reclaim_state;
     }
 }
 
@@ -282,44 +193,20 @@ impl Rpc {
     }
 }
 
-#[doc(hidden)]
 impl Cache {
-    #[deprecated(note = "use `force_room`")]
-    pub fn squeeze(&self, bytes: u64) -> Result<RoomOutcome> {
-        self.force_room(bytes)
-    }
-
-    #[deprecated(note = "use `evict_clean`")]
-    pub fn give_up_clean(&self, ino: Ino) -> Result<u64> {
-        self.evict_clean(ino)
+    dfs_core::renamed! {
+        fn squeeze(self: &Self, bytes: u64) -> Result<RoomOutcome> = force_room;
+        fn give_up_clean(self: &Self, ino: Ino) -> Result<u64> = evict_clean;
     }
 }
 
-#[doc(hidden)]
 impl WorkingFile {
-    #[deprecated(note = "use `enter_passthrough`")]
-    pub fn lend(&self) -> Result<bool> {
-        self.enter_passthrough()
-    }
-
-    #[deprecated(note = "use `leave_passthrough`")]
-    pub fn take_back(&self) {
-        self.leave_passthrough();
-    }
-
-    #[deprecated(note = "use `is_passthrough`")]
-    pub fn is_lent(&self) -> bool {
-        self.is_passthrough()
-    }
-
-    #[deprecated(note = "use `write_buffered`")]
-    pub fn write_soon(&self, off: u64, data: &[u8]) -> Result<()> {
-        self.write_buffered(off, data)
-    }
-
-    #[deprecated(note = "use `apply_buffered`")]
-    pub fn settle_soon(&self) -> Result<()> {
-        self.apply_buffered()
+    dfs_core::renamed! {
+        fn lend(self: &Self) -> Result<bool> = enter_passthrough;
+        fn take_back(self: &Self) = leave_passthrough;
+        fn is_lent(self: &Self) -> bool = is_passthrough;
+        fn write_soon(self: &Self, off: u64, data: &[u8]) -> Result<()> = write_buffered;
+        fn settle_soon(self: &Self) -> Result<()> = apply_buffered;
     }
 }
 
