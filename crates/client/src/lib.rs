@@ -30,6 +30,7 @@ pub mod session;
 pub mod transport;
 pub mod types;
 pub mod vfs;
+mod wait;
 
 deprecated_names!(root);
 

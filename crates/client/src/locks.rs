@@ -149,12 +149,8 @@ fn cut(held: &mut Vec<HeldRange>, range: Range, kind: Kind) {
     for h in of_kind {
         let before = Range::new(h.range.start, h.range.end.min(range.start));
         let after = Range::new(h.range.start.max(range.end), h.range.end);
-        rest.extend(
-            [before, after]
-                .into_iter()
-                .filter(|r| !r.is_empty())
-                .map(|range| HeldRange { range, ..h }),
-        );
+        let parts = [before, after].into_iter().filter(|r| !r.is_empty());
+        rest.extend(parts.map(|range| HeldRange { range, ..h }));
     }
     *held = rest;
 }

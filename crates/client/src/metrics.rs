@@ -28,10 +28,10 @@ impl Counter {
 }
 
 /// All counters of one client.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Metrics {
     /// Calls sent, including retries, by [`Verb`].
-    rpcs: Vec<Counter>,
+    rpcs: VerbCounters,
     /// Calls sent again after a failure or a request to wait.
     pub repeats: Counter,
     /// Metadata cache hits.
@@ -59,30 +59,20 @@ pub struct Metrics {
     pub latencies: Latencies,
 }
 
-impl Default for Metrics {
-    fn default() -> Metrics {
-        Metrics {
-            rpcs: Verb::ALL.iter().map(|_| Counter::default()).collect(),
-            repeats: Counter::default(),
-            hits: Counter::default(),
-            misses: Counter::default(),
-            pushes: Counter::default(),
-            acks: Counter::default(),
-            lapses: Counter::default(),
-            sessions: Counter::default(),
-            data_hits: Counter::default(),
-            data_misses: Counter::default(),
-            sent_bytes: Counter::default(),
-            received_bytes: Counter::default(),
-            latencies: Latencies::default(),
-        }
+/// One counter for each [`Verb`].
+#[derive(Debug)]
+struct VerbCounters(Vec<Counter>);
+
+impl Default for VerbCounters {
+    fn default() -> VerbCounters {
+        VerbCounters(Verb::ALL.iter().map(|_| Counter::default()).collect())
     }
 }
 
 impl Metrics {
     /// Counts a call that is sent now.
     pub fn sent(&self, verb: Verb) {
-        self.rpcs[verb as usize].inc();
+        self.rpcs.0[verb as usize].inc();
     }
 
     /// Records the duration of an attempt that ends now.
@@ -97,7 +87,7 @@ impl Metrics {
 
     /// Calls sent so far, without those never used.
     pub fn rpcs(&self) -> BTreeMap<&'static str, u64> {
-        let all = Verb::ALL.iter().map(|verb| (verb.name(), self.rpcs[*verb as usize].get()));
+        let all = Verb::ALL.iter().map(|verb| (verb.name(), self.rpcs.0[*verb as usize].get()));
         all.filter(|(_, n)| *n > 0).collect()
     }
 

@@ -32,7 +32,9 @@ impl Filesystem for Driver {
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, nlookup: u64) {
-        Driver::forget(self, self.numbers.from_kernel(ino), nlookup);
+        let ino = self.numbers.from_kernel(ino);
+        self.recent_inodes.left(ino);
+        self.vfs.forget(ino, nlookup);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {

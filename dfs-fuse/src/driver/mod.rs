@@ -31,7 +31,6 @@ use crate::requests::callers;
 use crate::requests::waitlist::{WaitList, WaitingRequest};
 use call::Call;
 use dfs_client::vfs::{Entry, Vfs};
-use dfs_core::Ino;
 use dfs_core::access::OwnerMap;
 use fuser::{FileAttr, INodeNo, Request};
 use std::path::Path;
@@ -142,12 +141,6 @@ impl Driver {
     /// The builder for replies that introduce inodes.
     pub fn entry_builder(&self) -> EntryBuilder {
         EntryBuilder { numbers: self.numbers.clone(), recent_inodes: self.recent_inodes.clone() }
-    }
-
-    /// The kernel has forgotten `count` lookups of an inode.
-    fn forget(&self, ino: Ino, count: u64) {
-        self.recent_inodes.left(ino);
-        self.vfs.forget(ino, count);
     }
 
     fn call<'a>(&'a self, op: &'static str, request: &'a Request, ino: INodeNo) -> Call<'a> {

@@ -281,26 +281,32 @@ impl FileMap {
         }
         all
     }
+}
 
-    /// Panics if an invariant of the module does not hold.
-    #[cfg(test)]
-    pub fn check(&self) {
-        let mut all = RangeSet::new();
-        let unsaved = self.dirty.iter().flat_map(|r| self.holes.gaps(r));
-        let parts = unsaved.chain(self.holes.iter()).chain(self.loose.iter());
-        for part in parts.chain(self.sums.iter()) {
-            assert!(!all.overlaps(part), "{part:?} is in two categories: {self:?}");
-            all.insert(part);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl FileMap {
+        /// Panics if an invariant of the module does not hold.
+        pub fn check(&self) {
+            let mut all = RangeSet::new();
+            let unsaved = self.dirty.iter().flat_map(|r| self.holes.gaps(r));
+            let parts = unsaved.chain(self.holes.iter()).chain(self.loose.iter());
+            for part in parts.chain(self.sums.iter()) {
+                assert!(!all.overlaps(part), "{part:?} is in two categories: {self:?}");
+                all.insert(part);
+            }
+            assert_eq!(all, self.present, "{self:?}");
+            assert_eq!(self.dirty_data(Range::ALL), self.dirty_bytes);
+            assert!(self.present.covers(Range::new(self.min_size, self.size)), "{self:?}");
+            assert!(!self.present.overlaps(Range::new(self.size, u64::MAX)), "{self:?}");
+            assert!(self.min_size <= self.base_size && self.min_size <= self.size, "{self:?}");
+            assert!(self.sums.iter().all(|piece| piece.end <= self.min_size), "{self:?}");
+            let unsaved = |piece: Range| self.dirty.covers(piece) && !self.holes.overlaps(piece);
+            assert!(self.fresh.iter().all(unsaved), "{self:?}");
+            assert!(self.left.values().all(|known| self.loose.covers(known.range)), "{self:?}");
+            assert!(self.has_work() || self.loose.is_empty(), "{self:?}");
         }
-        assert_eq!(all, self.present, "{self:?}");
-        assert_eq!(self.dirty_data(Range::ALL), self.dirty_bytes);
-        assert!(self.present.covers(Range::new(self.min_size, self.size)), "{self:?}");
-        assert!(!self.present.overlaps(Range::new(self.size, u64::MAX)), "{self:?}");
-        assert!(self.min_size <= self.base_size && self.min_size <= self.size, "{self:?}");
-        assert!(self.sums.iter().all(|piece| piece.end <= self.min_size), "{self:?}");
-        let unsaved = |piece: Range| self.dirty.covers(piece) && !self.holes.overlaps(piece);
-        assert!(self.fresh.iter().all(unsaved), "{self:?}");
-        assert!(self.left.values().all(|known| self.loose.covers(known.range)), "{self:?}");
-        assert!(self.has_work() || self.loose.is_empty(), "{self:?}");
     }
 }

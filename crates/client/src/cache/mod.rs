@@ -176,7 +176,7 @@ impl Cache {
             used = used.saturating_add(file.disk);
             clock = file.used;
         }
-        let open_limits = OpenFileLimits::of_this_process();
+        let open_limits = OpenFileLimits::of(descriptors::limit());
         let files = Files {
             entries,
             warm: BTreeMap::new(),

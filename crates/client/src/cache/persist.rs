@@ -3,7 +3,7 @@
 use super::index::Batch;
 use super::working::WorkingFile;
 use super::working::store::HELD_IDLE;
-use super::{Cache, Files, descriptors};
+use super::{Cache, Files};
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -26,7 +26,7 @@ pub(super) struct OpenFileLimits {
 
 impl OpenFileLimits {
     /// The limits for a descriptor limit of `allowed`.
-    fn of(allowed: usize) -> OpenFileLimits {
+    pub(super) fn of(allowed: usize) -> OpenFileLimits {
         let most = (allowed / 4).min(4096);
         OpenFileLimits {
             idle: 256.min(most / 2),
@@ -34,11 +34,6 @@ impl OpenFileLimits {
             most,
             step: 256.min(most / 2),
         }
-    }
-
-    /// For this process.
-    pub(super) fn of_this_process() -> OpenFileLimits {
-        OpenFileLimits::of(descriptors::limit())
     }
 }
 

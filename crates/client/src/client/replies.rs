@@ -106,4 +106,19 @@ impl Client {
         self.metadata.store_xattrs(stamp, &mark, attr, Arc::clone(&all));
         Ok(all)
     }
+
+    /// Changes attributes on the server, and caches and returns the result.
+    pub(crate) async fn set_attr(
+        self: &Arc<Self>,
+        creds: &Credentials,
+        request: v1::SetAttrReq,
+    ) -> Result<Attr> {
+        let (stamp, touched) = (self.metadata.stamp(), vec![Key::Attr(Ino(request.ino))]);
+        let apply = move |client: &Client, reply: &v1::AttrRep| {
+            let attr = convert::need_attr(reply.attr.clone())?;
+            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
+            Ok(())
+        };
+        convert::need_attr(self.change(creds, touched, request, apply).await?.attr)
+    }
 }

@@ -42,12 +42,12 @@ impl Content {
 
     /// The size of the version that a handle reads. Errors: `BadHandle`.
     pub fn size(&self, fh: u64) -> Result<u64> {
-        self.opener.size(fh)
+        Ok(self.services.files.handles.get(fh)?.view().working.size())
     }
 
     /// Fails with `Io` if record locks of the file were lost since it was opened.
     pub fn may_lock(&self, fh: u64) -> Result<()> {
-        self.opener.may_lock(fh)
+        self.services.files.handles.get(fh)?.usable(false)
     }
 
     /// The last reference to a handle is gone. Mapped pages written after the last close are

@@ -64,10 +64,8 @@ impl Content {
         let removed = self.services.files.take_unlinked();
         if !removed.is_empty() {
             let content = self.arc();
-            self.services
-                .client
-                .runtime
-                .spawn(async move { content.orphans.drop_unlinked(removed).await });
+            let task = async move { content.orphans.drop_unlinked(removed).await };
+            self.services.client.runtime.spawn(task);
         }
         let mut expired = Vec::new();
         for ino in self.services.files.watched() {

@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::content::dispatcher::Dispatcher;
 use crate::content::file::handle::Handle;
 use crate::content::file::{File, State};
-use crate::content::remote::{Remote, system};
+use crate::content::remote::{Remote, Update, system};
 use crate::content::version::{VersionTracker, have_ver};
 use crate::interrupt;
 use dfs_core::access::Credentials;
@@ -48,29 +48,17 @@ impl LeaseRequest {
     }
 }
 
-/// Acquires write leases, and read leases under `rwlock`.
-pub(crate) struct LeaseManager {
-    client: Arc<Client>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
-    versions: Arc<VersionTracker>,
+component! {
+    /// Acquires write leases, and read leases under `rwlock`.
+    pub(crate) struct LeaseManager {
+        client: Arc<Client>,
+        remote: Arc<Remote>,
+        dispatcher: Arc<Dispatcher>,
+        versions: Arc<VersionTracker>,
+    }
 }
 
 impl LeaseManager {
-    pub(crate) fn new(
-        client: &Arc<Client>,
-        remote: &Arc<Remote>,
-        dispatcher: &Arc<Dispatcher>,
-        versions: &Arc<VersionTracker>,
-    ) -> Arc<LeaseManager> {
-        Arc::new(LeaseManager {
-            client: Arc::clone(client),
-            remote: Arc::clone(remote),
-            dispatcher: Arc::clone(dispatcher),
-            versions: Arc::clone(versions),
-        })
-    }
-
     /// Returns when a write lease is held. It may already be in release by then, so writers check
     /// again under the gate.
     ///
@@ -118,10 +106,9 @@ impl LeaseManager {
             return Ok(());
         }
         // A request that is abandoned, even by a drop, leaves no state behind (row I3).
-        let mut waiting = WriteRequestGuard { dispatcher: &self.dispatcher, file, done: false };
-        let acquire =
-            self.remote.acquire(&lease_request.creds, self.acquire_req(file, lease_request, true));
-        let (held, update) = interrupt::wait(acquire).await??;
+        let mut waiting =
+            RequestGuard { dispatcher: &self.dispatcher, file, write: true, done: false };
+        let (held, update) = self.send(file, lease_request, true).await?;
         if file.lock().machine.committable().is_some_and(|own| own.fence == held.fence) {
             // The reply to a concurrent create has brought this lease. Unsaved bytes belong to it.
             waiting.done = true;
@@ -170,9 +157,7 @@ impl LeaseManager {
         if is_known || self.client.pending.creates.get(file.ino).is_some() {
             return Ok(());
         }
-        let acquire =
-            self.remote.acquire(&lease_request.creds, self.acquire_req(file, lease_request, true));
-        let (held, _) = interrupt::wait(acquire).await??;
+        let (held, _) = self.send(file, lease_request, true).await?;
         {
             let mut state = file.lock();
             if state.machine.is_waiting() {
@@ -200,14 +185,14 @@ impl LeaseManager {
         });
     }
 
-    fn acquire_req(
+    async fn send(
         &self,
         file: &File,
         lease_request: &LeaseRequest,
         write: bool,
-    ) -> v1::AcquireReq {
+    ) -> Result<(HeldLease, Update)> {
         let data_max = if lease_request.with_data { REPLY_DATA_MAX } else { 0 };
-        v1::AcquireReq {
+        let request = v1::AcquireReq {
             caller: None,
             ino: file.ino.0,
             write,
@@ -218,7 +203,8 @@ impl LeaseManager {
             data_max_bytes: data_max,
             token: None,
             append: lease_request.append,
-        }
+        };
+        interrupt::wait(self.remote.acquire(&lease_request.creds, request)).await?
     }
 
     /// Records the writer and the fence for the journal.
@@ -246,11 +232,9 @@ impl LeaseManager {
             {
                 continue;
             }
-            let mut waiting = ReadRequestGuard { dispatcher: &self.dispatcher, file, done: false };
-            let acquire = self
-                .remote
-                .acquire(&lease_request.creds, self.acquire_req(file, lease_request, false));
-            let (held, update) = interrupt::wait(acquire).await??;
+            let mut waiting =
+                RequestGuard { dispatcher: &self.dispatcher, file, write: false, done: false };
+            let (held, update) = self.send(file, lease_request, false).await?;
             self.versions.adopt(file, update).await?;
             waiting.done = true;
             self.dispatcher.step_reader(file, Event::Granted(held));
@@ -274,32 +258,20 @@ fn would_block(file: &File) -> FsError {
     FsError::new(Code::WouldBlock, format!("the lease on inode {} is not free", file.ino))
 }
 
-/// A request for the write lease, withdrawn if dropped before it completes.
-struct WriteRequestGuard<'a> {
-    dispatcher: &'a Dispatcher,
-    file: &'a Arc<File>,
-    done: bool,
-}
-
-impl Drop for WriteRequestGuard<'_> {
-    fn drop(&mut self) {
-        if !self.done {
-            self.dispatcher.step(self.file, Event::Refused);
-        }
-    }
-}
-
-/// The same for the read lease.
-struct ReadRequestGuard<'a> {
+/// A request for the write or the read lease, withdrawn if dropped before it completes.
+struct RequestGuard<'a> {
     dispatcher: &'a Arc<Dispatcher>,
     file: &'a Arc<File>,
+    write: bool,
     done: bool,
 }
 
-impl Drop for ReadRequestGuard<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        if !self.done {
-            self.dispatcher.step_reader(self.file, Event::Refused);
+        match self.write {
+            _ if self.done => {}
+            true => self.dispatcher.step(self.file, Event::Refused),
+            false => self.dispatcher.step_reader(self.file, Event::Refused),
         }
     }
 }

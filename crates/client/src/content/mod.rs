@@ -25,6 +25,20 @@
 //!
 //! Lock order: see `file::File` and `file::table`.
 
+/// Defines a component that consists only of shared components. Its `new` takes them in order.
+macro_rules! component {
+    ($(#[$doc:meta])* pub(crate) struct $name:ident { $($field:ident: Arc<$kind:ty>,)* }) => {
+        $(#[$doc])*
+        pub(crate) struct $name { $($field: Arc<$kind>,)* }
+
+        impl $name {
+            pub(crate) fn new($($field: &Arc<$kind>),*) -> Arc<$name> {
+                Arc::new($name { $($field: Arc::clone($field)),* })
+            }
+        }
+    };
+}
+
 mod api;
 mod background;
 mod commit;

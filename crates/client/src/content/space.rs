@@ -14,17 +14,15 @@ const ROUNDS: usize = 3;
 /// Space to free for a journal record after the disk was full.
 pub(crate) const JOURNAL_ROOM: u64 = 64 * 1024;
 
-/// Frees cache space. It waits for commits, so callers must not hold a file's gate.
-pub(crate) struct CacheSpace {
-    services: Arc<Services>,
-    committer: Arc<Committer>,
+component! {
+    /// Frees cache space. It waits for commits, so callers must not hold a file's gate.
+    pub(crate) struct CacheSpace {
+        services: Arc<Services>,
+        committer: Arc<Committer>,
+    }
 }
 
 impl CacheSpace {
-    pub(crate) fn new(services: &Arc<Services>, committer: &Arc<Committer>) -> Arc<CacheSpace> {
-        Arc::new(CacheSpace { services: Arc::clone(services), committer: Arc::clone(committer) })
-    }
-
     /// Makes room for `bytes` more in the cache, waiting for commits if nothing else can.
     ///
     /// Errors: `NoSpace` if there is no room and commits make none; `Interrupted`; those of the

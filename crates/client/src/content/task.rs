@@ -10,21 +10,20 @@ pub(crate) async fn off_thread<T: Send + 'static>(
     client: &Client,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    match client.spawn_blocking(async move { work() }).await {
-        Ok(result) => result,
-        Err(e) => Err(FsError::new(Code::Io, format!("a task failed: {e}"))),
-    }
+    joined(client.spawn_blocking(async move { work() }).await)
 }
 
 /// The result of a task. A join error is a bug, which the task's panic has already reported.
-pub(crate) fn joined<T>(
-    result: Option<std::result::Result<Result<T>, JoinError>>,
-) -> Result<Option<T>> {
-    match result {
-        None => Ok(None),
-        Some(Ok(result)) => result.map(Some),
-        Some(Err(e)) => Err(FsError::new(Code::Io, format!("a task failed: {e}"))),
+pub(crate) fn joined<T>(result: Result<Result<T>, JoinError>) -> Result<T> {
+    result.map_err(|e| FsError::new(Code::Io, format!("a task failed: {e}")))?
+}
+
+/// Waits for all tasks, or until one fails.
+pub(crate) async fn try_join_all(mut running: JoinSet<Result<()>>) -> Result<()> {
+    while let Some(ended) = running.join_next().await {
+        joined(ended)?;
     }
+    Ok(())
 }
 
 /// Waits for a slot, unless one of the `running` requests of the transfer fails first.
@@ -33,5 +32,5 @@ pub(crate) async fn slot_or_error(
     bytes: u64,
     running: &mut JoinSet<Result<()>>,
 ) -> Result<Slot> {
-    transfer.slot_beside(bytes, running, |ended| joined(Some(ended)).map(drop)).await
+    transfer.slot_beside(bytes, running, joined).await
 }

@@ -26,32 +26,18 @@ const PAGES_MAX: usize = 100_000;
 /// Maximum reloads of the extents after a missing object, which compaction may have replaced.
 pub(crate) const REFETCHES: usize = 3;
 
-/// Tracks the version and the extents of files.
-pub(crate) struct VersionTracker {
-    cache: Arc<Cache>,
-    files: Arc<FileTable>,
-    remote: Arc<Remote>,
-    dispatcher: Arc<Dispatcher>,
-    page_cache: Arc<PageCache>,
+component! {
+    /// Tracks the version and the extents of files.
+    pub(crate) struct VersionTracker {
+        cache: Arc<Cache>,
+        files: Arc<FileTable>,
+        remote: Arc<Remote>,
+        dispatcher: Arc<Dispatcher>,
+        page_cache: Arc<PageCache>,
+    }
 }
 
 impl VersionTracker {
-    pub(crate) fn new(
-        cache: &Arc<Cache>,
-        files: &Arc<FileTable>,
-        remote: &Arc<Remote>,
-        dispatcher: &Arc<Dispatcher>,
-        page_cache: &Arc<PageCache>,
-    ) -> Arc<VersionTracker> {
-        Arc::new(VersionTracker {
-            cache: Arc::clone(cache),
-            files: Arc::clone(files),
-            remote: Arc::clone(remote),
-            dispatcher: Arc::clone(dispatcher),
-            page_cache: Arc::clone(page_cache),
-        })
-    }
-
     /// Applies a reply of the server. Older versions and our own commits in flight change nothing;
     /// a rolled-back version is replaced. Returns false if the reply is newer but the lease or
     /// unsaved work keeps the file on its version.

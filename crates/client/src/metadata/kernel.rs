@@ -10,6 +10,7 @@ use dfs_core::{BootTime, Ino};
 use dfs_proto::v1;
 use dfs_proto::v1::inval_item::What;
 use lru::LruCache;
+use std::time::Duration;
 
 /// Names that are remembered after the promise on their directory was broken.
 const EVICTED_MAX: usize = 16_384;
@@ -56,14 +57,6 @@ impl Cache {
         }
     }
 
-    pub(super) fn share_listing(&mut self, dir: Ino, id: u64) -> bool {
-        let present = self.listing(dir).is_some_and(|listing| listing.id == id);
-        if let Some(known) = self.dirs.get_mut(&dir).filter(|_| present) {
-            known.in_kernel = true;
-        }
-        present
-    }
-
     pub(super) fn share_attr(&mut self, ino: Ino, until: BootTime) -> Option<Attr> {
         if self.hidden(&Key::Attr(ino)) {
             return None;
@@ -72,43 +65,6 @@ impl Cache {
         let attr = node.attr.clone()?;
         node.kernel_until = node.kernel_until.max(until);
         Some(attr)
-    }
-
-    pub(super) fn share_name(
-        &mut self,
-        dir: Ino,
-        name: &Name,
-        target: Target,
-        until: BootTime,
-    ) -> bool {
-        if self.name(dir, name) != Some(target) {
-            return false;
-        }
-        let dir = self.dirs.get_mut(&dir).expect("the name was found in it");
-        if !dir.names.contains_key(name) {
-            self.weight += 1;
-        }
-        let entry = dir.names.entry(name.clone()).or_default();
-        entry.target = Some(target);
-        if let Target::Present(ino) = target
-            && let Some(attr) = self.nodes.peek(&ino).and_then(|node| node.attr.as_ref())
-        {
-            entry.is_directory = attr.kind == Kind::Directory;
-        }
-        entry.kernel_until = entry.kernel_until.max(until);
-        true
-    }
-
-    /// The kernel renamed an entry itself and caches it with the old TTL, at most `until`. Returns
-    /// false if no invalidation would announce the next change.
-    pub(super) fn moved_in_kernel(&mut self, dir: Ino, name: &Name, until: BootTime) -> bool {
-        let entry = self.dirs.peek_mut(&dir).and_then(|dir| dir.names.get_mut(name));
-        let known = entry.filter(|entry| entry.target.is_some());
-        let is_known = known.is_some();
-        if let Some(entry) = known {
-            entry.kernel_until = entry.kernel_until.max(until);
-        }
-        is_known
     }
 
     /// Everything the kernel may still have cached after `now`.
@@ -126,6 +82,53 @@ impl Cache {
 }
 
 impl Metadata {
+    /// Whether the kernel may cache this listing, which must be current. If so, it is invalidated
+    /// when another client changes it.
+    pub fn share_listing(&self, dir: Ino, id: u64) -> bool {
+        let cache = &mut *self.cache();
+        let present = cache.listing(dir).is_some_and(|listing| listing.id == id);
+        if let Some(known) = cache.dirs.get_mut(&dir).filter(|_| present) {
+            known.in_kernel = true;
+        }
+        present
+    }
+
+    /// Whether the kernel may cache for `ttl` that the name leads to `target`.
+    pub fn share_name(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> bool {
+        let until = self.clock.now() + ttl;
+        let cache = &mut *self.cache();
+        if cache.name(dir, name) != Some(target) {
+            return false;
+        }
+        let dir = cache.dirs.get_mut(&dir).expect("the name was found in it");
+        if !dir.names.contains_key(name) {
+            cache.weight += 1;
+        }
+        let entry = dir.names.entry(name.clone()).or_default();
+        entry.target = Some(target);
+        if let Target::Present(ino) = target
+            && let Some(attr) = cache.nodes.peek(&ino).and_then(|node| node.attr.as_ref())
+        {
+            entry.is_directory = attr.kind == Kind::Directory;
+        }
+        entry.kernel_until = entry.kernel_until.max(until);
+        true
+    }
+
+    /// Records the new name of a local rename, which the kernel caches for at most `ttl`. Returns
+    /// false if it must be invalidated now, because no promise covers it.
+    pub fn moved_in_kernel(&self, dir: Ino, name: &Name, ttl: Duration) -> bool {
+        let until = self.clock.now() + ttl;
+        let cache = &mut *self.cache();
+        let entry = cache.dirs.peek_mut(&dir).and_then(|dir| dir.names.get_mut(name));
+        let known = entry.filter(|entry| entry.target.is_some());
+        let is_known = known.is_some();
+        if let Some(entry) = known {
+            entry.kernel_until = entry.kernel_until.max(until);
+        }
+        is_known
+    }
+
     /// The target of a name as last reported to the kernel.
     pub fn reported_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
         self.cache().last_reported(dir, name).find_map(|target| target.attr)

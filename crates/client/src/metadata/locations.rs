@@ -15,22 +15,14 @@ const DEPTH_MAX: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Locations {
     last: LruCache<Ino, (Ino, Name)>,
-    root: Ino,
+    /// Paths begin at this directory.
+    pub(super) root: Ino,
 }
 
 impl Locations {
     pub(super) fn new() -> Locations {
         let last = NonZeroUsize::new(LOCATIONS_MAX).map_or_else(LruCache::unbounded, LruCache::new);
         Locations { last, root: Ino::ROOT }
-    }
-
-    /// Paths begin at this directory.
-    pub(super) fn begin_at(&mut self, root: Ino) {
-        self.root = root;
-    }
-
-    pub(super) fn root(&self) -> Ino {
-        self.root
     }
 
     pub(super) fn record_location(&mut self, dir: Ino, name: &Name, ino: Ino) {
@@ -71,7 +63,7 @@ mod tests {
     fn path_begins_at_the_root_or_at_what_is_known() {
         let name = |text: &str| Name::new(text.as_bytes()).unwrap();
         let mut locations = Locations::new();
-        locations.begin_at(Ino(5));
+        locations.root = Ino(5);
         assert_eq!(locations.path(Ino(9)), b"inode 9");
         locations.record_location(Ino(8), &name("f"), Ino(9));
         assert_eq!(locations.path(Ino(9)), b"inode 8/f");

@@ -179,12 +179,12 @@ impl Metadata {
 
     /// Sets the root of displayed paths.
     pub fn paths_begin_at(&self, root: Ino) {
-        self.locations().begin_at(root);
+        self.locations().root = root;
     }
 
     /// The root of displayed paths.
     pub fn root(&self) -> Ino {
-        self.locations().root()
+        self.locations().root
     }
 
     /// The last known path of an inode, for display. `inode N` if unknown; possibly outdated after
@@ -258,12 +258,6 @@ impl Metadata {
         self.cache().listing(dir)
     }
 
-    /// Whether the kernel may cache this listing, which must be current. If so, it is invalidated
-    /// when another client changes it.
-    pub fn share_listing(&self, dir: Ino, id: u64) -> bool {
-        self.cache().share_listing(dir, id)
-    }
-
     /// All extended attributes.
     pub fn xattrs(&self, ino: Ino) -> Option<Arc<Xattrs>> {
         self.cache().xattrs(ino)
@@ -284,19 +278,6 @@ impl Metadata {
     pub fn share_acls(&self, ino: Ino) -> bool {
         let until = self.clock.now() + UNTIL_INVALIDATED;
         self.cache().share_attr(ino, until).is_some()
-    }
-
-    /// Whether the kernel may cache for `ttl` that the name leads to `target`.
-    pub fn share_name(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> bool {
-        let until = self.clock.now() + ttl;
-        self.cache().share_name(dir, name, target, until)
-    }
-
-    /// Records the new name of a local rename, which the kernel caches for at most `ttl`. Returns
-    /// false if it must be invalidated now, because no promise covers it.
-    pub fn moved_in_kernel(&self, dir: Ino, name: &Name, ttl: Duration) -> bool {
-        let until = self.clock.now() + ttl;
-        self.cache().moved_in_kernel(dir, name, until)
     }
 
     /// Caches the attributes of a read reply. Returns them, or the cached ones if those are newer.
@@ -484,12 +465,9 @@ impl Metadata {
         let mut cache = self.cache();
         // Replies in flight may carry the released promises.
         cache.era += 1;
-        attrs.iter().for_each(|ino| {
-            cache.leaving.remove(&Key::Attr(*ino));
-        });
-        dirs.iter().for_each(|dir| {
-            cache.leaving.remove(&Key::Dir(*dir));
-        });
+        for key in attrs.iter().copied().map(Key::Attr).chain(dirs.iter().copied().map(Key::Dir)) {
+            cache.leaving.remove(&key);
+        }
     }
 }
 

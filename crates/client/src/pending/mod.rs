@@ -24,7 +24,7 @@ pub(crate) mod replay;
 pub(crate) mod unflushed;
 
 use dfs_core::refusals::Refusals;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -32,7 +32,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) struct Pending {
     pub(crate) creates: creates::Creates,
     pub(crate) queue: Arc<queue::Queue>,
-    refusals: Mutex<Refusals>,
+    /// The errors of undone changes, for the next `fsync`.
+    pub(crate) refusals: Mutex<Refusals>,
     pub(crate) unflushed: unflushed::Unflushed,
     /// The mount has the option `sync` or `dirsync`.
     is_synchronous: AtomicBool,
@@ -52,11 +53,6 @@ impl Default for Pending {
 }
 
 impl Pending {
-    /// The errors of undone changes, for the next `fsync`.
-    pub(crate) fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock()
-    }
-
     /// Whether every change waits until the server has made it durable.
     pub(crate) fn is_synchronous(&self) -> bool {
         self.is_synchronous.load(Ordering::Relaxed)

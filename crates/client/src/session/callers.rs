@@ -7,14 +7,14 @@ impl Session {
     /// Whether the server maps root to `nobody`. Known from the first stream, before anything is
     /// cached.
     pub fn root_squash(&self) -> bool {
-        self.multiuser || self.state().root_squash
+        self.multiuser || self.state().attached.root_squash
     }
 
     /// Whether the server executes an early change with the credentials that
     /// [`seen_by_the_server`](Self::seen_by_the_server) predicts.
     pub(crate) fn predicts_callers(&self) -> bool {
-        let state = self.state();
-        !self.multiuser && (!state.root_squash || state.features.defers_squashed)
+        let attached = &self.state().attached;
+        !self.multiuser && (!attached.root_squash || attached.defers_squashed)
     }
 
     /// The server user to which all calls are mapped, if any.
@@ -27,7 +27,7 @@ impl Session {
         let state = self.state();
         match &state.acts_as {
             Some(acts_as) => acts_as.clone(),
-            None if state.root_squash => creds.squashed(),
+            None if state.attached.root_squash => creds.squashed(),
             None => creds,
         }
     }

@@ -6,7 +6,6 @@
 
 use super::Session;
 use super::establish::{self, offset};
-use super::features::ServerFeatures;
 use crate::transport::{self, Verb, jitter, session_client};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{BootTime, Code, FsError, Result};
@@ -122,11 +121,7 @@ async fn keep_stream_open(session: &Session, client: &mut SessionClient<Channel>
                     Ok(other) => *client = other,
                     Err(e) => tracing::error!("{e}"),
                 }
-                tokio::select! {
-                    () = session.kick.notified() => {}
-                    () = sleep(jitter(pause)) => {}
-                }
-                pause = next(session, pause);
+                pause = back_off(session, pause).await;
             }
         }
     }
@@ -161,16 +156,16 @@ async fn renew_session(session: &Session, client: &mut SessionClient<Channel>) {
                 tracing::warn!("cannot open a new session: {e}");
             }
         }
-        tokio::select! {
-            () = session.kick.notified() => {}
-            () = sleep(jitter(pause)) => {}
-        }
-        pause = next(session, pause);
+        pause = back_off(session, pause).await;
     }
 }
 
-/// The next backoff delay.
-fn next(session: &Session, pause: Duration) -> Duration {
+/// Waits for about `pause`, or until `kick` is notified. Returns the next pause.
+async fn back_off(session: &Session, pause: Duration) -> Duration {
+    tokio::select! {
+        () = session.kick.notified() => {}
+        () = sleep(jitter(pause)) => {}
+    }
     (pause * 2).min(if session.is_refused() { PAUSE_REFUSED } else { PAUSE_MAX })
 }
 
@@ -259,9 +254,7 @@ impl<'a> Stream<'a> {
             let other = attached.leader_epoch != state.leader_epoch;
             let restated = attached.leader_epoch == state.reclaimed_epoch;
             state.relaxed = attached.relaxed;
-            state.root_squash = attached.root_squash;
-            state.first_version = attached.first_version;
-            state.features = ServerFeatures::of(&attached);
+            state.attached = v1::Attached { lost: Vec::new(), ..attached.clone() };
             state.objects_at = match (attached.has_stores, attached.has_guarded_stores) {
                 (_, true) => ObjectsAt::GuardedStores,
                 (true, _) => ObjectsAt::Stores,

@@ -27,7 +27,6 @@ use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use establish::SessionGrant;
-use features::ServerFeatures;
 pub use mount_id::MountId;
 use ops::Ops;
 use outbox::Outbox;
@@ -97,11 +96,8 @@ struct State {
     /// The server acknowledges namespace changes before they are durable. Assumed until it says
     /// otherwise.
     relaxed: bool,
-    /// The server maps root to `nobody`.
-    root_squash: bool,
-    /// See [`Session::first_version`].
-    first_version: u64,
-    features: ServerFeatures,
+    /// The server's settings and features. None is assumed before the first `Attached`.
+    attached: v1::Attached,
     objects_at: ObjectsAt,
     /// The leader epoch that received our reclaim, even if it did not confirm completion.
     reclaimed_epoch: u32,
@@ -231,7 +227,7 @@ impl Session {
     /// The first content version of the running server, or 0 if unknown. An older version that it
     /// no longer reports was rolled back by a power loss (`docs/internals/design/durability.md`).
     pub fn first_version(&self) -> u64 {
-        self.state().first_version
+        self.state().attached.first_version
     }
 
     /// Where objects are.
@@ -459,9 +455,7 @@ impl State {
             term: granted.term,
             leader_epoch: granted.leader_epoch,
             relaxed: true,
-            root_squash: false,
-            first_version: 0,
-            features: ServerFeatures::default(),
+            attached: v1::Attached::default(),
             objects_at: ObjectsAt::NameServer,
             reclaimed_epoch: 0,
             expired: false,

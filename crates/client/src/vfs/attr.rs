@@ -1,8 +1,7 @@
 //! Reading and changing attributes.
 
 use super::{Entry, Vfs};
-use crate::client::Client;
-use crate::metadata::{AttrChange, Key, Xattrs};
+use crate::metadata::{AttrChange, Xattrs};
 use dfs_core::access::{self, Acl, Credentials};
 use dfs_core::attr::{Attr, Kind, S_ISGID, S_ISUID, SetAttr};
 use dfs_core::{Code, FsError, Ino, Result};
@@ -181,14 +180,7 @@ impl Vfs {
             opened: fh.is_some() && set.size.is_some(),
             ..Default::default()
         };
-        let stamp = self.client.metadata.stamp();
-        let apply = move |client: &Client, reply: &v1::AttrRep| {
-            let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
-            Ok(())
-        };
-        let reply = self.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
-        convert::need_attr(reply.attr)
+        self.client.set_attr(creds, request).await
     }
 
     /// Checks a permission (access(2)). `mask`: R_OK 4, W_OK 2, X_OK 1. Errors: `AccessDenied`;
@@ -201,7 +193,7 @@ impl Vfs {
         let permitted = match self.permits(creds, &attr, mask) {
             Some(permitted) => permitted,
             None => {
-                let all = self.xattrs(ino).await?;
+                let all = self.client.xattrs(ino).await?;
                 access::permits(creds, &attr, acl_among(&all)?.as_ref(), mask)
             }
         };

@@ -138,17 +138,14 @@ impl Vfs {
         self.make(creds, dir, name, vec![Key::Attr(ino)], request).await.map(Entry::uncached)
     }
 
-    async fn make<Q>(
+    async fn make<Q: crate::transport::Call<Reply = v1::EntryRep>>(
         &self,
         creds: &Credentials,
         dir: Ino,
         name: &[u8],
         also: Vec<Key>,
         request: Q,
-    ) -> Result<Entry>
-    where
-        Q: crate::transport::Call<Reply = v1::EntryRep>,
-    {
+    ) -> Result<Entry> {
         self.writable()?;
         let name = Name::new(name)?;
         let mut touched = Key::touched_by(dir, &name);

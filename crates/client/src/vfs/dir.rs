@@ -163,10 +163,10 @@ impl Vfs {
             self.dirs.mode(handle.dir, DirMode::restarted);
         }
         if want_attrs
-            && !walk.has_requested_attrs()
+            && !walk.requested_attrs
             && self.prefetcher.complete_attributes(creds, *dir, after, max).await?
         {
-            walk.mark_attrs_requested();
+            walk.requested_attrs = true;
         }
         let mut out = Vec::new();
         for (cookie, name) in [(SELF, &b"."[..]), (PARENT, b"..")] {

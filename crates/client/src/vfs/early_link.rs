@@ -16,16 +16,13 @@ impl Vfs {
     /// time of the change. Returns true if it is in flight, and false if nothing was done.
     ///
     /// Errors: those of waiting for an unreachable server.
-    pub(super) async fn name_early<Q>(
+    pub(super) async fn name_early<Q: Call<Reply: Into<Confirmation>>>(
         &self,
         creds: &Credentials,
         naming: LinkOrRename,
         kind: ChangeKind,
         request: impl FnOnce(Timestamp) -> Q,
-    ) -> Result<bool>
-    where
-        Q: Call<Reply: Into<Confirmation>>,
-    {
+    ) -> Result<bool> {
         if kind == ChangeKind::ExclusiveCreate && self.client.metadata.is_contended(naming.dir) {
             return Ok(false);
         }

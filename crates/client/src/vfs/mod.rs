@@ -21,7 +21,6 @@ mod read;
 mod remove;
 mod rename;
 mod report;
-mod space;
 mod statfs;
 mod strict;
 mod sync;

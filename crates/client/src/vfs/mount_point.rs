@@ -33,7 +33,7 @@ impl Vfs {
         let look = async {
             self.statfs().await?;
             self.getattr_outside().await?;
-            let xattrs = self.xattrs(self.root).await?;
+            let xattrs = self.client.xattrs(self.root).await?;
             self.root_cache.0.lock().xattrs = Some(xattrs);
             Ok::<_, FsError>(())
         };
@@ -60,7 +60,7 @@ impl Vfs {
     pub async fn getxattr_outside(&self, name: &[u8]) -> Result<Vec<u8>> {
         let fresh = async {
             let value = self.getxattr(self.root, name).await;
-            self.root_cache.0.lock().xattrs = Some(self.xattrs(self.root).await?);
+            self.root_cache.0.lock().xattrs = Some(self.client.xattrs(self.root).await?);
             match value {
                 Err(error) if error.code != Code::NoData => Err(error),
                 value => Ok(value.ok()),

@@ -112,7 +112,7 @@ impl Vfs {
     /// the `waiting` call is cancelled.
     ///
     /// Errors: those of waiting for an unreachable server.
-    async fn remove_early<Q>(
+    async fn remove_early<Q: Call<Reply = v1::RemoveRep>>(
         &self,
         creds: &Credentials,
         waiting: &Place,
@@ -120,10 +120,7 @@ impl Vfs {
         name: &Name,
         victim: Victim,
         request: impl FnOnce(Timestamp) -> Q,
-    ) -> Result<bool>
-    where
-        Q: Call<Reply = v1::RemoveRep>,
-    {
+    ) -> Result<bool> {
         let client = &self.client;
         let (victim, directory, open) = match victim {
             Victim::Directory(ino) => (ino, true, false),

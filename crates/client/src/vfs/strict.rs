@@ -95,7 +95,7 @@ impl Vfs {
     pub(super) async fn is_strict(&self, ino: Ino) -> Result<bool> {
         match self.is_strict_now(ino) {
             Some(known) => Ok(known),
-            None => Ok(has_strict_attribute(&*self.xattrs(ino).await?)),
+            None => Ok(has_strict_attribute(&*self.client.xattrs(ino).await?)),
         }
     }
 

@@ -31,7 +31,8 @@ pub(super) struct Walk {
     /// The items came from the server, and [`take_fetched`](Walk::take_fetched) has not returned
     /// them yet.
     fetched: bool,
-    requested_attrs: bool,
+    /// The pass has requested attributes from the server, which is not worth repeating.
+    pub(super) requested_attrs: bool,
 }
 
 /// Whether a program is waiting for a listing.
@@ -78,16 +79,6 @@ impl Walk {
     /// The ID of the complete listing that was shown, once all items are returned.
     pub(super) fn listing(&self) -> Option<u64> {
         self.listing
-    }
-
-    /// Whether the pass has requested attributes from the server, which is not worth repeating.
-    pub(super) fn has_requested_attrs(&self) -> bool {
-        self.requested_attrs
-    }
-
-    /// Records a request for the attributes of the items that was made outside this pass.
-    pub(super) fn mark_attrs_requested(&mut self) {
-        self.requested_attrs = true;
     }
 
     /// Returns all items once, after a complete listing has arrived from the server.

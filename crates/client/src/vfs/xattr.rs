@@ -9,7 +9,6 @@ use dfs_core::attr::{Attr, Kind, SetAttr};
 use dfs_core::xattr::{CAPABILITY, Namespace, namespace};
 use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::{convert, v1};
-use std::sync::Arc;
 
 /// A virtual, read-only attribute that names the recovery entry with the file's unsaved bytes
 /// (PROTOCOL 2.4).
@@ -27,7 +26,7 @@ impl Vfs {
         if namespace(name)? == Namespace::Acl {
             self.share_acls(ino).await?;
         }
-        let all = self.xattrs(ino).await?;
+        let all = self.client.xattrs(ino).await?;
         match all.binary_search_by(|(n, _)| n.as_slice().cmp(name)) {
             Ok(at) if !self.is_removed_by_commit(ino, name) => Ok(all[at].1.clone()),
             Ok(_) | Err(_) => {
@@ -51,7 +50,7 @@ impl Vfs {
     /// Names of all attributes the caller may know of, in order: `trusted.` is hidden from the
     /// unprivileged.
     pub async fn listxattr(&self, creds: &Credentials, ino: Ino) -> Result<Vec<Vec<u8>>> {
-        let all = self.xattrs(ino).await?;
+        let all = self.client.xattrs(ino).await?;
         let shown = |name: &[u8]| {
             let hidden =
                 matches!(namespace(name), Ok(Namespace::Trusted)) && !creds.may(Privilege::Admin);
@@ -157,10 +156,12 @@ impl Vfs {
             && self.change_attr_early(creds, ino, change, request).await?)
     }
 
-    async fn change_xattr<Q>(&self, creds: &Credentials, ino: Ino, request: Q) -> Result<()>
-    where
-        Q: Call<Reply = v1::AttrRep>,
-    {
+    async fn change_xattr<Q: Call<Reply = v1::AttrRep>>(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        request: Q,
+    ) -> Result<()> {
         let (stamp, now) = (self.client.metadata.stamp(), self.client.clock.now());
         let apply = move |client: &Client, reply: &v1::AttrRep| {
             if reply.roomy {
@@ -193,9 +194,5 @@ impl Vfs {
     /// Whether committing the unsaved writes will remove the attribute.
     fn is_removed_by_commit(&self, ino: Ino, name: &[u8]) -> bool {
         name == CAPABILITY && self.content.services.files.is_written(ino)
-    }
-
-    pub(super) async fn xattrs(&self, ino: Ino) -> Result<Arc<Xattrs>> {
-        self.client.xattrs(ino).await
     }
 }

@@ -96,10 +96,8 @@ impl Committer {
         };
         if unsaved || idle && !self.orphans.has_names(file.ino) {
             let (committer, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
-            self.services
-                .client
-                .runtime
-                .spawn(async move { committer.closed(&file, unsaved).await });
+            let task = async move { committer.closed(&file, unsaved).await };
+            self.services.client.runtime.spawn(task);
         }
     }
 

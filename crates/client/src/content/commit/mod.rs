@@ -43,12 +43,14 @@ use std::sync::Arc;
 /// The reason recorded in the recovery area for corrupt unsaved bytes.
 const CORRUPT: &str = "unsaved bytes in the cache do not match their checksum";
 
-/// Turns unsaved work into new versions.
-pub(crate) struct Committer {
-    services: Arc<Services>,
-    orphans: Arc<OrphanReaper>,
-    sender: Arc<CommitSender>,
-    uploader: Arc<Uploader>,
+component! {
+    /// Turns unsaved work into new versions.
+    pub(crate) struct Committer {
+        services: Arc<Services>,
+        orphans: Arc<OrphanReaper>,
+        sender: Arc<CommitSender>,
+        uploader: Arc<Uploader>,
+    }
 }
 
 /// The purpose of a commit, which determines what it waits for.
@@ -75,20 +77,6 @@ impl CommitPurpose {
 }
 
 impl Committer {
-    pub(crate) fn new(
-        services: &Arc<Services>,
-        orphans: &Arc<OrphanReaper>,
-        sender: &Arc<CommitSender>,
-        uploader: &Arc<Uploader>,
-    ) -> Arc<Committer> {
-        Arc::new(Committer {
-            services: Arc::clone(services),
-            orphans: Arc::clone(orphans),
-            sender: Arc::clone(sender),
-            uploader: Arc::clone(uploader),
-        })
-    }
-
     /// Commits the unsaved work, if any, and returns when it is visible to all clients. Concurrent
     /// calls share a commit. If the server is unreachable, an interrupted caller leaves it running.
     ///
@@ -125,16 +113,11 @@ impl Committer {
         if self.orphans.drop_if_orphan(file).await {
             return;
         }
-        let held = file.lock().machine.committable();
+        let (held, client) = (file.lock().machine.committable(), &self.services.client);
         if let Some(held) = held
             && is_unknown_inode(&error)
-            && !self.services.client.pending.creates.has(file.ino)
-            && self
-                .services
-                .client
-                .attr(file.ino)
-                .await
-                .is_err_and(|error| is_unknown_inode(&error))
+            && !client.pending.creates.has(file.ino)
+            && client.attr(file.ino).await.is_err_and(|error| is_unknown_inode(&error))
         {
             // No retry can succeed. The rescue moves the data to the recovery area.
             return self.services.dispatcher.step(file, Event::Revoked(held.fence));
@@ -162,11 +145,8 @@ impl Committer {
             };
             let result = committer.commit_until_clean(&task_file, &purpose).await;
             if let Err(e) = &result {
-                committer
-                    .services
-                    .files
-                    .refusals()
-                    .extend(lacks_room(e).then(|| (task_file.ino, e.clone())));
+                let refusal = lacks_room(e).then(|| (task_file.ino, e.clone()));
+                committer.services.files.refusals.lock().extend(refusal);
                 committer.recover_if_unsavable(&task_file, e).await;
                 let mut state = task_file.lock();
                 state.failures += 1;
@@ -277,7 +257,8 @@ impl Committer {
         let data: Vec<_> = data.iter().collect();
         let pieces = plan(&data, &snapshot.holes, unit, inline_max);
         // After a refusal, the reservation of an upload fails before any data is sent.
-        let may_attach = ahead.is_none() && !self.services.files.refusals().contains_key(&file.ino);
+        let may_attach =
+            ahead.is_none() && !self.services.files.refusals.lock().contains_key(&file.ino);
         let attached = may_attach.then(|| self.uploader.attach(&pieces, inline_max)).flatten();
         let (pieces, attached) = attached.map_or((pieces, None), |(all, slot)| (all, Some(slot)));
         let inline = read_inline(&view, &pieces)?;
@@ -396,7 +377,7 @@ impl Committer {
                 manifest.forget_inline();
             }
         }
-        self.services.files.refusals().remove(&file.ino);
+        self.services.files.refusals.lock().remove(&file.ino);
         let mut state = file.lock();
         (state.unsure, state.logged_no_space, state.own_version) = (false, false, 0);
         if job.content {

@@ -5,9 +5,9 @@
 
 use super::{CommitPurpose, Committer};
 use crate::content::file::File;
+use dfs_core::Code;
 use dfs_core::inode_state::{Effect, Event, HeldLease};
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Code, Result};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,9 @@ impl Committer {
                 self.services.remote.release_grant(file.ino, held.grant, held.fence).await;
                 break;
             }
-            match self.commit_for_return(file).await {
+            match self.commit_task(file, CommitPurpose::Return).await {
                 Ok(true) => break,
+                // Nothing was left to commit, so the lease is still held.
                 Ok(false) => {}
                 Err(error) if error.code == Code::QuotaExceeded => {
                     // The data stays unsaved, and is rescued unless the next holder changes the file.
@@ -93,11 +94,5 @@ impl Committer {
         if file.lock().open > 0 {
             self.services.dispatcher.keep_promise(file);
         }
-    }
-
-    /// Commits and releases the lease in one request. Returns false if there was nothing left to
-    /// commit, in which case the lease is still held.
-    async fn commit_for_return(self: &Arc<Self>, file: &Arc<File>) -> Result<bool> {
-        self.commit_task(file, CommitPurpose::Return).await
     }
 }

@@ -82,14 +82,10 @@ impl Rescuer {
         }
         // Only now, because the first task sends the creates of all files.
         for (file, work) in found {
-            let (rescuer, own) = (
-                self.services.dispatcher.retain(self),
-                commits.get(&file.ino).map(|own| own.version),
-            );
-            self.services
-                .client
-                .runtime
-                .spawn(async move { rescuer.recover_one(&file, &work, own).await });
+            let rescuer = self.services.dispatcher.retain(self);
+            let own = commits.get(&file.ino).map(|own| own.version);
+            let task = async move { rescuer.recover_one(&file, &work, own).await };
+            self.services.client.runtime.spawn(task);
         }
         Ok(())
     }
@@ -227,7 +223,7 @@ impl Rescuer {
         }
         let Some(work) = view.working.unsaved() else { return Ok(()) };
         let known = self.services.client.metadata.last_path(file.ino);
-        let refusal = self.services.files.refusals().get(&file.ino).map(|error| error.code);
+        let refusal = self.services.files.refusals.lock().get(&file.ino).map(|error| error.code);
         let ending = REFUSALS.iter().find(|(code, _)| Some(*code) == refusal);
         let meta = Meta {
             // A path known to this daemon is more recent than the journal's.
@@ -239,7 +235,7 @@ impl Rescuer {
         let entry = self.recovered.save(&view.working, meta, target.ver, target.size)?;
         *view.manifest() = Manifest::new(target.ver, target.size);
         self.add_conflict(file.ino, entry.name);
-        self.services.files.refusals().remove(&file.ino);
+        self.services.files.refusals.lock().remove(&file.ino);
         file.lock().loss_reason = CONFLICT.into();
         Ok(())
     }

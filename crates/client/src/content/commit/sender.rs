@@ -373,7 +373,7 @@ impl CommitSender {
         }
         let PendingCreate { reserved, dir, name, .. } = create;
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
-        self.services.client.pending.refusals().add(&[*dir], &error);
+        self.services.client.pending.refusals.lock().add(&[*dir], &error);
         if let Some(file) = file {
             file.lock().loss_reason = refusal_reason(&error).into();
             let is_empty_and_closed = {

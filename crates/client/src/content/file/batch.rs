@@ -3,9 +3,10 @@
 use super::State;
 use super::view::View;
 use crate::cache::{Snapshot, UploadedRange};
+use crate::wait;
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::HeldLease;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::{Notify, OnceCell};
@@ -68,21 +69,9 @@ impl Batch {
         }
     }
 
-    pub(crate) fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock()
-    }
-
     /// Returns when no upload is in flight.
     pub(crate) async fn wait(&self) {
-        loop {
-            let ended = self.ended.notified();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
-            if self.progress().running == 0 {
-                return;
-            }
-            ended.await;
-        }
+        wait::until(&self.ended, || (self.progress.lock().running == 0).then_some(())).await;
     }
 }
 

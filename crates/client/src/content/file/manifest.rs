@@ -35,14 +35,6 @@ impl Manifest {
         }
     }
 
-    /// A file without any byte stored.
-    #[cfg(test)]
-    pub(crate) fn all_holes(ver: u64, size: u64) -> Manifest {
-        let mut manifest = Manifest::new(ver, size);
-        manifest.known.insert(Range::ALL);
-        manifest
-    }
-
     /// The version the extents belong to.
     pub(crate) fn ver(&self) -> u64 {
         self.ver
@@ -178,6 +170,15 @@ mod tests {
     use dfs_core::Ino;
     use dfs_core::extent::ObjectName;
     use proptest::prelude::*;
+
+    impl Manifest {
+        /// A file without any byte stored.
+        pub(crate) fn all_holes(ver: u64, size: u64) -> Manifest {
+            let mut manifest = Manifest::new(ver, size);
+            manifest.known.insert(Range::ALL);
+            manifest
+        }
+    }
 
     fn inline(at: u64, bytes: &[u8]) -> Extent {
         Extent {

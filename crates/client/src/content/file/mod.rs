@@ -12,6 +12,7 @@ use crate::content::file::manifest::Manifest;
 use crate::content::file::pages::Pages;
 use crate::content::file::view::{View, base_size};
 use crate::pending::queue::fences::Origin;
+use crate::wait;
 use batch::Batch;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::early_upload::EarlyUploads;
@@ -252,15 +253,7 @@ impl File {
 
     /// Waits for the next change of the lease, unless `done` says there is no need.
     pub(crate) async fn wait_until(&self, mut done: impl FnMut(&State) -> bool) {
-        loop {
-            let changed = self.changed.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable();
-            if done(&self.lock()) {
-                return;
-            }
-            changed.await;
-        }
+        wait::until(&self.changed, || done(&self.lock()).then_some(())).await;
     }
 }
 

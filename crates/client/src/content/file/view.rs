@@ -2,6 +2,7 @@
 
 use super::manifest::Manifest;
 use crate::cache::WorkingFile;
+use crate::wait;
 use dfs_core::range::{Range, RangeSet};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -53,15 +54,8 @@ impl View {
 
     /// Waits until no part of `wanted` is being fetched.
     pub(crate) async fn wait_for_fetch(&self, wanted: &[Range]) {
-        loop {
-            let fetched = self.fetched.notified();
-            tokio::pin!(fetched);
-            fetched.as_mut().enable();
-            if !wanted.iter().any(|r| self.claimed.lock().overlaps(*r)) {
-                return;
-            }
-            fetched.await;
-        }
+        let is_claimed = || wanted.iter().any(|r| self.claimed.lock().overlaps(*r));
+        wait::until(&self.fetched, || (!is_claimed()).then_some(())).await;
     }
 }
 

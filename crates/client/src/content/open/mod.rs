@@ -31,35 +31,19 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
-/// Opens, flushes and releases handles.
-pub(crate) struct Opener {
-    services: Arc<Services>,
-    sender: Arc<CommitSender>,
-    committer: Arc<Committer>,
-    revalidator: Arc<Revalidator>,
-    prefetcher: Arc<Prefetcher>,
-    writer: Arc<Writer>,
+component! {
+    /// Opens, flushes and releases handles.
+    pub(crate) struct Opener {
+        services: Arc<Services>,
+        sender: Arc<CommitSender>,
+        committer: Arc<Committer>,
+        revalidator: Arc<Revalidator>,
+        prefetcher: Arc<Prefetcher>,
+        writer: Arc<Writer>,
+    }
 }
 
 impl Opener {
-    pub(crate) fn new(
-        services: &Arc<Services>,
-        sender: &Arc<CommitSender>,
-        committer: &Arc<Committer>,
-        revalidator: &Arc<Revalidator>,
-        prefetcher: &Arc<Prefetcher>,
-        writer: &Arc<Writer>,
-    ) -> Arc<Opener> {
-        Arc::new(Opener {
-            services: Arc::clone(services),
-            sender: Arc::clone(sender),
-            committer: Arc::clone(committer),
-            revalidator: Arc::clone(revalidator),
-            prefetcher: Arc::clone(prefetcher),
-            writer: Arc::clone(writer),
-        })
-    }
-
     /// Implements [`Content::open`](crate::content::Content::open).
     pub(crate) async fn open(
         &self,
@@ -258,17 +242,7 @@ impl Opener {
         }
         let ino = self.services.files.handles.get(fh)?.file.ino;
         let newest = self.services.files.handles.newest();
-        self.services.client.pending.refusals().report(ino, fh, newest)
-    }
-
-    /// Implements [`Content::size`](crate::content::Content::size).
-    pub(crate) fn size(&self, fh: u64) -> Result<u64> {
-        Ok(self.services.files.handles.get(fh)?.view().working.size())
-    }
-
-    /// Implements [`Content::may_lock`](crate::content::Content::may_lock).
-    pub(crate) fn may_lock(&self, fh: u64) -> Result<()> {
-        self.services.files.handles.get(fh)?.usable(false)
+        self.services.client.pending.refusals.lock().report(ino, fh, newest)
     }
 
     /// Commits for a close or fsync. Returns whether a commit was needed.

@@ -23,17 +23,15 @@ use tokio::task::{JoinHandle, JoinSet};
 /// evicted before they were read.
 pub(crate) const ROUNDS: usize = 16;
 
-/// Fills the cache with missing ranges.
-pub(crate) struct Fetcher {
-    services: Arc<Services>,
-    space: Arc<CacheSpace>,
+component! {
+    /// Fills the cache with missing ranges.
+    pub(crate) struct Fetcher {
+        services: Arc<Services>,
+        space: Arc<CacheSpace>,
+    }
 }
 
 impl Fetcher {
-    pub(crate) fn new(services: &Arc<Services>, space: &Arc<CacheSpace>) -> Arc<Fetcher> {
-        Arc::new(Fetcher { services: Arc::clone(services), space: Arc::clone(space) })
-    }
-
     /// Caches `range` of `view`. It may be outdated or evicted on return, so readers must recheck.
     pub(crate) async fn ensure(
         self: &Arc<Self>,
@@ -149,19 +147,18 @@ impl Fetcher {
         let requests = coalesce(parts);
         let transfer = self.services.client.rpc.window.transfer();
         if let [parts] = requests.as_slice() {
-            return self
-                .fetch_parts(view, parts, transfer.slot(hull(parts).range.len()).await)
-                .await;
+            let slot = transfer.slot(hull(parts).range.len()).await;
+            return self.fetch_parts(view, parts, slot).await;
         }
         // Wakes the readers of each part as soon as it is filled.
         let done = |claim: &Claim, ended| {
-            let parts: Vec<Part> = joined(ended)?.unwrap_or_default();
+            let parts: Vec<Part> = joined(ended)?;
             parts.iter().for_each(|part| claim.filled(part.range));
             Ok::<(), FsError>(())
         };
         let mut running: JoinSet<Result<Vec<Part>>> = JoinSet::new();
         for parts in requests {
-            let (bytes, ended) = (hull(&parts).range.len(), |ended| done(claim, Some(ended)));
+            let (bytes, ended) = (hull(&parts).range.len(), |ended| done(claim, ended));
             let slot = transfer.slot_beside(bytes, &mut running, ended).await?;
             let (fetcher, view) = (self.services.dispatcher.retain(self), Arc::clone(view));
             let task =
@@ -169,7 +166,7 @@ impl Fetcher {
             running.spawn_on(task, &self.services.client.runtime);
         }
         while let Some(ended) = running.join_next().await {
-            done(claim, Some(ended))?;
+            done(claim, ended)?;
         }
         Ok(())
     }
@@ -179,10 +176,7 @@ impl Fetcher {
         let first = hull(parts);
         let pieces = slot.end(self.read_part(first).await)?;
         if let [part] = parts {
-            return view
-                .working
-                .fill_pieces(part.ver, part.range.start, &slices(&pieces))
-                .map(drop);
+            return fill_part(view, part, &pieces);
         }
         let bytes = pieces.concat();
         for part in parts {
@@ -236,8 +230,8 @@ type PartFetch = JoinHandle<Result<(Part, Vec<Bytes>)>>;
 
 async fn fill_oldest(view: &View, running: &mut VecDeque<PartFetch>) -> Result<()> {
     let Some(oldest) = running.pop_front() else { return Ok(()) };
-    let Some((part, pieces)) = joined(Some(oldest.await))? else { return Ok(()) };
-    view.working.fill_pieces(part.ver, part.range.start, &slices(&pieces)).map(drop)
+    let (part, pieces) = joined(oldest.await)?;
+    fill_part(view, &part, &pieces)
 }
 
 /// A part of an object.
@@ -304,6 +298,7 @@ fn fill_inline(view: &View, ver: u64, extent: Extent) -> Result<Vec<Part>> {
     Ok(Vec::new())
 }
 
-fn slices(pieces: &[Bytes]) -> Vec<&[u8]> {
-    pieces.iter().map(AsRef::as_ref).collect()
+fn fill_part(view: &View, part: &Part, pieces: &[Bytes]) -> Result<()> {
+    let slices: Vec<&[u8]> = pieces.iter().map(AsRef::as_ref).collect();
+    view.working.fill_pieces(part.ver, part.range.start, &slices).map(drop)
 }

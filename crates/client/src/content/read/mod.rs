@@ -22,31 +22,21 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
-/// Serves reads.
-pub(crate) struct Reader {
-    services: Arc<Services>,
-    fetcher: Arc<Fetcher>,
-    revalidator: Arc<Revalidator>,
+component! {
+    /// Serves reads.
+    pub(crate) struct Reader {
+        services: Arc<Services>,
+        fetcher: Arc<Fetcher>,
+        revalidator: Arc<Revalidator>,
+    }
 }
 
 impl Reader {
-    pub(crate) fn new(
-        services: &Arc<Services>,
-        fetcher: &Arc<Fetcher>,
-        revalidator: &Arc<Revalidator>,
-    ) -> Arc<Reader> {
-        Arc::new(Reader {
-            services: Arc::clone(services),
-            fetcher: Arc::clone(fetcher),
-            revalidator: Arc::clone(revalidator),
-        })
-    }
-
     /// Implements [`Content::read`](crate::content::Content::read).
     pub(crate) async fn read(self: &Arc<Self>, fh: u64, off: u64, len: u32) -> Result<Vec<u8>> {
         let handle = self.services.files.handles.get(fh)?;
         self.services.page_cache.pages_requested();
-        self.read_through(&handle, off, len).await
+        self.read_for(&handle, off, len, false).await
     }
 
     /// Implements [`Content::read_pages`](crate::content::Content::read_pages).
@@ -63,17 +53,8 @@ impl Reader {
         self.read_for(&handle, off, len, true).await
     }
 
-    /// Like [`read`](Self::read), for callers other than the kernel.
-    pub(crate) async fn read_through(
-        self: &Arc<Self>,
-        handle: &Handle,
-        off: u64,
-        len: u32,
-    ) -> Result<Vec<u8>> {
-        self.read_for(handle, off, len, false).await
-    }
-
-    async fn read_for(
+    /// Reads through a handle. `for_pages`: the bytes go into the kernel's page cache.
+    pub(crate) async fn read_for(
         self: &Arc<Self>,
         handle: &Handle,
         off: u64,

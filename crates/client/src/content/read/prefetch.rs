@@ -229,7 +229,7 @@ fn batches(files: Vec<ClaimedFile>) -> Vec<Vec<ClaimedFile>> {
 async fn join_all(mut running: JoinSet<Result<()>>) -> Result<()> {
     let mut outcome = Ok(());
     while let Some(ended) = running.join_next().await {
-        outcome = outcome.and(joined(Some(ended)).map(drop));
+        outcome = outcome.and(joined(ended));
     }
     outcome
 }

@@ -21,17 +21,15 @@ use std::time::Duration;
 const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(20);
 const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Brings files to their current version.
-pub(crate) struct Revalidator {
-    services: Arc<Services>,
-    fetcher: Arc<Fetcher>,
+component! {
+    /// Brings files to their current version.
+    pub(crate) struct Revalidator {
+        services: Arc<Services>,
+        fetcher: Arc<Fetcher>,
+    }
 }
 
 impl Revalidator {
-    pub(crate) fn new(services: &Arc<Services>, fetcher: &Arc<Fetcher>) -> Arc<Revalidator> {
-        Arc::new(Revalidator { services: Arc::clone(services), fetcher: Arc::clone(fetcher) })
-    }
-
     /// The file at its current version, revalidated if necessary. Includes the data if it is at
     /// most `data_max` bytes or in passthrough mode. `opened`: read permission was checked.
     pub(crate) async fn current(

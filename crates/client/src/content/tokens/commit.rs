@@ -5,7 +5,7 @@ use super::repeatable;
 use crate::client::Client;
 use crate::content::file::table::FileTable;
 use crate::content::remote::system;
-use crate::content::task::{joined, slot_or_error};
+use crate::content::task::{slot_or_error, try_join_all};
 use crate::metadata::Key;
 use dfs_core::access::Credentials;
 use dfs_core::extent::{self, Extent, ObjectName, Source};
@@ -115,7 +115,7 @@ impl TokenCommitter {
                 async move { slot.end(client.rpc.create_object(&system(), name, bytes).await) };
             running.spawn_on(write, &self.client.runtime);
         }
-        while joined(running.join_next().await)?.is_some() {}
+        try_join_all(running).await?;
         Ok((born, extents))
     }
 

@@ -7,7 +7,7 @@
 use super::Tokens;
 use super::acquire::{Access, Page};
 use super::file::{State, TokenFile};
-use crate::content::task::{joined, slot_or_error};
+use crate::content::task::{joined, slot_or_error, try_join_all};
 use crate::interrupt;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
@@ -195,8 +195,7 @@ impl Tokens {
                 }
             }
         }
-        while joined(running.join_next().await)?.is_some() {}
-        Ok(())
+        try_join_all(running).await
     }
 
     /// Caches the consecutive pieces of `range`, unless they may be outdated.
@@ -241,7 +240,7 @@ fn receive(
     buffer: &mut [u8],
     off: u64,
 ) -> Result<()> {
-    let Some((range, pieces)) = joined(Some(ended))? else { return Ok(()) };
+    let (range, pieces) = joined(ended)?;
     let mut rest = part(buffer, off, range);
     for piece in pieces {
         let (filled, after) = rest.split_at_mut(piece.len().min(rest.len()));

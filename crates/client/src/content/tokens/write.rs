@@ -140,7 +140,7 @@ impl Tokens {
             tokens.retire_and_evict(&file);
             committed
         });
-        joined(Some(self.client.wait_for_save(task).await?)).map(drop)
+        joined(self.client.wait_for_save(task).await?)
     }
 
     /// Commits the unsaved data of a file durably. A loss is counted instead of returned. After an
@@ -154,7 +154,7 @@ impl Tokens {
             let _lock = file.ranges.lock_all().await;
             tokens.flush_locked(&file).await
         });
-        joined(Some(self.client.wait_for_save(task).await?)).map(drop)
+        joined(self.client.wait_for_save(task).await?)
     }
 
     /// As [`flush`](Tokens::flush), if the inode is open in strict mode.

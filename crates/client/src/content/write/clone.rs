@@ -59,7 +59,7 @@ impl Writer {
             return Err(FsError::new(Code::Invalid, "source and target overlap"));
         }
         if len <= INLINE_MAX {
-            let bytes = self.reader.read_through(&from, src_off, len as u32).await?;
+            let bytes = self.reader.read_for(&from, src_off, len as u32, false).await?;
             self.services.page_cache.copied();
             let kill_suid = !to.creds.may(Privilege::SetId);
             return Ok(self.write(dst, dst_off, &bytes, kill_suid).await? as u64);

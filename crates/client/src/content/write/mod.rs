@@ -57,35 +57,19 @@ impl WritePosition {
     }
 }
 
-/// Stages writes and size changes.
-pub(crate) struct Writer {
-    services: Arc<Services>,
-    uploader: Arc<Uploader>,
-    committer: Arc<Committer>,
-    space: Arc<CacheSpace>,
-    revalidator: Arc<Revalidator>,
-    reader: Arc<Reader>,
+component! {
+    /// Stages writes and size changes.
+    pub(crate) struct Writer {
+        services: Arc<Services>,
+        uploader: Arc<Uploader>,
+        committer: Arc<Committer>,
+        space: Arc<CacheSpace>,
+        revalidator: Arc<Revalidator>,
+        reader: Arc<Reader>,
+    }
 }
 
 impl Writer {
-    pub(crate) fn new(
-        services: &Arc<Services>,
-        uploader: &Arc<Uploader>,
-        committer: &Arc<Committer>,
-        space: &Arc<CacheSpace>,
-        revalidator: &Arc<Revalidator>,
-        reader: &Arc<Reader>,
-    ) -> Arc<Writer> {
-        Arc::new(Writer {
-            services: Arc::clone(services),
-            uploader: Arc::clone(uploader),
-            committer: Arc::clone(committer),
-            space: Arc::clone(space),
-            revalidator: Arc::clone(revalidator),
-            reader: Arc::clone(reader),
-        })
-    }
-
     /// Implements [`Content::write`](crate::content::Content::write).
     pub(crate) async fn write(
         &self,

@@ -2,20 +2,18 @@
 
 use super::Writer;
 use crate::cache::WorkingFile;
-use crate::client::Client;
 use crate::content::file::File;
 use crate::content::lease::LeaseRequest;
 use crate::content::remote::system;
 use crate::content::space::JOURNAL_ROOM;
 use crate::interrupt;
-use crate::metadata::Key;
 use crate::types::Fallocate;
 use dfs_core::access::{Credentials, Privilege};
 use dfs_core::attr::{Attr, S_ISGID, S_IXGRP};
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
-use dfs_proto::{convert, v1};
+use dfs_proto::v1;
 use std::sync::Arc;
 
 impl Writer {
@@ -101,17 +99,9 @@ impl Writer {
         size: u64,
         drop_suid: bool,
     ) -> Result<Attr> {
-        let stamp = self.services.client.metadata.stamp();
         let set = v1::SetAttr { size: Some(size), drop_suid, ..Default::default() };
         let request = v1::SetAttrReq { ino: ino.0, set: Some(set), ..Default::default() };
-        let apply = move |client: &Client, reply: &v1::AttrRep| {
-            let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
-            Ok(())
-        };
-        let reply =
-            self.services.client.change(creds, vec![Key::Attr(ino)], request, apply).await?;
-        let attr = convert::need_attr(reply.attr)?;
+        let attr = self.services.client.set_attr(creds, request).await?;
         if let Some(file) = self.services.files.find(ino).filter(|file| file.lock().open > 0) {
             // Open handles advance immediately, since the caller may read through them.
             self.revalidator.current(&system(), file.ino, true, 0).await?;
@@ -121,13 +111,8 @@ impl Writer {
 
     /// Whether [`drop_set_gid`](Self::drop_set_gid) may have something to do for a handle.
     pub(crate) fn may_drop_set_gid(&self, fh: u64) -> bool {
-        let attr = self
-            .services
-            .files
-            .handles
-            .get(fh)
-            .ok()
-            .and_then(|h| self.services.client.metadata.attr(h.file.ino));
+        let Ok(handle) = self.services.files.handles.get(fh) else { return false };
+        let attr = self.services.client.metadata.attr(handle.file.ino);
         attr.is_some_and(|attr| attr.mode & (S_ISGID | S_IXGRP) == S_ISGID)
     }
 
@@ -147,16 +132,10 @@ impl Writer {
         if creds.keeps_set_gid(&attr) {
             return Ok(());
         }
-        let stamp = self.services.client.metadata.stamp();
         let set = v1::SetAttr { drop_suid: true, ..Default::default() };
         let request =
             v1::SetAttrReq { ino: ino.0, set: Some(set), opened: true, ..Default::default() };
-        let apply = move |client: &Client, reply: &v1::AttrRep| {
-            let attr = convert::need_attr(reply.attr.clone())?;
-            client.metadata.own_attr(stamp, &reply.mark.unwrap_or_default(), attr);
-            Ok(())
-        };
-        self.services.client.change(&creds, vec![Key::Attr(ino)], request, apply).await?;
+        self.services.client.set_attr(&creds, request).await?;
         self.services.client.kernel.forget_attr_now(ino);
         Ok(())
     }
@@ -183,12 +162,8 @@ impl Writer {
         let zero = how.punch_hole || how.zero_range;
         let size = handle.file.view().working.size();
         if !zero && range.end > size {
-            let room = self
-                .services
-                .client
-                .call(&system(), v1::StatFsReq::default())
-                .await?
-                .available_bytes;
+            let totals = self.services.client.call(&system(), v1::StatFsReq::default()).await?;
+            let room = totals.available_bytes;
             if range.end - size.max(range.start) > room {
                 let text = format!("cannot allocate {len} bytes: only {room} are free");
                 return Err(FsError::new(Code::NoSpace, text));

@@ -7,6 +7,7 @@ pub(crate) mod fences;
 
 use super::journal::{self, Journal, Slot};
 use crate::transport::Sent;
+use crate::wait;
 use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order, Record, Stage};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Ino, Result};
@@ -177,17 +178,6 @@ impl Queue {
         let meant = entries.records().filter(|(number, own)| is_meant(*number, own));
         Barrier { queue: Arc::clone(self), numbers: meant.map(|(number, _)| number).collect() }
     }
-
-    async fn wait_until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
-        loop {
-            let mut changed = std::pin::pin!(self.changed.notified());
-            changed.as_mut().enable();
-            if let Some(value) = check() {
-                return value;
-            }
-            changed.await;
-        }
-    }
 }
 
 impl Barrier {
@@ -198,7 +188,7 @@ impl Barrier {
 
     /// Returns when it is passed.
     pub(crate) async fn wait(self) {
-        self.queue.wait_until(|| self.is_passed().then_some(())).await;
+        wait::until(&self.queue.changed, || self.is_passed().then_some(())).await;
     }
 }
 
@@ -292,7 +282,7 @@ impl Place {
                 None
             })
         };
-        self.queue.wait_until(turn_or_hurry).await
+        wait::until(&self.queue.changed, turn_or_hurry).await
     }
 
     /// Ends the request with its `refusal`, if any. Call it while its operation ID is in use, because

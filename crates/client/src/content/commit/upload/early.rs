@@ -41,7 +41,7 @@ impl Uploader {
                 Arc::new(Batch::new(held, Arc::clone(&state.view)))
             });
             state.batch = Some(Arc::clone(&batch));
-            batch.progress().running += 1;
+            batch.progress.lock().running += 1;
             let (uploader, file) = (self.services.dispatcher.retain(self), Arc::clone(file));
             self.services.client.runtime.spawn(async move {
                 Box::pin(uploader.upload_stripe(&file, &batch, stripe, slot)).await;
@@ -59,7 +59,7 @@ impl Uploader {
         let result = self.try_upload_stripe(file, batch, stripe, slot).await;
         let mut state = file.lock();
         {
-            let mut progress = batch.progress();
+            let mut progress = batch.progress.lock();
             progress.running -= 1;
             if let Err(error) = &result {
                 tracing::debug!(ino = %file.ino, %error, "not uploaded ahead of the commit");
@@ -89,7 +89,7 @@ impl Uploader {
             off_thread(&self.services.client, move || view.working.read_ahead(stripe)).await?;
         let Some((id, bytes)) = read else { return Ok(()) };
         let n = {
-            let mut progress = batch.progress();
+            let mut progress = batch.progress.lock();
             progress.next += 1;
             progress.next - 1
         };
@@ -97,7 +97,7 @@ impl Uploader {
         slot.end(self.services.client.rpc.create_object(&system(), name, bytes.into()).await)?;
         let sent = UploadedRange { range: stripe, id };
         batch.sent.fetch_add(stripe.len(), Ordering::Relaxed);
-        batch.progress().done.push(UploadedObject { sent, name });
+        batch.progress.lock().done.push(UploadedObject { sent, name });
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl Uploader {
         report.abort();
         let (ver, held) = (*batch.ver.get()?, batch.held);
         let taken = {
-            let progress = batch.progress();
+            let progress = batch.progress.lock();
             (!progress.void).then(|| FinishedUploads {
                 held,
                 ver,

@@ -14,7 +14,7 @@ use crate::content::file::File;
 use crate::content::file::view::View;
 use crate::content::remote::system;
 use crate::content::services::Services;
-use crate::content::task::{joined, off_thread, slot_or_error};
+use crate::content::task::{off_thread, slot_or_error, try_join_all};
 use dfs_core::extent::{Extent, ObjectName, Source};
 use dfs_core::inode_state::HeldLease;
 use dfs_core::limits::STRIPE_UNIT;
@@ -33,17 +33,15 @@ const ATTACHED_MAX: Duration = Duration::from_millis(250);
 /// Interval between progress reports during a recall.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-/// Uploads the objects of commits.
-pub(crate) struct Uploader {
-    services: Arc<Services>,
-    sender: Arc<CommitSender>,
+component! {
+    /// Uploads the objects of commits.
+    pub(crate) struct Uploader {
+        services: Arc<Services>,
+        sender: Arc<CommitSender>,
+    }
 }
 
 impl Uploader {
-    pub(crate) fn new(services: &Arc<Services>, sender: &Arc<CommitSender>) -> Arc<Uploader> {
-        Arc::new(Uploader { services: Arc::clone(services), sender: Arc::clone(sender) })
-    }
-
     /// The pieces for a commit that carries its data, with its slot, if that is possible.
     pub(crate) fn attach(&self, pieces: &[Piece], inline_max: u64) -> Option<(Vec<Piece>, Slot)> {
         let (rpc, attached) = (&self.services.client.rpc, attach(pieces, inline_max)?);
@@ -70,7 +68,7 @@ impl Uploader {
         let request =
             v1::NewUploadReq { ino, grant, fence, size_hint_bytes: bytes, ..Default::default() };
         // After a refusal, the reservation fails before any data is sent.
-        let is_refused = self.services.files.refusals().contains_key(&file.ino);
+        let is_refused = self.services.files.refusals.lock().contains_key(&file.ino);
         if !is_refused && let Some(used_spare) = self.services.files.spares.take_for(file) {
             let request = v1::NewUploadReq { used_spare, ..request };
             let uploader = self.services.dispatcher.retain(self);
@@ -155,9 +153,7 @@ impl Uploader {
                 async move { slot.end(uploader.upload_one(&view, name, ranges, &sent).await) };
             running.spawn_on(task, &self.services.client.runtime);
         }
-        while let Some(result) = running.join_next().await {
-            joined(Some(result))?;
-        }
+        try_join_all(running).await?;
         Ok(extents)
     }
 

@@ -22,7 +22,7 @@ use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
 use dfs_threads::IdleSignal;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -36,7 +36,8 @@ pub(crate) struct FileTable {
     client: Arc<Client>,
     cache: Arc<Cache>,
     files: Mutex<Files>,
-    refusals: Mutex<HashMap<Ino, FsError>>,
+    /// The files whose last commit was refused for space or quota.
+    pub(crate) refusals: Mutex<HashMap<Ino, FsError>>,
     /// The open handles.
     pub(crate) handles: HandleTable,
     pub(crate) spares: spares::Spares,
@@ -96,11 +97,6 @@ impl FileTable {
     /// All known files.
     pub(crate) fn all(&self) -> Vec<Arc<File>> {
         self.files.lock().known.values().cloned().collect()
-    }
-
-    /// The files whose last commit was refused for space or quota.
-    pub(crate) fn refusals(&self) -> MutexGuard<'_, HashMap<Ino, FsError>> {
-        self.refusals.lock()
     }
 
     /// Makes writes ask for their quotas again: to this file, or to all if it may be a directory.
