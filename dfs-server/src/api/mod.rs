@@ -8,6 +8,7 @@ pub mod grpc;
 pub mod http;
 
 use dfs_core::{Code, FsError};
+use tokio::sync::watch;
 
 /// Logs a failed request at the level that its error code deserves, and counts faults.
 pub fn log_refusal(op: &'static str, session: u64, error: &FsError) {
@@ -19,4 +20,10 @@ pub fn log_refusal(op: &'static str, session: u64, error: &FsError) {
         Code::NoSpace | Code::TooOld => tracing::warn!(op, session, %error, "call failed"),
         _ => tracing::debug!(op, session, %error, "call refused"),
     }
+}
+
+/// Waits until the server stops.
+async fn wait_stopped(stopped: &mut watch::Receiver<bool>) {
+    // The sender lives until then.
+    let _ = stopped.wait_for(|stop| *stop).await;
 }

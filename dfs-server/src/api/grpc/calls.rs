@@ -1,6 +1,7 @@
 //! The `Calls` service: multiplexes calls of the other services over one stream.
 
 use super::Services;
+use crate::api::wait_stopped;
 use crate::request_memory::Reservation;
 use dfs_core::limits::REPLAY_SLOTS;
 use dfs_core::{BootTime, SessionId};
@@ -177,68 +178,43 @@ impl Services {
     }
 
     async fn reply(&self, request: Option<Request>) -> Result<Reply, Status> {
-        fn done<T>(answer: Result<Response<T>, Status>) -> Result<T, Status> {
-            answer.map(Response::into_inner)
+        macro_rules! dispatch {
+            ($($call:ident => $handler:path,)+) => {
+                match request.ok_or_else(status::unknown_call)? {$(
+                    Request::$call(req) => {
+                        Reply::$call($handler(self, tonic::Request::new(req)).await?.into_inner())
+                    }
+                )+}
+            };
         }
-        let Some(request) = request else {
-            return Err(status::unknown_call());
-        };
-        Ok(match request {
-            Request::Lookup(r) => Reply::Lookup(done(self.lookup(tonic::Request::new(r)).await)?),
-            Request::LookupPath(r) => {
-                Reply::LookupPath(done(self.lookup_path(tonic::Request::new(r)).await)?)
-            }
-            Request::GetAttr(r) => {
-                Reply::GetAttr(done(self.get_attr(tonic::Request::new(r)).await)?)
-            }
-            Request::SetAttr(r) => {
-                Reply::SetAttr(done(self.set_attr(tonic::Request::new(r)).await)?)
-            }
-            Request::Create(r) => Reply::Create(done(self.create(tonic::Request::new(r)).await)?),
-            Request::Mkdir(r) => Reply::Mkdir(done(self.mkdir(tonic::Request::new(r)).await)?),
-            Request::Mknod(r) => Reply::Mknod(done(self.mknod(tonic::Request::new(r)).await)?),
-            Request::Symlink(r) => {
-                Reply::Symlink(done(self.symlink(tonic::Request::new(r)).await)?)
-            }
-            Request::Link(r) => Reply::Link(done(self.link(tonic::Request::new(r)).await)?),
-            Request::Unlink(r) => Reply::Unlink(done(self.unlink(tonic::Request::new(r)).await)?),
-            Request::Rmdir(r) => Reply::Rmdir(done(self.rmdir(tonic::Request::new(r)).await)?),
-            Request::Rename(r) => Reply::Rename(done(self.rename(tonic::Request::new(r)).await)?),
-            Request::GetXattrs(r) => {
-                Reply::GetXattrs(done(self.get_xattrs(tonic::Request::new(r)).await)?)
-            }
-            Request::SetXattr(r) => {
-                Reply::SetXattr(done(self.set_xattr(tonic::Request::new(r)).await)?)
-            }
-            Request::RemoveXattr(r) => {
-                Reply::RemoveXattr(done(self.remove_xattr(tonic::Request::new(r)).await)?)
-            }
-            Request::StatFs(r) => Reply::StatFs(done(self.stat_fs(tonic::Request::new(r)).await)?),
-            Request::Access(r) => Reply::Access(done(self.access(tonic::Request::new(r)).await)?),
-            Request::Flush(r) => Reply::Flush(done(self.flush(tonic::Request::new(r)).await)?),
-            Request::GetContent(r) => {
-                Reply::GetContent(done(self.get_content(tonic::Request::new(r)).await)?)
-            }
-            Request::GetContents(r) => {
-                Reply::GetContents(done(self.get_contents(tonic::Request::new(r)).await)?)
-            }
-            Request::Release(r) => {
-                Reply::Release(done(self.release(tonic::Request::new(r)).await)?)
-            }
-            Request::NewUpload(r) => {
-                Reply::NewUpload(done(self.new_upload(tonic::Request::new(r)).await)?)
-            }
-            Request::Commit(r) => Reply::Commit(done(self.commit(tonic::Request::new(r)).await)?),
-            Request::CommitRanges(r) => {
-                Reply::CommitRanges(done(self.commit_ranges(tonic::Request::new(r)).await)?)
-            }
-            Request::Clone(r) => {
-                Reply::Clone(done(Coherence::clone(self, tonic::Request::new(r)).await)?)
-            }
-            Request::Unlock(r) => Reply::Unlock(done(self.unlock(tonic::Request::new(r)).await)?),
-            Request::TestLock(r) => {
-                Reply::TestLock(done(self.test_lock(tonic::Request::new(r)).await)?)
-            }
+        Ok(dispatch! {
+            Lookup => Meta::lookup,
+            LookupPath => Meta::lookup_path,
+            GetAttr => Meta::get_attr,
+            SetAttr => Meta::set_attr,
+            Create => Meta::create,
+            Mkdir => Meta::mkdir,
+            Mknod => Meta::mknod,
+            Symlink => Meta::symlink,
+            Link => Meta::link,
+            Unlink => Meta::unlink,
+            Rmdir => Meta::rmdir,
+            Rename => Meta::rename,
+            GetXattrs => Meta::get_xattrs,
+            SetXattr => Meta::set_xattr,
+            RemoveXattr => Meta::remove_xattr,
+            StatFs => Meta::stat_fs,
+            Access => Meta::access,
+            Flush => Meta::flush,
+            GetContent => Coherence::get_content,
+            GetContents => Coherence::get_contents,
+            Release => Coherence::release,
+            NewUpload => Coherence::new_upload,
+            Commit => Coherence::commit,
+            CommitRanges => Coherence::commit_ranges,
+            Clone => Coherence::clone,
+            Unlock => Coherence::unlock,
+            TestLock => Coherence::test_lock,
         })
     }
 }
@@ -264,11 +240,7 @@ impl Calls for Services {
             held: 0,
             last_refused: 0,
             opened_at: self.server.boot_time(),
-            stopped: async move {
-                // The sender lives until the server stops.
-                let _ = stopped.wait_for(|stop| *stop).await;
-            }
-            .boxed(),
+            stopped: async move { wait_stopped(&mut stopped).await }.boxed(),
         }))))
     }
 }

@@ -16,7 +16,7 @@ use dfs_core::lock::{Owner, RecordLock, range_of};
 use dfs_core::name::Name;
 use dfs_core::stores::{Right, to_create, to_create_any};
 use dfs_core::{Code, Fence, FsError, Result, SessionId, limits, range};
-use dfs_proto::call::{Reply as _, Request as _};
+use dfs_proto::call::Reply as _;
 use dfs_proto::convert::{
     attr_to, extent_to, extents_from, inline_crc, ino_from, lock_kind_from, range_from,
     set_attr_from, time_from,
@@ -246,10 +246,8 @@ impl Services {
         let lock = record_lock(caller.sid, req.owner, req.kind(), req.exclusive, span)?;
         let lock = RecordLock { pid: req.pid, one_client: req.one_client, ..lock };
         let ino = ino_from(req.ino);
-        self.server
-            .record_locks
-            .lock_range(&caller, record::RecordLockRequest { ino, lock, wait: req.wait })
-            .await?;
+        let request = record::RecordLockRequest { ino, lock, wait: req.wait };
+        self.server.record_locks.lock_range(&caller, request).await?;
         let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
         Ok(LockRep { fail: None, attr: Some(attr_to(&attr)), mark: Some(mark(promised)) })
     }
@@ -258,8 +256,7 @@ impl Services {
 #[tonic::async_trait]
 impl Coherence for Services {
     async fn get_content(&self, req: Request<GetContentReq>) -> Answer<ContentRep> {
-        let req = req.into_inner();
-        self.answer("getcontent", req.identity(), async {
+        self.serve("getcontent", req, |req| async move {
             let wanted = ContentRequest {
                 have_ver: req.have_ver,
                 data_max: req.data_max_bytes.min(limits::REPLY_DATA_MAX).into(),
@@ -277,8 +274,7 @@ impl Coherence for Services {
     }
 
     async fn get_contents(&self, req: Request<GetContentsReq>) -> Answer<ContentsRep> {
-        let req = req.into_inner();
-        self.answer("getcontents", req.identity(), async {
+        self.serve("getcontents", req, |req| async move {
             let inos = req.inos.iter().map(|ino| ino_from(*ino)).collect();
             let caller = self.caller(&req);
             let found = self.server.files.contents(&caller, inos).await?;
@@ -292,13 +288,11 @@ impl Coherence for Services {
     }
 
     async fn acquire(&self, req: Request<AcquireReq>) -> Answer<AcquireRep> {
-        let req = req.into_inner();
-        self.answer("acquire", req.identity(), self.take(req)).await
+        self.serve("acquire", req, |req| self.take(req)).await
     }
 
     async fn release(&self, req: Request<ReleaseReq>) -> Answer<ReleaseRep> {
-        let req = req.into_inner();
-        self.answer("release", req.identity(), async {
+        self.serve("release", req, |req| async move {
             let (caller, grant) = (self.caller(&req), guard(req.ino, req.grant, req.fence));
             let more = req.more.iter().map(|lease| guard(lease.ino, lease.grant, lease.fence));
             self.server.leases.release_all(&caller, more)?;
@@ -312,8 +306,7 @@ impl Coherence for Services {
     }
 
     async fn rescue(&self, req: Request<RescueReq>) -> Answer<AcquireRep> {
-        let req = req.into_inner();
-        self.answer("rescue", req.identity(), async {
+        self.serve("rescue", req, |req| async move {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             let fence = Fence(req.fence);
             let grant = self.server.leases.rescue(&caller, ino, req.base_ver, fence).await?;
@@ -329,13 +322,11 @@ impl Coherence for Services {
     }
 
     async fn new_upload(&self, req: Request<NewUploadReq>) -> Answer<NewUploadRep> {
-        let req = req.into_inner();
-        self.answer("newupload", req.identity(), Box::pin(self.begin_upload(req))).await
+        self.serve("newupload", req, |req| Box::pin(self.begin_upload(req))).await
     }
 
     async fn reserve(&self, req: Request<ReserveReq>) -> Answer<ReserveRep> {
-        let req = req.into_inner();
-        self.answer("reserve", req.identity(), async {
+        self.serve("reserve", req, |req| async move {
             let drawn = self.server.mutator.reserve(&self.caller(&req), req.count).await?;
             Ok(ReserveRep {
                 fail: None,
@@ -348,13 +339,11 @@ impl Coherence for Services {
     }
 
     async fn commit(&self, req: Request<CommitReq>) -> Answer<CommitRep> {
-        let req = req.into_inner();
-        self.answer("commit", req.identity(), Box::pin(self.save(req))).await
+        self.serve("commit", req, |req| Box::pin(self.save(req))).await
     }
 
     async fn read_range(&self, req: Request<ReadRangeReq>) -> Answer<ReadRangeRep> {
-        let req = req.into_inner();
-        self.answer("readrange", req.identity(), async {
+        self.serve("readrange", req, |req| async move {
             let (caller, range) =
                 (self.caller(&req), range::Range::of_len(req.off, req.len.into()));
             let data = self.paths.read_range(&caller, ino_from(req.ino), range).await?;
@@ -366,44 +355,35 @@ impl Coherence for Services {
     }
 
     async fn write_range(&self, req: Request<WriteRangeReq>) -> Answer<CommitRep> {
-        let req = req.into_inner();
-        let identity = req.identity();
-        self.answer("writerange", identity, Box::pin(Services::write_range(self, req))).await
+        self.serve("writerange", req, |req| Box::pin(Services::write_range(self, req))).await
     }
 
     async fn commit_ranges(&self, req: Request<CommitRangesReq>) -> Answer<CommitRep> {
-        let req = req.into_inner();
-        self.answer("commitranges", req.identity(), Box::pin(self.save_ranges(req))).await
+        self.serve("commitranges", req, |req| Box::pin(self.save_ranges(req))).await
     }
 
     async fn clone(&self, req: Request<CloneReq>) -> Answer<CommitRep> {
-        let req = req.into_inner();
-        self.answer("clone", req.identity(), self.copy(req)).await
+        self.serve("clone", req, |req| self.copy(req)).await
     }
 
     async fn lock(&self, req: Request<LockReq>) -> Answer<LockRep> {
-        let req = req.into_inner();
-        self.answer("lock", req.identity(), self.lock_file(req)).await
+        self.serve("lock", req, |req| self.lock_file(req)).await
     }
 
     async fn unlock(&self, req: Request<UnlockReq>) -> Answer<UnlockRep> {
-        let req = req.into_inner();
-        self.answer("unlock", req.identity(), async {
+        self.serve("unlock", req, |req| async move {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             let span = (req.start, req.end);
             let lock = record_lock(caller.sid, req.owner, req.kind(), false, span)?;
-            self.server
-                .record_locks
-                .unlock_range(&caller, ino, (lock.owner, lock.kind), lock.range)
-                .await?;
+            let owner = (lock.owner, lock.kind);
+            self.server.record_locks.unlock_range(&caller, ino, owner, lock.range).await?;
             Ok(UnlockRep::default())
         })
         .await
     }
 
     async fn test_lock(&self, req: Request<TestLockReq>) -> Answer<TestLockRep> {
-        let req = req.into_inner();
-        self.answer("testlock", req.identity(), async {
+        self.serve("testlock", req, |req| async move {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             let span = (req.start, req.end);
             let lock = record_lock(caller.sid, req.owner, req.kind(), req.exclusive, span)?;

@@ -1,11 +1,12 @@
 //! The `FileStore` service of a name server: object I/O for clients with a session, and requests of
 //! other stores and programs to the embedded store.
 
-use super::{Answer, NOBODY, Services, file_store};
+use super::file_store::{self, bypass_reply};
+use super::{Answer, NOBODY, Services, single};
 use bytes::Bytes;
 use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::bulk::{BodySlot, MessageBody, MessageReader};
+use dfs_proto::bulk::{BodySlot, MessageReader};
 use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::{ino_from, object_from};
 use dfs_proto::v1::file_store_server::FileStore;
@@ -19,10 +20,6 @@ const QUEUE: usize = 4;
 
 fn invalid(text: impl Into<String>) -> FsError {
     FsError::new(Code::Invalid, text)
-}
-
-fn interrupted() -> FsError {
-    FsError::new(Code::Io, "the disk task was interrupted")
 }
 
 impl Services {
@@ -58,7 +55,7 @@ impl Services {
             chunk = next(&mut stream).await?;
         }
         drop(tx);
-        disk.await.map_err(|_| interrupted())??;
+        disk.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))??;
         Ok(CreateObjectRep::default())
     }
 
@@ -114,14 +111,14 @@ impl FileStore for Services {
             self.count("file_read", 0);
             return Ok(match self.own_store() {
                 Ok(keeper) => file_store::stream_read(keeper, self.peer.clone(), req),
-                Err(error) => refused(&error),
+                Err(error) => bypass_reply(single(ReadObjectRep::refuse(&error))),
             });
         }
         let (session, _) = req.identity();
         self.count("object_read", session);
         let queue = self.send(req).unwrap_or_else(|error| {
             super::log_refusal("object_read", session, &error);
-            error_stream(&error)
+            single(ReadObjectRep::refuse(&error))
         });
         Ok(bypass_reply(queue))
     }
@@ -140,12 +137,7 @@ impl FileStore for Services {
         self.count("file_list", 0);
         Ok(match self.admin_store() {
             Ok(keeper) => file_store::stream_listing(keeper, req.into_inner()),
-            Err(error) => {
-                let (tx, rx) = mpsc::channel(1);
-                // The queue is new and holds one message.
-                let _ = tx.try_send(Ok(ListCopiesRep::refuse(&error)));
-                Response::new(ReceiverStream::new(rx))
-            }
+            Err(error) => Response::new(single(Ok(ListCopiesRep::refuse(&error))).into()),
         })
     }
 
@@ -178,25 +170,4 @@ impl FileStore for Services {
         let work = async { file_store::bump(self.admin_store()?, req.into_inner()).await };
         self.answer("file_bump", NOBODY, work).await
     }
-}
-
-/// A reply whose body bypasses the generated code.
-fn bypass_reply(
-    queue: mpsc::Receiver<ReadObjectRep>,
-) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
-    let mut response = Response::new(tokio_stream::empty());
-    response.extensions_mut().insert(BodySlot::new(MessageBody::reply(ReceiverStream::new(queue))));
-    response
-}
-
-fn refused(error: &FsError) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
-    bypass_reply(error_stream(error))
-}
-
-/// A stream whose only message is an error.
-fn error_stream(error: &FsError) -> mpsc::Receiver<ReadObjectRep> {
-    let (tx, rx) = mpsc::channel(1);
-    // The queue is new and holds one message.
-    let _ = tx.try_send(ReadObjectRep::refuse(error));
-    rx
 }

@@ -1,8 +1,8 @@
 //! The `FileStore` service of a dedicated store, and the handlers that a name server shares.
 
-use super::Answer;
 use super::bounded::Bounded;
 use super::fields::FieldLimit;
+use super::{Answer, single};
 use crate::auth::Peer;
 use crate::metrics::{count_store_request, store_request_done};
 use crate::request_memory::RequestMemory;
@@ -90,6 +90,11 @@ pub fn stream_read(
             let _ = tx.send(ReadObjectRep::refuse(&error)).await;
         }
     });
+    bypass_reply(rx)
+}
+
+/// A reply whose body bypasses the generated code.
+pub fn bypass_reply<T>(rx: mpsc::Receiver<ReadObjectRep>) -> Response<tokio_stream::Empty<T>> {
     let mut response = Response::new(tokio_stream::empty());
     response.extensions_mut().insert(BodySlot::new(MessageBody::reply(ReceiverStream::new(rx))));
     response
@@ -109,12 +114,7 @@ pub fn stream_listing(
         };
         let mut pages = match req.names.is_empty() {
             true => store.pages(),
-            false => {
-                let (only, pages) = mpsc::channel(1);
-                // The queue is new and holds one page.
-                let _ = only.try_send(store.entries(req.names).await);
-                pages
-            }
+            false => single(store.entries(req.names).await),
         };
         while let Some(page) = pages.recv().await {
             let header = first.take().unwrap_or_else(|| Ok(ListCopiesRep::default()));

@@ -1,8 +1,9 @@
 //! The `Meta` service: the namespace and attributes.
 
-use super::{Answer, Services, attr_of, mark, mark_of};
+use super::{Answer, Services, attr_of, mark, mark_of, xattr_to};
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
+use crate::storage::metadata::Dentry;
 use dfs_core::attr::NewMode;
 use dfs_core::limits::{PATH_COMPONENTS, READDIR_PAGE};
 use dfs_core::name::Name;
@@ -16,22 +17,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 fn entry_rep(applied: &Applied) -> EntryRep {
-    EntryRep {
-        fail: None,
-        mark: Some(mark_of(applied)),
-        attr: attr_of(&applied.outcome.object),
-        dir: attr_of(&applied.outcome.dir),
-        roomy: false,
-    }
+    let (attr, dir) = (attr_of(&applied.outcome.object), attr_of(&applied.outcome.dir));
+    EntryRep { fail: None, mark: Some(mark_of(applied)), attr, dir, roomy: false }
 }
 
 fn remove_rep(applied: &Applied) -> RemoveRep {
-    RemoveRep {
-        fail: None,
-        mark: Some(mark_of(applied)),
-        attr: attr_of(&applied.outcome.object),
-        dir: attr_of(&applied.outcome.dir),
-    }
+    let EntryRep { mark, attr, dir, .. } = entry_rep(applied);
+    RemoveRep { fail: None, mark, attr, dir }
 }
 
 fn attr_rep(applied: &Applied) -> AttrRep {
@@ -135,16 +127,13 @@ impl Services {
             true => reader.list_undelegated(&caller, dir, cookie, READDIR_PAGE, req.want_attrs)?,
             false => reader.list(&caller, dir, cookie, READDIR_PAGE, req.want_attrs).await?,
         };
-        let entry =
-            |(dentry, attr): (crate::storage::metadata::Dentry, Option<dfs_core::attr::Attr>)| {
-                DirEntry {
-                    name: dentry.name.as_bytes().to_vec().into(),
-                    ino: dentry.ino.0,
-                    kind: kind_to(dentry.kind).into(),
-                    cookie: dentry.cookie,
-                    attr: attr_of(&attr),
-                }
-            };
+        let entry = |(dentry, attr): (Dentry, _)| DirEntry {
+            name: dentry.name.as_bytes().to_vec().into(),
+            ino: dentry.ino.0,
+            kind: kind_to(dentry.kind).into(),
+            cookie: dentry.cookie,
+            attr: attr_of(&attr),
+        };
         Ok(ReadDirRep {
             fail: None,
             mark: Some(mark(promised)),
@@ -158,8 +147,7 @@ impl Services {
 #[tonic::async_trait]
 impl Meta for Services {
     async fn lookup(&self, req: Request<LookupReq>) -> Answer<EntryRep> {
-        let req = req.into_inner();
-        self.answer("lookup", req.identity(), async {
+        self.serve("lookup", req, |req| async move {
             let name = Name::new(&req.name)?;
             let (attr, promised) =
                 self.server.reader.lookup(&self.caller(&req), ino_from(req.dir), &name).await?;
@@ -170,8 +158,7 @@ impl Meta for Services {
     }
 
     async fn lookup_path(&self, req: Request<LookupPathReq>) -> Answer<EntryRep> {
-        let req = req.into_inner();
-        self.answer("lookup_path", req.identity(), async {
+        self.serve("lookup_path", req, |req| async move {
             if req.components.len() > PATH_COMPONENTS {
                 let text = format!("too many path components: {}", req.components.len());
                 return Err(FsError::new(Code::NameTooLong, text));
@@ -185,8 +172,7 @@ impl Meta for Services {
     }
 
     async fn get_attr(&self, req: Request<GetAttrReq>) -> Answer<AttrRep> {
-        let req = req.into_inner();
-        self.answer("getattr", req.identity(), async {
+        self.serve("getattr", req, |req| async move {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             self.server.leases.publish_size(&caller, ino).await;
             let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
@@ -197,8 +183,7 @@ impl Meta for Services {
     }
 
     async fn set_attr(&self, req: Request<SetAttrReq>) -> Answer<AttrRep> {
-        let req = req.into_inner();
-        self.answer("setattr", req.identity(), Services::set_attr(self, req)).await
+        self.serve("setattr", req, |req| Services::set_attr(self, req)).await
     }
 
     type ReadDirStream = ReceiverStream<Result<ReadDirRep, Status>>;
@@ -227,18 +212,15 @@ impl Meta for Services {
     }
 
     async fn create(&self, req: Request<CreateReq>) -> Answer<CreateRep> {
-        let req = req.into_inner();
-        self.answer("create", req.identity(), self.create_file(req)).await
+        self.serve("create", req, |req| self.create_file(req)).await
     }
 
     async fn mkdir(&self, req: Request<MkdirReq>) -> Answer<EntryRep> {
-        let req = req.into_inner();
-        self.answer("mkdir", req.identity(), Services::make_directory(self, req)).await
+        self.serve("mkdir", req, |req| Services::make_directory(self, req)).await
     }
 
     async fn mknod(&self, req: Request<MknodReq>) -> Answer<EntryRep> {
-        let req = req.into_inner();
-        self.answer("mknod", req.identity(), async {
+        self.serve("mknod", req, |req| async move {
             let mknod = op::Mknod {
                 dir: ino_from(req.dir),
                 name: Name::new(&req.name)?,
@@ -253,13 +235,11 @@ impl Meta for Services {
     }
 
     async fn symlink(&self, req: Request<SymlinkReq>) -> Answer<EntryRep> {
-        let req = req.into_inner();
-        self.answer("symlink", req.identity(), self.make_symlink(req)).await
+        self.serve("symlink", req, |req| self.make_symlink(req)).await
     }
 
     async fn link(&self, req: Request<LinkReq>) -> Answer<EntryRep> {
-        let req = req.into_inner();
-        self.answer("link", req.identity(), async {
+        self.serve("link", req, |req| async move {
             let name = Name::new(&req.name)?;
             let at = local_time(req.at)?;
             let link = op::Link { ino: ino_from(req.ino), dir: ino_from(req.dir), name, at };
@@ -273,8 +253,7 @@ impl Meta for Services {
     }
 
     async fn unlink(&self, req: Request<UnlinkReq>) -> Answer<RemoveRep> {
-        let req = req.into_inner();
-        self.answer("unlink", req.identity(), async {
+        self.serve("unlink", req, |req| async move {
             let at = local_time(req.at)?;
             let unlink = op::Unlink { dir: ino_from(req.dir), name: Name::new(&req.name)?, at };
             let unlink = with_expected_inode(unlink, req.dir, &req.name, req.expected_ino)?;
@@ -285,8 +264,7 @@ impl Meta for Services {
     }
 
     async fn rmdir(&self, req: Request<RmdirReq>) -> Answer<RemoveRep> {
-        let req = req.into_inner();
-        self.answer("rmdir", req.identity(), async {
+        self.serve("rmdir", req, |req| async move {
             let at = local_time(req.at)?;
             let rmdir = op::Rmdir { dir: ino_from(req.dir), name: Name::new(&req.name)?, at };
             let rmdir = with_expected_inode(rmdir, req.dir, &req.name, req.expected_ino)?;
@@ -297,8 +275,7 @@ impl Meta for Services {
     }
 
     async fn rename(&self, req: Request<RenameReq>) -> Answer<RenameRep> {
-        let req = req.into_inner();
-        self.answer("rename", req.identity(), async {
+        self.serve("rename", req, |req| async move {
             let rename = op::Rename {
                 from_dir: ino_from(req.from_dir),
                 from_name: Name::new(&req.from_name)?,
@@ -326,19 +303,14 @@ impl Meta for Services {
     }
 
     async fn get_xattrs(&self, req: Request<GetXattrsReq>) -> Answer<XattrsRep> {
-        let req = req.into_inner();
-        self.answer("getxattrs", req.identity(), async {
+        self.serve("getxattrs", req, |req| async move {
             let caller = self.caller(&req);
             let ((attr, xattrs), promised) =
                 self.server.reader.extended_attributes(&caller, ino_from(req.ino)).await?;
-            let xattr = |(name, value): (Vec<u8>, Vec<u8>)| Xattr {
-                name: name.into(),
-                value: value.into(),
-            };
             Ok(XattrsRep {
                 fail: None,
                 mark: Some(mark(promised)),
-                xattrs: xattrs.into_iter().map(xattr).collect(),
+                xattrs: xattrs.into_iter().map(xattr_to).collect(),
                 attr: Some(attr_to(&attr)),
             })
         })
@@ -346,8 +318,7 @@ impl Meta for Services {
     }
 
     async fn set_xattr(&self, req: Request<SetXattrReq>) -> Answer<AttrRep> {
-        let req = req.into_inner();
-        self.answer("setxattr", req.identity(), async {
+        self.serve("setxattr", req, |req| async move {
             let xattr = req.xattr.clone().unwrap_or_default();
             let mode = match XattrMode::try_from(req.mode) {
                 Ok(XattrMode::Unspecified) => op::XattrMode::Any,
@@ -370,8 +341,7 @@ impl Meta for Services {
     }
 
     async fn remove_xattr(&self, req: Request<RemoveXattrReq>) -> Answer<AttrRep> {
-        let req = req.into_inner();
-        self.answer("removexattr", req.identity(), async {
+        self.serve("removexattr", req, |req| async move {
             let remove = op::RemoveXattr { ino: ino_from(req.ino), name: req.name.to_vec() };
             let mutation = Mutation::new(op::Backdated { op: remove, at: local_time(req.at)? });
             Ok(attr_rep(&self.server.mutator.mutate(self.caller(&req), mutation).await?))
@@ -387,8 +357,7 @@ impl Meta for Services {
     }
 
     async fn access(&self, req: Request<AccessReq>) -> Answer<AccessRep> {
-        let req = req.into_inner();
-        self.answer("access", req.identity(), async {
+        self.serve("access", req, |req| async move {
             let (caller, ino) = (self.caller(&req), ino_from(req.ino));
             self.server.reader.access_undelegated(&caller, ino, req.mask & 7).await?;
             self.server.access.demand_path_of_user(&caller, ino).await?;
@@ -398,8 +367,7 @@ impl Meta for Services {
     }
 
     async fn flush(&self, req: Request<FlushReq>) -> Answer<FlushRep> {
-        let req = req.into_inner();
-        self.answer("flush", req.identity(), async {
+        self.serve("flush", req, |req| async move {
             self.server.flush_for(&self.caller(&req)).await?;
             Ok(FlushRep::default())
         })
@@ -407,8 +375,7 @@ impl Meta for Services {
     }
 
     async fn delegate(&self, req: Request<DelegateReq>) -> Answer<DelegateRep> {
-        let req = req.into_inner();
-        self.answer("delegate", req.identity(), async {
+        self.serve("delegate", req, |req| async move {
             let wanted = req.inos.iter().copied().map(ino_from).collect();
             let (inos, as_of) = self.server.mutator.delegate(&self.caller(&req), wanted).await?;
             let inos = inos.into_iter().map(|ino| ino.0).collect();

@@ -53,7 +53,7 @@ use dfs_proto::v1;
 use fields::FieldLimit;
 pub use file_store::StoreService;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
 use tonic::{Response, Status};
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
@@ -181,46 +181,36 @@ impl Services {
 
     /// The routes of all services, with the limits on requests.
     pub fn routes(&self) -> Routes {
-        use v1::admin_server::AdminServer;
-        use v1::auth_server::AuthServer;
-        use v1::calls_server::CallsServer;
-        use v1::care_server::CareServer;
-        use v1::coherence_server::CoherenceServer;
-        use v1::file_store_server::FileStoreServer;
-        use v1::history_server::HistoryServer;
-        use v1::locks_server::LocksServer;
-        use v1::meta_server::MetaServer;
-        use v1::name_server_server::NameServerServer;
-        use v1::paths_server::PathsServer;
-        use v1::quotas_server::QuotasServer;
-        use v1::session_server::SessionServer;
-        use v1::transactions_server::TransactionsServer;
-        use v1::transfers_server::TransfersServer;
         macro_rules! server {
-            ($server:ident) => {
-                $server::new(self.clone()).max_decoding_message_size(MESSAGE_MAX)
+            ($module:ident::$server:ident) => {
+                v1::$module::$server::new(self.clone()).max_decoding_message_size(MESSAGE_MAX)
             };
         }
         let (memory, fields) = (&self.memory, FieldLimit::REQUEST);
-        let file_store = BypassCodec::new(server!(FileStoreServer), "Create");
-        Routes::new(Bounded::new(memory, fields, server!(SessionServer)))
-            .add_service(Bounded::new(memory, fields, server!(MetaServer)))
-            .add_service(Bounded::new(memory, FieldLimit::ENVELOPE, server!(CallsServer)))
-            .add_service(Bounded::new(memory, fields, server!(CoherenceServer)))
+        let file_store = BypassCodec::new(server!(file_store_server::FileStoreServer), "Create");
+        let auth = v1::auth_server::AuthServer::new(self.clone());
+        let transactions = server!(transactions_server::TransactionsServer);
+        let transfers = server!(transfers_server::TransfersServer);
+        let calls = server!(calls_server::CallsServer);
+        Routes::new(Bounded::new(memory, fields, server!(session_server::SessionServer)))
+            .add_service(Bounded::new(memory, fields, server!(meta_server::MetaServer)))
+            .add_service(Bounded::new(memory, FieldLimit::ENVELOPE, calls))
+            .add_service(Bounded::new(memory, fields, server!(coherence_server::CoherenceServer)))
             .add_service(Bounded::new(memory, fields, file_store))
-            .add_service(Bounded::new(memory, fields, server!(AdminServer)))
-            .add_service(Bounded::new(memory, fields, server!(PathsServer)))
-            .add_service(Bounded::new(memory, fields, server!(LocksServer)))
-            .add_service(Bounded::new(memory, FieldLimit::TRANSACTION, server!(TransactionsServer)))
-            .add_service(Bounded::new(memory, fields, server!(NameServerServer)))
-            .add_service(Bounded::new(memory, fields, server!(CareServer)))
-            .add_service(Bounded::new(memory, fields, server!(HistoryServer)))
-            .add_service(Bounded::new(memory, fields, server!(QuotasServer)))
-            .add_service(Bounded::new(memory, FieldLimit::BATCH, server!(TransfersServer)))
-            .add_service(
-                AuthServer::new(self.clone())
-                    .max_decoding_message_size(UNAUTHENTICATED_MESSAGE_MAX),
-            )
+            .add_service(Bounded::new(memory, fields, server!(admin_server::AdminServer)))
+            .add_service(Bounded::new(memory, fields, server!(paths_server::PathsServer)))
+            .add_service(Bounded::new(memory, fields, server!(locks_server::LocksServer)))
+            .add_service(Bounded::new(memory, FieldLimit::TRANSACTION, transactions))
+            .add_service(Bounded::new(
+                memory,
+                fields,
+                server!(name_server_server::NameServerServer),
+            ))
+            .add_service(Bounded::new(memory, fields, server!(care_server::CareServer)))
+            .add_service(Bounded::new(memory, fields, server!(history_server::HistoryServer)))
+            .add_service(Bounded::new(memory, fields, server!(quotas_server::QuotasServer)))
+            .add_service(Bounded::new(memory, FieldLimit::BATCH, transfers))
+            .add_service(auth.max_decoding_message_size(UNAUTHENTICATED_MESSAGE_MAX))
             .add_service(reflection())
     }
 
@@ -245,6 +235,16 @@ impl Services {
         if session != 0 {
             self.server.traffic.session(SessionId(session)).call();
         }
+    }
+
+    /// Like [`answer`](Services::answer), for a request that names its session and operation.
+    fn serve<Q: Request, R: Reply, Work: Future<Output = Result<R>>>(
+        &self,
+        verb: &'static str,
+        req: tonic::Request<Q>,
+        work: impl FnOnce(Q) -> Work,
+    ) -> impl Future<Output = Answer<R>> {
+        self.answer(verb, req.get_ref().identity(), work(req.into_inner()))
     }
 
     /// Counts and runs a call. An error is logged and turned into a reply.
@@ -283,6 +283,18 @@ fn reflection() -> ServerReflectionServer<impl ServerReflection> {
         .register_encoded_file_descriptor_set(v1::DESCRIPTORS)
         .build_v1();
     services.expect("the descriptors come from the same build")
+}
+
+/// A queue that holds one message and then ends.
+fn single<T>(message: T) -> mpsc::Receiver<T> {
+    let (tx, rx) = mpsc::channel(1);
+    // The queue is new and has room for one message.
+    let _ = tx.try_send(message);
+    rx
+}
+
+fn xattr_to((name, value): (Vec<u8>, Vec<u8>)) -> v1::Xattr {
+    v1::Xattr { name: name.into(), value: value.into() }
 }
 
 fn attr_of(attr: &Option<Attr>) -> Option<v1::Attr> {

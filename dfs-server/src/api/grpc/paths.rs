@@ -2,7 +2,8 @@
 
 mod transfers;
 
-use super::{Answer, NOBODY, Services, attr_of};
+use super::{Answer, NOBODY, Services, attr_of, xattr_to};
+use crate::api::wait_stopped;
 use crate::auth::Peer;
 use crate::nameserver::session::traffic::Counts;
 use crate::paths::{self, ANY_DIR_MODE, ANY_FILE_MODE, Fetched, Filter, Piece};
@@ -406,10 +407,7 @@ impl Paths for Services {
             Ok(event.map_or_else(|error| TableRep::refuse(&error), table_rep))
         };
         let mut stopped = self.stopped.clone();
-        let stop = async move {
-            // The sender lives until the server stops.
-            let _ = stopped.wait_for(|stop| *stop).await;
-        };
+        let stop = async move { wait_stopped(&mut stopped).await };
         Ok(Response::new(event.map(rep).take_until(Box::pin(stop)).boxed()))
     }
 
@@ -422,11 +420,7 @@ impl Paths for Services {
                 Box::pin(self.paths.set_user_xattrs(&user, &place, given.collect())).await?;
             }
             let found = self.paths.visible_xattrs(&user, &place, req.with_acls).await?.into_iter();
-            let xattr = |(name, value): (Vec<u8>, Vec<u8>)| Xattr {
-                name: name.into(),
-                value: value.into(),
-            };
-            Ok(UserXattrsRep { fail: None, xattrs: found.map(xattr).collect() })
+            Ok(UserXattrsRep { fail: None, xattrs: found.map(xattr_to).collect() })
         })
         .await
     }

@@ -1,6 +1,6 @@
 //! The `Session` service.
 
-use super::{Answer, NOBODY, Services};
+use super::{Answer, NOBODY, Services, single};
 use crate::nameserver::{Message, StoresFor};
 use dfs_core::{Code, FsError, Result, Seq, SessionId};
 use dfs_proto::call::{Reply, Request as _};
@@ -10,6 +10,7 @@ use dfs_proto::v1::session_server::Session;
 use dfs_proto::v1::*;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio_stream::adapters::Map;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -85,10 +86,7 @@ impl Session for Services {
         .await
     }
 
-    type ControlStream = tokio_stream::adapters::Map<
-        ReceiverStream<Message>,
-        fn(Message) -> Result<FromServer, Status>,
-    >;
+    type ControlStream = Map<ReceiverStream<Message>, fn(Message) -> Result<FromServer, Status>>;
 
     async fn control(&self, req: Request<Streaming<FromClient>>) -> Answer<Self::ControlStream> {
         self.metrics.rpc("control");
@@ -99,7 +97,10 @@ impl Session for Services {
                 tokio::spawn(self.clone().listen(attach, number, stream));
                 queue
             }
-            Err(error) => refused(&error),
+            Err(error) => {
+                let kind = from_server::Kind::Attached(Attached::refuse(&error));
+                single(FromServer { kind: Some(kind), push: 0 })
+            }
         };
         let ok: fn(Message) -> Result<FromServer, Status> = Ok;
         Ok(Response::new(tokio_stream::StreamExt::map(ReceiverStream::new(queue), ok)))
@@ -113,8 +114,7 @@ impl Session for Services {
     }
 
     async fn reclaim_done(&self, req: Request<ReclaimDoneReq>) -> Answer<ReclaimDoneRep> {
-        let req = req.into_inner();
-        self.answer("reclaim_done", req.identity(), async {
+        self.serve("reclaim_done", req, |req| async move {
             self.server.sessions.reclaim_done(&self.caller(&req), req.leader_epoch)?;
             Ok(ReclaimDoneRep::default())
         })
@@ -122,20 +122,10 @@ impl Session for Services {
     }
 
     async fn close(&self, req: Request<CloseReq>) -> Answer<CloseRep> {
-        let req = req.into_inner();
-        self.answer("close", req.identity(), async {
+        self.serve("close", req, |req| async move {
             self.server.sessions.close(&self.caller(&req)).await?;
             Ok(CloseRep::default())
         })
         .await
     }
-}
-
-/// A control stream that carries only an error.
-fn refused(error: &FsError) -> mpsc::Receiver<Message> {
-    let (tx, rx) = mpsc::channel(1);
-    let kind = from_server::Kind::Attached(Attached::refuse(error));
-    // The queue is new and holds one message.
-    let _ = tx.try_send(FromServer { kind: Some(kind), push: 0 });
-    rx
 }

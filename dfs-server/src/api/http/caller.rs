@@ -2,7 +2,7 @@
 
 use super::Http;
 use super::response::{Answer, HttpError, json_of};
-use super::url::Query;
+use super::url::{NoQuery, Query};
 use crate::paths::User;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -47,8 +47,7 @@ impl Http {
 }
 
 /// Returns the caller's identity, and what the server offers to it.
-pub async fn describe(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn describe(State(http): State<Http>, _: NoQuery) -> Answer {
     let name = http.security.is_some().then(|| http.name.as_deref().unwrap_or("operator"));
     let user = http.paths.user_name(http.user.who.uid).await;
     Ok(json_of(&json!({

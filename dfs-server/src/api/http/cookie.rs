@@ -2,7 +2,7 @@
 
 use super::origin::Origin;
 use super::response::{Answer, HttpError};
-use super::url::Query;
+use super::url::NoQuery;
 use super::{Http, PublicUrl};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -39,8 +39,7 @@ pub fn redirect(http: &Http, token: &str) -> Response {
 }
 
 /// Moves the bearer token, which `auth::admit` has verified, into the cookie.
-pub async fn sign_in(State(http): State<Http>, query: Query, headers: HeaderMap) -> Answer {
-    query.only(&[])?;
+pub async fn sign_in(State(http): State<Http>, _: NoQuery, headers: HeaderMap) -> Answer {
     if http.security.is_none() {
         let text = "cannot sign in: authentication is disabled";
         return Err(FsError::new(Code::NotSupported, text).into());
@@ -52,8 +51,7 @@ pub async fn sign_in(State(http): State<Http>, query: Query, headers: HeaderMap)
 }
 
 /// Clears the cookie. The token stays valid.
-pub async fn sign_out(State(http): State<Http>, query: Query, headers: HeaderMap) -> Answer {
-    query.only(&[])?;
+pub async fn sign_out(State(http): State<Http>, _: NoQuery, headers: HeaderMap) -> Answer {
     let cookie = format!("; Max-Age=0; {}", attributes(&http, &headers));
     Ok(with_cookie(StatusCode::NO_CONTENT.into_response(), &cookie))
 }

@@ -4,7 +4,7 @@ use super::Http;
 use super::conditions::{Preconditions, etag};
 use super::document::document;
 use super::response::{Answer, HttpError, json_of, json_with};
-use super::url::{self, At, Query};
+use super::url::{self, At, NoQuery, Query};
 use crate::paths::{ANY_DIR_MODE, Filter, Step};
 use axum::body::Body;
 use axum::extract::State;
@@ -48,8 +48,7 @@ pub fn node_with(path: &[u8], mut fields: Value) -> Value {
 }
 
 /// Returns the attributes of a path.
-pub async fn stat(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn stat(State(http): State<Http>, At(place): At, _: NoQuery) -> Answer {
     let attr = http.paths.stat(&http.user, &place).await?;
     Ok(json_of(&node(&place.path(), Some(&attr))))
 }

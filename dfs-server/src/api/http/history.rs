@@ -4,7 +4,7 @@ use super::Http;
 use super::directories::{DOCUMENT_MAX, node, node_with};
 use super::document::document;
 use super::response::{Answer, HttpError, json_of};
-use super::url::{self, At, Query};
+use super::url::{self, At, NoQuery, Query};
 use crate::nameserver::old_paths::joined;
 use crate::paths::{Listed, RestoreSource, TrashedName, Version};
 use crate::storage::metadata::records::{self, Point};
@@ -26,8 +26,7 @@ fn time(nanos: i64) -> Option<String> {
 }
 
 /// Lists the versions of a file, oldest first.
-pub async fn versions(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn versions(State(http): State<Http>, At(place): At, _: NoQuery) -> Answer {
     let (found, path) = (Box::pin(http.paths.versions(&http.user, &place)).await?, place.path());
     let version = |Version { id, attr, source, .. }| {
         let mut value = node(&path, Some(&attr));
@@ -71,8 +70,7 @@ pub async fn purge(State(http): State<Http>, At(place): At, query: Query) -> Ans
 }
 
 /// Lists the snapshots of a path, of its ancestors, and the caller's own below it.
-pub async fn snapshots(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn snapshots(State(http): State<Http>, At(place): At, _: NoQuery) -> Answer {
     let (found, _) = Box::pin(http.paths.snapshots((&http.user, http.is_admin()), &place)).await?;
     Ok(json_of(&json!({ "snapshots": found.into_iter().map(snapshot).collect::<Value>() })))
 }
@@ -126,8 +124,7 @@ struct Restore {
 }
 
 /// Restores a path from a version, a snapshot or the trash. A disconnect does not stop it.
-pub async fn restore(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
+pub async fn restore(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
     let Restore { path, to, version, snapshot, trash, id } = document(body, DOCUMENT_MAX).await?;
     let entry = id.as_deref().map(entry_id).transpose()?;
     let source = match (version, snapshot, trash) {

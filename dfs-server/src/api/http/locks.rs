@@ -5,7 +5,7 @@ use super::Http;
 use super::caller;
 use super::guard::is_same_origin;
 use super::response::{Answer, HttpError, json_of};
-use super::url::Query;
+use super::url::{NoQuery, Query};
 use crate::paths::{Fetched, Place, TimedLock, User};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
@@ -87,8 +87,7 @@ pub async fn lock(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
 }
 
 /// Lists the holders of an inode's persistent lock.
-pub async fn holders(State(http): State<Http>, uri: Uri, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn holders(State(http): State<Http>, uri: Uri, _: NoQuery) -> Answer {
     let holders = http.paths.persistent_holders(&http.user, number(&uri)?).await?;
     let holder = |Holder { owner, write, count }| {
         json!({

@@ -3,7 +3,7 @@
 use super::Http;
 use super::document::document;
 use super::response::{Answer, HttpError, json_of, json_with};
-use super::url::Query;
+use super::url::NoQuery;
 use crate::auth::{self, Member, Security};
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -26,15 +26,13 @@ fn member(member: &Member) -> Value {
 }
 
 /// Lists members and pending invitations.
-pub async fn list(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn list(State(http): State<Http>, _: NoQuery) -> Answer {
     let members = auth::ask(http.security.as_ref(), |security| security.members().all()).await?;
     Ok(json_of(&members.iter().map(member).collect()))
 }
 
 /// Creates an invitation or a user's token, and returns it.
-pub async fn add(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
+pub async fn add(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
     let asked: Value = document(body, DOCUMENT_MAX).await?;
     let asked =
         asked.as_object().ok_or_else(|| HttpError::invalid("the body must be an object"))?;
@@ -79,8 +77,7 @@ pub async fn add(State(http): State<Http>, query: Query, body: Body) -> Answer {
 }
 
 /// Revokes a member's access.
-pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn revoke(State(http): State<Http>, Path(name): Path<String>, _: NoQuery) -> Answer {
     let by = http.audit_name();
     auth::ask(http.security.as_ref(), move |security| security.revoke(&by, &name)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

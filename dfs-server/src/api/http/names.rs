@@ -3,7 +3,7 @@
 use super::Http;
 use super::directories::below;
 use super::response::{Answer, json_text};
-use super::url::{self, At, Query};
+use super::url::{self, At, NoQuery};
 use crate::api::log_refusal;
 use crate::paths::{Filter, Place, Step};
 use axum::body::Body;
@@ -13,8 +13,7 @@ use dfs_core::{FsError, Ino, Result};
 use futures_util::stream::{self, StreamExt, unfold};
 
 /// Returns all files below a directory, or a single file, as a JSON object.
-pub async fn all(State(http): State<Http>, At(place): At, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn all(State(http): State<Http>, At(place): At, _: NoQuery) -> Answer {
     let attr = http.paths.stat(&http.user, &place).await?;
     if attr.kind != Kind::Directory {
         let line = line(&place.path(), attr.ino);

@@ -2,7 +2,7 @@
 
 use super::Http;
 use super::response::{Answer, json_of, json_text};
-use super::url::Query;
+use super::url::NoQuery;
 use crate::maintenance::health;
 use axum::Router;
 use axum::body::Body;
@@ -21,14 +21,12 @@ use std::convert::Infallible;
 use std::iter::once;
 
 /// Lists the sessions.
-pub async fn sessions(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn sessions(State(http): State<Http>, _: NoQuery) -> Answer {
     Ok(json_list(move |page| http.server.sessions.session_page(page), json::session))
 }
 
 /// Lists the leases and the number of their waiters.
-pub async fn leases(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn leases(State(http): State<Http>, _: NoQuery) -> Answer {
     let server = http.server.clone();
     let lease = move |info: &GrantInfo| {
         let client = server.description(SessionId(info.sid));
@@ -58,8 +56,7 @@ fn json_list<T>(
 }
 
 /// Returns the server's status.
-pub async fn status(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn status(State(http): State<Http>, _: NoQuery) -> Answer {
     let status = StatusRep { secured: http.security.is_some(), ..http.server.status()? };
     Ok(json_of(&json::status(&status, Some(http.server.sessions.session_list().len()))))
 }
@@ -86,8 +83,7 @@ fn prometheus(text: String) -> Response {
 }
 
 /// Runs the checks of `dfs health`. Only an administrator sees the paths of affected files.
-pub async fn health_checks(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn health_checks(State(http): State<Http>, _: NoQuery) -> Answer {
     let mut checks = Vec::new();
     // Otherwise there is no status, and the check `metadata` reports why.
     if http.server.store.check_available().is_ok() {

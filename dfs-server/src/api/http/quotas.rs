@@ -4,7 +4,7 @@ use super::Http;
 use super::directories::{below, node_with};
 use super::document::document;
 use super::response::{Answer, json_of};
-use super::url::{At, Query};
+use super::url::{At, NoQuery, Query};
 use crate::paths::{EntryUsage, ListedQuota};
 use axum::body::Body;
 use axum::extract::State;
@@ -34,8 +34,7 @@ pub async fn usage(State(http): State<Http>, At(place): At, query: Query) -> Ans
 }
 
 /// Lists all quotas for an administrator, and otherwise those that can apply to the caller.
-pub async fn list(State(http): State<Http>, query: Query) -> Answer {
-    query.only(&[])?;
+pub async fn list(State(http): State<Http>, _: NoQuery) -> Answer {
     let quotas = Box::pin(http.paths.quotas(&http.user, http.is_admin())).await?;
     Ok(json_of(&quotas.into_iter().map(quota).collect()))
 }
@@ -68,8 +67,7 @@ struct NewLimits {
 }
 
 /// Replaces the limits of a directory.
-pub async fn set(State(http): State<Http>, At(place): At, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
+pub async fn set(State(http): State<Http>, At(place): At, _: NoQuery, body: Body) -> Answer {
     let NewLimits { bytes, inodes } = document(body, DOCUMENT_MAX).await?;
     http.administer("set quotas")?;
     let account = Box::pin(http.paths.account(&http.user, &place)).await?;

@@ -1,5 +1,6 @@
 //! Accepts HTTP/1 connections, with TLS on non-loopback addresses.
 
+use crate::api::wait_stopped;
 use crate::auth::Acceptor;
 use axum::Router;
 use dfs_core::limits::HANDSHAKE_MAX;
@@ -94,12 +95,6 @@ pub async fn serve(
     }
     // All permits are free once all connections have closed.
     let _ = places.acquire_many(CONNECTIONS).await;
-}
-
-/// Waits until the server stops.
-pub(super) async fn wait_stopped(stopped: &mut watch::Receiver<bool>) {
-    // The sender lives until then.
-    let _ = stopped.wait_for(|stop| *stop).await;
 }
 
 async fn serve_connection(

@@ -66,6 +66,17 @@ impl<S: Sync> FromRequestParts<S> for Query {
     }
 }
 
+/// Rejects a request that has query parameters.
+pub struct NoQuery;
+
+impl<S: Sync> FromRequestParts<S> for NoQuery {
+    type Rejection = HttpError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Answer<NoQuery> {
+        Query::from_request_parts(parts, state).await?.only(&[]).map(|_| NoQuery)
+    }
+}
+
 impl Query {
     /// Rejects parameters that are not in `known`.
     pub fn only(self, known: &[&str]) -> Answer<Query> {

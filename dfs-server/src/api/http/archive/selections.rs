@@ -4,7 +4,7 @@
 use crate::api::http::Http;
 use crate::api::http::document::document;
 use crate::api::http::response::{Answer, HttpError, json_of};
-use crate::api::http::url::{self, Query};
+use crate::api::http::url::{self, NoQuery};
 use axum::body::Body;
 use axum::extract::State;
 use dfs_core::{Code, FsError, hex};
@@ -47,8 +47,7 @@ struct Selection {
 }
 
 /// Remembers a selection, and returns its ID. The download checks the permissions.
-pub async fn select(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
+pub async fn select(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
     let Selection { paths } = document(body, DOCUMENT_MAX).await?;
     let paths =
         paths.iter().map(|path| Ok(url::place(path)?.path())).collect::<Answer<Vec<_>>>()?;

@@ -7,7 +7,7 @@ use super::Http;
 use super::conditions::etag;
 use super::document::document;
 use super::response::{Answer, json_text};
-use super::url::{self, Query};
+use super::url::{self, NoQuery};
 use crate::nameserver::op::{Condition, Expected};
 use crate::paths::{Part, Parts, Piece, Place};
 use axum::body::{Body, HttpBody};
@@ -76,8 +76,7 @@ struct Reads {
 }
 
 /// Executes a transaction atomically.
-pub async fn run(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
+pub async fn run(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
     let len = body.size_hint().upper().unwrap_or(u64::MAX);
     let memory = len.saturating_mul(EXPANSION).min(DOCUMENT_MEMORY) as u32;
     let _permit = acquire(&http.transactions.documents, memory).await?;
