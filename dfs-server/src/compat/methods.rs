@@ -43,6 +43,8 @@ forward! { Paths:
         -> Result<()> = lock_persistent;
     async fn unstand(user: &User, ino: Ino) -> Result<()> = unlock_persistent;
     async fn standing(user: &User, ino: Ino) -> Result<Holders> = persistent_holders;
+    async fn remove_seen(user: &User, place: &Place, seen: ExpectedEntry)
+        -> Result<()> = remove_expected;
 }
 
 #[doc(hidden)]
@@ -52,10 +54,7 @@ impl Peer {
         crate::api::caller::authorize(self, server, caller)
     }
 
-    #[deprecated]
-    pub fn stranger(binding: Option<[u8; 32]>) -> Peer {
-        Peer::unauthenticated(binding)
-    }
+    dfs_core::renamed! { fn stranger(binding: Option<[u8; 32]>) -> Peer = unauthenticated; }
 }
 
 #[doc(hidden)]
@@ -68,9 +67,8 @@ impl FileStore {
         self.spawn_blocking(work).await
     }
 
-    #[deprecated]
-    pub async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
-        self.entries(names).await
+    dfs_core::renamed! {
+        async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> = entries;
     }
 }
 
@@ -92,14 +90,10 @@ impl WatchGuard {
 
 #[doc(hidden)]
 impl EphemeralSession {
-    #[deprecated]
-    pub fn enter(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Self> {
-        Self::open(server, who, name)
-    }
-
-    #[deprecated]
-    pub fn enter_as_is(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Self> {
-        Self::open_unsquashed(server, who, name)
+    dfs_core::renamed! {
+        fn enter(server: &Arc<NameServer>, who: Credentials, name: &str) -> Result<Self> = open;
+        fn enter_as_is(server: &Arc<NameServer>, who: Credentials, name: &str)
+            -> Result<Self> = open_unsquashed;
     }
 
     #[deprecated]
@@ -108,12 +102,5 @@ impl EphemeralSession {
         call: impl FnMut(Caller) -> Reply,
     ) -> Result<T> {
         self.retry(call).await
-    }
-}
-
-impl Paths {
-    dfs_core::renamed! {
-        async fn remove_seen(self: &Self, user: &User, place: &Place, seen: ExpectedEntry)
-            -> Result<()> = remove_expected;
     }
 }

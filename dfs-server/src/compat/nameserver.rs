@@ -131,14 +131,9 @@ impl NameServer {
         self.snapshot(read).await
     }
 
-    #[deprecated]
-    pub fn keep_time(self: Arc<Self>) -> impl Future<Output = ()> + Send {
-        self.run_timers()
-    }
-
-    #[deprecated]
-    pub fn keep_compact(self: Arc<Self>) -> impl Future<Output = ()> + Send {
-        self.run_compaction()
+    dfs_core::renamed! {
+        fn keep_time(self: Arc<Self>) -> impl Future<Output = ()> + Send = run_timers;
+        fn keep_compact(self: Arc<Self>) -> impl Future<Output = ()> + Send = run_compaction;
     }
 
     #[deprecated]

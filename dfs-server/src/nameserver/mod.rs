@@ -19,6 +19,15 @@
 //! A change is committed only after other clients have invalidated what it affects. Session state
 //! is journaled in the order in which it was decided.
 
+/// Defines `new` for a component, from the components that it calls. Its own fields follow a `;`.
+macro_rules! constructor {
+    ($($part:ident: $kind:ty),+ $(,)? $(; $($field:ident = $value:expr),+)?) => {
+        pub(in crate::nameserver) fn new($($part: &Arc<$kind>),+) -> Self {
+            Self { $($part: $part.clone(),)+ $($($field: $value),+)? }
+        }
+    };
+}
+
 pub mod catalog;
 pub(crate) mod coherence;
 pub mod committer;
@@ -261,17 +270,8 @@ impl NameServer {
         }
     }
 
-    /// The time on the server's monotonic clock.
-    pub(crate) fn boot_time(&self) -> dfs_core::BootTime {
-        self.state.clock.now()
-    }
-
     /// Whether a session has returned from a lapse at or after `since`.
-    pub(crate) fn has_lapsed_since(
-        &self,
-        sid: dfs_core::SessionId,
-        since: dfs_core::BootTime,
-    ) -> bool {
+    pub(crate) fn has_lapsed_since(&self, sid: SessionId, since: BootTime) -> bool {
         self.state.inspect().absences.has_returned_since(sid, since)
     }
 

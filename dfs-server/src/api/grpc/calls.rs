@@ -239,7 +239,7 @@ impl Calls for Services {
             in_turn: BTreeMap::new(),
             held: 0,
             last_refused: 0,
-            opened_at: self.server.boot_time(),
+            opened_at: self.server.clock.now(),
             stopped: async move { wait_stopped(&mut stopped).await }.boxed(),
         }))))
     }

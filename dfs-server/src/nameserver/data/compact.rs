@@ -122,16 +122,7 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        uploads: &Arc<UploadManager>,
-    ) -> Compactor {
-        Compactor {
-            state: state.clone(),
-            uploads: uploads.clone(),
-            notes: WrittenStripes::default(),
-        }
-    }
+    constructor!(state: State, uploads: UploadManager; notes = WrittenStripes::default());
 
     /// Compacts what was noted until the compactor is dropped.
     pub async fn run_compaction(self: Arc<Self>) {

@@ -66,19 +66,7 @@ pub struct FileReader {
 }
 
 impl FileReader {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        coherence: &Arc<Coherence>,
-        access: &Arc<Access>,
-        leases: &Arc<Leases>,
-    ) -> FileReader {
-        FileReader {
-            state: state.clone(),
-            coherence: coherence.clone(),
-            access: access.clone(),
-            leases: leases.clone(),
-        }
-    }
+    constructor!(state: State, coherence: Coherence, access: Access, leases: Leases);
 
     /// Holds the objects of a version that is about to be read, even if the version is replaced.
     /// Objects that were already collected are not restored.

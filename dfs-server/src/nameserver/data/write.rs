@@ -127,24 +127,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        reader: &Arc<Reader>,
-        mutator: &Arc<Mutator>,
-        leases: &Arc<Leases>,
-        persistent_locks: &Arc<PersistentLocks>,
-        uploads: &Arc<UploadManager>,
-        compactor: &Arc<Compactor>,
-    ) -> Writer {
-        Writer {
-            state: state.clone(),
-            reader: reader.clone(),
-            mutator: mutator.clone(),
-            leases: leases.clone(),
-            persistent_locks: persistent_locks.clone(),
-            uploads: uploads.clone(),
-            compactor: compactor.clone(),
-        }
+    constructor! {
+        state: State,
+        reader: Reader,
+        mutator: Mutator,
+        leases: Leases,
+        persistent_locks: PersistentLocks,
+        uploads: UploadManager,
+        compactor: Compactor,
     }
 
     /// Acquires the write lease, after its holder has committed its writes. Errors: `AccessDenied`;

@@ -32,20 +32,12 @@ pub struct Leases {
 }
 
 impl Leases {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        coherence: &Arc<Coherence>,
-        access: &Arc<Access>,
-        lock_check: &Arc<LockCheck>,
-        slots: &Arc<LockSlots>,
-    ) -> Leases {
-        Leases {
-            state: state.clone(),
-            coherence: coherence.clone(),
-            access: access.clone(),
-            lock_check: lock_check.clone(),
-            slots: slots.clone(),
-        }
+    constructor! {
+        state: State,
+        coherence: Coherence,
+        access: Access,
+        lock_check: LockCheck,
+        slots: LockSlots,
     }
 
     /// Acquires a grant, waiting in the queue; dropping the future cancels the request. A writer

@@ -44,9 +44,7 @@ pub struct LockList {
 }
 
 impl LockList {
-    pub(in crate::nameserver) fn new(state: &Arc<State>, lock_check: &Arc<LockCheck>) -> LockList {
-        LockList { state: state.clone(), lock_check: lock_check.clone() }
-    }
+    constructor!(state: State, lock_check: LockCheck);
 
     /// A page of the locks, sorted by inode. All locks of an inode are on the same page.
     pub async fn list_locks(

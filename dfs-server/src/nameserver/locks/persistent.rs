@@ -40,22 +40,13 @@ pub struct PersistentLocks {
 }
 
 impl PersistentLocks {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        access: &Arc<Access>,
-        lock_check: &Arc<LockCheck>,
-        mutator: &Arc<Mutator>,
-        slots: &Arc<LockSlots>,
-        leases: &Arc<Leases>,
-    ) -> PersistentLocks {
-        PersistentLocks {
-            state: state.clone(),
-            access: access.clone(),
-            lock_check: lock_check.clone(),
-            mutator: mutator.clone(),
-            slots: slots.clone(),
-            leases: leases.clone(),
-        }
+    constructor! {
+        state: State,
+        access: Access,
+        lock_check: LockCheck,
+        mutator: Mutator,
+        slots: LockSlots,
+        leases: Leases,
     }
 
     /// Takes a persistent lock, reentrantly for the same owner. Waits at most `wait` for writers

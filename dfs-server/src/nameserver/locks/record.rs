@@ -33,9 +33,7 @@ pub struct RecordLocks {
 }
 
 impl RecordLocks {
-    pub(in crate::nameserver) fn new(state: &Arc<State>, access: &Arc<Access>) -> RecordLocks {
-        RecordLocks { state: state.clone(), access: access.clone() }
-    }
+    constructor!(state: State, access: Access);
 
     /// Takes a lock, queueing if `wait` is set. Dropping the future cancels the request.
     ///

@@ -48,19 +48,12 @@ pub struct Mutator {
 }
 
 impl Mutator {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        coherence: &Arc<Coherence>,
-        access: &Arc<Access>,
-        lock_check: &Arc<LockCheck>,
-    ) -> Mutator {
-        Mutator {
-            state: state.clone(),
-            coherence: coherence.clone(),
-            access: access.clone(),
-            lock_check: lock_check.clone(),
-            roomy: AtomicBool::new(false),
-        }
+    constructor! {
+        state: State,
+        coherence: Coherence,
+        access: Access,
+        lock_check: LockCheck;
+        roomy = AtomicBool::new(false)
     }
 
     /// Executes a mutation exactly once.

@@ -29,13 +29,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        coherence: &Arc<Coherence>,
-        access: &Arc<Access>,
-    ) -> Reader {
-        Reader { state: state.clone(), coherence: coherence.clone(), access: access.clone() }
-    }
+    constructor!(state: State, coherence: Coherence, access: Access);
 
     /// Repeats a read of `ino`, recalling delegations, until no other client's delegation applies.
     async fn undelegated<T>(

@@ -81,9 +81,7 @@ pub(super) fn shared(
 }
 
 impl Op for CloneRange {
-    fn verb(&self) -> &'static str {
-        "clone"
-    }
+    constants!(verb = "clone");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.dst).attr_shared(self.src).done())

@@ -159,9 +159,7 @@ pub(super) fn near(time: Timestamp, now: Timestamp) -> Timestamp {
 }
 
 impl Op for Commit {
-    fn verb(&self) -> &'static str {
-        "commit"
-    }
+    constants!(verb = "commit");
 
     fn flush(&self) -> Flush {
         if self.later { Flush::AsSet } else { Flush::Always }

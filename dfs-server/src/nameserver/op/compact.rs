@@ -40,17 +40,7 @@ impl Compact {
 }
 
 impl Op for Compact {
-    fn verb(&self) -> &'static str {
-        "compact"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
-
-    fn quota_rule(&self) -> Enforcement {
-        Enforcement::Exempt
-    }
+    constants!(verb = "compact", grows = false, quota_rule = Enforcement::Exempt);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())

@@ -45,9 +45,7 @@ impl CopyFile {
 }
 
 impl Op for CopyFile {
-    fn verb(&self) -> &'static str {
-        "copy"
-    }
+    constants!(verb = "copy");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         let touched = match &self.to {

@@ -25,9 +25,7 @@ pub struct Create {
 }
 
 impl Op for Create {
-    fn verb(&self) -> &'static str {
-        "create"
-    }
+    constants!(verb = "create");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_name(self.dir, &self.name).done())

@@ -16,17 +16,7 @@ pub struct FreeOrphan {
 }
 
 impl Op for FreeOrphan {
-    fn verb(&self) -> &'static str {
-        "free_orphan"
-    }
-
-    fn flush(&self) -> Flush {
-        Flush::Later
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "free_orphan", flush = Flush::Later, grows = false);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::default().removed_dir(self.ino).done())

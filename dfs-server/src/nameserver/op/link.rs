@@ -25,9 +25,7 @@ pub struct Link {
 }
 
 impl Op for Link {
-    fn verb(&self) -> &'static str {
-        "link"
-    }
+    constants!(verb = "link");
 
     fn acknowledged_at(&self) -> Option<Timestamp> {
         self.at

@@ -46,16 +46,10 @@ impl MakeFile {
 }
 
 impl Op for MakeFile {
-    fn verb(&self) -> &'static str {
-        "make"
-    }
+    constants!(verb = "make", quota_rule = Enforcement::Acknowledged(1));
 
     fn flush(&self) -> Flush {
         if self.commit.attrs_only { Flush::AsSet } else { self.commit.flush() }
-    }
-
-    fn quota_rule(&self) -> Enforcement {
-        Enforcement::Acknowledged(1)
     }
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {

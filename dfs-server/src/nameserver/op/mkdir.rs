@@ -26,9 +26,7 @@ pub struct Mkdir {
 }
 
 impl Op for Mkdir {
-    fn verb(&self) -> &'static str {
-        "mkdir"
-    }
+    constants!(verb = "mkdir");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_name(self.dir, &self.name).done())

@@ -38,9 +38,7 @@ impl Mknod {
 }
 
 impl Op for Mknod {
-    fn verb(&self) -> &'static str {
-        "mknod"
-    }
+    constants!(verb = "mknod");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_name(self.dir, &self.name).done())

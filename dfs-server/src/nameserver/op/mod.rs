@@ -4,6 +4,20 @@
 //! the intents, runs `check`, invalidates the items that `check` returns, and runs `effect` in the
 //! next batch (PROTOCOL 3.2). Nothing here waits, locks or sends.
 
+/// Implements those methods of [`Op`] whose result is the same for every value of the type.
+macro_rules! constants {
+    ($($method:ident = $value:expr),+) => { $(constants!($method: $value);)+ };
+    (verb: $value:expr) => { constants!(verb -> &'static str, $value); };
+    (flush: $value:expr) => { constants!(flush -> Flush, $value); };
+    (grows: $value:expr) => { constants!(grows -> bool, $value); };
+    (quota_rule: $value:expr) => { constants!(quota_rule -> Enforcement, $value); };
+    ($method:ident -> $result:ty, $value:expr) => {
+        fn $method(&self) -> $result {
+            $value
+        }
+    };
+}
+
 mod attributes;
 mod clone;
 mod commit;

@@ -101,17 +101,7 @@ pub struct BreakLocks {
 }
 
 impl Op for BreakLocks {
-    fn verb(&self) -> &'static str {
-        "break_locks"
-    }
-
-    fn flush(&self) -> Flush {
-        Flush::Always
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "break_locks", flush = Flush::Always, grows = false);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())

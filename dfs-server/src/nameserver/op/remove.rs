@@ -21,13 +21,7 @@ pub struct Unlink {
 }
 
 impl Op for Unlink {
-    fn verb(&self) -> &'static str {
-        "unlink"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "unlink", grows = false);
 
     fn acknowledged_at(&self) -> Option<Timestamp> {
         self.at
@@ -68,13 +62,7 @@ pub struct Rmdir {
 }
 
 impl Op for Rmdir {
-    fn verb(&self) -> &'static str {
-        "rmdir"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "rmdir", grows = false);
 
     fn acknowledged_at(&self) -> Option<Timestamp> {
         self.at

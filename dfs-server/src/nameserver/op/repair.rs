@@ -73,17 +73,7 @@ fn corrected(now: u64, said: u64, found: u64) -> u64 {
 }
 
 impl Op for Repair {
-    fn verb(&self) -> &'static str {
-        "repair"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
-
-    fn quota_rule(&self) -> Enforcement {
-        Enforcement::Exempt
-    }
+    constants!(verb = "repair", grows = false, quota_rule = Enforcement::Exempt);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         let intents = match &self.damage {

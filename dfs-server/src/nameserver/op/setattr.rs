@@ -25,13 +25,7 @@ pub struct SetAttributes {
 }
 
 impl Op for SetAttributes {
-    fn verb(&self) -> &'static str {
-        "setattr"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "setattr", grows = false);
 
     fn sets_owner(&self) -> bool {
         self.set.uid.is_some() || self.set.gid.is_some()

@@ -66,9 +66,7 @@ impl SetXattr {
 }
 
 impl Op for SetXattr {
-    fn verb(&self) -> &'static str {
-        "setxattr"
-    }
+    constants!(verb = "setxattr");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())
@@ -105,13 +103,7 @@ pub struct RemoveXattr {
 }
 
 impl Op for RemoveXattr {
-    fn verb(&self) -> &'static str {
-        "removexattr"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "removexattr", grows = false);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())

@@ -25,9 +25,7 @@ pub struct Symlink {
 }
 
 impl Op for Symlink {
-    fn verb(&self) -> &'static str {
-        "symlink"
-    }
+    constants!(verb = "symlink");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_name(self.dir, &self.name).done())

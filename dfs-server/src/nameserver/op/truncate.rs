@@ -41,13 +41,7 @@ impl Truncate {
 }
 
 impl Op for Truncate {
-    fn verb(&self) -> &'static str {
-        "truncate"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "truncate", grows = false);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())

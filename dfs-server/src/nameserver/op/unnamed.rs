@@ -21,9 +21,7 @@ pub struct CreateUnnamed {
 }
 
 impl Op for CreateUnnamed {
-    fn verb(&self) -> &'static str {
-        "create"
-    }
+    constants!(verb = "create");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::default().attr_shared(self.dir).done())

@@ -73,9 +73,7 @@ impl Write {
 }
 
 impl Op for Write {
-    fn verb(&self) -> &'static str {
-        "write"
-    }
+    constants!(verb = "write");
 
     fn flush(&self) -> Flush {
         // Released clients send no `Flush` for an fsync(2) unless the server is relaxed.
@@ -98,9 +96,7 @@ impl Op for Write {
 }
 
 impl Op for WriteExtents {
-    fn verb(&self) -> &'static str {
-        "write"
-    }
+    constants!(verb = "write");
 
     fn flush(&self) -> Flush {
         if self.durable { Flush::Always } else { Flush::Later }

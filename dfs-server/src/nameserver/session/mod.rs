@@ -30,9 +30,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    pub(in crate::nameserver) fn new(state: &Arc<State>, access: &Arc<Access>) -> Sessions {
-        Sessions { state: state.clone(), access: access.clone() }
-    }
+    constructor!(state: State, access: Access);
 
     /// All sessions, by number.
     pub fn session_list(&self) -> Vec<v1::SessionInfo> {

@@ -59,9 +59,7 @@ impl Rename {
 }
 
 impl Op for Rename {
-    fn verb(&self) -> &'static str {
-        "rename"
-    }
+    constants!(verb = "rename");
 
     fn grows(&self) -> bool {
         self.whiteout

@@ -148,13 +148,7 @@ fn execute(
 }
 
 impl Op for Transaction {
-    fn verb(&self) -> &'static str {
-        "transaction"
-    }
-
-    fn flush(&self) -> Flush {
-        Flush::Always
-    }
+    constants!(verb = "transaction", flush = Flush::Always);
 
     fn is_large(&self) -> bool {
         self.conditions.len() + self.changes.len() > SMALL_PARTS_MAX
