@@ -32,8 +32,7 @@ use crate::auth::{
 };
 use crate::clock::SystemClock;
 use crate::gc::Collector;
-use crate::maintenance::import;
-use crate::maintenance::moving;
+use crate::maintenance::{import, moving};
 use crate::metrics::Metrics;
 use crate::nameserver::{NameServer, Settings};
 use crate::storage::datadir::DataDir;

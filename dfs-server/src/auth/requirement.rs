@@ -59,8 +59,5 @@ pub(crate) fn record_in_directory(data: &DataDir) -> Result<()> {
     let is_current = store.inodes()? == 0 || is_recorded(&store)?;
     store.finish()?;
     drop(store);
-    match is_current {
-        true => Ok(()),
-        false => offline::mark_directory(data, AUTHENTICATION_REQUIRED, true),
-    }
+    if is_current { Ok(()) } else { offline::mark_directory(data, AUTHENTICATION_REQUIRED, true) }
 }

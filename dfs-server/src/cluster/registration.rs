@@ -137,10 +137,7 @@ impl Registration {
                 .any(|holds| holds.count.is_some() || holds.usage == Usage::UploadEnded)
                 || holds.iter().all(|holds| holds.usage == Usage::Held);
         }
-        match self.is_member {
-            true => self.enter_replicas().await,
-            false => Ok(()),
-        }
+        if self.is_member { self.enter_replicas().await } else { Ok(()) }
     }
 
     async fn enter_replicas(&mut self) -> Result<()> {

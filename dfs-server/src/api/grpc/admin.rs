@@ -1,8 +1,7 @@
 //! The `Admin` service: monitoring and administration.
 
-use super::Answer;
 use super::paths::place_from;
-use super::{NOBODY, Services};
+use super::{Answer, NOBODY, Services};
 use crate::nameserver::locks::list::LockTypes;
 use crate::paths::Place;
 use dfs_core::limits::MESSAGE_MAX;

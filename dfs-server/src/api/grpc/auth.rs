@@ -1,7 +1,6 @@
 //! The `Auth` service: certificates, invitations and membership.
 
-use super::Answer;
-use super::{NOBODY, Services};
+use super::{Answer, NOBODY, Services};
 use crate::auth::{self, IssuedCertificate, Member, Security, timestamp};
 use crate::coordination::Key;
 use dfs_core::source::ZOOKEEPER;

@@ -1,7 +1,6 @@
 //! The `Care` service: checks, backups and garbage collection.
 
-use super::Answer;
-use super::{NOBODY, Services, log_refusal};
+use super::{Answer, NOBODY, Services, log_refusal};
 use crate::cluster::Cluster;
 use crate::gc;
 use crate::maintenance::backup::Backup;
@@ -166,10 +165,7 @@ impl Services {
         if repair && read_only {
             return Err(FsError::new(Code::ReadOnly, "this client is read-only"));
         }
-        let _alone = match repair {
-            true => Some(self.repairing.lock().await),
-            false => None,
-        };
+        let _alone = if repair { Some(self.repairing.lock().await) } else { None };
         let options = Options { data, repair, repair_replicas: repair || data && !read_only, rate };
         let mut check = Check::begin(&self.server, self.storage().await, options).await?;
         loop {

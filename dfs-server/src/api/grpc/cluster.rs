@@ -1,7 +1,6 @@
 //! The `NameServer` service: reports from file stores, and replica lookup for clients.
 
-use super::Answer;
-use super::{ClusterState, NOBODY, Services};
+use super::{Answer, ClusterState, NOBODY, Services};
 use crate::storeserver::names::Name;
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;

@@ -72,10 +72,7 @@ pub async fn list(State(http): State<Http>, At(place): At, query: Query) -> Answ
 
 /// Joins a directory's path and a path relative to it.
 pub fn below(above: &[u8], path: &[u8]) -> Vec<u8> {
-    match above.is_empty() {
-        true => path.to_vec(),
-        false => [above, path].join(&b'/'),
-    }
+    if above.is_empty() { path.to_vec() } else { [above, path].join(&b'/') }
 }
 
 /// Encodes a listing cursor with URL-safe characters.

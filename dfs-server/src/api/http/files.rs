@@ -1,10 +1,9 @@
 //! Handlers that read, write and remove files.
 
-use super::Http;
 use super::conditions::{Preconditions, Validators, Verdict, part};
 use super::response::{Answer, HttpError};
 use super::url::{At, Query};
-use super::{auth, locks, sessions};
+use super::{Http, auth, locks, sessions};
 use crate::api::log_refusal;
 use crate::nameserver::session::traffic::Counts;
 use crate::paths::{self, ANY_FILE_MODE, Fetched, Piece, Place, StoreOptions, TargetCheck};

@@ -1,11 +1,10 @@
 //! Locks that outlive a request: timed locks from a fetch for writing, and persistent locks by
 //! inode number.
 
-use super::Http;
-use super::caller;
 use super::guard::is_same_origin;
 use super::response::{Answer, HttpError, json_of};
 use super::url::{NoQuery, Query};
+use super::{Http, caller};
 use crate::paths::{Fetched, Place, TimedLock, User};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};

@@ -15,10 +15,7 @@ pub enum Origin {
 impl Origin {
     /// The origin of a server that listens on `address`.
     pub fn of(address: SocketAddr) -> Origin {
-        match address.ip().is_loopback() {
-            true => Origin::Here(address.port()),
-            false => Origin::Encrypted,
-        }
+        if address.ip().is_loopback() { Origin::Here(address.port()) } else { Origin::Encrypted }
     }
 
     /// The URL scheme.

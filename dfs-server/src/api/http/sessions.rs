@@ -1,12 +1,11 @@
 //! Change notifications as server-sent events, and the files that named clients have fetched.
 
-use super::Http;
-use super::auth;
 use super::caller::{self, client_name};
 use super::conditions::etag;
 use super::directories::{below, node};
 use super::response::{Answer, HttpError};
 use super::url::{At, Query};
+use super::{Http, auth};
 use crate::api::wait_stopped;
 use crate::paths::{Callback, FetchedVersions, Place, User, WatchEvent};
 use axum::body::Body;

@@ -1,8 +1,7 @@
 //! The parts of a name server process that exist only when its metadata is in PostgreSQL.
 
-use super::election;
 use super::fitness::Fitness;
-use super::{DRAIN, extend_start};
+use super::{DRAIN, election, extend_start};
 use crate::app::cli::Options;
 use crate::auth::requirement;
 use crate::coordination::Oracle;

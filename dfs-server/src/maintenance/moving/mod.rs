@@ -113,10 +113,7 @@ fn no_file_system(data: &Path) -> FsError {
 }
 
 fn open_existing(data: &Path) -> Result<DataDir> {
-    match data.join(datadir::META).exists() {
-        true => DataDir::open(data),
-        false => Err(no_file_system(data)),
-    }
+    if data.join(datadir::META).exists() { DataDir::open(data) } else { Err(no_file_system(data)) }
 }
 
 /// Empties a directory that holds nothing but what an interrupted [`from_database`] leaves.

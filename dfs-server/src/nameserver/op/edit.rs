@@ -7,9 +7,8 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::{Dentry, Inode};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::name::Name;
-use dfs_core::new_inode;
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, FsError, Ino, Result, new_inode};
 
 impl Txn<'_> {
     /// Sets the transaction's time to the client's, if given, clamped near the server's clock.

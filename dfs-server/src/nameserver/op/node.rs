@@ -6,9 +6,8 @@ use crate::storage::metadata::Inode;
 use dfs_core::attr::{Attr, Kind, NewMode};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::name::Name;
-use dfs_core::new_inode;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Result};
+use dfs_core::{Ino, Result, new_inode};
 
 /// The root directory of a new file system.
 pub fn root(root: RootDir, now: Timestamp) -> Inode {

@@ -97,8 +97,5 @@ pub(super) fn set(
 
 /// Rejects a malformed ACL. Fails as [`Acl::decode`].
 pub(super) fn check_value(name: &[u8], value: &[u8]) -> Result<()> {
-    match is_acl(name) {
-        true => Acl::decode(value).map(drop),
-        false => Ok(()),
-    }
+    if is_acl(name) { Acl::decode(value).map(drop) } else { Ok(()) }
 }

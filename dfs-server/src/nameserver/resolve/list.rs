@@ -1,7 +1,6 @@
 //! Pages of a directory listing (PROTOCOL 3.5).
 
-use super::Context;
-use super::{demand, permits};
+use super::{Context, demand, permits};
 use crate::storage::metadata::{Dentry, Read};
 use dfs_core::access::{EXEC, READ};
 use dfs_core::attr::{Attr, Kind};

@@ -141,9 +141,10 @@ impl Timeline {
                     || !tables.schedules.is_empty()
                     || tables.totals.trash != 0
             };
-            match has_timers {
-                true => drop(timeout(IDLE, changed).await),
-                false => changed.await,
+            if has_timers {
+                drop(timeout(IDLE, changed).await)
+            } else {
+                changed.await
             }
             sleep(PAUSE).await;
             counting.try_join_next();

@@ -224,10 +224,8 @@ impl<'a> Plan<'a> {
     }
 
     fn needs_rows(&self, point: &Point) -> bool {
-        let is_spared = match self.purged.is_empty() {
-            true => point.snapshot.is_some(),
-            false => is_named(point),
-        };
+        let is_spared =
+            if self.purged.is_empty() { point.snapshot.is_some() } else { is_named(point) };
         point.is_retained() && (is_spared || !self.spares_only_snapshots)
     }
 
