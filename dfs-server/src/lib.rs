@@ -19,6 +19,22 @@
 //! | [`api`] | gRPC and HTTP |
 //! | [`app`] | arguments, startup, listeners and shutdown |
 
+/// Returns an `FsError` with this `Code` and a formatted message.
+macro_rules! fail {
+    ($code:ident, $($text:tt)+) => {
+        return Err(dfs_core::FsError::new(dfs_core::Code::$code, format!($($text)+)))
+    };
+}
+
+/// Like `fail!`, unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $($error:tt)+) => {
+        if !$condition {
+            fail!($($error)+);
+        }
+    };
+}
+
 pub mod api;
 pub mod app;
 pub mod auth;

@@ -122,7 +122,7 @@ pub async fn receive<T>(link: &Link, data: impl Future<Output = T>) -> Result<T>
             return Ok(data);
         }
         if !Reservation::current().is_some_and(|reservation| reservation.was_delayed()) {
-            return Err(FsError::new(Code::Unavailable, "the sender has stalled"));
+            fail!(Unavailable, "the sender has stalled");
         }
     }
 }

@@ -4,8 +4,8 @@ use super::authority::{self, CertificateAuthority};
 use super::{Members, channel, failover};
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
+use dfs_core::Result;
 use dfs_core::source::ZOOKEEPER;
-use dfs_core::{Code, FsError, Result};
 use dfs_proto::call::answer;
 use dfs_proto::v1::{CertificateRep, JoinReq};
 use dfs_tls::{Connector, Identity, IdentityDir, Invitation, Key, Pin, SERVER_NAME, digest};
@@ -74,9 +74,7 @@ pub(crate) fn join(data: &Path, invitation: &Invitation) -> Result<(Joined, Stri
     let data = DataDir::open(data)?;
     let (directory, place) = (data.security(), IdentityDir::new(data.security()));
     if directory.join(authority::KEY).exists() {
-        let text =
-            format!("{} belongs to a name server: use another directory", data.path().display());
-        return Err(FsError::new(Code::Exists, text));
+        fail!(Exists, "{} belongs to a name server: use another directory", data.path().display());
     }
     let key = place.key()?;
     let reply = runtime.block_on(Box::pin(redeem(invitation, &key)))?;

@@ -74,9 +74,7 @@ impl Access {
 
     fn without_leader(self, data: &Path, failure: Option<FsError>) -> Result<Access> {
         let cause = failure.map_or("no name server leads".into(), |error| error.message);
-        if datadir::is_in_use(data) {
-            return Err(FsError::new(Code::Unavailable, format!("{cause}; nothing was changed")));
-        }
+        require!(!datadir::is_in_use(data), Unavailable, "{cause}; nothing was changed");
         eprintln!(
             "dfs-server: warning: {cause}; this uses the copy of the member list in {}, and a \
              change takes effect when that name server starts",

@@ -128,8 +128,7 @@ pub(super) fn make_home(directory: &Path, path: &str, user: &Credentials) -> Res
                 return Ok(());
             }
             Some(_) => {
-                let text = "it exists and is not a directory of that user; see `dfs chown`";
-                return Err(FsError::new(Code::Exists, text));
+                fail!(Exists, "it exists and is not a directory of that user; see `dfs chown`");
             }
             None => {}
         }

@@ -347,7 +347,7 @@ impl Peer {
         }
         let is_admins = FOR_ADMINS.iter().any(|service| path.starts_with(service));
         if self.reach.read_only && CHANGES.contains(&path) {
-            return Err(FsError::new(Code::ReadOnly, "this client is read-only"));
+            fail!(ReadOnly, "this client is read-only");
         }
         match is_admins && !FOR_ALL.contains(&path) && !self.is_admin() {
             true => {
@@ -362,8 +362,7 @@ impl Peer {
     pub fn may_establish(&self, sessions: &impl SessionOwners) -> Result<()> {
         self.is_known()?;
         if self.tag.is_some_and(|tag| sessions.count_of(&tag) >= SESSIONS_PER_MEMBER) {
-            let text = format!("{} has {SESSIONS_PER_MEMBER} sessions already", self.name());
-            return Err(FsError::new(Code::Busy, text));
+            fail!(Busy, "{} has {SESSIONS_PER_MEMBER} sessions already", self.name());
         }
         Ok(())
     }

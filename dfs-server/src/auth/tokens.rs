@@ -4,7 +4,7 @@
 
 use super::{Members, check, now, random};
 use crate::storage::datadir;
-use dfs_core::{Code, FsError, Result, hex};
+use dfs_core::{Result, hex};
 use dfs_proto::v1::Rights;
 use dfs_tls::{Pin, digest};
 use std::path::Path;
@@ -19,8 +19,7 @@ pub fn of_operator(directory: &Path) -> Result<String> {
     if let Ok(file) = std::fs::read(&path) {
         let text = dfs_core::text::normalize_lossy(&file);
         if text.trim().lines().count() != 1 {
-            let text = format!("{} must hold one token on one line", path.display());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "{} must hold one token on one line", path.display());
         }
         return Ok(text.trim().to_owned());
     }

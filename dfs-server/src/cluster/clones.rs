@@ -43,8 +43,7 @@ impl Claims {
                     return Err(FsError::new(Code::Exists, text));
                 }
                 None if client.replicas.registry().is_registered(&other) => {
-                    let text = format!("waiting until the file store {other} replies or times out");
-                    return Err(FsError::new(Code::Busy, text));
+                    fail!(Busy, "waiting until the file store {other} replies or times out");
                 }
                 _ => {}
             }

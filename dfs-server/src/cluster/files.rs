@@ -7,7 +7,7 @@ use crate::storeserver::names::object_of;
 use dfs_core::attr::Kind;
 use dfs_core::extent::Source;
 use dfs_core::stores::key_of;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, Result};
 use dfs_proto::convert::extent_to;
 use dfs_proto::v1;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ impl Cluster {
         let (path, place) = place_of(path)?;
         match self.namer.paths.stat(&server_user(), &place).await {
             Ok(found) if found.kind == Kind::Directory => {
-                return Err(FsError::new(Code::IsDirectory, format!("{path} is a directory")));
+                fail!(IsDirectory, "{path} is a directory");
             }
             Ok(_) => {}
             Err(error) if error.code == Code::NotFound => {}
@@ -45,9 +45,7 @@ impl Cluster {
     pub async fn do_delete(self: &Arc<Self>, path: &str) -> Result<()> {
         let (path, place) = place_of(path)?;
         let found = self.namer.paths.stat(&server_user(), &place).await?;
-        if found.kind == Kind::Directory {
-            return Err(FsError::new(Code::IsDirectory, format!("{path} is a directory")));
-        }
+        require!(found.kind != Kind::Directory, IsDirectory, "{path} is a directory");
         let holders = self.stores_for(&path, &place).await?;
         self.namer.paths.remove(&server_user(), &place, false).await?;
         let version = self.next_version().await?;

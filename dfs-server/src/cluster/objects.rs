@@ -184,9 +184,6 @@ async fn read_from(peers: &Peers, store: &str, name: &str, part: Option<Range>) 
     let interrupted = || FsError::new(Code::Unavailable, format!("{store} stopped sending {name}"));
     let whole = reading.header.ok_or_else(interrupted)?.len;
     let wanted = part.unwrap_or(Range::new(0, whole));
-    if wanted.end > whole {
-        let text = format!("{len} bytes at {off} of object {name} of {whole}");
-        return Err(FsError::new(Code::Invalid, text));
-    }
+    require!(wanted.end <= whole, Invalid, "{len} bytes at {off} of object {name} of {whole}");
     (bytes.len() as u64 == wanted.len()).then_some(bytes).ok_or_else(interrupted)
 }

@@ -86,8 +86,7 @@ async fn fill(target: &Target, peers: Peers, request: &Request) -> Result<(u64, 
         output.add(&rows)?;
     }
     let Some(output) = output else {
-        let text = format!("the file stores hold no readable metadata{}", listed(&problems));
-        return Err(FsError::new(Code::NotFound, text));
+        fail!(NotFound, "the file stores hold no readable metadata{}", listed(&problems));
     };
     for group in parents.difference(&recovered) {
         problems.push(format!("{} include directories but have no record", inodes_of(*group)));

@@ -67,8 +67,7 @@ impl Cluster {
         if known.is_some_and(|known| known != info.instance)
             && self.client.is_same_process(store).await
         {
-            let text = format!("another running file store announces {store}; check --advertise");
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "another running file store announces {store}; check --advertise");
         }
         Box::pin(self.claims.claim(&self.client, &info, store_id)).await?;
         let progress = Progress(self.clone(), store.clone());

@@ -7,8 +7,8 @@
 use super::Replicas;
 use crate::clock::Clock;
 use crate::coordination::Key;
+use dfs_core::Result;
 use dfs_core::stores::{MAINTENANCE_MAX, Maintenance};
-use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::MaintenanceWindow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl StoreLists {
         let _alone = self.written.lock().await;
         let mut draining = self.replicas.registry().draining.clone();
         if !draining.remove(store) && !self.knows(store) {
-            return Err(FsError::new(Code::NotFound, format!("there is no file store {store}")));
+            fail!(NotFound, "there is no file store {store}");
         }
         draining.extend((!undo).then(|| store.to_owned()));
         self.replicas.oracle.set_stores(Key::Draining, &draining).await?;
@@ -78,22 +78,19 @@ impl StoreLists {
         duration: Option<Duration>,
     ) -> Result<()> {
         if duration.is_some_and(|duration| duration.is_zero() || duration > MAINTENANCE_MAX) {
-            let text = "the duration of a maintenance must be between 1 s and 24 h";
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "the duration of a maintenance must be between 1 s and 24 h");
         }
         let _alone = self.written.lock().await;
         let mut windows = self.replicas.registry().maintenance.clone();
         let is_new = windows.0.remove(store).is_none();
         if is_new && !(self.replicas.is_shared() && self.knows(store)) {
-            return Err(FsError::new(Code::NotFound, format!("there is no file store {store}")));
+            fail!(NotFound, "there is no file store {store}");
         }
         if let Some(duration) = duration {
             // Stopping this store too could take the last replica of some data offline.
             let missing = self.replicas.missing.load(Ordering::Relaxed);
             if is_new && missing > 0 && !self.replicas.registry().absent().contains(store) {
-                let text =
-                    format!("{missing} replicas are missing; wait until `dfs health` passes");
-                return Err(FsError::new(Code::Busy, text));
+                fail!(Busy, "{missing} replicas are missing; wait until `dfs health` passes");
             }
             let seconds = duration.as_millis().div_ceil(1000) as i64;
             windows.0.insert(store.to_owned(), self.time.wall().seconds + seconds);

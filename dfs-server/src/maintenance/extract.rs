@@ -141,7 +141,7 @@ impl Extraction<'_> {
 
     fn extract_directory(&mut self, item: Item, attr: Attr) -> Result<()> {
         if self.created.insert(item.ino, item.local.clone()).is_some() {
-            return Err(FsError::new(Code::Io, "not restored: the directory has a second name"));
+            fail!(Io, "not restored: the directory has a second name");
         }
         // The top directory exists already.
         if !self.directories.is_empty() {

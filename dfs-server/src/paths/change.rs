@@ -31,7 +31,7 @@ impl Paths {
                 return Ok(at);
             }
             if matches!(place, Place::Path(path) if path.is_empty()) {
-                return Err(FsError::new(Code::Exists, "the root directory already exists"));
+                fail!(Exists, "the root directory already exists");
             }
             let (dir, name, _) = self.entry(&session, place).await?;
             self.create_dir(&session, dir.ino, &name, mode).await
@@ -204,8 +204,7 @@ impl Paths {
             for (entry, attr) in page.entries {
                 cookie = entry.cookie;
                 let Some(attr) = attr else {
-                    let text = format!("the user may not search directory {dir}");
-                    return Err(FsError::new(Code::AccessDenied, text));
+                    fail!(AccessDenied, "the user may not search directory {dir}");
                 };
                 if attr.kind == Kind::Directory {
                     return Ok((removed, Some((dir, entry.name, attr))));

@@ -7,7 +7,7 @@ use crate::nameserver::replies::{REREADS, busy};
 use dfs_core::access::{self, EXEC, READ, WRITE};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::identity::Identity;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Code, Ino, Result};
 
 /// The expected state of an entry. A field that is `None` matches anything.
 #[derive(Clone, Copy, Debug, Default)]
@@ -139,8 +139,7 @@ impl Paths {
     ) -> Result<Attr> {
         let result = async {
             if let Some((name, _)) = wanted.iter().find(|(name, _)| !name.starts_with(USER)) {
-                let text = format!("{} is not a user.* attribute", name.escape_ascii());
-                return Err(FsError::new(Code::Invalid, text));
+                fail!(Invalid, "{} is not a user.* attribute", name.escape_ascii());
             }
             let session = self.session(user)?;
             let mut attr = self.find(&session, place).await?;

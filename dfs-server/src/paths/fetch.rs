@@ -328,7 +328,7 @@ impl Paths {
     ) -> Result<(Attr, Vec<u8>)> {
         let version = self.version(session, attr, |_| Range::new(0, INLINE_MAX)).await?;
         if version.attr.size > room.min(INLINE_MAX) {
-            return Err(FsError::new(Code::FileTooBig, "the file is too large for the batch"));
+            fail!(FileTooBig, "the file is too large for the batch");
         }
         let all = Range::new(0, version.attr.size);
         let data = Box::pin(self.server.objects.read_extents(&version.extents, all)).await?;

@@ -26,8 +26,7 @@ impl Filter {
     /// proportional to its length.
     pub fn new(recursive: bool, glob: &str) -> Result<Filter> {
         if glob.len() > GLOB_MAX {
-            let text = format!("a pattern of {} bytes, longer than {GLOB_MAX}", glob.len());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "a pattern of {} bytes, longer than {GLOB_MAX}", glob.len());
         }
         let build = |glob| GlobBuilder::new(glob).literal_separator(true).build();
         let glob = (!glob.is_empty()).then_some(glob);

@@ -179,9 +179,7 @@ impl Paths {
     ) -> Result<(Attr, Name, Option<Attr>)> {
         let (name, above) = place.split()?;
         let dir = self.lookup_path(session, above).await?.ok_or_else(no_directory)?;
-        if dir.kind != Kind::Directory {
-            return Err(FsError::new(Code::NotDirectory, "the parent is not a directory"));
-        }
+        require!(dir.kind == Kind::Directory, NotDirectory, "the parent is not a directory");
         let found = self.lookup(session, dir.ino, name).await?;
         Ok((dir, name.clone(), found))
     }

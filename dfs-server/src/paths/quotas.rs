@@ -48,9 +48,7 @@ impl Paths {
             self.server.catalog.settings()?;
             let session = self.session(user)?;
             let dir = self.find(&session, place).await?.ino;
-            if is_old(dir) {
-                return Err(FsError::new(Code::NotSupported, "old trees have no counts"));
-            }
+            require!(!is_old(dir), NotSupported, "old trees have no counts");
             if cookie == 0 {
                 self.server.reader.access_undelegated(&session.caller(), dir, READ | EXEC).await?;
                 session.retry(|_| self.server.coherence.recall_below(dir)).await?;
@@ -110,10 +108,7 @@ impl Paths {
         let mut limits = old.unwrap_or_default();
         change(&mut limits);
         if old.is_none() && limits == Limits::default() {
-            return Err(FsError::new(
-                Code::NotFound,
-                "there is no such quota: see `dfs quota list`",
-            ));
+            fail!(NotFound, "there is no such quota: see `dfs quota list`");
         }
         self.session(user)?.retry(|_| self.server.set_limits(account, limits)).await
     }

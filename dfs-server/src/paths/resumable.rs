@@ -141,8 +141,7 @@ impl Paths {
             all.extend(page);
         }
         if uploaded.size != size || blocks::file_digest(&all) != wanted {
-            let text = "the assembled file differs from the client's; nothing was changed";
-            return Err(FsError::new(Code::BadChecksum, text));
+            fail!(BadChecksum, "the assembled file differs from the client's; nothing was changed");
         }
         Ok(())
     }

@@ -173,9 +173,7 @@ impl Paths {
             if how.if_version.is_some_and(|version| version != 0) {
                 return wrong("the file does not exist any more".into());
             }
-            if how.lock.is_some() {
-                return Err(FsError::new(Code::Invalid, "the lock belongs to another file"));
-            }
+            require!(how.lock.is_none(), Invalid, "the lock belongs to another file");
             let (dir, name) = dir.ok_or_else(not_found)?;
             return self.new_file(session, &dir, name, place, how).await;
         };

@@ -274,9 +274,7 @@ impl<'a> TransactionParts<'a> {
 
     /// Completes the upload and assigns each file its extents.
     async fn store_uploaded(&mut self) -> Result<Option<UploadGuard<'a>>> {
-        if !self.due.is_empty() {
-            return Err(FsError::new(Code::Invalid, "fewer bytes than the changes store"));
-        }
+        require!(self.due.is_empty(), Invalid, "fewer bytes than the changes store");
         let UploadedData { extents: stored, guard, .. } = self.upload.finish().await?;
         for (change, range) in std::mem::take(&mut self.uploaded) {
             self.store(change, extent::share(&stored, range, 0, STRIPE_UNIT));

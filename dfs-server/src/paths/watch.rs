@@ -46,9 +46,7 @@ impl Paths {
         let result = async {
             let session = self.session(user)?;
             let root = self.find(&session, place).await?;
-            if root.kind != Kind::Directory {
-                return Err(FsError::new(Code::NotDirectory, "only a directory can be watched"));
-            }
+            require!(root.kind == Kind::Directory, NotDirectory, "only a directory can be watched");
             let (send, event) = mpsc::channel(QUEUE);
             let paths = self.clone();
             // The task ends when the receiver is dropped.

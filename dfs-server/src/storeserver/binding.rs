@@ -56,8 +56,7 @@ impl Binding {
         let Some(target) = target else { return Ok(()) };
         let is_foreign = self.identity().is_some_and(|own| own.id.0 != target.file_system_id);
         if is_foreign || target.instance != self.local.reporter.instance() {
-            let text = format!("the request is for another file store than {}", self.view.address);
-            return Err(FsError::new(Code::Stale, text));
+            fail!(Stale, "the request is for another file store than {}", self.view.address);
         }
         Ok(())
     }

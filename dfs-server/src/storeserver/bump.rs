@@ -22,8 +22,7 @@ impl FileStore {
     /// objects. Fails with `Invalid` for a version that cannot be stored.
     pub async fn bump(self: &Arc<Self>, copies: Vec<Copy>, version: u64) -> Result<BumpVersionRep> {
         if version > VERSION_MAX {
-            let text = format!("cannot bump to version {version}: the limit is {VERSION_MAX}");
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "cannot bump to version {version}: the limit is {VERSION_MAX}");
         }
         let done = self.local.spawn_blocking(move |local| {
             let found =

@@ -6,7 +6,7 @@ use super::names::Name;
 use super::{Peers, ReplicaIndex};
 use crate::clock::{Clock, SystemClock};
 use dfs_core::stores::{MEMBER_TIMEOUT, Maintenance, MemberReport, Members, Store};
-use dfs_core::{BootTime, Code, FsError, Result};
+use dfs_core::{BootTime, Result};
 use dfs_proto::call::answer;
 use dfs_proto::convert::store_from;
 use dfs_proto::v1::{ClusterInfo, GossipRep, GossipReq, StoreBeat, StoreInfo};
@@ -201,8 +201,7 @@ impl Gossip {
     pub(super) async fn answer(&self, req: GossipReq) -> Result<GossipRep> {
         let own = self.view.id();
         if own == 0 || own != req.cluster {
-            let text = format!("{} is not a store of this cluster", self.view.address);
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "{} is not a store of this cluster", self.view.address);
         }
         for deleted in &req.deleted {
             Name::parse(&deleted.name)?;

@@ -70,7 +70,7 @@ impl Guard {
     /// Fails unless the peer has `right` on `name`; `shown` is its capability.
     pub fn admit(&self, peer: &Peer, right: Right, name: &str, shown: &[u8]) -> Result<()> {
         if right == Right::Create && self.with_data(|data| Ok(data.is_revoked)) == Ok(true) {
-            return Err(FsError::new(Code::Io, "the name server refuses this file store"));
+            fail!(Io, "the name server refuses this file store");
         }
         let StoreRole::Client(holder) = peer.at_store() else { return self.is_server(peer) };
         self.with_data(|data| {

@@ -5,7 +5,7 @@ use super::replica_index::PAGE;
 use super::{ReplicaIndex, Reporter, copy_of, interrupted, now_s};
 use crate::storage::objects::{Depth, Entry, Health, ObjectStore};
 use dfs_core::extent::ObjectName;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl LocalReplicas {
     /// Fails with `StaleLeader` if a newer leader than this one is known; 0 is not a leader.
     pub(super) fn check_leader(&self, leader: u64) -> Result<()> {
         if leader != 0 && leader < self.copies.leader()? {
-            return Err(FsError::new(Code::StaleLeader, "another name server has taken over"));
+            fail!(StaleLeader, "another name server has taken over");
         }
         Ok(())
     }

@@ -141,10 +141,7 @@ fn name_of(header: &ObjectHeader) -> Result<Name> {
         path => Name::parse(path)?,
     };
     let limit = if header.path.is_empty() { VERSION_MAX } else { FILE_VERSION_MAX };
-    if header.version > limit {
-        let text = format!("cannot write {name}: its version is above {limit}");
-        return Err(FsError::new(Code::Invalid, text));
-    }
+    require!(header.version <= limit, Invalid, "cannot write {name}: its version is above {limit}");
     Ok(name)
 }
 
@@ -165,7 +162,7 @@ impl ReplicaWriter {
         renewed: u64,
     ) -> Result<ReplicaWriter> {
         if matches!(name, Name::Object(_)) && !(1..=STRIPE_UNIT).contains(&len) {
-            return Err(FsError::new(Code::Invalid, format!("invalid object length {len}")));
+            fail!(Invalid, "invalid object length {len}");
         }
         let (chunks, rx) = mpsc::channel(QUEUE);
         let (threads, local) = (local.threads, local.clone());
@@ -235,8 +232,7 @@ async fn write_file(
     };
     while let Some((mut data, crc)) = chunks.recv().await {
         if crc != 0 && crc32c::crc32c(&data) != crc {
-            let text = format!("the data at offset {len} was corrupted in transit");
-            return Err(FsError::new(Code::BadChecksum, text));
+            fail!(BadChecksum, "the data at offset {len} was corrupted in transit");
         }
         len += data.len() as u64;
         while !data.is_empty() {
@@ -248,8 +244,7 @@ async fn write_file(
         }
     }
     if announced != 0 && announced != len {
-        let text = format!("received {len} bytes instead of {announced}");
-        return Err(FsError::new(Code::Invalid, text));
+        fail!(Invalid, "received {len} bytes instead of {announced}");
     }
     if !part.is_empty() {
         write(&mut part)?;

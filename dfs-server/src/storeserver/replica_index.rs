@@ -9,7 +9,7 @@ use super::deletions::{self, failed};
 use super::names::Name;
 use crate::storage::row_counts::{CountedConnection, REPLICAS_READ};
 use dfs_core::stores::{Digest, ReplicaRecord, later, merged};
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{FsError, Result};
 use dfs_proto::convert::held_from;
 use dfs_proto::v1;
 use rusqlite::{Connection, OptionalExtension, Params, Row, params};
@@ -175,7 +175,7 @@ impl ReplicaIndex {
                 Some(known) if copy.version >= minver => format!("has version {}", known.version),
                 _ => format!("version {} is below {minver}", copy.version),
             };
-            return Err(FsError::new(Code::StaleVersion, format!("{}: {why}", copy.name)));
+            fail!(StaleVersion, "{}: {why}", copy.name);
         };
         write(&change, copy, held, is_new)?;
         change.commit().map_err(failed)
@@ -318,6 +318,7 @@ fn get(table: &Connection, name: &str) -> Result<Option<v1::Copy>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::Code;
 
     fn copy(name: &str, version: u64) -> v1::Copy {
         let born = if name.starts_with('/') { version } else { 0 };

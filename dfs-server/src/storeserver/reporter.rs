@@ -339,7 +339,7 @@ impl Reporter {
         }
         recorded?;
         if store.local.spawn_blocking(move |local| local.raise(minver)).await? {
-            return Err(FsError::new(Code::Stale, "replicas were quarantined while registering"));
+            fail!(Stale, "replicas were quarantined while registering");
         }
         Ok(own)
     }
@@ -415,9 +415,7 @@ impl Reporter {
         while Instant::now() < due {
             let next = {
                 let mut pending = self.0.pending.lock();
-                if pending.is_lost {
-                    return Err(FsError::new(Code::NoMemory, "the report queue overflowed"));
-                }
+                require!(!pending.is_lost, NoMemory, "the report queue overflowed");
                 if pending.is_beat_due {
                     break;
                 }

@@ -4,9 +4,9 @@
 use super::FileStore;
 use super::names::Name;
 use crate::storage::objects::{Depth, Health};
+use dfs_core::Result;
 use dfs_core::extent::Source;
 use dfs_core::limits::STRIPE_UNIT;
-use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks::{self, Hasher};
 use dfs_proto::convert::{extents_from, object_from, range_to};
 use dfs_proto::v1::{HashRep, HashReq, ReplicaState, VerifyRep, VerifyReq};
@@ -20,8 +20,7 @@ impl FileStore {
     /// the error of a repair.
     pub async fn verify(self: &Arc<Self>, request: VerifyReq) -> Result<VerifyRep> {
         if request.objects.len() > VERIFY_BATCH_MAX {
-            let text = format!("cannot verify more than {VERIFY_BATCH_MAX} objects in one request");
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "cannot verify more than {VERIFY_BATCH_MAX} objects in one request");
         }
         let objects = request.objects.into_iter().map(|object| object_from(Some(object)));
         let objects = objects.collect::<Result<Vec<_>>>()?;
@@ -49,9 +48,7 @@ impl FileStore {
     pub async fn hash(self: &Arc<Self>, request: HashReq) -> Result<HashRep> {
         let extents = extents_from(request.extents)?;
         let len = extents.iter().map(|extent| extent.range.len()).sum();
-        if len > STRIPE_UNIT {
-            return Err(FsError::new(Code::Invalid, format!("cannot hash {len} bytes at once")));
-        }
+        require!(len <= STRIPE_UNIT, Invalid, "cannot hash {len} bytes at once");
         blocks::count(len, request.block_bytes)?;
         let hashing = self.local.spawn_blocking(move |local| {
             let mut hasher = Hasher::new(request.block_bytes);

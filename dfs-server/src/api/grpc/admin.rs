@@ -78,7 +78,7 @@ impl Admin for Services {
             let (user, place) = (self.user(req.user), place_from(req.place)?);
             let found = self.paths.stat(&user, &place).await?;
             let Place::Path(mut above) = place else {
-                return Err(FsError::new(Code::Invalid, "a path is required, not an inode number"));
+                fail!(Invalid, "a path is required, not an inode number");
             };
             above.pop();
             let dir = self.paths.stat(&user, &Place::Path(above)).await?;

@@ -147,9 +147,7 @@ impl Auth for Services {
 
     async fn merge_records(&self, req: Request<v1::MergeRecordsReq>) -> Answer<RecordsRep> {
         self.answer("records", NOBODY, async {
-            if !self.peer.is_name_server() {
-                return Err(FsError::new(Code::NotPermitted, "for name servers only"));
-            }
+            require!(self.peer.is_name_server(), NotPermitted, "for name servers only");
             let offered = req.into_inner().records.into_iter();
             let offered = Vec::from_iter(offered.map(|record| (record.name, record.text)));
             let records = self.ask(|security| {

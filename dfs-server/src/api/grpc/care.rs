@@ -122,7 +122,7 @@ impl Services {
                 break;
             }
             if digests.len() + request.digests.len() > DIGESTS_BYTES_MAX {
-                return Err(FsError::new(Code::Invalid, "the client sent too many digests"));
+                fail!(Invalid, "the client sent too many digests");
             }
             digests.extend_from_slice(&request.digests);
             if request.delta {
@@ -163,7 +163,7 @@ impl Services {
         self.is_for(user)?;
         let read_only = self.peer.rights().read_only;
         if repair && read_only {
-            return Err(FsError::new(Code::ReadOnly, "this client is read-only"));
+            fail!(ReadOnly, "this client is read-only");
         }
         let _alone = if repair { Some(self.repairing.lock().await) } else { None };
         let options = Options { data, repair, repair_replicas: repair || data && !read_only, rate };

@@ -196,7 +196,7 @@ impl Services {
     async fn write_range(&self, mut req: WriteRangeReq) -> Result<CommitRep> {
         let (caller, data) = (self.caller(&req), std::mem::take(&mut req.data));
         if crc32c::crc32c(&data) != req.crc {
-            return Err(FsError::new(Code::BadChecksum, "the data was corrupted in transit"));
+            fail!(BadChecksum, "the data was corrupted in transit");
         }
         self.server.traffic.session(caller.sid).written(data.len() as u64);
         let data = (data, req.tell);
@@ -207,11 +207,9 @@ impl Services {
     async fn save_ranges(&self, req: CommitRangesReq) -> Result<CommitRep> {
         let (caller, ino) = (self.caller(&req), ino_from(req.ino));
         let extents = extents_from(req.extents)?;
-        if inline_crc(&extents) != req.crc {
-            return Err(FsError::new(Code::BadChecksum, "the data was corrupted in transit"));
-        }
+        require!(inline_crc(&extents) == req.crc, BadChecksum, "the data was corrupted in transit");
         if req.tokens.len() > limits::TOKENS_MAX {
-            return Err(FsError::new(Code::Invalid, "the commit names too many tokens"));
+            fail!(Invalid, "the commit names too many tokens");
         }
         let inline = extents.iter().map(Extent::inline_len).sum();
         self.server.traffic.session(caller.sid).written(inline);

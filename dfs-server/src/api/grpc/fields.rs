@@ -3,8 +3,8 @@
 //! An empty element of a list takes two bytes on the wire and hundreds in memory, so the limit on
 //! the size of a message is not enough where the elements are large.
 
+use dfs_core::Result;
 use dfs_core::limits::{BATCH_FILES, MESSAGE_MAX, TXN_PARTS};
-use dfs_core::{Code, FsError, Result};
 
 /// Top-level fields of one message. No valid element of a list is shorter than 8 bytes.
 const FIELDS_MAX: usize = MESSAGE_MAX / 8;
@@ -122,8 +122,7 @@ impl Counter {
             _ => NextToken::Tag,
         };
         if self.fields > self.limit.max {
-            let text = format!("a message has at most {} fields", self.limit.max);
-            return Err(FsError::new(Code::ArgumentsTooLong, text));
+            fail!(ArgumentsTooLong, "a message has at most {} fields", self.limit.max);
         }
         Ok(())
     }

@@ -73,8 +73,7 @@ pub fn stream_read(
         let done = async {
             let name = match req.path.as_str() {
                 "" if !(1..=STRIPE_UNIT).contains(&req.len) => {
-                    let text = format!("invalid read length {}", req.len);
-                    return Err(FsError::new(Code::Invalid, text));
+                    fail!(Invalid, "invalid read length {}", req.len);
                 }
                 "" => Name::Object(object_from(req.name)?),
                 path => Name::parse(path)?,

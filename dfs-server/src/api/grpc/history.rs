@@ -7,7 +7,7 @@ use crate::nameserver::timeline::RetainedUsage;
 use crate::paths::{Listed, RestoreSource, TrashedName};
 use crate::storage::metadata::records::{self, Point, Schedule};
 use dfs_core::quota::Account;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 use dfs_proto::convert::{attr_to, kind_to, time_to};
 use dfs_proto::v1::history_server::History;
 use dfs_proto::v1::*;
@@ -55,15 +55,8 @@ impl Services {
 
     /// Fails unless an administrator may change something. The call is then audited.
     pub(super) fn administer(&self, user: &Option<User>, what: &str) -> Result<()> {
-        if !self.is_admin(user) {
-            return Err(FsError::new(
-                Code::NotPermitted,
-                format!("only an administrator may {what}"),
-            ));
-        }
-        if self.peer.rights().read_only {
-            return Err(FsError::new(Code::ReadOnly, "this client is read-only"));
-        }
+        require!(self.is_admin(user), NotPermitted, "only an administrator may {what}");
+        require!(!self.peer.rights().read_only, ReadOnly, "this client is read-only");
         if let Some(security) = &self.security {
             security.audit().note("call", self.peer.name(), what);
         }
@@ -113,9 +106,7 @@ impl Services {
 
     async fn configure_history(&self, req: ConfigureHistoryReq) -> Result<HistoryStatusRep> {
         self.administer(&req.user, "configure history")?;
-        if req.trash_days == Some(0) {
-            return Err(FsError::new(Code::Invalid, "the trash keeps files for at least one day"));
-        }
+        require!(req.trash_days != Some(0), Invalid, "the trash keeps files for at least one day");
         if req.enable {
             self.server.timeline.enable().await?;
         }
@@ -135,7 +126,7 @@ impl Services {
             Some(restore_req::Source::Snapshot(name)) => RestoreSource::Snapshot(name),
             Some(restore_req::Source::Version(id)) => RestoreSource::Version(id),
             Some(restore_req::Source::Trash(true)) => RestoreSource::Trash,
-            _ => return Err(FsError::new(Code::Invalid, "the request has nothing to restore")),
+            _ => fail!(Invalid, "the request has nothing to restore"),
         };
         let (place, to) =
             (place_from(req.place)?, req.to.map(|to| place_from(Some(to))).transpose()?);

@@ -8,7 +8,7 @@ use dfs_core::attr::NewMode;
 use dfs_core::limits::{PATH_COMPONENTS, READDIR_PAGE};
 use dfs_core::name::Name;
 use dfs_core::planted::{Fault, planted};
-use dfs_core::{Code, Fence, FsError, Result};
+use dfs_core::{Fence, Result};
 use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::{attr_to, ino_from, kind_from, kind_to, set_attr_from, time_from};
 use dfs_proto::v1::meta_server::Meta;
@@ -160,8 +160,7 @@ impl Meta for Services {
     async fn lookup_path(&self, req: Request<LookupPathReq>) -> Answer<EntryRep> {
         self.serve("lookup_path", req, |req| async move {
             if req.components.len() > PATH_COMPONENTS {
-                let text = format!("too many path components: {}", req.components.len());
-                return Err(FsError::new(Code::NameTooLong, text));
+                fail!(NameTooLong, "too many path components: {}", req.components.len());
             }
             let path = req.components.iter().map(|c| Name::new(c)).collect::<Result<Vec<_>>>()?;
             let (caller, dir) = (self.caller(&req), ino_from(req.dir));
@@ -325,7 +324,7 @@ impl Meta for Services {
                 Ok(XattrMode::Create) => op::XattrMode::Create,
                 Ok(XattrMode::Replace) => op::XattrMode::Replace,
                 Ok(XattrMode::Never) => op::XattrMode::Never,
-                Err(_) => return Err(FsError::new(Code::Invalid, "unknown xattr mode")),
+                Err(_) => fail!(Invalid, "unknown xattr mode"),
             };
             let set = op::SetXattr {
                 ino: ino_from(req.ino),

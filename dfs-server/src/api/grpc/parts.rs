@@ -37,9 +37,7 @@ impl Inboxes {
 
     /// Waits until its upload has taken a part. Fails with `Stale` if that ends first.
     pub(super) async fn deliver(&self, part: SendPartReq) -> Result<()> {
-        if part.data.len() > CHUNK {
-            return Err(FsError::new(Code::Invalid, format!("a part exceeds {CHUNK} bytes")));
-        }
+        require!(part.data.len() <= CHUNK, Invalid, "a part exceeds {CHUNK} bytes");
         let ended = || FsError::new(Code::Stale, "the upload has ended");
         let inbox = self.0.lock().get(&part.upload).cloned().ok_or_else(ended)?;
         let (report, taken) = oneshot::channel();

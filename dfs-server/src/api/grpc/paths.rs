@@ -33,7 +33,7 @@ const QUEUE: usize = 2;
 
 pub(super) fn place_from(place: Option<Place>) -> Result<paths::Place> {
     let path = match place.and_then(|place| place.at) {
-        None => return Err(FsError::new(Code::Invalid, "the request has no path or inode number")),
+        None => fail!(Invalid, "the request has no path or inode number"),
         Some(place::At::FileId(ino)) => return Ok(paths::Place::File(ino_from(ino))),
         Some(place::At::Path(path)) => path.into(),
         Some(place::At::RawPath(path)) => path,
@@ -129,9 +129,7 @@ impl paths::Source for Incoming {
                     self.counts.written(request.data.len() as u64);
                     return Ok(Some(Piece::Data(request.data, request.crc)));
                 }
-                (false, _) => {
-                    return Err(FsError::new(Code::Invalid, "a message has both data and a hole"));
-                }
+                (false, _) => fail!(Invalid, "a message has both data and a hole"),
             }
         }
         Ok(None)
@@ -201,7 +199,7 @@ impl Services {
                 let term_ms = kept.term.as_millis() as u32;
                 (fetched, Some(FileLock { token: kept.token.to_string(), term_ms }))
             }
-            Err(_) => return Err(FsError::new(Code::Invalid, "unknown fetch mode")),
+            Err(_) => fail!(Invalid, "unknown fetch mode"),
         };
         let Fetched { attr, mut pieces } = fetched;
         let node = Some(node(&place.path(), &Some(attr)));
@@ -315,10 +313,7 @@ impl Paths for Services {
                 (paths::ExpectedEntry { ino: None, version: None }, recursive) => {
                     self.paths.remove(&user, &place, recursive).await?
                 }
-                (_, true) => {
-                    let text = "a conditional delete cannot be `recursive`";
-                    return Err(FsError::new(Code::Invalid, text));
-                }
+                (_, true) => fail!(Invalid, "a conditional delete cannot be `recursive`"),
                 (seen, false) => {
                     self.paths.remove_expected(&user, &place, seen).await.map(|()| 1)?
                 }
@@ -363,8 +358,7 @@ impl Paths for Services {
         self.answer("paths.names", NOBODY, async {
             let req = req.into_inner();
             if req.file_ids.len() > READDIR_PAGE {
-                let text = format!("{} inodes; the limit is {READDIR_PAGE}", req.file_ids.len());
-                return Err(FsError::new(Code::Invalid, text));
+                fail!(Invalid, "{} inodes; the limit is {READDIR_PAGE}", req.file_ids.len());
             }
             let inos = req.file_ids.into_iter().map(ino_from).collect();
             let found = self.paths.names(&self.user(req.user), inos).await?;

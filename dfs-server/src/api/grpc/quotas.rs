@@ -3,8 +3,8 @@
 use super::paths::place_from;
 use super::{Answer, NOBODY, Services};
 use crate::paths::{self, ListedQuota};
+use dfs_core::Result;
 use dfs_core::quota::Account;
-use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::quotas_server::Quotas;
 use dfs_proto::v1::*;
 use tonic::Request;
@@ -45,7 +45,7 @@ impl Services {
             Some(set_quota_req::Account::Place(place)) => {
                 self.paths.account(&user, &place_from(Some(place))?).await?
             }
-            None => return Err(FsError::new(Code::Invalid, "the request has no account")),
+            None => fail!(Invalid, "the request has no account"),
         };
         let limit = |new: Option<u64>, old| new.map_or(old, |new| (new != u64::MAX).then_some(new));
         let set = self.paths.set_quota(&user, account, |limits| {

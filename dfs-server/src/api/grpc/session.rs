@@ -30,8 +30,7 @@ impl Services {
 
     fn attach(&self, attach: &mut Attach) -> Result<(u64, mpsc::Receiver<Message>)> {
         if !self.peer.has_session(&self.server, SessionId(attach.sid)) {
-            let text = format!("session {} does not belong to {}", attach.sid, self.peer.name());
-            return Err(FsError::new(Code::SessionExpired, text));
+            fail!(SessionExpired, "session {} does not belong to {}", attach.sid, self.peer.name());
         }
         self.peer.limit(&mut attach.features);
         let stores = match (&self.security, self.peer.at_stores()) {

@@ -60,9 +60,7 @@ fn change_from(change: Change) -> Result<op::Change> {
         Some(What::RemoveXattr(name)) => {
             op::Change::SetXattr { place, name: name.into(), value: None }
         }
-        Some(What::Remove(false)) | None => {
-            return Err(FsError::new(Code::Invalid, "a change has no operation"));
-        }
+        Some(What::Remove(false)) | None => fail!(Invalid, "a change has no operation"),
     })
 }
 
@@ -82,7 +80,7 @@ impl Incoming {
         let cut = || FsError::new(Code::Invalid, "the stream ended early; nothing was changed");
         let message = message.ok_or_else(cut)?;
         if message.crc.is_some_and(|crc| crc32c::crc32c(&message.data) != crc) {
-            return Err(FsError::new(Code::BadChecksum, "the data was corrupted in transit"));
+            fail!(BadChecksum, "the data was corrupted in transit");
         }
         for condition in message.conditions {
             self.parts.push_back(Part::Condition(condition_from(condition)?));

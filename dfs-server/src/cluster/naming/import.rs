@@ -69,8 +69,7 @@ impl Namer {
             header.version != copy.born || header.len != copy.len && header.len.min(copy.len) > 0
         };
         if reading.header.is_some_and(differs) {
-            let text = format!("{store} no longer holds version {} of {}", copy.born, copy.name);
-            return Err(FsError::new(Code::NotFound, text));
+            fail!(NotFound, "{store} no longer holds version {} of {}", copy.born, copy.name);
         }
         Ok((reading, first))
     }
@@ -99,8 +98,7 @@ impl Namer {
     /// The objects of a file for which no store has reported a replica.
     fn unknown_objects(&self, copy: &v1::Copy) -> Result<BTreeSet<ObjectName>> {
         if copy.len > REPORTED_BYTES_MAX {
-            let text = format!("{} is larger than {REPORTED_BYTES_MAX} bytes", copy.name);
-            return Err(FsError::new(Code::FileTooBig, text));
+            fail!(FileTooBig, "{} is larger than {REPORTED_BYTES_MAX} bytes", copy.name);
         }
         let mut unknown = BTreeSet::new();
         for (name, _) in objects_of(&copy.name, copy.born, copy.len) {

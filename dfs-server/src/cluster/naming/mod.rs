@@ -43,8 +43,7 @@ pub(super) fn place_of(path: &str) -> Result<(String, Place)> {
 /// `Invalid` for a malformed name or version.
 pub(super) fn canonical(mut copy: v1::Copy) -> Result<v1::Copy> {
     if copy.version.max(copy.born) > VERSION_MAX {
-        let text = format!("the version of '{}' is above {VERSION_MAX}", copy.name);
-        return Err(FsError::new(Code::Invalid, text));
+        fail!(Invalid, "the version of '{}' is above {VERSION_MAX}", copy.name);
     }
     if let Name::File(path) = Name::parse(&copy.name)? {
         copy.name = path;

@@ -92,8 +92,7 @@ impl Survey {
                 }
                 Ok(None) => {}
                 Err(error) if error.code == Code::Exists && survey.given.contains(&address) => {
-                    let text = format!("file store {address} {}", error.message);
-                    return Err(FsError::new(Code::Invalid, text));
+                    fail!(Invalid, "file store {address} {}", error.message);
                 }
                 Err(error) => {
                     survey.failures.insert(address, error.message);
@@ -123,8 +122,7 @@ impl Survey {
         }
         let id = Some(FileSystemId(cluster.id)).filter(|id| id.0 != 0);
         if let Some((own, other)) = id.zip(self.id).filter(|(own, other)| own != other) {
-            let text = format!("belongs to file system {own}, the other stores to {other}");
-            return Err(FsError::new(Code::Exists, text));
+            fail!(Exists, "belongs to file system {own}, the other stores to {other}");
         }
         self.id = self.id.or(id);
         let stores = cluster.stores.iter().map(|store| store.address.clone());

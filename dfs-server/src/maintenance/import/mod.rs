@@ -61,8 +61,7 @@ fn check_apart(source: &Path, data: &Path) -> Result<()> {
     let real = |path: &Path| path.canonicalize().map_err(|error| failed(path, &error));
     let (source, data) = (real(source)?, real(data)?);
     if source.starts_with(&data) || data.starts_with(&source) {
-        let text = format!("--import {}: it overlaps the data directory", source.display());
-        return Err(FsError::new(Code::Invalid, text));
+        fail!(Invalid, "--import {}: it overlaps the data directory", source.display());
     }
     match source.is_dir() {
         true => Ok(()),

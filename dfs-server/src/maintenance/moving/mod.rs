@@ -132,10 +132,7 @@ fn remove_interrupted_move(data: &Path) -> Result<()> {
     }
     // Another move may be running.
     let lock = fs::File::options().create(true).append(true).open(data.join(LOCK)).map_err(fail)?;
-    if lock.try_lock().is_err() {
-        let text = format!("{} is in use by another process", data.display());
-        return Err(FsError::new(Code::Busy, text));
-    }
+    require!(lock.try_lock().is_ok(), Busy, "{} is in use by another process", data.display());
     for name in names.iter().filter(|name| *name != LOCK) {
         let path = data.join(name);
         if name == datadir::OBJECTS { fs::remove_dir(path) } else { fs::remove_file(path) }

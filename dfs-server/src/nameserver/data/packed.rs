@@ -69,7 +69,7 @@ impl Packer {
         };
         let bytes = |extents: &[Extent]| extents.iter().map(Extent::inline_len).sum::<u64>();
         if bytes(&commit.extents) > PACKED_MAX || !commit.extents.iter().all(is_whole) {
-            return Err(FsError::new(Code::Invalid, "the inline data has a wrong length"));
+            fail!(Invalid, "the inline data has a wrong length");
         }
         let (mut all, stripe_of) = (Vec::new(), |it: &Extent| it.range.start / STRIPE_UNIT);
         for (count, stripe) in

@@ -90,7 +90,7 @@ impl<'a> UploadStream<'a> {
         // While no file store is known, the capacity is 0.
         let exceeds = |total| (1..len).contains(&total);
         if len > INLINE_MAX && self.state.objects.space().is_ok_and(|space| exceeds(space.total)) {
-            return Err(FsError::new(Code::NoSpace, format!("{len} bytes exceed the capacity")));
+            fail!(NoSpace, "{len} bytes exceed the capacity");
         }
         self.charge.as_mut().map_or(Ok(()), |charge| charge.reserve(&*self.state.store, len))
     }
@@ -121,8 +121,7 @@ impl<'a> UploadStream<'a> {
     /// Appends the next `len` bytes of the base. Its objects are shared, not copied.
     pub async fn keep(&mut self, len: u64) -> Result<()> {
         if len > self.base.0.saturating_sub(self.end()) {
-            let text = format!("the base has no {len} bytes at {}", self.end());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "the base has no {len} bytes at {}", self.end());
         }
         self.has_kept = true;
         for extent in extent::plan(&self.base.1, Range::of_len(self.end(), len)) {
@@ -165,8 +164,7 @@ impl<'a> UploadStream<'a> {
             Piece::Data(mut bytes, crc) => {
                 self.check_size(bytes.len() as u64)?;
                 if crc.is_some_and(|crc| crc32c::crc32c(&bytes) != crc) {
-                    let text = format!("bytes at {} were corrupted in transit", self.end());
-                    return Err(FsError::new(Code::BadChecksum, text));
+                    fail!(BadChecksum, "bytes at {} were corrupted in transit", self.end());
                 }
                 while let Some(segment) = self.segmenter.add(&mut bytes) {
                     self.write(Some(segment)).await?;
@@ -186,12 +184,10 @@ impl<'a> UploadStream<'a> {
     pub async fn reserve(&mut self, len: u64) -> Result<ObjectName> {
         self.check_size(len)?;
         if !(1..=self.segmenter.room()).contains(&len) {
-            let text = format!("{len} bytes at {} are not within one stripe", self.end());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "{len} bytes at {} are not within one stripe", self.end());
         }
         if self.reserved.len() >= RESERVED_MAX {
-            let text = format!("{RESERVED_MAX} reserved objects are incomplete");
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "{RESERVED_MAX} reserved objects are incomplete");
         }
         let buffered = self.segmenter.flush();
         self.write(buffered).await?;
@@ -219,12 +215,9 @@ impl<'a> UploadStream<'a> {
     pub async fn relay(&mut self, name: ObjectName, bytes: Bytes, crc: u32) -> Result<()> {
         let len = self.reserved_len(name)?;
         if bytes.len() as u64 != len {
-            let text = format!("received {} bytes for an object of {len}", bytes.len());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "received {} bytes for an object of {len}", bytes.len());
         }
-        if crc32c::crc32c(&bytes) != crc {
-            return Err(FsError::new(Code::BadChecksum, "an object was corrupted in transit"));
-        }
+        require!(crc32c::crc32c(&bytes) == crc, BadChecksum, "an object was corrupted in transit");
         self.reserved.remove(&name);
         self.start_write(name, bytes).await
     }
@@ -280,8 +273,7 @@ impl<'a> UploadStream<'a> {
     /// Stores the rest of the data, and waits until all objects are written.
     pub async fn finish(&mut self) -> Result<UploadedData<'a>> {
         if !self.reserved.is_empty() {
-            let text = format!("{} reserved objects were not written", self.reserved.len());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "{} reserved objects were not written", self.reserved.len());
         }
         let size = self.end();
         if self.segmenter.buffered() > INLINE_MAX {

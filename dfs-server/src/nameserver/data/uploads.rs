@@ -44,8 +44,7 @@ impl UploadManager {
             // The commit checks the range.
             machines.grants.check_commit(caller.sid, ino, id, fence, Range::new(0, 0))?;
             if machines.uploads.count(caller.sid) >= limits::UPLOADS_PER_SESSION {
-                let text = format!("session {} has too many uploads", caller.sid);
-                return Err(FsError::new(Code::Busy, text));
+                fail!(Busy, "session {} has too many uploads", caller.sid);
             }
         }
         if !self.state.catalog.tables().quotas.is_empty()
@@ -57,8 +56,7 @@ impl UploadManager {
         }
         self.make_room(bytes).await;
         if self.state.objects.statfs()?.available < bytes {
-            let text = format!("{bytes} bytes do not fit on the file store");
-            return Err(FsError::new(Code::NoSpace, text));
+            fail!(NoSpace, "{bytes} bytes do not fit on the file store");
         }
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
@@ -197,9 +195,7 @@ impl UploadManager {
             history.free_space(FOR_FULL_STORES).await;
         }
         while state.objects.are_stores_full() {
-            if began.elapsed() > STORES_WAIT {
-                return Err(FsError::new(Code::NoSpace, "the file stores are full"));
-            }
+            require!(began.elapsed() <= STORES_WAIT, NoSpace, "the file stores are full");
             state.reclaim_unused().await;
             // No event signals the next report of a store.
             sleep(STORES_POLL).await;

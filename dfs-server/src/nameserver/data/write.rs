@@ -198,9 +198,7 @@ impl Writer {
     pub async fn commit_ranges(&self, caller: Caller, commit: TokenCommit) -> Result<Applied> {
         let TokenCommit { tokens, write, upload, invalidate_caller } = commit;
         let (ino, sid) = (write.ino, caller.sid);
-        if write.extents.is_empty() {
-            return Err(FsError::new(Code::Invalid, "the commit has no extents"));
-        }
+        require!(!write.extents.is_empty(), Invalid, "the commit has no extents");
         if let Some(stored) = self.check_objects(&caller, ino, &write.extents)? {
             return Ok(stored);
         }

@@ -139,8 +139,7 @@ impl Leases {
             let mut machines = self.state.lock();
             machines.sessions.check(caller.sid, caller.epoch, now)?;
             if machines.grants.count(caller.sid) >= limits::GRANTS_PER_SESSION {
-                let text = format!("session {} has too many grants", caller.sid);
-                return Err(FsError::new(Code::NoLocks, text));
+                fail!(NoLocks, "session {} has too many grants", caller.sid);
             }
             machines.request(now, event)
         };
@@ -203,8 +202,7 @@ impl Leases {
         guards: impl ExactSizeIterator<Item = Guard>,
     ) -> Result<()> {
         if guards.len() > limits::GRANTS_PER_SESSION {
-            let text = format!("cannot release {} grants in one call", guards.len());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "cannot release {} grants in one call", guards.len());
         }
         // The lock is taken per grant, so that a long batch delays no other request.
         for guard in guards {
@@ -232,7 +230,7 @@ impl Leases {
         machines.sessions.check_read(caller.sid, caller.epoch, now)?;
         if !machines.has_grant(caller.sid, guard) {
             // K9
-            return Err(FsError::new(Code::Fenced, format!("grant {} is gone", guard.grant)));
+            fail!(Fenced, "grant {} is gone", guard.grant);
         }
         machines.grant(now, event);
         Ok(())
@@ -256,8 +254,7 @@ impl Leases {
         };
         let attr = self.access.recheck_denial(caller, ino, writable).await?;
         if attr.content_ver != base_ver && !planted(Fault::NoBaseCheck) {
-            let text = format!("inode {ino} has changed since version {base_ver}");
-            return Err(FsError::new(Code::Fenced, text));
+            fail!(Fenced, "inode {ino} has changed since version {base_ver}");
         }
         let now = self.state.clock.now();
         self.state.lock().admit(now, caller)?;

@@ -16,8 +16,7 @@ impl Mutator {
     pub async fn delegate(&self, caller: &Caller, mut inos: Vec<Ino>) -> Result<(Vec<Ino>, Seq)> {
         self.state.may_change(caller)?;
         if inos.len() > DELEGATED_PER_REQUEST {
-            let text = format!("{} inodes exceed the limit of {DELEGATED_PER_REQUEST}", inos.len());
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "{} inodes exceed the limit of {DELEGATED_PER_REQUEST}", inos.len());
         }
         inos.sort_unstable();
         inos.dedup();

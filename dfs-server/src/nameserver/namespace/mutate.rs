@@ -87,12 +87,8 @@ impl Mutator {
     ) -> Result<Applied> {
         self.state.may_change(&caller)?;
         let op = caller.op;
-        if op == OpId(0) {
-            return Err(FsError::new(Code::Invalid, "the change has no operation number"));
-        }
-        if op >= FIRST_PAGE {
-            return Err(FsError::new(Code::Invalid, format!("operation number {op} is reserved")));
-        }
+        require!(op != OpId(0), Invalid, "the change has no operation number");
+        require!(op < FIRST_PAGE, Invalid, "operation number {op} is reserved");
         let arrival = {
             let mut machines = self.state.lock();
             machines.admit(self.state.clock.now(), &caller)?;

@@ -117,8 +117,7 @@ impl Mutator {
             return Ok(false);
         }
         if machines.grants.count(caller.sid) >= limits::GRANTS_PER_SESSION {
-            let text = format!("session {} has too many grants", caller.sid);
-            return Err(FsError::new(Code::NoLocks, text));
+            fail!(NoLocks, "session {} has too many grants", caller.sid);
         }
         // `could_hold` has checked a number from a previous run. The file is created only if the
         // number is unused.

@@ -18,7 +18,7 @@ use dfs_core::callback::Key;
 use dfs_core::history::SNAPSHOTS_DIR;
 use dfs_core::history::view::{Numbered, is_snapshots_dir, numbered, snapshots_dir};
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
 /// Reads entries and attributes for clients.
@@ -278,7 +278,7 @@ impl Reader {
             }
         };
         if is_delegated || is_snapshots_dir(dir) {
-            return Err(FsError::new(Code::WouldBlock, format!("directory {dir} needs a wait")));
+            fail!(WouldBlock, "directory {dir} needs a wait");
         }
         read.map(|(page, promised, _)| (page, promised))
     }

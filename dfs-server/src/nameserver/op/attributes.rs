@@ -35,9 +35,7 @@ pub(super) fn permit(
         return refuse("change the group");
     }
     if set.mode.is_some() {
-        if attr.kind == Kind::Symlink {
-            return Err(FsError::new(Code::NotSupported, "symbolic links have no mode"));
-        }
+        require!(attr.kind != Kind::Symlink, NotSupported, "symbolic links have no mode");
         if !owner {
             return refuse("change the mode");
         }

@@ -11,7 +11,7 @@ use dfs_core::attr::SetAttr;
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::extent::{self, Extent};
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 
 /// Clones a byte range by sharing its extents.
 #[derive(Clone, Debug)]
@@ -95,8 +95,7 @@ impl Op for CloneRange {
             return Ok(Verdict::Done(Outcome::of(dst.attr)));
         }
         if self.src == self.dst && from.overlaps(to) {
-            let text = format!("{from:?} and {to:?} of inode {} overlap", self.src);
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "{from:?} and {to:?} of inode {} overlap", self.src);
         }
         Ok(Verdict::Change(vec![self.content(view, &src, &dst)?.item(&dst)]))
     }

@@ -111,8 +111,7 @@ impl Commit {
     fn check_content(&self, row: &Inode) -> Result<()> {
         if self.base_ver != row.attr.content_ver && !planted(Fault::NoBaseCheck) {
             let (ino, now) = (self.ino, row.attr.content_ver);
-            let text = format!("commit on version {} of inode {ino}, now {now}", self.base_ver);
-            return Err(FsError::new(Code::StaleVersion, text));
+            fail!(StaleVersion, "commit on version {} of inode {ino}, now {now}", self.base_ver);
         }
         demand_size(self.size)?;
         if self.min_size > self.size {

@@ -7,7 +7,7 @@ use dfs_core::callback::Item;
 use dfs_core::extent::{self, Extent, Source};
 use dfs_core::limits::FILE_SIZE_MAX;
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 use std::collections::BTreeMap;
 
 /// A change of content: truncate to `min_size`, apply `changes` in order, then resize to `size`.
@@ -66,9 +66,7 @@ impl NewContent {
 
 /// `FileTooBig` if a file cannot end at `size`.
 pub(super) fn demand_size(size: u64) -> Result<()> {
-    if size > FILE_SIZE_MAX {
-        return Err(FsError::new(Code::FileTooBig, format!("size of {size} bytes")));
-    }
+    require!(size <= FILE_SIZE_MAX, FileTooBig, "size of {size} bytes");
     Ok(())
 }
 

@@ -40,12 +40,8 @@ impl Op for Link {
         let dir = rules::absent_name(cx, view, self.dir, &self.name)?;
         demand_safe_source(cx, view, &child)?;
         resolve::demand_writable(cx, view, &dir)?;
-        if child.kind == Kind::Directory {
-            return Err(FsError::new(Code::NotPermitted, format!("{} is a directory", self.ino)));
-        }
-        if child.nlink == 0 {
-            return Err(FsError::new(Code::NotFound, format!("inode {} was unlinked", self.ino)));
-        }
+        require!(child.kind != Kind::Directory, NotPermitted, "{} is a directory", self.ino);
+        require!(child.nlink != 0, NotFound, "inode {} was unlinked", self.ino);
         rules::check_link_limit(&child)?;
         let mut items = rules::names_items(self.dir, &[&self.name]);
         items.push(Item::Attr { ino: self.ino });

@@ -8,7 +8,7 @@ use dfs_core::access::Privilege;
 use dfs_core::attr::{Kind, NewMode};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 
 /// Creates a regular or special file.
 #[derive(Clone, Debug)]
@@ -46,16 +46,13 @@ impl Op for Mknod {
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         match self.kind {
-            Kind::Directory => {
-                return Err(FsError::new(Code::NotPermitted, "cannot mknod a directory"));
-            }
-            Kind::Symlink => return Err(FsError::new(Code::Invalid, "cannot mknod a symlink")),
+            Kind::Directory => fail!(NotPermitted, "cannot mknod a directory"),
+            Kind::Symlink => fail!(Invalid, "cannot mknod a symlink"),
             _ => {}
         }
         rules::new_name(cx, view, self.dir, &self.name)?;
         if self.is_device() && !self.is_whiteout() && !cx.who.may(Privilege::MakeDevice) {
-            let text = format!("user {} may not create device {}", cx.who.uid, self.name);
-            return Err(FsError::new(Code::NotPermitted, text));
+            fail!(NotPermitted, "user {} may not create device {}", cx.who.uid, self.name);
         }
         Ok(Verdict::Change(rules::names_items(self.dir, &[&self.name])))
     }

@@ -109,8 +109,7 @@ impl Op for BreakLocks {
 
     fn check(&self, _: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         if holders(view, self.ino)?.0.is_empty() {
-            let text = format!("inode {} has no persistent lock", self.ino);
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "inode {} has no persistent lock", self.ino);
         }
         Ok(Verdict::Change(Vec::new()))
     }

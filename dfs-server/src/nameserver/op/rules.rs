@@ -29,7 +29,7 @@ pub(super) fn absent_name(
 ) -> Result<Attr> {
     let dir_attr = resolve::search(cx, view, dir)?;
     if resolve::entry(cx.cookie_key, view, dir, name)?.is_some() {
-        return Err(FsError::new(Code::Exists, format!("'{name}' exists in directory {dir}")));
+        fail!(Exists, "'{name}' exists in directory {dir}");
     }
     Ok(dir_attr)
 }
@@ -46,8 +46,7 @@ pub(super) fn named(cx: &Context<'_>, view: &dyn Read, dir: Ino, name: &Name) ->
 pub(super) fn removable(cx: &Context<'_>, view: &dyn Read, dir: &Attr, child: &Attr) -> Result<()> {
     resolve::demand_writable(cx, view, dir)?;
     if !may_remove_entry(cx.who, dir, child) {
-        let text = format!("sticky directory {}: another user owns inode {}", dir.ino, child.ino);
-        return Err(FsError::new(Code::NotPermitted, text));
+        fail!(NotPermitted, "sticky directory {}: another user owns inode {}", dir.ino, child.ino);
     }
     Ok(())
 }
@@ -68,8 +67,7 @@ pub(super) fn of_kind(child: &Attr, directory: bool) -> Result<()> {
 /// `NotEmpty` if `dir` is a directory with entries.
 pub(super) fn empty(dir: &Attr) -> Result<()> {
     if dir.kind == Kind::Directory && dir.size > 0 {
-        let text = format!("directory {} has {} entries", dir.ino, dir.size);
-        return Err(FsError::new(Code::NotEmpty, text));
+        fail!(NotEmpty, "directory {} has {} entries", dir.ino, dir.size);
     }
     Ok(())
 }
@@ -78,18 +76,13 @@ pub(super) fn empty(dir: &Attr) -> Result<()> {
 /// link per subdirectory).
 pub(super) fn check_link_limit(attr: &Attr) -> Result<()> {
     let most = if attr.kind == Kind::Directory { u32::MAX } else { LINK_MAX };
-    if attr.nlink >= most {
-        let text = format!("inode {} has {} links", attr.ino, attr.nlink);
-        return Err(FsError::new(Code::TooManyLinks, text));
-    }
+    require!(attr.nlink < most, TooManyLinks, "inode {} has {} links", attr.ino, attr.nlink);
     Ok(())
 }
 
 /// `Invalid` if the nanoseconds are out of range.
 pub(super) fn valid_time(time: Timestamp) -> Result<()> {
-    if time.nanos >= 1_000_000_000 {
-        return Err(FsError::new(Code::Invalid, format!("{} nanoseconds", time.nanos)));
-    }
+    require!(time.nanos < 1_000_000_000, Invalid, "{} nanoseconds", time.nanos);
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use crate::storage::metadata::Read;
 use dfs_core::attr::SetAttr;
 use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 
 /// Changes the attributes of an inode, except its size.
 #[derive(Clone, Debug)]
@@ -41,9 +41,7 @@ impl Op for SetAttributes {
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let attr = resolve::attr(view, self.ino)?;
-        if self.set.size.is_some() {
-            return Err(FsError::new(Code::Invalid, "use truncate to change the size"));
-        }
+        require!(self.set.size.is_none(), Invalid, "use truncate to change the size");
         if self.set.is_empty() {
             return Ok(Verdict::Done(Outcome::of(attr)));
         }

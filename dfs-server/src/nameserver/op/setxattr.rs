@@ -58,8 +58,7 @@ impl SetXattr {
             total += value.len();
         }
         if list > XATTR_LIST_MAX || total > XATTR_TOTAL_MAX {
-            let text = format!("inode {} would have {total} bytes of attributes", self.ino);
-            return Err(FsError::new(Code::NoSpace, text));
+            fail!(NoSpace, "inode {} would have {total} bytes of attributes", self.ino);
         }
         Ok(())
     }
@@ -123,8 +122,7 @@ impl Op for RemoveXattr {
             if is_list {
                 return Ok(Verdict::Done(Outcome::of(attr)));
             }
-            let text = format!("no {} on inode {}", self.name.escape_ascii(), self.ino);
-            return Err(FsError::new(Code::NoData, text));
+            fail!(NoData, "no {} on inode {}", self.name.escape_ascii(), self.ino);
         }
         Ok(Verdict::Change(vec![Item::Attr { ino: self.ino }]))
     }

@@ -32,17 +32,13 @@ impl Op for Symlink {
     }
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
-        if self.target.is_empty() {
-            return Err(FsError::new(Code::NotFound, "empty target of a symbolic link"));
-        }
+        require!(!self.target.is_empty(), NotFound, "empty target of a symbolic link");
         if self.target.len() > SYMLINK_MAX {
             let text =
                 format!("target of {} bytes is longer than {SYMLINK_MAX}", self.target.len());
             return Err(FsError::new(Code::NameTooLong, text));
         }
-        if self.target.contains(&0) {
-            return Err(FsError::new(Code::Invalid, "target of a symbolic link contains NUL"));
-        }
+        require!(!self.target.contains(&0), Invalid, "target of a symbolic link contains NUL");
         rules::new_name(cx, view, self.dir, &self.name)?;
         Ok(Verdict::Change(rules::names_items(self.dir, &[&self.name])))
     }

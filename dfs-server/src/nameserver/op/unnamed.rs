@@ -9,7 +9,7 @@ use crate::nameserver::resolve;
 use crate::storage::metadata::Read;
 use dfs_core::attr::{Kind, NewMode};
 use dfs_core::callback::{Hold, IntentKey, Item};
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 
 /// Creates a regular file with no links. The directory is not changed.
 #[derive(Clone, Debug)]
@@ -59,8 +59,7 @@ impl Op for LinkUnnamed {
         }
         rules::new_name(cx, view, *dir, name)?;
         if !cx.who.owns(&file) {
-            let text = format!("only the owner of inode {ino} may give it its first name");
-            return Err(FsError::new(Code::NotPermitted, text));
+            fail!(NotPermitted, "only the owner of inode {ino} may give it its first name");
         }
         let mut items = rules::names_items(*dir, &[name]);
         items.push(Item::Attr { ino: *ino });

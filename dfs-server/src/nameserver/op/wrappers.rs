@@ -59,8 +59,7 @@ impl<T: Op> Op for ConditionalRemove<T> {
         let found = rules::named(cx, view, self.dir, &self.name)?;
         let required = [self.ino.map(Precondition::Inode), self.version.map(Precondition::Version)];
         if !required.iter().flatten().all(|precondition| precondition.holds(&found)) {
-            let text = format!("{} has changed: it is version {}", self.name, found.content_ver);
-            return Err(FsError::new(Code::StaleVersion, text));
+            fail!(StaleVersion, "{} has changed: it is version {}", self.name, found.content_ver);
         }
         self.op.check(cx, view)
     }

@@ -2,7 +2,7 @@
 
 use crate::storage::metadata::{COOKIES_PER_HASH, Dentry, Read, cookie_base};
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 
 /// The names that share the hash of `name`.
 fn neighbours(key: &[u8; 16], view: &dyn Read, dir: Ino, name: &Name) -> Result<Vec<Dentry>> {
@@ -23,8 +23,7 @@ pub fn free_cookie(key: &[u8; 16], view: &dyn Read, dir: Ino, name: &Name) -> Re
     // Cookies are sorted, so the first one out of sequence marks the gap.
     let gap = (base..).zip(&taken).take_while(|(cookie, dentry)| *cookie == dentry.cookie).count();
     if gap as u64 == COOKIES_PER_HASH {
-        let text = format!("too many names with the hash of {name} in directory {dir}");
-        return Err(FsError::new(Code::NoSpace, text));
+        fail!(NoSpace, "too many names with the hash of {name} in directory {dir}");
     }
     Ok(base + gap as u64)
 }

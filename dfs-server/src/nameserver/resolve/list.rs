@@ -4,7 +4,7 @@ use super::{Context, demand, permits};
 use crate::storage::metadata::{Dentry, Read};
 use dfs_core::access::{EXEC, READ};
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 
 /// A page of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +29,7 @@ pub fn list(
     want_attrs: bool,
 ) -> Result<Page> {
     let dir_attr = super::attr(view, dir)?;
-    if dir_attr.kind != Kind::Directory {
-        return Err(FsError::new(Code::NotDirectory, format!("inode {dir} is not a directory")));
-    }
+    require!(dir_attr.kind == Kind::Directory, NotDirectory, "inode {dir} is not a directory");
     demand(cx, view, &dir_attr, READ)?;
     // Cookies stay below 2^63 (`cookie_base`), which is also what a signed column can hold.
     let first = cookie.saturating_add(1).min(i64::MAX as u64);

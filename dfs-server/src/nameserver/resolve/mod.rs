@@ -174,9 +174,7 @@ pub fn demand_content(cx: &Context<'_>, view: &dyn Read, attr: &Attr, opened: bo
 /// A directory the caller may search. Fails with `Stale`, `NotDirectory`, `AccessDenied`.
 pub fn search(cx: &Context<'_>, view: &dyn Read, dir: Ino) -> Result<Attr> {
     let attr = attr(view, dir)?;
-    if attr.kind != Kind::Directory {
-        return Err(FsError::new(Code::NotDirectory, format!("inode {dir} is not a directory")));
-    }
+    require!(attr.kind == Kind::Directory, NotDirectory, "inode {dir} is not a directory");
     demand(cx, view, &attr, EXEC)?;
     Ok(attr)
 }
@@ -184,9 +182,7 @@ pub fn search(cx: &Context<'_>, view: &dyn Read, dir: Ino) -> Result<Attr> {
 /// `NotFound` if the directory was removed, `AccessDenied` unless the caller may change names in
 /// it (Linux `may_create`).
 pub fn demand_writable(cx: &Context<'_>, view: &dyn Read, dir: &Attr) -> Result<()> {
-    if dir.nlink == 0 {
-        return Err(FsError::new(Code::NotFound, format!("directory {} was removed", dir.ino)));
-    }
+    require!(dir.nlink != 0, NotFound, "directory {} was removed", dir.ino);
     demand(cx, view, dir, WRITE | EXEC)
 }
 

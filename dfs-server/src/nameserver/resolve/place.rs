@@ -26,8 +26,7 @@ impl Place {
             match name.as_ref() {
                 b"" | b"." => {}
                 _ if path.len() == PATH_COMPONENTS => {
-                    let text = format!("a path of more than {PATH_COMPONENTS} names");
-                    return Err(FsError::new(Code::NameTooLong, text));
+                    fail!(NameTooLong, "a path of more than {PATH_COMPONENTS} names");
                 }
                 name => path.push(Name::new(name)?),
             }
@@ -66,7 +65,7 @@ impl Place {
     /// The last name, and those before it. Errors: `Invalid` for a number, `Busy` for the root.
     pub fn split(&self) -> Result<(&Name, &[Name])> {
         let Place::Path(path) = self else {
-            return Err(FsError::new(Code::Invalid, "expected a path, not an inode number"));
+            fail!(Invalid, "expected a path, not an inode number");
         };
         let root = || FsError::new(Code::Busy, "the root directory has no name");
         path.split_last().ok_or_else(root)

@@ -98,7 +98,7 @@ impl Sessions {
         let (lost, reclaim) = match machines.session(now, Event::Attach { sid, epoch }) {
             Some(Effect::Attached { lost, reclaim, .. }) => (lost, reclaim),
             Some(Effect::Refused(error)) => return Err(error),
-            _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
+            _ => fail!(Io, "the session table returned no result"),
         };
         let features = negotiate::common(&attach.features);
         let delegates = features.contains(&negotiate::DELEGATION);
@@ -158,9 +158,7 @@ impl Sessions {
             |v: Vec<v1::Version>| v.into_iter().map(|v| (ino_from(v.ino), v.ver)).collect();
         let mut machines = self.state.lock();
         let event = match kind {
-            from_client::Kind::Attach(_) => {
-                return Err(FsError::new(Code::Invalid, "a stream attaches only once"));
-            }
+            from_client::Kind::Attach(_) => fail!(Invalid, "a stream attaches only once"),
             from_client::Kind::Renew(renew) => {
                 let open = machines.open_since;
                 let overdue = open.and_then(|open| machines.hub.overdue(sid, now, open));
@@ -226,10 +224,7 @@ impl Sessions {
                 .sessions
                 .sessions()
                 .any(|s| s.sid == caller.sid && s.epoch == caller.epoch);
-            if !known {
-                let text = format!("session {} has ended", caller.sid);
-                return Err(FsError::new(Code::SessionExpired, text));
-            }
+            require!(known, SessionExpired, "session {} has ended", caller.sid);
             machines.session(self.state.clock.now(), Event::Close { sid: caller.sid });
         }
         self.state.journal_settled().await

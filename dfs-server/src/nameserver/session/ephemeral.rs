@@ -10,7 +10,7 @@ use crate::timers::timers;
 use dfs_core::access::Credentials;
 use dfs_core::limits::DESCRIPTION_MAX;
 use dfs_core::session::{Effect, Event};
-use dfs_core::{Code, FsError, OpId, Result, Seq, SessionId};
+use dfs_core::{Code, OpId, Result, Seq, SessionId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl EphemeralSession {
         let (sid, epoch) = match answer {
             Some(Effect::Established { sid, epoch, .. }) => (sid, epoch),
             Some(Effect::Refused(error)) => return Err(error),
-            _ => return Err(FsError::new(Code::Io, "the session table returned no result")),
+            _ => fail!(Io, "the session table returned no result"),
         };
         let renewal = renew(server.state.clone(), sid, epoch);
         let renewing = server.state.tasks.spawn("session renewal", renewal).abort_handle();

@@ -114,10 +114,7 @@ impl Timeline {
         }
         let editing = state.catalog.editing.lock().await;
         if self.snapshots_of(location)?.iter().any(|(_, other)| other.name == name) {
-            return Err(FsError::new(
-                Code::Exists,
-                format!("the snapshot '{name}' already exists"),
-            ));
+            fail!(Exists, "the snapshot '{name}' already exists");
         }
         if kind == SnapshotKind::Limited {
             check_count(&state.catalog.tables(), creator, 1)?;

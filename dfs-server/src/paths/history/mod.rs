@@ -74,10 +74,7 @@ impl Paths {
                 .await
                 .is_ok_and(|dir| dir.is_some_and(|dir| is_old(dir.ino)))
         {
-            return Err(FsError::new(
-                Code::Invalid,
-                "give the live path, not one below .snapshots",
-            ));
+            fail!(Invalid, "give the live path, not one below .snapshots");
         }
         Ok(Request { session, who, path, location })
     }

@@ -89,7 +89,7 @@ impl Paths {
             request.may_change()?;
             let to = match to {
                 Some(to) if self.entry(&request.session, to).await?.2.is_some() => {
-                    return Err(FsError::new(Code::Exists, format!("{to} already exists")));
+                    fail!(Exists, "{to} already exists");
                 }
                 to => to.map(names_of).transpose()?,
             };

@@ -90,9 +90,7 @@ impl Paths {
             let own = self.server.timeline.snapshots_of(&request.location)?;
             let Some((id, snapshot)) = own.into_iter().rfind(|(_, record)| record.name == name)
             else {
-                let text =
-                    format!("this directory has no snapshot '{name}': see `dfs snapshot list`");
-                return Err(FsError::new(Code::NotFound, text));
+                fail!(NotFound, "this directory has no snapshot '{name}': see `dfs snapshot list`");
             };
             if !is_admin && (snapshot.protected || snapshot.creator != request.who.uid) {
                 let text = "only an administrator may delete the snapshot of another user or of an \

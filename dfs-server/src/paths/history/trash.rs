@@ -7,7 +7,7 @@ use crate::paths::{Paths, Place, User};
 use dfs_core::access::Privilege;
 use dfs_core::attr::Kind;
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 use std::collections::{BTreeSet, HashMap};
 
 /// A removed name, which may stand for a whole tree.
@@ -54,7 +54,7 @@ fn summarize(entries: Vec<Entry>, recursive: bool) -> Vec<TrashedName> {
 /// Leaves the entry with this ID at `path`, those that were inside it, and those above it.
 pub(super) fn select(entries: &mut Vec<Entry>, path: &[Name], id: u64) -> Result<()> {
     if !entries.iter().any(|entry| entry.id == id && entry.path == path) {
-        return Err(FsError::new(Code::NotFound, "this entry is no longer in your trash"));
+        fail!(NotFound, "this entry is no longer in your trash");
     }
     let (mut dirs, mut selected) = (BTreeSet::new(), BTreeSet::new());
     // A directory is removed after its contents.
@@ -142,7 +142,7 @@ impl Paths {
             request.may_change()?;
             let versions = self.versions_of(&request).await?;
             if versions.iter().any(|version| version.source == "current") {
-                return Err(FsError::new(Code::Exists, "the file still exists: remove it first"));
+                fail!(Exists, "the file still exists: remove it first");
             }
             let files =
                 Vec::from_iter(BTreeSet::from_iter(versions.iter().map(|other| other.attr.ino)));

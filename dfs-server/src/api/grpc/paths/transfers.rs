@@ -103,9 +103,7 @@ impl UploadSource for Uploader<'_> {
             stream.take(Piece::Hole(req.hole_bytes)).await?;
         }
         if req.reserve_bytes > 0 {
-            if !self.services.offers_stores() {
-                return Err(FsError::new(Code::Invalid, "this client cannot use file stores"));
-            }
+            require!(self.services.offers_stores(), Invalid, "this client cannot use file stores");
             let name = stream.reserve(req.reserve_bytes).await?;
             self.counts.written(req.reserve_bytes);
             rep.object = Some(object_to(name));

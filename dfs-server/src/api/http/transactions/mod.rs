@@ -111,8 +111,7 @@ async fn read(http: &Http, places: &[Place]) -> Result<Reads> {
         let mut fetched = http.paths.fetch(&http.user, place, whole).await?;
         total = total.saturating_add(fetched.attr.size);
         if total > WHOLE_MAX as u64 {
-            let text = format!("a transaction reads at most {WHOLE_MAX} bytes");
-            return Err(FsError::new(Code::FileTooBig, text));
+            fail!(FileTooBig, "a transaction reads at most {WHOLE_MAX} bytes");
         }
         let (url_path, etag) = (format!("/{}", url::encode(&place.path())), etag(&fetched.attr));
         paths_len += (url_path.len() + etag.len()) as u64;

@@ -21,24 +21,19 @@ impl Rename {
     /// Reads the source and target, and checks them against the flags.
     pub(super) fn ends(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Endpoints> {
         if self.exchange && (self.noreplace || self.whiteout) {
-            return Err(FsError::new(Code::Invalid, "exchanging names excludes the other flags"));
+            fail!(Invalid, "exchanging names excludes the other flags");
         }
         let from_dir = resolve::search(cx, view, self.from_dir)?;
         let to_dir = resolve::search(cx, view, self.to_dir)?;
         let moved = rules::named(cx, view, self.from_dir, &self.from_name)?;
         let target = resolve::lookup(cx, view, self.to_dir, &self.to_name)?;
         if self.noreplace && target.is_some() {
-            let text = format!("'{}' exists in directory {}", self.to_name, self.to_dir);
-            return Err(FsError::new(Code::Exists, text));
+            fail!(Exists, "'{}' exists in directory {}", self.to_name, self.to_dir);
         }
         if self.exchange && target.is_none() {
-            let text = format!("'{}' does not exist in directory {}", self.to_name, self.to_dir);
-            return Err(FsError::new(Code::NotFound, text));
+            fail!(NotFound, "'{}' does not exist in directory {}", self.to_name, self.to_dir);
         }
-        if to_dir.nlink == 0 {
-            let text = format!("directory {} was removed", self.to_dir);
-            return Err(FsError::new(Code::NotFound, text));
-        }
+        require!(to_dir.nlink != 0, NotFound, "directory {} was removed", self.to_dir);
         Ok(Endpoints { from_dir, to_dir, moved, target })
     }
 
@@ -49,8 +44,7 @@ impl Rename {
             return Ok(());
         }
         if is_inside(view, self.to_dir, &ends.moved)? {
-            let text = format!("directory {} cannot move into itself", ends.moved.ino);
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "directory {} cannot move into itself", ends.moved.ino);
         }
         if let Some(target) = &ends.target
             && is_inside(view, self.from_dir, target)?

@@ -150,8 +150,7 @@ impl Change {
                 }
             }
             Change::Set { set, .. } if set.size.is_some() => {
-                let text = "a transaction cannot truncate a file";
-                return Err(FsError::new(Code::Invalid, text));
+                fail!(Invalid, "a transaction cannot truncate a file");
             }
             Change::Set { place, set } => {
                 Box::new(SetAttributes { ino: ino(place)?, set: *set, opened: false, at: None })

@@ -16,7 +16,7 @@ use crate::nameserver::resolve::Place;
 use crate::storage::metadata::{Batch, Read};
 use dfs_core::callback::{Hold, IntentKey};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{FsError, Ino, Result};
 use footprint::Footprint;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -169,7 +169,7 @@ impl Op for Transaction {
         let (footprint, played) = self.dry_run(cx, view);
         played?;
         if footprint.written.iter().any(|ino| !self.leased.contains(ino)) {
-            return Err(FsError::new(Code::Fenced, "a file is written without its lease"));
+            fail!(Fenced, "a file is written without its lease");
         }
         let items = footprint.items();
         Ok(match items.is_empty() {
