@@ -26,6 +26,15 @@ macro_rules! forward {
     };
 }
 
+/// Defines deprecated modules under their old names.
+macro_rules! old_modules {
+    ($(mod $name:ident { $($item:item)* })+) => {$(
+        #[deprecated]
+        #[doc(hidden)]
+        pub mod $name { $($item)* }
+    )+};
+}
+
 mod methods;
 mod nameserver;
 
@@ -35,43 +44,25 @@ pub use crate::maintenance::import;
 pub use crate::storage::{datadir, disk, metadata as metastore, objects as filestore};
 pub use crate::{gc as collect, maintenance as care};
 
-#[deprecated]
-#[doc(hidden)]
-pub mod lasting {
-    pub use crate::auth::draining::DrainingStream as Lasting;
-}
-
-#[deprecated]
-#[doc(hidden)]
-pub mod oracle {
-    pub use crate::coordination::{LeaderLease as Lead, *};
-}
-
-#[deprecated]
-#[doc(hidden)]
-pub mod rpc {
-    pub use crate::api::grpc::{ClusterState as Sharing, *};
-}
-
-#[deprecated]
-#[doc(hidden)]
-pub mod security {
-    pub use crate::auth::{
-        Acceptor as Door, AuthenticatedMember as Admitted, Authenticator as Porter,
-        Connection as Guest, HttpUser as Asking, IssuedCertificate as Certified,
-        StandbyMembers as Following, StoreIdentity as Joined, StoreRole as AtStore,
-        TlsFiles as Given, UNAUTHENTICATED as STRANGER, check_directory as check_folder,
-        timestamp as moment, *,
-    };
-}
-
-#[deprecated]
-#[doc(hidden)]
-pub mod stores {
-    pub use crate::storeserver::{
-        FileStore as Keeper, LeaderDiscovery as Leaders, ReplicaIndex as Copies,
-        execute as carry_out, *,
-    };
+old_modules! {
+    mod lasting { pub use crate::auth::draining::DrainingStream as Lasting; }
+    mod oracle { pub use crate::coordination::{LeaderLease as Lead, *}; }
+    mod rpc { pub use crate::api::grpc::{ClusterState as Sharing, *}; }
+    mod security {
+        pub use crate::auth::{
+            Acceptor as Door, AuthenticatedMember as Admitted, Authenticator as Porter,
+            Connection as Guest, HttpUser as Asking, IssuedCertificate as Certified,
+            StandbyMembers as Following, StoreIdentity as Joined, StoreRole as AtStore,
+            TlsFiles as Given, UNAUTHENTICATED as STRANGER, check_directory as check_folder,
+            timestamp as moment, *,
+        };
+    }
+    mod stores {
+        pub use crate::storeserver::{
+            FileStore as Keeper, LeaderDiscovery as Leaders, ReplicaIndex as Copies,
+            execute as carry_out, *,
+        };
+    }
 }
 
 /// Old module paths and their current ones. The longest match applies.

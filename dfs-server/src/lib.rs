@@ -40,6 +40,7 @@ pub mod app;
 pub mod auth;
 pub mod clock;
 pub mod cluster;
+#[macro_use]
 mod compat;
 pub mod coordination;
 pub mod gc;
