@@ -98,9 +98,7 @@ impl Home for AtLeader {
         let list = self.exchange(changed)?;
         match changed.iter().find(|member| list.get(&member.name) != Some(member)) {
             None => Ok(()),
-            Some(Member { name, .. }) => {
-                Err(FsError::new(Code::Busy, format!("'{name}' was changed meanwhile: try again")))
-            }
+            Some(Member { name, .. }) => fail!(Busy, "'{name}' was changed meanwhile: try again"),
         }
     }
 }

@@ -146,11 +146,8 @@ impl Paths {
                 whiteout: false,
                 at: None,
             };
-            let applied = self
-                .server
-                .persistent_locks
-                .mutate_when_unlocked(&session, Mutation::new(rename))
-                .await?;
+            let locks = &self.server.persistent_locks;
+            let applied = locks.mutate_when_unlocked(&session, Mutation::new(rename)).await?;
             applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
         };
         self.explain(user, &[from, to], result.await).await

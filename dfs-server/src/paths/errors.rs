@@ -25,10 +25,7 @@ impl Paths {
         places: &[&Place],
         result: Result<T>,
     ) -> Result<T> {
-        let error = match result {
-            Ok(done) => return Ok(done),
-            Err(error) => error,
-        };
+        let Err(error) = result else { return result };
         let FsError { code, mut message } = Box::pin(self.with_names(user, places, error)).await;
         let paths = places.iter().filter(|place| matches!(place, Place::Path(_)));
         let paths: Vec<String> = paths.map(ToString::to_string).collect();

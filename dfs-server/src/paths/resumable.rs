@@ -81,19 +81,13 @@ impl Paths {
                 {
                     let extents = followed_by(&new, len, old);
                     let (len, _held) = (len.max(resumed), self.hold(&extents));
-                    interrupted.retain(
-                        tasks,
-                        destination,
-                        Prefix { len, extents, _held, refused: None },
-                    );
+                    let kept = Prefix { len, extents, _held, refused: None };
+                    interrupted.retain(tasks, destination, kept);
                 } else if error.code == Code::QuotaExceeded {
                     let refused = Some(QuotaRefusal { file, bytes: stream.charged_bytes() });
                     let (extents, _held) = (old.to_vec(), self.hold(old));
-                    interrupted.retain(
-                        tasks,
-                        destination,
-                        Prefix { len: resumed, extents, _held, refused },
-                    );
+                    let kept = Prefix { len: resumed, extents, _held, refused };
+                    interrupted.retain(tasks, destination, kept);
                 }
                 return Err(error);
             }

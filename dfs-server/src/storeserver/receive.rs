@@ -181,10 +181,8 @@ impl ReplicaWriter {
 
     /// Queues the next bytes. Returns false if the disk write has failed.
     pub async fn write(&mut self, data: Bytes, crc: u32) -> bool {
-        match &self.chunks {
-            Some(chunks) => chunks.send((data, crc)).await.is_ok(),
-            None => false,
-        }
+        let Some(chunks) = &self.chunks else { return false };
+        chunks.send((data, crc)).await.is_ok()
     }
 
     /// Completes the write and returns the new replica.

@@ -18,15 +18,12 @@ use tonic::{Request, Response, Status, Streaming};
 /// Chunks that may wait for the disk or for the network.
 const QUEUE: usize = 4;
 
-fn invalid(text: impl Into<String>) -> FsError {
-    FsError::new(Code::Invalid, text)
-}
-
 impl Services {
     /// Receives an object. A separate thread writes to disk while further chunks arrive.
     async fn receive(&self, mut stream: MessageReader<CreateObjectReq>) -> Result<CreateObjectRep> {
-        let first = next(&mut stream).await?.ok_or_else(|| invalid("missing object header"))?;
-        let header = first.header.clone().ok_or_else(|| invalid("missing object header"))?;
+        let missing = || FsError::new(Code::Invalid, "missing object header");
+        let first = next(&mut stream).await?.ok_or_else(missing)?;
+        let header = first.header.clone().ok_or_else(missing)?;
         if !header.path.is_empty() || header.version != 0 {
             let keeper = self.own_store()?.clone();
             file_store::may_create(&keeper, &self.peer, &header)?;
@@ -36,7 +33,7 @@ impl Services {
         let caller = self.caller(&header);
         let name = object_from(header.name)?;
         if header.len == 0 || header.len > STRIPE_UNIT {
-            return Err(invalid(format!("invalid object length {}", header.len)));
+            fail!(Invalid, "invalid object length {}", header.len);
         }
         self.server.uploads.may_upload(&caller, name)?;
         self.server.uploads.note_stored(name);
@@ -66,9 +63,7 @@ impl Services {
         let file = if req.file == 0 { name.ino } else { ino_from(req.file) };
         self.server.access.may_fetch(&caller, file, name)?;
         let (off, len) = (req.off, req.len);
-        if !(1..=STRIPE_UNIT).contains(&len) {
-            return Err(invalid(format!("invalid read of {len} bytes at {off}")));
-        }
+        require!((1..=STRIPE_UNIT).contains(&len), Invalid, "invalid read of {len} bytes at {off}");
         let (tx, rx) = mpsc::channel(QUEUE);
         let counts = self.server.traffic.session(caller.sid);
         let (objects, session) = (self.server.objects.clone(), caller.sid.0);

@@ -191,6 +191,7 @@ impl Services {
         let auth = v1::auth_server::AuthServer::new(self.clone());
         let transactions = server!(transactions_server::TransactionsServer);
         let transfers = server!(transfers_server::TransfersServer);
+        let name_server = server!(name_server_server::NameServerServer);
         let calls = server!(calls_server::CallsServer);
         Routes::new(Bounded::new(memory, fields, server!(session_server::SessionServer)))
             .add_service(Bounded::new(memory, fields, server!(meta_server::MetaServer)))
@@ -201,11 +202,7 @@ impl Services {
             .add_service(Bounded::new(memory, fields, server!(paths_server::PathsServer)))
             .add_service(Bounded::new(memory, fields, server!(locks_server::LocksServer)))
             .add_service(Bounded::new(memory, FieldLimit::TRANSACTION, transactions))
-            .add_service(Bounded::new(
-                memory,
-                fields,
-                server!(name_server_server::NameServerServer),
-            ))
+            .add_service(Bounded::new(memory, fields, name_server))
             .add_service(Bounded::new(memory, fields, server!(care_server::CareServer)))
             .add_service(Bounded::new(memory, fields, server!(history_server::HistoryServer)))
             .add_service(Bounded::new(memory, fields, server!(quotas_server::QuotasServer)))

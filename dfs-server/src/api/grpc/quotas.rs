@@ -4,7 +4,7 @@ use super::paths::place_from;
 use super::{Answer, NOBODY, Services};
 use crate::paths::{self, ListedQuota};
 use dfs_core::Result;
-use dfs_core::quota::Account;
+use dfs_core::quota::{Account, Limits};
 use dfs_proto::v1::quotas_server::Quotas;
 use dfs_proto::v1::*;
 use tonic::Request;
@@ -20,13 +20,8 @@ fn quota_info((account, path, quota): ListedQuota) -> QuotaInfo {
         Account::Group(gid) => quota_info::Account::Gid(gid),
     });
     let (used_bytes, used_inodes) = (count(quota.usage.bytes), count(quota.usage.inodes));
-    QuotaInfo {
-        account,
-        used_bytes,
-        used_inodes,
-        bytes: quota.limits.bytes,
-        inodes: quota.limits.inodes,
-    }
+    let Limits { bytes, inodes } = quota.limits;
+    QuotaInfo { account, used_bytes, used_inodes, bytes, inodes }
 }
 
 fn entry_usage(entry: paths::EntryUsage) -> EntryUsage {

@@ -33,9 +33,7 @@ impl paths::Source for SinglePiece {
 fn check_count(files: usize) -> Result<()> {
     match files <= BATCH_FILES {
         true => Ok(()),
-        false => {
-            Err(FsError::new(Code::Invalid, format!("a batch has at most {BATCH_FILES} files")))
-        }
+        false => fail!(Invalid, "a batch has at most {BATCH_FILES} files"),
     }
 }
 

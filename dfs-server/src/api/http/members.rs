@@ -42,15 +42,13 @@ pub async fn add(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
         match all.get_mut(key) {
             // It would mean "no restriction".
             Some(_) if value.as_str().is_some_and(|text| text.trim().is_empty()) => {
-                return Err(HttpError::invalid(format!(
-                    "'{key}' is empty: give a value or omit it"
-                )));
+                let text = format!("'{key}' is empty: give a value or omit it");
+                return Err(HttpError::invalid(text));
             }
             Some(known) => *known = value.clone(),
             None => {
-                return Err(HttpError::invalid(format!(
-                    "unknown field '{key}'; the fields are {all}"
-                )));
+                let text = format!("unknown field '{key}'; the fields are {all}");
+                return Err(HttpError::invalid(text));
             }
         }
     }

@@ -50,10 +50,8 @@ impl Admission {
 
     /// Suspends deletion if a check calls for it. Must precede the start of the cluster's tasks.
     pub async fn apply(&self, server: &NameServer) -> Result<()> {
-        match self.suspend.get() {
-            Some(reason) => server.history.suspend_deletion(reason).await,
-            None => Ok(()),
-        }
+        let Some(reason) = self.suspend.get() else { return Ok(()) };
+        server.history.suspend_deletion(reason).await
     }
 
     /// Creates the collector, which publishes this start to the witnesses.

@@ -14,7 +14,7 @@ use dfs_core::extent::{Extent, Source};
 use dfs_core::limits::{INLINE_MAX, PACKED_MAX};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 
 /// How far a writer's clock may be off (PROTOCOL 4.6 "file times").
 const MTIME_SLACK_SECONDS: i64 = 2;
@@ -66,30 +66,32 @@ impl Commit {
         for extent in &self.extents {
             let range = extent.range;
             if range.is_empty() || range.start < at || range.end > self.size {
-                return invalid(format!("{range:?} is empty, out of order or beyond the end"));
+                fail!(Invalid, "{range:?} is empty, out of order or beyond the end");
             }
             (at, inline) = (range.end, inline + extent.inline_len());
-            if extent.inline_len() > INLINE_MAX {
-                return invalid(format!("{range:?} is too long to be inline"));
-            }
+            require!(
+                extent.inline_len() <= INLINE_MAX,
+                Invalid,
+                "{range:?} is too long to be inline"
+            );
             let crosses = range.start / unit != (range.end - 1) / unit;
             match &extent.source {
                 Source::Hole => {}
-                _ if crosses => return invalid(format!("{range:?} crosses a stripe of {unit}")),
+                _ if crosses => fail!(Invalid, "{range:?} crosses a stripe of {unit}"),
                 Source::Inline(bytes) if bytes.len() as u64 != range.len() => {
-                    return invalid(format!("{} bytes for {range:?}", bytes.len()));
+                    fail!(Invalid, "{} bytes for {range:?}", bytes.len());
                 }
                 Source::Object(name, _) if name.ino != self.ino && !self.trusted => {
-                    return invalid(format!("{name:?} was written for another file"));
+                    fail!(Invalid, "{name:?} was written for another file");
                 }
                 Source::Object(_, offset) if offset.saturating_add(range.len()) > unit => {
-                    return invalid(format!("{range:?} exceeds the maximum object size"));
+                    fail!(Invalid, "{range:?} exceeds the maximum object size");
                 }
                 Source::Inline(_) | Source::Object(..) => {}
             }
         }
         if inline > PACKED_MAX && !self.trusted {
-            return invalid(format!("{inline} inline bytes are more than {PACKED_MAX}"));
+            fail!(Invalid, "{inline} inline bytes are more than {PACKED_MAX}");
         }
         Ok(())
     }
@@ -97,9 +99,7 @@ impl Commit {
     /// Checks the preconditions on the file.
     pub(super) fn check_on(&self, cx: &Context<'_>, view: &dyn Read, row: &Inode) -> Result<()> {
         resolve::demand_file(&row.attr)?;
-        if self.set.size.is_some() {
-            return invalid("a commit cannot set the size as an attribute".into());
-        }
+        require!(self.set.size.is_none(), Invalid, "a commit cannot set the size as an attribute");
         if let Some(SetTime::To(time)) = self.set.mtime {
             super::rules::valid_time(time)?;
         }
@@ -115,14 +115,10 @@ impl Commit {
         }
         demand_size(self.size)?;
         if self.min_size > self.size {
-            return invalid(format!("minimum size {} exceeds size {}", self.min_size, self.size));
+            fail!(Invalid, "minimum size {} exceeds size {}", self.min_size, self.size);
         }
         self.check_extents(row.unit)
     }
-}
-
-fn invalid<T>(text: String) -> Result<T> {
-    Err(FsError::new(Code::Invalid, text))
 }
 
 /// The mtime of a write: the writer's value if it may set times, otherwise that value clamped near

@@ -77,10 +77,7 @@ impl NewNode<'_> {
         named: bool,
     ) -> Result<Attr> {
         let parent = txn.attr(dir)?;
-        let (ino, at) = match self.made {
-            Some(made) => made,
-            None => (txn.numbers.new_ino(txn.batch), txn.now),
-        };
+        let (ino, at) = self.made.unwrap_or_else(|| (txn.numbers.new_ino(txn.batch), txn.now));
         // Symbolic links inherit no ACL: their targets have their own permissions.
         let default = match self.kind {
             Kind::Symlink => None,

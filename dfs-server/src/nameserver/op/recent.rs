@@ -43,13 +43,8 @@ struct Generations {
 impl RecentChanges {
     /// An empty record of a name server that starts at `wall`.
     pub fn new(wall: Timestamp) -> RecentChanges {
-        let empty = Generations::default();
-        RecentChanges(Mutex::new(Generations {
-            rotated: wall,
-            horizon: wall,
-            latest: wall,
-            ..empty
-        }))
+        let (rotated, horizon, latest) = (wall, wall, wall);
+        RecentChanges(Mutex::new(Generations { rotated, horizon, latest, ..Default::default() }))
     }
 
     /// A time that separates the changes recorded so far from all later ones.

@@ -54,12 +54,8 @@ pub(super) fn removable(cx: &Context<'_>, view: &dyn Read, dir: &Attr, child: &A
 /// `NotDirectory` or `IsDirectory` if `child` is not of the kind the call removes.
 pub(super) fn of_kind(child: &Attr, directory: bool) -> Result<()> {
     match (directory, child.kind == Kind::Directory) {
-        (true, false) => {
-            Err(FsError::new(Code::NotDirectory, format!("inode {} is not a directory", child.ino)))
-        }
-        (false, true) => {
-            Err(FsError::new(Code::IsDirectory, format!("inode {} is a directory", child.ino)))
-        }
+        (true, false) => fail!(NotDirectory, "inode {} is not a directory", child.ino),
+        (false, true) => fail!(IsDirectory, "inode {} is a directory", child.ino),
         _ => Ok(()),
     }
 }

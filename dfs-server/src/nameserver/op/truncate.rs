@@ -24,11 +24,6 @@ pub struct Truncate {
 }
 
 impl Truncate {
-    /// The attribute changes including the size, so that write permission is checked.
-    fn with_size(&self) -> SetAttr {
-        SetAttr { size: Some(self.size), ..self.set }
-    }
-
     /// The content change, if there is one.
     fn content(&self, row: &Inode) -> Option<NewContent> {
         let min_size = self.size.min(row.attr.size);
@@ -50,12 +45,11 @@ impl Op for Truncate {
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         let row = resolve::inode(view, self.ino)?;
         resolve::demand_file(&row.attr)?;
-        attributes::permit(cx, view, &row.attr, &self.with_size(), self.opened)?;
+        // With the size, so that write permission is checked.
+        let set = SetAttr { size: Some(self.size), ..self.set };
+        attributes::permit(cx, view, &row.attr, &set, self.opened)?;
         demand_size(self.size)?;
-        let item = match self.content(&row) {
-            Some(content) => content.item(&row),
-            None => Item::Attr { ino: self.ino },
-        };
+        let item = self.content(&row).map_or(Item::Attr { ino: self.ino }, |new| new.item(&row));
         Ok(Verdict::Change(vec![item]))
     }
 

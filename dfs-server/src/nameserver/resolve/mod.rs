@@ -190,10 +190,7 @@ pub fn demand_writable(cx: &Context<'_>, view: &dyn Read, dir: &Attr) -> Result<
 /// `NotDirectory`, `AccessDenied`.
 pub fn lookup(cx: &Context<'_>, view: &dyn Read, dir: Ino, name: &Name) -> Result<Option<Attr>> {
     search(cx, view, dir)?;
-    match entry(cx.cookie_key, view, dir, name)? {
-        Some(found) => Ok(Some(attr(view, found.ino)?)),
-        None => Ok(None),
-    }
+    entry(cx.cookie_key, view, dir, name)?.map(|found| attr(view, found.ino)).transpose()
 }
 
 /// Walks components from `dir`, following no symbolic links; `None`: one of them is absent. Fails

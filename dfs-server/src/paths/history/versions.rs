@@ -83,9 +83,7 @@ impl Paths {
             self.read_as(&request.who, move |cx, server| versions(cx, server, &location, &path));
         match (read.await?, request.location.dir()) {
             (found, _) if !found.is_empty() => Ok(found),
-            (_, Some(_)) => {
-                Err(FsError::new(Code::IsDirectory, "this applies to one file at a time"))
-            }
+            (_, Some(_)) => fail!(IsDirectory, "this applies to one file at a time"),
             (_, None) => Err(FsError::new(Code::NotFound, "history has no file at this path")),
         }
     }

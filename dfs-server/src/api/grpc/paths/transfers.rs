@@ -236,10 +236,9 @@ impl Services {
         while req.objects_max > 0 {
             self.paths.recheck(&version).await?;
             reply(self.parts(&version, &req)).await.map_err(disconnected)?;
-            match requests.message().await.map_err(|status| to_error(&status))? {
-                Some(more) => req = more,
-                None => return Ok(()),
-            }
+            let more = requests.message().await.map_err(|status| to_error(&status))?;
+            let Some(more) = more else { return Ok(()) };
+            req = more;
         }
         let mut pieces = self.paths.send_version(version, req.off).pieces;
         while let Some(piece) = pieces.recv().await {

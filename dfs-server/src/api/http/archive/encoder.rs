@@ -133,10 +133,8 @@ fn options(mode: u32, mtime: Timestamp) -> Result<FullFileOptions<'static, 'stat
         .compression_method(CompressionMethod::Stored)
         .unix_permissions(mode)
         .last_modified_time(dos_time(mtime).unwrap_or_default());
-    match u32::try_from(mtime.seconds) {
-        Ok(seconds) => options.with_extended_timestamp(Some(seconds), None, None).map_err(failed),
-        Err(_) => Ok(options),
-    }
+    let Ok(seconds) = u32::try_from(mtime.seconds) else { return Ok(options) };
+    options.with_extended_timestamp(Some(seconds), None, None).map_err(failed)
 }
 
 /// `None` outside the years 1980 to 2107.

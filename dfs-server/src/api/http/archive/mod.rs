@@ -234,10 +234,8 @@ impl Archive {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        match self.encoder.take(CHUNK_BYTES) {
-            Some(chunk) => send(&self.chunks, chunk).await,
-            None => Ok(()),
-        }
+        let Some(chunk) = self.encoder.take(CHUNK_BYTES) else { return Ok(()) };
+        send(&self.chunks, chunk).await
     }
 }
 

@@ -20,16 +20,13 @@ pub struct File {
 /// The pieces of `{"reads": [...]}`.
 pub fn pieces(files: Vec<File>) -> impl Iterator<Item = String> {
     let files = files.into_iter().enumerate().flat_map(|(index, file)| {
-        let (comma, field) = (if index == 0 { "" } else { "," }, field_of(&file));
+        let comma = if index == 0 { "" } else { "," };
+        let field = if file.content.is_ok() { "text" } else { "base64" };
         let (etag, path) = (Value::from(file.etag), Value::from(file.url_path));
         let head = format!("{comma}{{\"etag\":{etag},\"url_path\":{path},\"{field}\":\"");
         std::iter::once(head).chain(encoded(file.content)).chain(["\"}".to_owned()])
     });
     std::iter::once("{\"reads\":[".to_owned()).chain(files).chain(["]}\n".to_owned()])
-}
-
-fn field_of(file: &File) -> &'static str {
-    if file.content.is_ok() { "text" } else { "base64" }
 }
 
 /// The inside of the JSON string.
