@@ -31,7 +31,7 @@ impl Paths {
                 return Ok(at);
             }
             if matches!(place, Place::Path(path) if path.is_empty()) {
-                return Err(FsError::new(Code::Exists, "the root directory already exists"));
+                fail!(Exists, "the root directory already exists");
             }
             let (dir, name, _) = self.entry(&session, place).await?;
             self.create_dir(&session, dir.ino, &name, mode).await
@@ -146,11 +146,8 @@ impl Paths {
                 whiteout: false,
                 at: None,
             };
-            let applied = self
-                .server
-                .persistent_locks
-                .mutate_when_unlocked(&session, Mutation::new(rename))
-                .await?;
+            let locks = &self.server.persistent_locks;
+            let applied = locks.mutate_when_unlocked(&session, Mutation::new(rename)).await?;
             applied.outcome.object.ok_or_else(|| FsError::new(Code::Io, "rename returned no inode"))
         };
         self.explain(user, &[from, to], result.await).await
@@ -204,8 +201,7 @@ impl Paths {
             for (entry, attr) in page.entries {
                 cookie = entry.cookie;
                 let Some(attr) = attr else {
-                    let text = format!("the user may not search directory {dir}");
-                    return Err(FsError::new(Code::AccessDenied, text));
+                    fail!(AccessDenied, "the user may not search directory {dir}");
                 };
                 if attr.kind == Kind::Directory {
                     return Ok((removed, Some((dir, entry.name, attr))));

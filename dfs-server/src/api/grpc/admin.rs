@@ -1,8 +1,7 @@
 //! The `Admin` service: monitoring and administration.
 
-use super::Answer;
 use super::paths::place_from;
-use super::{NOBODY, Services};
+use super::{Answer, NOBODY, Services};
 use crate::nameserver::locks::list::LockTypes;
 use crate::paths::Place;
 use dfs_core::limits::MESSAGE_MAX;
@@ -79,7 +78,7 @@ impl Admin for Services {
             let (user, place) = (self.user(req.user), place_from(req.place)?);
             let found = self.paths.stat(&user, &place).await?;
             let Place::Path(mut above) = place else {
-                return Err(FsError::new(Code::Invalid, "a path is required, not an inode number"));
+                fail!(Invalid, "a path is required, not an inode number");
             };
             above.pop();
             let dir = self.paths.stat(&user, &Place::Path(above)).await?;

@@ -1,7 +1,6 @@
 //! The `Care` service: checks, backups and garbage collection.
 
-use super::Answer;
-use super::{NOBODY, Services, log_refusal};
+use super::{Answer, NOBODY, Services, log_refusal};
 use crate::cluster::Cluster;
 use crate::gc;
 use crate::maintenance::backup::Backup;
@@ -123,7 +122,7 @@ impl Services {
                 break;
             }
             if digests.len() + request.digests.len() > DIGESTS_BYTES_MAX {
-                return Err(FsError::new(Code::Invalid, "the client sent too many digests"));
+                fail!(Invalid, "the client sent too many digests");
             }
             digests.extend_from_slice(&request.digests);
             if request.delta {
@@ -164,12 +163,9 @@ impl Services {
         self.is_for(user)?;
         let read_only = self.peer.rights().read_only;
         if repair && read_only {
-            return Err(FsError::new(Code::ReadOnly, "this client is read-only"));
+            fail!(ReadOnly, "this client is read-only");
         }
-        let _alone = match repair {
-            true => Some(self.repairing.lock().await),
-            false => None,
-        };
+        let _alone = if repair { Some(self.repairing.lock().await) } else { None };
         let options = Options { data, repair, repair_replicas: repair || data && !read_only, rate };
         let mut check = Check::begin(&self.server, self.storage().await, options).await?;
         loop {

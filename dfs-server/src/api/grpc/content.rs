@@ -1,11 +1,12 @@
 //! The `FileStore` service of a name server: object I/O for clients with a session, and requests of
 //! other stores and programs to the embedded store.
 
-use super::{Answer, NOBODY, Services, file_store};
+use super::file_store::{self, bypass_reply};
+use super::{Answer, NOBODY, Services, single};
 use bytes::Bytes;
 use dfs_core::limits::{MESSAGE_MAX, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
-use dfs_proto::bulk::{BodySlot, MessageBody, MessageReader};
+use dfs_proto::bulk::{BodySlot, MessageReader};
 use dfs_proto::call::{Reply, Request as _};
 use dfs_proto::convert::{ino_from, object_from};
 use dfs_proto::v1::file_store_server::FileStore;
@@ -17,19 +18,12 @@ use tonic::{Request, Response, Status, Streaming};
 /// Chunks that may wait for the disk or for the network.
 const QUEUE: usize = 4;
 
-fn invalid(text: impl Into<String>) -> FsError {
-    FsError::new(Code::Invalid, text)
-}
-
-fn interrupted() -> FsError {
-    FsError::new(Code::Io, "the disk task was interrupted")
-}
-
 impl Services {
     /// Receives an object. A separate thread writes to disk while further chunks arrive.
     async fn receive(&self, mut stream: MessageReader<CreateObjectReq>) -> Result<CreateObjectRep> {
-        let first = next(&mut stream).await?.ok_or_else(|| invalid("missing object header"))?;
-        let header = first.header.clone().ok_or_else(|| invalid("missing object header"))?;
+        let missing = || FsError::new(Code::Invalid, "missing object header");
+        let first = next(&mut stream).await?.ok_or_else(missing)?;
+        let header = first.header.clone().ok_or_else(missing)?;
         if !header.path.is_empty() || header.version != 0 {
             let keeper = self.own_store()?.clone();
             file_store::may_create(&keeper, &self.peer, &header)?;
@@ -39,7 +33,7 @@ impl Services {
         let caller = self.caller(&header);
         let name = object_from(header.name)?;
         if header.len == 0 || header.len > STRIPE_UNIT {
-            return Err(invalid(format!("invalid object length {}", header.len)));
+            fail!(Invalid, "invalid object length {}", header.len);
         }
         self.server.uploads.may_upload(&caller, name)?;
         self.server.uploads.note_stored(name);
@@ -58,7 +52,7 @@ impl Services {
             chunk = next(&mut stream).await?;
         }
         drop(tx);
-        disk.await.map_err(|_| interrupted())??;
+        disk.await.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))??;
         Ok(CreateObjectRep::default())
     }
 
@@ -69,9 +63,7 @@ impl Services {
         let file = if req.file == 0 { name.ino } else { ino_from(req.file) };
         self.server.access.may_fetch(&caller, file, name)?;
         let (off, len) = (req.off, req.len);
-        if !(1..=STRIPE_UNIT).contains(&len) {
-            return Err(invalid(format!("invalid read of {len} bytes at {off}")));
-        }
+        require!((1..=STRIPE_UNIT).contains(&len), Invalid, "invalid read of {len} bytes at {off}");
         let (tx, rx) = mpsc::channel(QUEUE);
         let counts = self.server.traffic.session(caller.sid);
         let (objects, session) = (self.server.objects.clone(), caller.sid.0);
@@ -114,14 +106,14 @@ impl FileStore for Services {
             self.count("file_read", 0);
             return Ok(match self.own_store() {
                 Ok(keeper) => file_store::stream_read(keeper, self.peer.clone(), req),
-                Err(error) => refused(&error),
+                Err(error) => bypass_reply(single(ReadObjectRep::refuse(&error))),
             });
         }
         let (session, _) = req.identity();
         self.count("object_read", session);
         let queue = self.send(req).unwrap_or_else(|error| {
             super::log_refusal("object_read", session, &error);
-            error_stream(&error)
+            single(ReadObjectRep::refuse(&error))
         });
         Ok(bypass_reply(queue))
     }
@@ -140,12 +132,7 @@ impl FileStore for Services {
         self.count("file_list", 0);
         Ok(match self.admin_store() {
             Ok(keeper) => file_store::stream_listing(keeper, req.into_inner()),
-            Err(error) => {
-                let (tx, rx) = mpsc::channel(1);
-                // The queue is new and holds one message.
-                let _ = tx.try_send(Ok(ListCopiesRep::refuse(&error)));
-                Response::new(ReceiverStream::new(rx))
-            }
+            Err(error) => Response::new(single(Ok(ListCopiesRep::refuse(&error))).into()),
         })
     }
 
@@ -178,25 +165,4 @@ impl FileStore for Services {
         let work = async { file_store::bump(self.admin_store()?, req.into_inner()).await };
         self.answer("file_bump", NOBODY, work).await
     }
-}
-
-/// A reply whose body bypasses the generated code.
-fn bypass_reply(
-    queue: mpsc::Receiver<ReadObjectRep>,
-) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
-    let mut response = Response::new(tokio_stream::empty());
-    response.extensions_mut().insert(BodySlot::new(MessageBody::reply(ReceiverStream::new(queue))));
-    response
-}
-
-fn refused(error: &FsError) -> Response<tokio_stream::Empty<Result<ReadObjectRep, Status>>> {
-    bypass_reply(error_stream(error))
-}
-
-/// A stream whose only message is an error.
-fn error_stream(error: &FsError) -> mpsc::Receiver<ReadObjectRep> {
-    let (tx, rx) = mpsc::channel(1);
-    // The queue is new and holds one message.
-    let _ = tx.try_send(ReadObjectRep::refuse(error));
-    rx
 }

@@ -127,24 +127,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        reader: &Arc<Reader>,
-        mutator: &Arc<Mutator>,
-        leases: &Arc<Leases>,
-        persistent_locks: &Arc<PersistentLocks>,
-        uploads: &Arc<UploadManager>,
-        compactor: &Arc<Compactor>,
-    ) -> Writer {
-        Writer {
-            state: state.clone(),
-            reader: reader.clone(),
-            mutator: mutator.clone(),
-            leases: leases.clone(),
-            persistent_locks: persistent_locks.clone(),
-            uploads: uploads.clone(),
-            compactor: compactor.clone(),
-        }
+    constructor! {
+        state: State,
+        reader: Reader,
+        mutator: Mutator,
+        leases: Leases,
+        persistent_locks: PersistentLocks,
+        uploads: UploadManager,
+        compactor: Compactor,
     }
 
     /// Acquires the write lease, after its holder has committed its writes. Errors: `AccessDenied`;
@@ -208,9 +198,7 @@ impl Writer {
     pub async fn commit_ranges(&self, caller: Caller, commit: TokenCommit) -> Result<Applied> {
         let TokenCommit { tokens, write, upload, invalidate_caller } = commit;
         let (ino, sid) = (write.ino, caller.sid);
-        if write.extents.is_empty() {
-            return Err(FsError::new(Code::Invalid, "the commit has no extents"));
-        }
+        require!(!write.extents.is_empty(), Invalid, "the commit has no extents");
         if let Some(stored) = self.check_objects(&caller, ino, &write.extents)? {
             return Ok(stored);
         }

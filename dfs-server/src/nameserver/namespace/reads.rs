@@ -18,7 +18,7 @@ use dfs_core::callback::Key;
 use dfs_core::history::SNAPSHOTS_DIR;
 use dfs_core::history::view::{Numbered, is_snapshots_dir, numbered, snapshots_dir};
 use dfs_core::name::Name;
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
 /// Reads entries and attributes for clients.
@@ -29,13 +29,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub(in crate::nameserver) fn new(
-        state: &Arc<State>,
-        coherence: &Arc<Coherence>,
-        access: &Arc<Access>,
-    ) -> Reader {
-        Reader { state: state.clone(), coherence: coherence.clone(), access: access.clone() }
-    }
+    constructor!(state: State, coherence: Coherence, access: Access);
 
     /// Repeats a read of `ino`, recalling delegations, until no other client's delegation applies.
     async fn undelegated<T>(
@@ -284,7 +278,7 @@ impl Reader {
             }
         };
         if is_delegated || is_snapshots_dir(dir) {
-            return Err(FsError::new(Code::WouldBlock, format!("directory {dir} needs a wait")));
+            fail!(WouldBlock, "directory {dir} needs a wait");
         }
         read.map(|(page, promised, _)| (page, promised))
     }

@@ -6,9 +6,8 @@ use crate::storage::metadata::Inode;
 use dfs_core::attr::{Attr, Kind, NewMode};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::name::Name;
-use dfs_core::new_inode;
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Result};
+use dfs_core::{Ino, Result, new_inode};
 
 /// The root directory of a new file system.
 pub fn root(root: RootDir, now: Timestamp) -> Inode {
@@ -78,10 +77,7 @@ impl NewNode<'_> {
         named: bool,
     ) -> Result<Attr> {
         let parent = txn.attr(dir)?;
-        let (ino, at) = match self.made {
-            Some(made) => made,
-            None => (txn.numbers.new_ino(txn.batch), txn.now),
-        };
+        let (ino, at) = self.made.unwrap_or_else(|| (txn.numbers.new_ino(txn.batch), txn.now));
         // Symbolic links inherit no ACL: their targets have their own permissions.
         let default = match self.kind {
             Kind::Symlink => None,

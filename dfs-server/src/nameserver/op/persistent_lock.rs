@@ -101,17 +101,7 @@ pub struct BreakLocks {
 }
 
 impl Op for BreakLocks {
-    fn verb(&self) -> &'static str {
-        "break_locks"
-    }
-
-    fn flush(&self) -> Flush {
-        Flush::Always
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "break_locks", flush = Flush::Always, grows = false);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())
@@ -119,8 +109,7 @@ impl Op for BreakLocks {
 
     fn check(&self, _: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
         if holders(view, self.ino)?.0.is_empty() {
-            let text = format!("inode {} has no persistent lock", self.ino);
-            return Err(FsError::new(Code::Invalid, text));
+            fail!(Invalid, "inode {} has no persistent lock", self.ino);
         }
         Ok(Verdict::Change(Vec::new()))
     }

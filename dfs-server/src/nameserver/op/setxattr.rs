@@ -58,17 +58,14 @@ impl SetXattr {
             total += value.len();
         }
         if list > XATTR_LIST_MAX || total > XATTR_TOTAL_MAX {
-            let text = format!("inode {} would have {total} bytes of attributes", self.ino);
-            return Err(FsError::new(Code::NoSpace, text));
+            fail!(NoSpace, "inode {} would have {total} bytes of attributes", self.ino);
         }
         Ok(())
     }
 }
 
 impl Op for SetXattr {
-    fn verb(&self) -> &'static str {
-        "setxattr"
-    }
+    constants!(verb = "setxattr");
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())
@@ -105,13 +102,7 @@ pub struct RemoveXattr {
 }
 
 impl Op for RemoveXattr {
-    fn verb(&self) -> &'static str {
-        "removexattr"
-    }
-
-    fn grows(&self) -> bool {
-        false
-    }
+    constants!(verb = "removexattr", grows = false);
 
     fn intents(&self, _: &Context<'_>, _: &dyn Read) -> Result<Vec<(IntentKey, Hold)>> {
         Ok(Intents::of_attr(self.ino).done())
@@ -131,8 +122,7 @@ impl Op for RemoveXattr {
             if is_list {
                 return Ok(Verdict::Done(Outcome::of(attr)));
             }
-            let text = format!("no {} on inode {}", self.name.escape_ascii(), self.ino);
-            return Err(FsError::new(Code::NoData, text));
+            fail!(NoData, "no {} on inode {}", self.name.escape_ascii(), self.ino);
         }
         Ok(Verdict::Change(vec![Item::Attr { ino: self.ino }]))
     }

@@ -174,9 +174,7 @@ pub fn demand_content(cx: &Context<'_>, view: &dyn Read, attr: &Attr, opened: bo
 /// A directory the caller may search. Fails with `Stale`, `NotDirectory`, `AccessDenied`.
 pub fn search(cx: &Context<'_>, view: &dyn Read, dir: Ino) -> Result<Attr> {
     let attr = attr(view, dir)?;
-    if attr.kind != Kind::Directory {
-        return Err(FsError::new(Code::NotDirectory, format!("inode {dir} is not a directory")));
-    }
+    require!(attr.kind == Kind::Directory, NotDirectory, "inode {dir} is not a directory");
     demand(cx, view, &attr, EXEC)?;
     Ok(attr)
 }
@@ -184,9 +182,7 @@ pub fn search(cx: &Context<'_>, view: &dyn Read, dir: Ino) -> Result<Attr> {
 /// `NotFound` if the directory was removed, `AccessDenied` unless the caller may change names in
 /// it (Linux `may_create`).
 pub fn demand_writable(cx: &Context<'_>, view: &dyn Read, dir: &Attr) -> Result<()> {
-    if dir.nlink == 0 {
-        return Err(FsError::new(Code::NotFound, format!("directory {} was removed", dir.ino)));
-    }
+    require!(dir.nlink != 0, NotFound, "directory {} was removed", dir.ino);
     demand(cx, view, dir, WRITE | EXEC)
 }
 
@@ -194,10 +190,7 @@ pub fn demand_writable(cx: &Context<'_>, view: &dyn Read, dir: &Attr) -> Result<
 /// `NotDirectory`, `AccessDenied`.
 pub fn lookup(cx: &Context<'_>, view: &dyn Read, dir: Ino, name: &Name) -> Result<Option<Attr>> {
     search(cx, view, dir)?;
-    match entry(cx.cookie_key, view, dir, name)? {
-        Some(found) => Ok(Some(attr(view, found.ino)?)),
-        None => Ok(None),
-    }
+    entry(cx.cookie_key, view, dir, name)?.map(|found| attr(view, found.ino)).transpose()
 }
 
 /// Walks components from `dir`, following no symbolic links; `None`: one of them is absent. Fails

@@ -103,9 +103,7 @@ impl UploadSource for Uploader<'_> {
             stream.take(Piece::Hole(req.hole_bytes)).await?;
         }
         if req.reserve_bytes > 0 {
-            if !self.services.offers_stores() {
-                return Err(FsError::new(Code::Invalid, "this client cannot use file stores"));
-            }
+            require!(self.services.offers_stores(), Invalid, "this client cannot use file stores");
             let name = stream.reserve(req.reserve_bytes).await?;
             self.counts.written(req.reserve_bytes);
             rep.object = Some(object_to(name));
@@ -238,10 +236,9 @@ impl Services {
         while req.objects_max > 0 {
             self.paths.recheck(&version).await?;
             reply(self.parts(&version, &req)).await.map_err(disconnected)?;
-            match requests.message().await.map_err(|status| to_error(&status))? {
-                Some(more) => req = more,
-                None => return Ok(()),
-            }
+            let more = requests.message().await.map_err(|status| to_error(&status))?;
+            let Some(more) = more else { return Ok(()) };
+            req = more;
         }
         let mut pieces = self.paths.send_version(version, req.off).pieces;
         while let Some(piece) = pieces.recv().await {

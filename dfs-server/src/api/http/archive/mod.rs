@@ -11,10 +11,9 @@ pub use selections::{Selections, select};
 use super::directories::below;
 use super::files::ZEROS;
 use super::response::{Answer, HttpError};
-use super::serving::wait_stopped;
 use super::url::{self, At, Query};
 use super::{Http, auth};
-use crate::api::log_refusal;
+use crate::api::{log_refusal, wait_stopped};
 use crate::paths::{Fetched, Filter, Piece, Place};
 use axum::body::Body;
 use axum::extract::State;
@@ -235,10 +234,8 @@ impl Archive {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        match self.encoder.take(CHUNK_BYTES) {
-            Some(chunk) => send(&self.chunks, chunk).await,
-            None => Ok(()),
-        }
+        let Some(chunk) = self.encoder.take(CHUNK_BYTES) else { return Ok(()) };
+        send(&self.chunks, chunk).await
     }
 }
 

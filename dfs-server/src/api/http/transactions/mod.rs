@@ -7,7 +7,7 @@ use super::Http;
 use super::conditions::etag;
 use super::document::document;
 use super::response::{Answer, json_text};
-use super::url::{self, Query};
+use super::url::{self, NoQuery};
 use crate::nameserver::op::{Condition, Expected};
 use crate::paths::{Part, Parts, Piece, Place};
 use axum::body::{Body, HttpBody};
@@ -76,8 +76,7 @@ struct Reads {
 }
 
 /// Executes a transaction atomically.
-pub async fn run(State(http): State<Http>, query: Query, body: Body) -> Answer {
-    query.only(&[])?;
+pub async fn run(State(http): State<Http>, _: NoQuery, body: Body) -> Answer {
     let len = body.size_hint().upper().unwrap_or(u64::MAX);
     let memory = len.saturating_mul(EXPANSION).min(DOCUMENT_MEMORY) as u32;
     let _permit = acquire(&http.transactions.documents, memory).await?;
@@ -112,8 +111,7 @@ async fn read(http: &Http, places: &[Place]) -> Result<Reads> {
         let mut fetched = http.paths.fetch(&http.user, place, whole).await?;
         total = total.saturating_add(fetched.attr.size);
         if total > WHOLE_MAX as u64 {
-            let text = format!("a transaction reads at most {WHOLE_MAX} bytes");
-            return Err(FsError::new(Code::FileTooBig, text));
+            fail!(FileTooBig, "a transaction reads at most {WHOLE_MAX} bytes");
         }
         let (url_path, etag) = (format!("/{}", url::encode(&place.path())), etag(&fetched.attr));
         paths_len += (url_path.len() + etag.len()) as u64;
