@@ -135,3 +135,19 @@ fn regression_download_has_the_group_and_the_acl_of_its_own_place() {
         test "$(cat shared/f) $(stat -c %g shared/f)" = 'new 1002'"#,
     );
 }
+
+#[test]
+fn regression_copy_by_root_is_closed_to_the_former_owner_and_group_of_its_source() {
+    with_mounts(
+        r#"
+        mkdir got
+        for change in :1002 1002; do
+            name=tree$change; mkdir -m 750 $name a/original-$name
+            chown 1000:1001 $name a/original-$name
+            copy() { sync a/original-$name; dfs put $name /; dfs get /original-$name got; }
+            copy; chown $change $name a/original-$name
+            echo secret | tee $name/f a/original-$name/f; copy
+            test "$(stat -c %a b/$name/f got/original-$name/f | xargs)" = '600 600'
+        done"#,
+    );
+}

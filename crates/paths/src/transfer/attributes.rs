@@ -3,7 +3,7 @@
 //!
 //! ACLs are not copied, because a later copy could not tell them from those of the destination.
 
-use super::exposure::SHARED;
+use super::exposure::{Owner, SHARED};
 use crate::client::Client;
 use crate::failure::{Failure, Result};
 use crate::local;
@@ -30,9 +30,6 @@ pub struct Attributes {
     /// The bits of the original's mode that would admit users who cannot access the original.
     withheld: u32,
 }
-
-/// User and group.
-type Owner = (u32, u32);
 
 /// The owner for a copy of a file with this owner. `None` keeps the creator as the owner, because
 /// only root may change it.

@@ -4,6 +4,7 @@
 //! copied into it lose the permissions of others, and if necessary of the group, instead.
 
 use crate::path::TreePath;
+use dfs_core::access::Credentials;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -12,6 +13,9 @@ use std::path::{Path, PathBuf};
 
 /// The permissions of the group and of others.
 pub(super) const SHARED: u32 = 0o077;
+
+/// User and group.
+pub(super) type Owner = (u32, u32);
 
 /// The directories of one argument, by the path of their copy.
 #[derive(Default)]
@@ -65,6 +69,23 @@ impl Exposure {
     fn above(&self, to: &Path) -> Access {
         let known = to.parent().and_then(|parent| self.0.get(parent));
         known.copied().unwrap_or(Access { source: SHARED, copy: SHARED })
+    }
+}
+
+/// The modes by which to compare a source directory and its existing copy, given the user and group
+/// of each. Root's copies keep those, so a copy with others admits users that its source may not.
+pub(super) fn comparable(
+    (source, source_owner): (u32, Option<Owner>),
+    (copy, (uid, gid)): (u32, Owner),
+) -> (u32, Option<u32>) {
+    let admits_others = |(source_uid, source_gid): Owner| {
+        uid != source_uid && uid != 0 || gid != source_gid && copy & 0o010 != 0
+    };
+    // With root squashing, root's copies cannot keep their owner.
+    let is_squashed = uid == Credentials::nobody().uid;
+    match source & 0o001 == 0 && !is_squashed && source_owner.is_some_and(admits_others) {
+        true => (source & !SHARED, Some(copy | 0o010)),
+        false => (source, Some(copy)),
     }
 }
 

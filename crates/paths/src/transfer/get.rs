@@ -2,7 +2,7 @@
 
 use super::attributes::{Attributes, owner};
 use super::download::{self, attrs_to_copy};
-use super::exposure::Exposure;
+use super::exposure::{Exposure, comparable};
 use super::partial::{AbandonedFiles, set_mtime};
 use super::replace::{DIRECTORY_BITS, PERMISSIONS, temporary_name};
 use super::targets::{Overlap, Targets};
@@ -259,10 +259,12 @@ impl Plan {
         to: &Path,
         source: &Attr,
     ) -> Result<()> {
-        let copy = to.metadata().map_err(|error| Failure::of_local(to, &error))?.mode();
+        let copy = to.metadata().map_err(|error| Failure::of_local(to, &error))?;
         // An ACL that cannot be read counts as closed.
-        let source = Attributes::read_remote(client, from, source).await.0.mode(source.mode);
-        self.exposure.enter(to, text::shown(to), source, Some(copy));
+        let mode = Attributes::read_remote(client, from, source).await.0.mode(source.mode);
+        let source = (mode, owner(source.uid, source.gid));
+        let (source, copy) = comparable(source, (copy.mode(), (copy.uid(), copy.gid())));
+        self.exposure.enter(to, text::shown(to), source, copy);
         Ok(())
     }
 }

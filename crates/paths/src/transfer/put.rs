@@ -1,11 +1,11 @@
 //! `dfs put`: from this machine to the server.
 
 use super::attributes::{Attributes, owner};
-use super::exposure::{Exposure, key};
+use super::exposure::{Exposure, comparable, key};
 use super::reading::{self, Version};
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
-use super::{CopyPool, PIECES_AHEAD, destination_kind, directory_mode, mtime};
+use super::{CopyPool, PIECES_AHEAD, destination_kind, mtime};
 use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries};
 use crate::failure::{ErrorReporter, Failure, Result, joined};
 use crate::path::{self, DestinationKind, TreePath};
@@ -42,8 +42,8 @@ struct Dir {
     from: PathBuf,
     to: TreePath,
     local: Metadata,
-    /// The mode of the destination directory, if that exists.
-    existing_mode: Option<u32>,
+    /// The destination directory, if it exists.
+    existing: Option<Attr>,
     /// Whether the user has named only its contents, as in `dir/.`.
     is_contents: bool,
 }
@@ -51,7 +51,9 @@ struct Dir {
 impl Dir {
     fn new(from: PathBuf, local: Metadata, to: TreePath, exists: Option<&Entry>) -> Dir {
         let is_contents = path::last_name(from.as_os_str().as_bytes()).is_none();
-        Dir { from, to, local, existing_mode: directory_mode(exists), is_contents }
+        let existing =
+            exists.map(|entry| entry.attr.clone()).filter(|it| it.kind == Kind::Directory);
+        Dir { from, to, local, existing, is_contents }
     }
 }
 
@@ -178,11 +180,13 @@ impl Plan<'_> {
     /// Creates a directory if necessary, adds its files, and returns its subdirectories.
     async fn dir(&mut self, dir: Dir) -> Result<Vec<Dir>> {
         let inside = list_dir(&dir.from).map_err(|error| Failure::of_local(&dir.from, &error))?;
-        let known: HashMap<Vec<u8>, Entry> = match dir.existing_mode {
+        let known: HashMap<Vec<u8>, Entry> = match &dir.existing {
             Some(_) if dir.is_contents => self.list(&dir.to).await?,
             Some(copy) => {
                 let source = read_attributes(&dir.from, &dir.local).0.mode(dir.local.mode());
-                self.exposure.enter(&key(&dir.to), &dir.to, source, Some(copy));
+                let source = (source, owner(dir.local.uid(), dir.local.gid()));
+                let (source, copy) = comparable(source, (copy.mode, (copy.uid, copy.gid)));
+                self.exposure.enter(&key(&dir.to), &dir.to, source, copy);
                 self.list(&dir.to).await?
             }
             None => {
