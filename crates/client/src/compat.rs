@@ -220,6 +220,11 @@ impl UnwindSafe for WorkingFile {}
 impl crate::vfs::Vfs {
     dfs_core::renamed! {
         fn is_away(self: &Self) -> bool = is_unreachable;
-        async fn look_from_outside(self: &Self) = refresh_root;
+    }
+
+    #[deprecated = "use `refresh_root`"]
+    #[doc(hidden)]
+    pub async fn look_from_outside(&self) {
+        self.refresh_root().await
     }
 }

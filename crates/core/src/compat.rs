@@ -124,25 +124,15 @@ impl RemoteState {
     }
 }
 
-/// Defines the deprecated old names of methods in an `impl` block.
+/// Defines the deprecated old names of synchronous methods in an `impl` block.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! renamed {
-    () => {};
-    (fn $old:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)? = $new:ident; $($rest:tt)*) => {
+    ($(fn $old:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)? = $new:ident;)+) => {$(
         #[deprecated = concat!("use `", stringify!($new), "`")]
         #[doc(hidden)]
         pub fn $old($($arg: $kind),*) $(-> $result)? {
             Self::$new($($arg),*)
         }
-        $crate::renamed! { $($rest)* }
-    };
-    (async fn $old:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)? = $new:ident; $($rest:tt)*) => {
-        #[deprecated = concat!("use `", stringify!($new), "`")]
-        #[doc(hidden)]
-        pub async fn $old($($arg: $kind),*) $(-> $result)? {
-            Self::$new($($arg),*).await
-        }
-        $crate::renamed! { $($rest)* }
-    };
+    )+};
 }

@@ -4,8 +4,15 @@ use crate::ZooKeeper;
 use dfs_core::Result;
 
 impl ZooKeeper {
-    dfs_core::renamed! {
-        async fn kept(self: &Self, name: &str) -> Result<Option<String>> = get_value;
-        async fn keep(self: &Self, name: &str, data: &str) -> Result<()> = set_value;
+    #[deprecated = "use `get_value`"]
+    #[doc(hidden)]
+    pub async fn kept(&self, name: &str) -> Result<Option<String>> {
+        self.get_value(name).await
+    }
+
+    #[deprecated = "use `set_value`"]
+    #[doc(hidden)]
+    pub async fn keep(&self, name: &str, data: &str) -> Result<()> {
+        self.set_value(name, data).await
     }
 }

@@ -87,7 +87,7 @@ impl Acceptor {
     /// Identifies a local process by its socket credentials; `None` if it has disconnected.
     pub async fn accept_local(&self, stream: UnixStream) -> Option<Connection> {
         if self.authenticator.is_none() {
-            return Some(Connection::new(Box::new(stream), None, Peer::anybody().into(), None));
+            return Some(Connection::new(Box::new(stream), None, Peer::trusted().into(), None));
         }
         let uid = stream.peer_cred().ok()?.uid();
         let who =
@@ -103,7 +103,7 @@ impl Acceptor {
         stream.set_nodelay(true).ok()?;
         let socket = Some(stream.as_raw_fd());
         let Some(authenticator) = &self.authenticator else {
-            return Some(Connection::new(Box::new(stream), socket, Peer::anybody().into(), None));
+            return Some(Connection::new(Box::new(stream), socket, Peer::trusted().into(), None));
         };
         let audit = authenticator.audit();
         let Some(slot) = self.unauthenticated(address) else {

@@ -126,7 +126,7 @@ pub struct AuthenticatedMember {
 #[derive(Debug)]
 enum PeerKind {
     /// Authentication is disabled.
-    Anybody,
+    Trusted,
     /// An unauthenticated peer, with the reason if its certificate was rejected.
     Unauthenticated { why: String },
     /// A local user on a Unix socket.
@@ -156,7 +156,7 @@ pub enum StoreRole<'a> {
 impl PeerKind {
     fn name(&self) -> &str {
         match self {
-            PeerKind::Anybody => "",
+            PeerKind::Trusted => "",
             PeerKind::Unauthenticated { .. } => UNAUTHENTICATED,
             PeerKind::Local { name, .. } => name,
             PeerKind::Member(member) => &member.name,
@@ -170,7 +170,7 @@ impl Peer {
     fn new(who: PeerKind, speaker: TrustLevel, reach: AccessScope) -> Peer {
         let (session, over, ended) = (AtomicU64::new(0), AtomicBool::new(false), Notify::new());
         let (refused, routes) = (AtomicBool::new(false), OnceLock::new());
-        let named = !matches!(who, PeerKind::Anybody);
+        let named = !matches!(who, PeerKind::Trusted);
         let tag =
             named.then(|| digest(who.name().as_bytes())).and_then(|tag| tag.first_chunk().copied());
         let (binding, is_ours, link) = Default::default();
@@ -201,8 +201,8 @@ impl Peer {
     }
 
     /// A fully trusted peer, for a server without authentication.
-    pub fn anybody() -> Peer {
-        Peer::new(PeerKind::Anybody, TrustLevel::Everybody, AccessScope::default())
+    pub fn trusted() -> Peer {
+        Peer::new(PeerKind::Trusted, TrustLevel::Everybody, AccessScope::default())
     }
 
     /// An unauthenticated peer.
@@ -251,7 +251,7 @@ impl Peer {
     /// The peer's role at a file store.
     pub fn at_store(&self) -> StoreRole<'_> {
         match &self.who {
-            PeerKind::Anybody | PeerKind::NameServer | PeerKind::Local { admin: true, .. } => {
+            PeerKind::Trusted | PeerKind::NameServer | PeerKind::Local { admin: true, .. } => {
                 StoreRole::Trusted
             }
             PeerKind::Member(member) if member.rights.store => StoreRole::Trusted,
@@ -299,7 +299,7 @@ impl Peer {
         match &self.who {
             PeerKind::Member(member) => member.rights.clone(),
             PeerKind::Store { .. } => Rights { store: true, ..Rights::default() },
-            PeerKind::Anybody
+            PeerKind::Trusted
             | PeerKind::Unauthenticated { .. }
             | PeerKind::NameServer
             | PeerKind::Client { .. } => Rights::default(),
@@ -312,7 +312,7 @@ impl Peer {
     /// Whether the peer is an administrator or a server.
     pub fn is_admin(&self) -> bool {
         match &self.who {
-            PeerKind::Anybody | PeerKind::NameServer | PeerKind::Store { .. } => true,
+            PeerKind::Trusted | PeerKind::NameServer | PeerKind::Store { .. } => true,
             PeerKind::Unauthenticated { .. } | PeerKind::Client { .. } => false,
             PeerKind::Local { admin, .. } => *admin,
             PeerKind::Member(member) => member.rights.admin || member.rights.store,

@@ -60,7 +60,9 @@ impl Elsewhere for Stores {
 }
 
 impl super::Cluster {
-    dfs_core::renamed! {
-        async fn keep(self: std::sync::Arc<Self>) = run_repair;
+    #[deprecated = "use `run_repair`"]
+    #[doc(hidden)]
+    pub async fn keep(self: std::sync::Arc<Self>) {
+        self.run_repair().await
     }
 }

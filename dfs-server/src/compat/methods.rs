@@ -67,8 +67,10 @@ impl FileStore {
         self.spawn_blocking(work).await
     }
 
-    dfs_core::renamed! {
-        async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> = entries;
+    #[deprecated = "use `entries`"]
+    #[doc(hidden)]
+    pub async fn some(self: &Arc<Self>, names: Vec<String>) -> Result<Vec<v1::Copy>> {
+        self.entries(names).await
     }
 }
 
@@ -102,5 +104,11 @@ impl EphemeralSession {
         call: impl FnMut(Caller) -> Reply,
     ) -> Result<T> {
         self.retry(call).await
+    }
+}
+
+impl Peer {
+    dfs_core::renamed! {
+        fn anybody() -> Peer = trusted;
     }
 }

@@ -127,7 +127,7 @@ impl Connected for Connection {
 
     /// As without authentication. A file store refuses a connection that has no peer.
     fn connect_info(&self) -> Arc<Peer> {
-        Arc::new(Peer::anybody())
+        Arc::new(Peer::trusted())
     }
 }
 

@@ -1,15 +1,11 @@
 //! Programs that run random operations on a few names concurrently.
 
 mod content;
-mod count;
-mod dirs;
-mod log;
 mod names;
-mod pair;
-mod ranges;
+mod shared_files;
 mod snapshots;
 
-pub use pair::PATH_API;
+pub use snapshots::PATH_API;
 
 use crate::history::{History, LogicalTime, Register, Value, Write};
 use crate::kernel::{Kernel, Outcome};
@@ -18,7 +14,7 @@ use crate::scenario::Scenario;
 use dfs_client::config::Dialer;
 use dfs_core::name::Name;
 use dfs_core::{Code, Ino};
-use dirs::{DIR, Dir};
+use names::{DIR, Dir};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fmt;
@@ -50,7 +46,7 @@ pub struct Program {
     /// The size of all file contents, so that a write replaces the old data completely.
     pub size: usize,
     /// The file in strict mode, once it is open.
-    pub ranges: Option<ranges::Handles>,
+    pub ranges: Option<shared_files::Handles>,
     /// The snapshots that it has read.
     pub snapshots: Vec<snapshots::SnapshotRecord>,
 }

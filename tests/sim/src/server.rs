@@ -23,7 +23,7 @@ use tokio::sync::watch;
 pub const SERVER: &str = "server";
 
 /// The maximum clock rate error, in thousandths.
-pub const HURRY_MAX: i32 = CLOCK_RATE_ERROR_PER_MILLE as i32;
+pub const DRIFT_MAX: i32 = CLOCK_RATE_ERROR_PER_MILLE as i32;
 
 /// The state that survives the process.
 pub struct Disk {
@@ -32,7 +32,7 @@ pub struct Disk {
     /// The directory with the objects.
     pub work_dir: PathBuf,
     /// The rate error of its clock, in thousandths.
-    pub hurry: i32,
+    pub drift: i32,
 }
 
 /// A clock with a rate error within the allowed bound.
@@ -51,7 +51,7 @@ impl clock::Clock for Clock {
 /// Serves the disk until the machine dies.
 pub async fn run(disk: Arc<Disk>, running: Rc<LiveProcesses>) -> turmoil::Result {
     let objects = Arc::new(open_objects(&disk.work_dir)?);
-    let (store, clock) = (disk.metadata.clone(), Arc::new(Clock(disk.hurry)));
+    let (store, clock) = (disk.metadata.clone(), Arc::new(Clock(disk.drift)));
     let server = NameServer::start(store, objects, clock, settings())?;
     running.serves(&server);
     tokio::spawn(server.clone().run_timers());

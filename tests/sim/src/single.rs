@@ -20,9 +20,9 @@ const AMBUSHED: f64 = 0.3;
 pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String> {
     let latency = Duration::from_millis(random.random_range(2..fault::LATENCY_MAX_MS));
     let mut sim = world::network(world.seed, latency).build();
-    let hurry = random.random_range(-server::HURRY_MAX..=server::HURRY_MAX);
+    let drift = random.random_range(-server::DRIFT_MAX..=server::DRIFT_MAX);
     let disk =
-        Arc::new(Disk { metadata: Arc::default(), work_dir: world.work_dir.join(SERVER), hurry });
+        Arc::new(Disk { metadata: Arc::default(), work_dir: world.work_dir.join(SERVER), drift });
     let (of_server, running) = (disk.clone(), world.running.clone());
     sim.host(SERVER, move || server::run(of_server.clone(), running.clone()));
     world.start_clients(&mut sim);

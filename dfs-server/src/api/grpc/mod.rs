@@ -107,7 +107,7 @@ impl Services {
         stopped: watch::Receiver<bool>,
     ) -> Services {
         let paths = Paths::new(server.clone());
-        let (security, peer) = (None, Arc::new(Peer::anybody()));
+        let (security, peer) = (None, Arc::new(Peer::trusted()));
         let repairing = Arc::default();
         Services {
             server,

@@ -256,7 +256,11 @@ impl Members {
             }
             Ok(Some(member)) if !member.revoked => member,
             Ok(found) => {
-                let state = found.map_or("", |_| ": it is already revoked");
+                let state = match found {
+                    Some(_) => ": it is already revoked",
+                    None if self.known.lock().is_some() => "",
+                    None => ": if `security/members` was replaced, a running server restores it",
+                };
                 return Err(FsError::new(
                     Code::NotFound,
                     format!("unknown member '{name}'{state}"),

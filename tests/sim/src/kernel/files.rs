@@ -1,4 +1,4 @@
-//! System calls on open files, and the FUSE requests that they cause.
+//! Open files, with their locks and mappings.
 
 use super::cache::{ANYHOW, PAGE, dentry};
 use super::calls::{Outcome, code, now, serve, who};
@@ -26,6 +26,7 @@ pub struct Open {
     pub(super) lock: Option<RecordLock>,
 }
 
+/// System calls on open files, and the FUSE requests that they cause.
 impl Kernel {
     /// open(2) with O_CREAT.
     pub async fn create(&self, dir: Ino, name: &Name, flags: OpenFlags) -> Outcome<Open> {
@@ -217,5 +218,61 @@ impl Kernel {
             flushed.and(self.vfs.release_locks(open.ino, lock.owner).await)
         };
         code(serve(flush).await)
+    }
+}
+
+/// Locks of programs: flock(2) and fcntl(2), as `dfs-fuse/src/driver/locks.rs` passes them on.
+impl Kernel {
+    /// Takes an exclusive lock on the whole file, waiting if necessary. `process` is the owner of
+    /// an fcntl(2) lock.
+    pub async fn lock(&self, open: &mut Open, kind: Kind, process: u64) -> Outcome<()> {
+        let fh = open.opened.fh;
+        let owner = if kind == Kind::Process { process } else { fh };
+        let lock = RecordLock { owner, kind, pid: 1, exclusive: true, start: 0, end: u64::MAX };
+        open.lock = Some(lock);
+        let vfs = &self.vfs;
+        let work = async {
+            vfs.may_lock(fh)?;
+            vfs.setlk(&who(), open.ino, &lock, false, true).await
+        };
+        code(serve(work).await)
+    }
+
+    /// Releases the lock.
+    pub async fn unlock(&self, open: &Open) -> Outcome<()> {
+        let lock = open.lock.expect("it was locked");
+        let lock = RecordLock { exclusive: false, ..lock };
+        code(serve(self.vfs.setlk(&who(), open.ino, &lock, true, false)).await)
+    }
+}
+
+/// Shared mappings, whose dirty pages the kernel writes back later.
+impl Kernel {
+    /// Writes to the start of a mapping of the file, which must be at least as long as `bytes`.
+    pub async fn store(&self, open: &Open, bytes: &[u8]) -> Outcome<()> {
+        let (ino, fh) = (open.ino, open.opened.fh);
+        loop {
+            code(self.page(ino, fh, 0).await)?;
+            if self.cache().store(ino, fh, bytes) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// munmap(2) of a mapping.
+    pub async fn unmap(&self, open: &Open) -> Outcome<()> {
+        code(self.write_back(open.ino).await)
+    }
+
+    /// Writes the dirty page back to the file system.
+    pub(super) async fn write_back(&self, ino: Ino) -> Result<()> {
+        let locks = self.locks(ino);
+        let _under_way = locks.written.lock().await;
+        let dirty = self.cache().take_dirty(ino);
+        let Some((fh, bytes)) = dirty else { return Ok(()) };
+        let written = self.vfs.write_pages(fh, 0, &bytes, None::<fn() -> Credentials>);
+        let written = serve(written).await;
+        self.cache().forget_attr(ino);
+        written.map(drop)
     }
 }

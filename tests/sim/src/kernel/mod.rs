@@ -12,8 +12,6 @@ mod cache;
 mod calls;
 mod files;
 mod listing;
-mod locks;
-mod mapping;
 mod names;
 mod sink;
 
