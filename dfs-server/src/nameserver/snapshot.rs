@@ -10,9 +10,16 @@ use std::sync::Arc;
 
 /// Protects the objects of a metadata snapshot from garbage collection until it is dropped.
 pub struct Snapshot {
-    _hold: ObjectHold,
+    hold: Option<ObjectHold>,
     /// The server that holds the objects.
     pub server: Arc<NameServer>,
+}
+
+// Released programs may rely on this implementation.
+impl Drop for Snapshot {
+    fn drop(&mut self) {
+        self.hold.take();
+    }
 }
 
 impl NameServer {
@@ -33,6 +40,6 @@ impl NameServer {
         read: impl FnOnce(&dyn MetaStore) -> Result<T> + Send + 'static,
     ) -> Result<(Snapshot, T)> {
         let (hold, found) = snapshot::read(&self.state, read).await?;
-        Ok((Snapshot { _hold: hold, server: self.clone() }, found))
+        Ok((Snapshot { hold: Some(hold), server: self.clone() }, found))
     }
 }
