@@ -2,6 +2,7 @@
 //! instead of a mount that hangs.
 
 use crate::exit::{Failure, Result};
+use dfs_client::backoff::Backoff;
 use dfs_client::config::Address;
 use dfs_client::transport::{reach, reason, resolve, secured};
 use std::time::Duration;
@@ -11,8 +12,7 @@ use tokio::net::UnixStream;
 const CONNECT_MAX: Duration = Duration::from_secs(4);
 
 /// Initial and maximum pause between connection attempts.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
 /// Connects as a mount would, and disconnects. The error names the server and the cause.
 pub async fn server(address: &Address) -> Result<()> {
@@ -40,13 +40,13 @@ pub async fn server(address: &Address) -> Result<()> {
 
 /// Retries [`server`] until it succeeds. `failed` is called with the first failure.
 pub async fn wait_for(address: &Address, failed: impl FnOnce(&Failure)) {
-    let (mut failed, mut pause) = (Some(failed), PAUSE_MIN);
+    let (mut failed, mut pause) = (Some(failed), Duration::ZERO);
     while let Err(failure) = server(address).await {
         if let Some(failed) = failed.take() {
             failed(&failure);
         }
+        pause = BACKOFF.after(pause);
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 

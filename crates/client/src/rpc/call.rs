@@ -1,7 +1,7 @@
 //! A unary call with its retries.
 
 use super::Rpc;
-use super::backoff::Attempts;
+use super::attempts::Attempts;
 use crate::config::RetryPolicy;
 use crate::interrupt;
 use crate::pending::queue::Place;

@@ -1,7 +1,7 @@
 //! Listing a directory: a stream of pages that survives a broken connection.
 
 use super::Rpc;
-use super::backoff::Attempts;
+use super::attempts::Attempts;
 use crate::interrupt;
 use crate::transport::Verb;
 use dfs_core::access::Credentials;

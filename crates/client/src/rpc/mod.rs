@@ -3,7 +3,7 @@
 //! It implements the retry rules of PROTOCOL appendix A. A call is resent with the same operation
 //! ID until it gets a reply, so each change takes effect exactly once.
 
-mod backoff;
+mod attempts;
 mod call;
 mod capabilities;
 mod listing;
@@ -13,7 +13,6 @@ mod stores;
 pub mod transaction;
 mod users;
 
-pub use backoff::Backoff;
 pub use listing::Pages;
 pub use store_client::StoreClient;
 pub use users::Requester;

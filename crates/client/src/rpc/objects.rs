@@ -1,7 +1,7 @@
 //! File store objects: written once, read in ranges, checksummed in transit (PROTOCOL 6).
 
 use super::Rpc;
-use super::backoff::Attempts;
+use super::attempts::Attempts;
 use super::capabilities::ObjectAccess;
 use super::stores::Stores;
 use crate::interrupt;

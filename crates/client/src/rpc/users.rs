@@ -4,7 +4,7 @@
 //! It is presented again periodically; if that fails, the user is mapped to `nobody` again.
 
 use super::Rpc;
-use super::backoff::Attempts;
+use super::attempts::Attempts;
 use crate::config::Address;
 use crate::interrupt;
 use crate::transport::{TicketAuthenticator, on_blocking_thread};

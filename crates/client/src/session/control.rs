@@ -6,6 +6,7 @@
 
 use super::Session;
 use super::establish::{self, offset};
+use crate::backoff::Backoff;
 use crate::transport::{self, Verb, jitter, session_client};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{BootTime, Code, FsError, Result};
@@ -166,7 +167,8 @@ async fn back_off(session: &Session, pause: Duration) -> Duration {
         () = session.kick.notified() => {}
         () = sleep(jitter(pause)) => {}
     }
-    (pause * 2).min(if session.is_refused() { PAUSE_REFUSED } else { PAUSE_MAX })
+    let max = if session.is_refused() { PAUSE_REFUSED } else { PAUSE_MAX };
+    Backoff::new(PAUSE_MIN, max).after(pause)
 }
 
 fn caller(session: &Session) -> v1::Caller {

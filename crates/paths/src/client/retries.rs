@@ -1,6 +1,6 @@
 //! Retries of calls during the server's grace period, and of transfers after a lost connection.
 
-use dfs_client::rpc::Backoff;
+use dfs_client::backoff::Backoff;
 use dfs_core::limits::GRACE;
 use dfs_core::{Code, FsError};
 use parking_lot::Mutex;

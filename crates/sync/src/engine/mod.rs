@@ -11,7 +11,7 @@ use crate::sides::Sides;
 use crate::state::report::Report;
 use crate::step::Outcome;
 use deletions::DeletionGuard;
-use dfs_client::rpc::Backoff;
+use dfs_client::backoff::Backoff;
 use dfs_core::BootTime;
 use dfs_core::sync::{Follow, Queue, below};
 use dfs_paths::failure::{Failure, Result, joined};

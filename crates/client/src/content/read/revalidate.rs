@@ -4,6 +4,7 @@
 //! holds its write lease. Otherwise the server is queried. A file with readers is revalidated in
 //! the background after every invalidation, by at most one task at a time.
 
+use crate::backoff::Backoff;
 use crate::content::file::File;
 use crate::content::read::fetch::Fetcher;
 use crate::content::remote::{ContentRequest, system};
@@ -18,8 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Backoff bounds for revalidation while the server grants no callback promise.
-const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(20);
-const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(1);
+const FOLLOW_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 component! {
     /// Brings files to their current version.
@@ -92,7 +92,7 @@ impl Revalidator {
     /// Revalidates after an invalidation until the server grants a callback promise again, so that
     /// open handles follow this change and the next (PROTOCOL 4.3).
     pub(crate) async fn follow(&self, file: &Arc<File>) {
-        let mut pause = FOLLOW_PAUSE_MIN;
+        let mut pause = Duration::ZERO;
         while begin_refresh(file) {
             let revalidated = self.current(&system(), file.ino, true, 0).await;
             file.lock().refreshing = false;
@@ -106,8 +106,8 @@ impl Revalidator {
             if self.services.client.metadata.attr(file.ino).is_some() && !file.lock().lags() {
                 return;
             }
+            pause = FOLLOW_BACKOFF.after(pause);
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(FOLLOW_PAUSE_MAX);
         }
     }
 

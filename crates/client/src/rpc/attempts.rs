@@ -1,6 +1,7 @@
-//! The delays between retries, and the attempts at one RPC.
+//! The attempts at one RPC.
 
 use super::Rpc;
+use crate::backoff::Backoff;
 use crate::config::RetryPolicy;
 use crate::interrupt;
 use crate::session::Identity;
@@ -10,30 +11,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const RPC_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
-
-/// The delays between attempts. The caller decides which errors it retries, and for how long.
-#[derive(Clone, Copy, Debug)]
-pub struct Backoff {
-    min: Duration,
-    max: Duration,
-}
-
-impl Backoff {
-    /// Delays that double from `min` to `max`, at most 16 times.
-    pub const fn new(min: Duration, max: Duration) -> Backoff {
-        Backoff { min, max }
-    }
-
-    /// The delay that follows `earlier` other delays.
-    pub fn delay(self, earlier: u32) -> Duration {
-        self.min.saturating_mul(1 << earlier.min(16)).min(self.max)
-    }
-
-    /// The delay if the server has requested one. The maximum does not apply to it.
-    pub fn requested(self, delay: Duration) -> Duration {
-        delay.max(self.min)
-    }
-}
 
 /// The attempts at one call: when to make the next one, and when to give up.
 pub(super) struct Attempts<'a> {
