@@ -46,7 +46,14 @@ pub fn text() -> String {
 
 /// The lines of one row. Its description starts a new line if the spellings leave no room.
 fn describe(row: &Row) -> String {
-    let spellings: Vec<&str> = row.spellings.iter().map(|(spelling, _)| *spelling).collect();
+    let mut spellings = Vec::<String>::new();
+    for &(spelling, _) in row.spellings {
+        // A flag that may also have a value is shown once.
+        match (spellings.last_mut(), spelling.split_once('=')) {
+            (Some(flag), Some((key, value))) if flag == key => *flag += &format!("[={value}]"),
+            _ => spellings.push(spelling.into()),
+        }
+    }
     let mut lines = vec![format!("  {:<1$} ", spellings.join(", "), INDENT - 3)];
     let mut room = if lines[0].len() > INDENT { 0 } else { WIDTH - INDENT };
     for word in row.description.split_whitespace().map(without_markup) {
