@@ -296,13 +296,16 @@ impl Server {
 
     /// The metrics as text.
     pub fn metrics(&self) -> String {
-        let mut stream =
-            TcpStream::connect(self.spec.metrics).expect("cannot connect to the metrics port");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set a timeout");
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("request metrics");
+        self.try_metrics().expect("cannot read the metrics")
+    }
+
+    /// The same, for a standby, which closes the port for a moment when it takes over.
+    pub fn try_metrics(&self) -> std::io::Result<String> {
+        let mut stream = TcpStream::connect(self.spec.metrics)?;
+        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
         let mut text = String::new();
-        stream.read_to_string(&mut text).expect("read metrics");
-        text
+        stream.read_to_string(&mut text).map(|_| text)
     }
 }
 

@@ -30,7 +30,8 @@ pub fn write_synced(path: &Path, seed: u8) -> io::Result<()> {
 }
 
 pub fn until_metric(server: &Server, line: &str) {
-    wait::until_true(STEP, line, || server.metrics().lines().any(|found| found == line));
+    let has_line = |text: String| text.lines().any(|found| found == line);
+    wait::until_true(STEP, line, || server.try_metrics().is_ok_and(has_line));
 }
 
 fn until_logged(w: &World, name: &str, text: &str) {

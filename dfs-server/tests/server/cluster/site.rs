@@ -190,7 +190,7 @@ pub async fn until_rereplicated(lost: &str, stores: &[Server], written: &[u8]) {
     until("three other stores have it", async || {
         let mut copies = 0;
         for store in &others {
-            copies += store.listed().await.iter().filter(|copy| !copy.tombstone).count();
+            copies += store.listed().await.iter().filter(|copy| is_file_data(copy)).count();
         }
         // The file and its two objects, in each of them.
         (copies == 9).then_some(())
@@ -199,4 +199,10 @@ pub async fn until_rereplicated(lost: &str, stores: &[Server], written: &[u8]) {
     for store in &others {
         assert_eq!(get(&store.address, "/kept").await.unwrap().1, written);
     }
+}
+
+/// False for a tombstone, and for a metadata record, which a new leader writes at any time.
+fn is_file_data(copy: &Copy) -> bool {
+    let ino = copy.name.split('.').next().and_then(|ino| ino.parse::<u64>().ok());
+    !copy.tombstone && ino.is_none_or(|ino| ino >> 61 != 1)
 }
