@@ -62,6 +62,11 @@ fn commit_of_a_medium_file_carries_its_data_once_the_link_is_measured() {
 }
 
 #[test]
+fn commit_carries_more_data_than_may_stay_inline() {
+    assert_one_request_per_file(MIB + 65 * KIB);
+}
+
+#[test]
 fn large_upload_by_the_command_sends_its_data_in_concurrent_calls() {
     world::run(LIMIT, |w| {
         let server = w.server();

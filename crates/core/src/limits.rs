@@ -58,9 +58,11 @@ pub const CALLS_PER_CONNECTION: u32 = 256;
 pub const STREAM_WINDOW: u32 = 1 << 20;
 /// Bytes in flight across all calls of a connection.
 pub const CONNECTION_WINDOW: u32 = 2 << 20;
-/// The same towards a server. It covers every call, because an upload that waits for a lock keeps
+/// Bytes in flight of one call to a server: a stripe with its framing takes one round trip.
+pub const SERVER_STREAM_WINDOW: u32 = STRIPE_UNIT as u32 + (64 << 10);
+/// The same across all calls. It covers every call, because an upload that waits for a lock keeps
 /// its whole window.
-pub const SERVER_CONNECTION_WINDOW: u32 = CALLS_PER_CONNECTION * STREAM_WINDOW;
+pub const SERVER_CONNECTION_WINDOW: u32 = CALLS_PER_CONNECTION * SERVER_STREAM_WINDOW;
 /// Grants of one session.
 pub const GRANTS_PER_SESSION: usize = 262_144;
 /// Tokens that a client keeps of one file, and parts that it keeps of one token.
@@ -99,6 +101,8 @@ pub const REPLAY_SLOTS: usize = 1024;
 pub const INLINE_MAX: u64 = 64 * 1024;
 /// Dirty ranges of one commit that travel inline, in bytes together; each is up to `INLINE_MAX`.
 pub const COMMIT_INLINE_MAX: u64 = 1024 * 1024;
+/// The same if the server moves them into objects (`CommitReq.pack_crc`).
+pub const PACKED_MAX: u64 = STRIPE_UNIT;
 /// Total inline bytes of small files per transaction; further files are written as objects.
 pub const TXN_INLINE_MAX: u64 = 4 * 1024 * 1024;
 /// Conditions and changes of one transaction.

@@ -123,8 +123,8 @@ impl Services {
                 "the data was corrupted in transit",
             ));
         }
-        let inline = extents.iter().map(Extent::inline_len).sum();
-        self.server.traffic.session(caller.sid).written(inline);
+        let max = req.pack_crc.map_or(limits::COMMIT_INLINE_MAX, |_| limits::PACKED_MAX);
+        self.server.traffic.session(caller.sid).written(inline_bytes(&extents, max)?);
         let mut set = set_attr_from(req.set)?;
         if let (Some(SetTime::To(written)), Some(sent)) = (&mut set.mtime, req.sent_at) {
             *written =
@@ -211,7 +211,7 @@ impl Services {
         if req.tokens.len() > limits::TOKENS_MAX {
             fail!(Invalid, "the commit names too many tokens");
         }
-        let inline = extents.iter().map(Extent::inline_len).sum();
+        let inline = inline_bytes(&extents, limits::COMMIT_INLINE_MAX)?;
         self.server.traffic.session(caller.sid).written(inline);
         let written_at = req.written_at.map(|at| time_from(Some(at))).transpose()?;
         let commit = TokenCommit {
@@ -249,6 +249,13 @@ impl Services {
         let (attr, promised) = self.server.reader.attributes(&caller, ino).await?;
         Ok(LockRep { fail: None, attr: Some(attr_to(&attr)), mark: Some(mark(promised)) })
     }
+}
+
+/// The inline bytes of a commit. Fails with `Invalid` if they exceed `max`.
+fn inline_bytes(extents: &[Extent], max: u64) -> Result<u64> {
+    let inline = extents.iter().map(Extent::inline_len).sum();
+    require!(inline <= max, Invalid, "{inline} inline bytes are more than {max}");
+    Ok(inline)
 }
 
 #[tonic::async_trait]

@@ -7,7 +7,7 @@ use super::{DRAIN, Signals};
 use crate::app::cli::Listen;
 use crate::auth::{Acceptor, Connection, KEEPALIVE};
 use anyhow::{Context as _, Result};
-use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, STREAM_WINDOW};
+use dfs_core::limits::{CALLS_PER_CONNECTION, SERVER_CONNECTION_WINDOW, SERVER_STREAM_WINDOW};
 use dfs_proto::link::PING_TIMEOUT_DISABLED;
 use dfs_threads::{Service, Threads};
 use futures_util::FutureExt;
@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The HTTP/2 server below all services. Its connections must be `MonitoredStream`.
 pub fn grpc() -> Server {
     Server::builder()
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(SERVER_STREAM_WINDOW)
         .initial_connection_window_size(SERVER_CONNECTION_WINDOW)
         .max_frame_size(FRAME)
         .max_concurrent_streams(CALLS_PER_CONNECTION)

@@ -8,7 +8,7 @@ use crate::nameserver::mutation::Applied;
 use crate::nameserver::op::Commit;
 use crate::storage::objects::Objects;
 use dfs_core::extent::{self, Extent, Source};
-use dfs_core::limits::{COMMIT_INLINE_MAX, INLINE_MAX, STRIPE_UNIT};
+use dfs_core::limits::{INLINE_MAX, PACKED_MAX, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ impl Packer {
             _ => true,
         };
         let bytes = |extents: &[Extent]| extents.iter().map(Extent::inline_len).sum::<u64>();
-        if bytes(&commit.extents) > COMMIT_INLINE_MAX || !commit.extents.iter().all(is_whole) {
+        if bytes(&commit.extents) > PACKED_MAX || !commit.extents.iter().all(is_whole) {
             fail!(Invalid, "the inline data has a wrong length");
         }
         let (mut all, stripe_of) = (Vec::new(), |it: &Extent| it.range.start / STRIPE_UNIT);

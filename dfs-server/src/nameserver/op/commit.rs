@@ -11,7 +11,7 @@ use dfs_core::access::Privilege;
 use dfs_core::attr::{Attr, SetAttr, SetTime};
 use dfs_core::callback::{Hold, IntentKey, Item};
 use dfs_core::extent::{Extent, Source};
-use dfs_core::limits::{COMMIT_INLINE_MAX, INLINE_MAX};
+use dfs_core::limits::{INLINE_MAX, PACKED_MAX};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
@@ -31,7 +31,7 @@ pub struct Commit {
     /// Size of the new version.
     pub size: u64,
     /// Changed ranges in order, below `size`: data inside one stripe each and named for this inode,
-    /// inline bytes up to `INLINE_MAX` each and `COMMIT_INLINE_MAX` in total, holes of any length.
+    /// inline bytes up to `INLINE_MAX` each and `PACKED_MAX` in total, holes of any length.
     pub extents: Vec<Extent>,
     /// Attribute changes to apply as well; a size fails with `Invalid`. Without `mtime`, the
     /// current time is used.
@@ -90,8 +90,8 @@ impl Commit {
                 Source::Inline(_) | Source::Object(..) => {}
             }
         }
-        if inline > COMMIT_INLINE_MAX && !self.trusted {
-            fail!(Invalid, "{inline} inline bytes are more than {COMMIT_INLINE_MAX}");
+        if inline > PACKED_MAX && !self.trusted {
+            fail!(Invalid, "{inline} inline bytes are more than {PACKED_MAX}");
         }
         Ok(())
     }

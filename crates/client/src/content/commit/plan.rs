@@ -2,7 +2,7 @@
 //! stripe each.
 
 use crate::cache::Snapshot;
-use dfs_core::limits::{COMMIT_INLINE_MAX, COMPACT_EXTENTS, COMPACT_INLINE};
+use dfs_core::limits::{COMMIT_INLINE_MAX, COMPACT_EXTENTS, COMPACT_INLINE, PACKED_MAX};
 use dfs_core::range::{Range, RangeSet};
 
 /// Message overhead per extent, in bytes.
@@ -70,7 +70,7 @@ pub(crate) fn attach(pieces: &[Piece], inline_max: u64) -> Option<Vec<Piece>> {
         }
         other => other.clone(),
     };
-    let fits = has_objects && bytes <= COMMIT_INLINE_MAX && pieces.iter().all(is_short);
+    let fits = has_objects && bytes <= PACKED_MAX && pieces.iter().all(is_short);
     fits.then(|| pieces.iter().map(inline).collect())
 }
 
