@@ -27,7 +27,6 @@ use dfs_core::access::{Credentials, Privilege};
 use dfs_core::attr::Kind;
 use dfs_core::inode_state::Event;
 use dfs_core::limits::REPLY_DATA_MAX;
-use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 
@@ -97,7 +96,11 @@ impl Opener {
             self.services.leases.read_lease(&file, &lease_request).await?;
         }
         self.count_hit(&file, cached, flags);
-        let snapshot = self.snapshot(&file, flags).await?;
+        let stays = self.services.client.config.reads == Reads::Snapshot;
+        let snapshot = match stays && !flags.write && !flags.strict {
+            true => Some(self.revalidator.snapshot(&file).await?),
+            false => None,
+        };
         interrupt::wait(file.wait_for_invalidations()).await?;
         if flags.read && !flags.strict {
             self.prefetcher.fetch_early(&file);
@@ -180,28 +183,6 @@ impl Opener {
         self.services.leases.lease(file, &lease_request).await
     }
 
-    /// The version that a reader stays on under `reads=snapshot`. All extents are fetched now,
-    /// because the server lists only those of the current version.
-    async fn snapshot(&self, file: &Arc<File>, flags: OpenFlags) -> Result<Option<Arc<View>>> {
-        if self.services.client.config.reads != Reads::Snapshot || flags.write || flags.strict {
-            return Ok(None);
-        }
-        loop {
-            let view = file.view();
-            self.services.versions.load_extents(file, &view, Range::ALL).await?;
-            let _gate = file.gate.read().await;
-            let mut state = file.lock();
-            let whole = view.manifest().unknown(Range::ALL).is_none();
-            if whole && Arc::ptr_eq(&view, &state.view) {
-                state.snapshots += 1;
-                if let Some(handles) = state.pins.get_mut(&view.working.version()) {
-                    *handles += 1;
-                }
-                return Ok(Some(view));
-            }
-        }
-    }
-
     fn opened(
         &self,
         counted: OpenGuard<'_>,
@@ -275,7 +256,7 @@ impl Opener {
         let handle = self.services.files.handles.remove(fh)?;
         let file = Arc::clone(&handle.file);
         if let Some(view) = &handle.snapshot {
-            self.unpin(&file, view);
+            self.revalidator.release_snapshot(&file, view);
         }
         let flags = handle.flags;
         drop(handle);
@@ -286,21 +267,6 @@ impl Opener {
             self.committer.clean_up_closed(&file);
         }
         Ok(())
-    }
-
-    fn unpin(&self, file: &File, view: &Arc<View>) {
-        let ver = view.working.version();
-        let mut state = file.lock();
-        if Arc::ptr_eq(view, &state.view) {
-            state.snapshots = state.snapshots.saturating_sub(1);
-        }
-        if let Some(handles) = state.pins.get_mut(&ver) {
-            *handles -= 1;
-            if *handles == 0 {
-                state.pins.remove(&ver);
-                self.services.client.unpin(file.ino, ver);
-            }
-        }
     }
 
     fn uncount(&self, file: &Arc<File>, flags: OpenFlags) {

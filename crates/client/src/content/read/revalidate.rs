@@ -6,6 +6,7 @@
 
 use crate::backoff::Backoff;
 use crate::content::file::File;
+use crate::content::file::view::View;
 use crate::content::read::fetch::Fetcher;
 use crate::content::remote::{ContentRequest, system};
 use crate::content::services::Services;
@@ -20,6 +21,9 @@ use std::time::Duration;
 
 /// Backoff bounds for revalidation while the server grants no callback promise.
 const FOLLOW_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+/// How often and at which intervals a snapshot reader asks for a promise: for about one second.
+const PROMISE_ATTEMPTS: u32 = 8;
+const PROMISE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_secs(1));
 
 component! {
     /// Brings files to their current version.
@@ -111,6 +115,73 @@ impl Revalidator {
         }
     }
 
+    /// The version that a reader stays on under `reads=snapshot`, until
+    /// [`release_snapshot`](Self::release_snapshot).
+    ///
+    /// The server keeps an old version only if this client pins it in the ack of an invalidation,
+    /// which requires a promise. There is none while another client commits, so this waits for one.
+    /// If the server keeps refusing, the data is fetched now.
+    pub(crate) async fn snapshot(&self, file: &Arc<File>) -> Result<Arc<View>> {
+        let mut refusals = 0;
+        loop {
+            let (view, needs_promise) = (file.view(), refusals < PROMISE_ATTEMPTS);
+            match self.load_snapshot(file, &view, !needs_promise).await {
+                Err(error) if error.code == Code::Stale && !Arc::ptr_eq(&view, &file.view()) => {
+                    continue;
+                }
+                loaded => loaded?,
+            }
+            if !count_snapshot(file, &view).await {
+                continue;
+            }
+            // Checked after counting, so that a later invalidation finds this reader.
+            if !needs_promise || self.is_protected(file, &view) {
+                return Ok(view);
+            }
+            self.release_snapshot(file, &view);
+            interrupt::wait(tokio::time::sleep(PROMISE_BACKOFF.delay(refusals))).await?;
+            refusals += 1;
+            self.current(&system(), file.ino, true, 0).await?;
+        }
+    }
+
+    /// Fetches all extents, because the server lists only those of the current version.
+    async fn load_snapshot(&self, file: &Arc<File>, view: &Arc<View>, data: bool) -> Result<()> {
+        self.services.versions.load_extents(file, view, Range::ALL).await?;
+        if !data {
+            return Ok(());
+        }
+        match self.fetcher.ensure(file, view, Range::ALL).await {
+            // The reader gets `Stale` if the server deletes the version before it is read.
+            Err(error) if error.code == Code::NoSpace => Ok(()),
+            fetched => fetched,
+        }
+    }
+
+    /// Whether the version of `view` is pinned, or cannot be replaced without notice.
+    fn is_protected(&self, file: &File, view: &View) -> bool {
+        let ver = view.working.version();
+        let promised = self.services.client.metadata.attr(file.ino).map(|attr| attr.content_ver);
+        let state = file.lock();
+        promised == Some(ver) || state.pins.contains_key(&ver) || state.machine.writable().is_some()
+    }
+
+    /// Ends a [`snapshot`](Self::snapshot). The last one of a version releases its pin.
+    pub(crate) fn release_snapshot(&self, file: &File, view: &Arc<View>) {
+        let ver = view.working.version();
+        let mut state = file.lock();
+        if Arc::ptr_eq(view, &state.view) {
+            state.snapshots = state.snapshots.saturating_sub(1);
+        }
+        if let Some(handles) = state.pins.get_mut(&ver) {
+            *handles -= 1;
+            if *handles == 0 {
+                state.pins.remove(&ver);
+                self.services.client.unpin(file.ino, ver);
+            }
+        }
+    }
+
     /// Waits for the version that a record lock promised its owner.
     pub(crate) async fn catch_up(&self, file: &Arc<File>) -> Result<()> {
         let behind = {
@@ -150,6 +221,19 @@ impl Revalidator {
         }
         failure.filter(|error| error.code != Code::NoSpace).map_or(Ok(()), Err)
     }
+}
+
+/// Counts a reader that stays on `view`, unless the file has moved since its extents were loaded.
+async fn count_snapshot(file: &File, view: &Arc<View>) -> bool {
+    let _gate = file.gate.read().await;
+    let mut state = file.lock();
+    let is_current =
+        view.manifest().unknown(Range::ALL).is_none() && Arc::ptr_eq(view, &state.view);
+    if is_current {
+        state.snapshots += 1;
+        state.pins.entry(view.working.version()).and_modify(|handles| *handles += 1);
+    }
+    is_current
 }
 
 /// Starts a refresh if the file has readers and none is running.

@@ -73,6 +73,8 @@ pub(super) struct Store {
     pub(super) fit: usize,
     /// If not 0, `GetContents` omits the data, and object reads wait until this many have begun.
     pub(super) concurrent_reads: usize,
+    /// The number of further replies without a promise.
+    pub(super) unpromised: u32,
     /// Object reads that have begun.
     pub(super) reads: usize,
     /// The inodes of each `GetContents` request.
@@ -151,7 +153,9 @@ impl Store {
     }
 
     pub(super) fn mark(&mut self) -> Mark {
-        Mark { as_of: self.number(), promised_attr: true, ..Mark::default() }
+        let promised_attr = self.unpromised == 0;
+        self.unpromised = self.unpromised.saturating_sub(1);
+        Mark { as_of: self.number(), promised_attr, ..Mark::default() }
     }
 
     fn content(&mut self, ino: u64, have: u64, max: u32, from: u64) -> Result<ContentRep> {

@@ -15,6 +15,7 @@ mod reclaim;
 mod releases;
 mod returning;
 mod rig;
+mod snapshots;
 mod sparse;
 mod sync;
 
