@@ -34,6 +34,8 @@ struct State {
     total: AtomicU64,
     /// The counted bytes after which the link stalls, without dropping its connections.
     stall_after: AtomicU64,
+    /// The directions of connections that are still being forwarded.
+    open: AtomicU64,
 }
 
 impl Link {
@@ -50,6 +52,7 @@ impl Link {
                 let Ok(far) = UnixStream::connect(&socket) else { continue };
                 near.set_nodelay(true).unwrap();
                 let ends = Arc::new((near, far, AtomicU64::new(0)));
+                state.open.fetch_add(2, SeqCst);
                 for side in 0..2 {
                     let (ends, state) = (ends.clone(), state.clone());
                     std::thread::spawn(move || {
@@ -60,6 +63,7 @@ impl Link {
                         }
                         // The other direction may have closed them.
                         let _ = (near.shutdown(Shutdown::Both), far.shutdown(Shutdown::Both));
+                        state.open.fetch_sub(1, SeqCst);
                     });
                 }
             }
@@ -81,6 +85,11 @@ impl Link {
     /// Waits until the limit of [`Link::stall_after`] is reached.
     pub fn until_stalled(&self) {
         until("the link stalls", || self.state.is_stalled());
+    }
+
+    /// Waits until all that a command has sent before its exit is counted.
+    pub fn until_closed(&self) {
+        until("all connections are closed", || self.state.open.load(SeqCst) == 0);
     }
 
     /// The bytes to the server and from it since the last call.

@@ -150,6 +150,7 @@ fn file_that_a_quota_refuses_is_not_sent_again_until_there_is_room() {
     fs::write(world.base_dir.join("a"), random(5 * MB, 1)).unwrap();
     world.ok("quota set / --size 1M");
     world.fails(&format!("put a /f {}", link.option));
+    link.until_closed();
     link.assert_below(6 * MB);
     for _ in 0..2 {
         world.fails(&format!("put a /f {}", link.option));
