@@ -132,7 +132,10 @@ fn regression_download_has_the_group_and_the_acl_of_its_own_place() {
         as 1002 mkdir -m 777 a/own; as 1002 sh -c 'echo new > a/own/f; chmod 640 a/own/f; sync a/own/f'
         mkdir shared; echo older > shared/f; chown -R 1002:1002 shared; chgrp 1001 shared; chmod g+s shared
         as 1002 dfs get /own/f shared/f
-        test "$(cat shared/f) $(stat -c %g shared/f)" = 'new 1002'"#,
+        test "$(cat shared/f) $(stat -c %g shared/f)" = 'new 1002'
+        chgrp 1003 shared/f; as 1002 sh -c 'echo newer > a/own/f; sync a/own/f'
+        as 1002 dfs get /own/f shared/f 2> warning
+        grep 'cannot keep group 1003, so its mode now applies to group 1001' warning"#,
     );
 }
 

@@ -6,12 +6,12 @@
 use crate::{local, text};
 use dfs_core::access::{ACL_ACCESS, ACL_DEFAULT, Acl};
 use dfs_core::attr::S_ISGID;
-use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+use rustix::fs::{Gid, XattrFlags, getxattr, removexattr, setxattr};
 use rustix::io::Errno;
 use std::fmt::Display;
 use std::fs::{Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 /// The longest ACL that the kernel passes on, in bytes.
@@ -70,16 +70,28 @@ pub(crate) fn set_first_group(copy: &Path, target: &Path) -> io::Result<()> {
     if copy.metadata()?.gid() == group {
         return Ok(());
     }
-    match chown(copy, None, Some(group)) {
-        // The user is not a member, or the group has no ID in this user namespace.
-        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::PERM | Errno::INVAL)) => {
-            // The mode must not apply to a group that only the temporary directory has given.
-            let own = inherited(target)?.unwrap_or_else(local::group);
-            // A file system without owners refuses both.
-            let _ = [own, local::group()].iter().any(|it| chown(copy, None, Some(*it)).is_ok());
-            Ok(())
-        }
-        changed => changed,
+    if try_set_group(copy, group)? {
+        return Ok(());
+    }
+    // The mode must not apply to a group that only the temporary directory has given.
+    if !try_set_group(copy, inherited(target)?.unwrap_or_else(local::group))? {
+        try_set_group(copy, local::group())?;
+    }
+    if regular_file(target).is_some() {
+        let (target, new) = (shown(target), copy.metadata()?.gid());
+        eprintln!(
+            "dfs: {target}: cannot keep group {group}, so its mode now applies to group {new}"
+        );
+    }
+    Ok(())
+}
+
+/// Returns false if the user is not a member, the group has no ID in this user namespace, or the
+/// file system has no owners.
+fn try_set_group(file: &Path, group: u32) -> io::Result<bool> {
+    match rustix::fs::chown(file, None, Some(Gid::from_raw(group))) {
+        Err(Errno::PERM | Errno::INVAL) => Ok(false),
+        changed => Ok(changed.map(|()| true)?),
     }
 }
 
