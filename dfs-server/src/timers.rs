@@ -44,6 +44,11 @@ pub fn load() -> Result<(), String> {
     parsed.map(Timers::install).map_err(|why| format!("{VARIABLE}: {why}"))
 }
 
+/// The setting that has changed the timers of this process, as `VARIABLE=VALUE`.
+pub(crate) fn setting() -> Option<String> {
+    Some(format!("{VARIABLE}={}", std::env::var(VARIABLE).ok()?))
+}
+
 impl Timers {
     /// Makes these the timers of this process. Has no effect after their first use.
     pub fn install(self) {

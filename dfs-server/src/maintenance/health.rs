@@ -25,7 +25,7 @@ const QUOTA_WARNING: u64 = 90;
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
 const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] =
-    &[stores, links, maintenance, placement, data, replicas, collection, quotas, snapshots];
+    &[stores, links, maintenance, placement, data, replicas, collection, quotas, snapshots, timers];
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -173,6 +173,11 @@ fn snapshots(context: &Context<'_>) -> Option<HealthCheck> {
     let found = format!("those of user {} retain more than the quota{effect}", users.join(", "));
     let check = HealthCheck { warning: true, hint: hint.into(), ..passed("snapshots", found) };
     (!users.is_empty()).then_some(check)
+}
+
+/// Shows timers that are meant for tests, because they shorten the waits that protect data.
+fn timers(_: &Context<'_>) -> Option<HealthCheck> {
+    Some(passed("timers", format!("set for tests by {}", crate::timers::setting()?)))
 }
 
 fn stores(context: &Context<'_>) -> Option<HealthCheck> {
