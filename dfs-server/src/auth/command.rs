@@ -1,10 +1,10 @@
 //! The commands that manage authentication: `dfs-server secure`, `invite`, `join`, `clients`,
-//! `token` and `revoke`. They work on the data directory, also while the server runs.
+//! `token`, `revoke` and `readmit`. They work on the data directory, also while the server runs.
 
 mod arguments;
 
 use super::authority::CertificateAuthority;
-use super::failover::Access;
+use super::failover::{self, Access};
 use super::{ADDRESS, AUDIT, Audit, Members, PAGE, check, enrollment, invitation, invite, machine};
 use super::{missing_path, now, owner, tokens};
 use crate::storage::datadir::{self, DataDir};
@@ -60,6 +60,7 @@ enum Action {
     Revoke {
         name: String,
     },
+    Readmit(Vec<String>),
 }
 
 impl Command {
@@ -112,9 +113,24 @@ impl Command {
             Action::Revoke { name } => {
                 let directory = self.directory()?;
                 let revoked = self.access()?.members.revoke(name);
-                audited("revoke", &directory, name, revoked).map(|()| String::new())
+                audited("revoke", &directory, name, revoked)?;
+                failover::wait_for_single_server(&self.data, &directory);
+                Ok(String::new())
             }
+            Action::Readmit(names) => self.readmit(names),
         }
+    }
+
+    /// Readmits these members. Without names, lists the suspended ones.
+    fn readmit(&self, names: &[String]) -> Result<String> {
+        let (directory, access) = (self.directory()?, self.access()?);
+        if names.is_empty() {
+            return Ok(access.members.suspended()?.into_iter().map(|name| name + "\n").collect());
+        }
+        for name in names {
+            audited("readmit", &directory, name, access.members.readmit(name))?;
+        }
+        Ok(String::new())
     }
 
     /// What to print on stderr after it has succeeded: a problem with `--path`.

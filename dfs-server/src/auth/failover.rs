@@ -2,7 +2,7 @@
 //! find the leader from any of them.
 
 use super::standby::{AtLeader, encrypted};
-use super::{ADDRESS, Members};
+use super::{ADDRESS, Members, owner};
 use crate::storage::{datadir, disk};
 use dfs_core::source::ZOOKEEPER;
 use dfs_core::{Code, FsError, Result};
@@ -29,6 +29,25 @@ pub(crate) fn recorded_oracle(data: &Path) -> Option<String> {
     Some(fs::read_to_string(data.join(ORACLE)).ok()?.trim().strip_prefix(ZOOKEEPER)?.to_owned())
 }
 
+/// Returns when a running server without failover has applied the changes in its `directory`. It
+/// would notice them by itself a moment later, so a failure is only a warning.
+pub(super) fn wait_for_single_server(data: &Path, directory: &Path) {
+    let is_single = recorded_oracle(data).is_none() && datadir::is_in_use(data);
+    let Some(address) = owner::local_address(directory).filter(|_| is_single) else { return };
+    let ask = || runtime()?.block_on(Box::pin(AtLeader::connect(&address, &encrypted(directory)?)));
+    if let Err(FsError { message, .. }) = ask() {
+        eprintln!(
+            "dfs-server: warning: {message}; the change is saved, and takes effect when the \
+             server responds"
+        );
+    }
+}
+
+fn runtime() -> Result<Runtime> {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    runtime.map_err(|e| disk::failed("start a runtime", &e))
+}
+
 /// The member list, as a command reads and changes it.
 pub(super) struct Access {
     pub members: Members,
@@ -45,8 +64,7 @@ impl Access {
     pub(super) fn open(data: &Path, directory: &Path) -> Result<Access> {
         let mut access = Access { members: Members::new(directory), address: None, _runtime: None };
         let Some(cluster) = recorded_oracle(data) else { return Ok(access) };
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = runtime.map_err(|e| disk::failed("start a runtime", &e))?;
+        let runtime = runtime()?;
         let leader = match runtime.block_on(Box::pin(LeaderLookup::new(&cluster).leader())) {
             Ok(Some(leader)) => leader,
             other => return access.without_leader(data, other.err()),

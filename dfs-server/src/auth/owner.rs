@@ -84,11 +84,15 @@ async fn serve_announcement(listener: UnixListener, announcement: Vec<u8>) {
     }
 }
 
+/// The address that the server has announced last.
+pub(super) fn local_address(directory: &Path) -> Option<String> {
+    std::fs::read_to_string(directory.join(LOCAL_ADDRESS)).ok()
+}
+
 /// Runs `work` with a connection to the running server. Must not be called inside a runtime.
 fn as_owner<T>(directory: &Path, work: impl AsyncFnOnce(Channel) -> Result<T>) -> Result<T> {
     let never_started = || FsError::new(Code::Unavailable, "the server has not been started");
-    let address =
-        std::fs::read_to_string(directory.join(LOCAL_ADDRESS)).map_err(|_| never_started())?;
+    let address = local_address(directory).ok_or_else(never_started)?;
     let identity = IdentityDir::new(directory.join(IDENTITY)).find()?.ok_or_else(never_started)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| crate::storage::disk::failed("start a runtime", &e))?;

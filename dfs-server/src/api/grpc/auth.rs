@@ -151,10 +151,9 @@ impl Auth for Services {
             let offered = req.into_inner().records.into_iter();
             let offered = Vec::from_iter(offered.map(|record| (record.name, record.text)));
             let records = self.ask(|security| {
-                if !offered.is_empty() {
-                    security.members().accept(offered)?;
-                    security.reload_members();
-                }
+                security.members().accept(offered)?;
+                // Also without records: a command on this machine may have changed the copy.
+                security.reload_members();
                 security.members().records()
             });
             let records = records.await?.into_iter().map(|(name, text)| Record { name, text });

@@ -49,6 +49,15 @@ pub enum Arguments {
         #[command(flatten)]
         data: Data,
     },
+    /// Restore the access of members whose files were missing
+    Readmit {
+        /// The suspended members to readmit [default: only list them]
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
+        /// The data directory.
+        #[command(flatten)]
+        data: Data,
+    },
 }
 
 #[derive(Args)]
@@ -129,6 +138,7 @@ impl Arguments {
             Arguments::Token { name, admin, scope, data } => (token(name, admin, &scope)?, data),
             Arguments::Clients(data) => (Action::Clients, data),
             Arguments::Revoke { name, data } => (Action::Revoke { name }, data),
+            Arguments::Readmit { names, data } => (Action::Readmit(names), data),
         };
         let data = data.or_else(|| Some(PathBuf::from(DEFAULT_DATA)).filter(|path| path.is_dir()));
         Ok(Command { data: data.ok_or("--data DIR is missing, see dfs-server --help")?, act })

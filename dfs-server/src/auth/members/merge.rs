@@ -52,18 +52,8 @@ pub(super) fn merge(
     adopts: bool,
 ) -> List {
     let mut merged = stored.clone();
-    // The list of a leader of an earlier release that has never had a base is complete.
-    let removal_base = base.cloned().or_else(|| adopts.then(|| base_of(stored)));
-    for (name, member) in stored {
-        let had = removal_base.as_ref().and_then(|base| base.get(name));
-        // It has revoked the member that it knew, not a later one of that name.
-        if !copy.contains_key(name)
-            && had.is_some_and(|had| (had.0, had.1) == (member.enrollment, false))
-            && !member.revoked
-        {
-            let revision = member.revision + 1;
-            merged.insert(name.clone(), Member { revision, ..member.clone().tombstone() });
-        }
+    if let Some(base) = base {
+        suspend_missing(&mut merged, copy, base, pending);
     }
     for member in copy.values().flatten().cloned() {
         let known = stored.get(&member.name);
@@ -103,6 +93,25 @@ pub(super) fn merge(
         }
     }
     merged
+}
+
+/// Suspends the members of `base` that have no file. An earlier release may have revoked them, or
+/// the files may be lost.
+pub(super) fn suspend_missing(
+    list: &mut List,
+    copy: &BTreeMap<String, Option<Member>>,
+    base: &Base,
+    pending: &List,
+) {
+    for (name, member) in list {
+        // A later member of that name is not affected.
+        let is_same =
+            base.get(name).is_some_and(|had| (had.0, had.1) == (member.enrollment, false));
+        if is_same && !member.revoked && !copy.contains_key(name) {
+            *member = member.suspension();
+            member.suspended.take_if(|_| pending.contains_key(name));
+        }
+    }
 }
 
 /// Applies the revocations that no later record has replaced. `adopted` is the copy, if an earlier
@@ -211,6 +220,7 @@ mod tests {
     #[test]
     fn copy_that_is_merely_old_changes_nothing() {
         let (member, revoked, unnumbered) = ((0, false, 3), (0, true, 4), (0, false, 0));
+        assert_eq!(merged(Some(member), None, None), member);
         assert_eq!(merged(Some(member), None, Some((0, true, 1))), member);
         assert_eq!(merged(Some(revoked), Some(unnumbered), None), revoked);
         assert_eq!(merged(Some(revoked), Some(unnumbered), Some(member)), revoked);
@@ -222,7 +232,6 @@ mod tests {
         assert_eq!(merged(None, Some(unnumbered), None), (0, false, 1));
         assert_eq!(merged(Some(member), Some(unnumbered), Some(member)), (0, false, 4));
         assert_eq!(merged(Some(member), None, Some(member)), revoked);
-        assert_eq!(merged(Some(member), None, None), revoked);
     }
 
     /// The record "a" of an earlier release.

@@ -171,6 +171,10 @@ impl Members {
         let adopts = *expects_unnumbered;
         let pending = self.pending.list()?;
         let mut merged = merge::merge(&stored, &copy, base.as_ref(), &pending, adopts);
+        if adopts && base.is_none() {
+            // An earlier release may have led with this copy, and revoked any member.
+            merge::suspend_missing(&mut merged, &copy, &merge::base_of(&stored), &pending);
+        }
         merge::add_revocations(&mut merged, &pending, adopts.then_some(&copy));
         warn_of_changed_files(&stored, &copy, &merged, &pending);
         *self.known.lock() = Some(merged.clone());
@@ -254,7 +258,7 @@ impl Members {
                 let text = format!("the name server '{name}' has the key of the CA for good");
                 return Err(FsError::new(Code::Invalid, text));
             }
-            Ok(Some(member)) if !member.revoked => member,
+            Ok(Some(member)) if !member.revoked || member.suspended.is_some() => member,
             Ok(found) => {
                 let state = match found {
                     Some(_) => ": it is already revoked",
@@ -270,6 +274,23 @@ impl Members {
             Err(_) => Member { name: name.into(), enrollment: super::now(), ..Member::default() },
         };
         self.put(&member.tombstone())
+    }
+
+    /// The names of the members that were revoked only because their files were missing.
+    pub(super) fn suspended(&self) -> Result<Vec<String>> {
+        let is_suspended = |name: &String| self.former(name).is_ok();
+        Ok(self.names()?.into_iter().filter(is_suspended).collect())
+    }
+
+    /// Admits a suspended member again, with the credentials that it had. Fails with `NotFound`.
+    pub(super) fn readmit(&self, name: &str) -> Result<()> {
+        let former = self.former(name)?;
+        self.put(&Member { enrollment: former.enrollment + 1, ..former })
+    }
+
+    fn former(&self, name: &str) -> Result<Member> {
+        let former = self.find(name)?.and_then(|member| member.suspended).map(|it| *it);
+        former.ok_or_else(|| FsError::new(Code::NotFound, format!("'{name}' is not suspended")))
     }
 
     /// Records an invitation for a name server. Fails like [`Members::invite`].
@@ -407,7 +428,10 @@ fn warn_of_changed_files(
         if !merged[name].revoked {
             tracing::info!(name, "restored this member's file from the metadata");
         } else if !pending.contains_key(name) {
-            tracing::warn!(name, "revoked, because this member's file was removed");
+            tracing::warn!(
+                name,
+                "suspended, because its file is missing; see `dfs-server readmit`"
+            );
         }
     }
 }

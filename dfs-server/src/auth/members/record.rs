@@ -45,6 +45,8 @@ pub struct Member {
     /// The SHA-256 of the invitations and tokens of the first former members of this name. They
     /// identify old records of an earlier release, which have no position.
     pub(super) retired: Vec<String>,
+    /// The former record, if access was revoked only because the member's file was missing.
+    pub(super) suspended: Option<Box<Member>>,
 }
 
 /// The position of a record among those of its name: enrollment, revocation, revision. A
@@ -108,6 +110,12 @@ impl Member {
             retired,
             ..Member::default()
         }
+    }
+
+    /// The next revision, as a revocation that an administrator can undo.
+    pub(super) fn suspension(&self) -> Member {
+        let suspended = Some(Box::new(self.clone()));
+        Member { revision: self.revision + 1, suspended, ..self.clone().tombstone() }
     }
 
     /// Whether it is an HTTP token.
@@ -182,6 +190,10 @@ impl Member {
     }
 
     pub(super) fn encode(&self) -> Bytes {
+        format!("{}\n", self.to_json()).into()
+    }
+
+    fn to_json(&self) -> Value {
         let mut value = json::rights(&self.rights);
         value["certificates"] =
             self.certificates.iter().map(|(pin, until)| json!([pin, until])).collect();
@@ -196,12 +208,18 @@ impl Member {
         value["enrollment"] = self.enrollment.into();
         value["revision"] = self.revision.into();
         value["retired"] = json!(self.retired);
-        format!("{value}\n").into()
+        if let Some(former) = &self.suspended {
+            value["suspended"] = former.to_json();
+        }
+        value
     }
 
     /// `None` if the record is corrupt.
     pub(super) fn decode(name: &str, record: &[u8]) -> Option<Member> {
-        let value: &Value = &serde_json::from_slice(record).ok()?;
+        Member::from_json(name, &serde_json::from_slice(record).ok()?)
+    }
+
+    fn from_json(name: &str, value: &Value) -> Option<Member> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let certificate = |value: &Value| Some((text(&value[0])?, value[1].as_u64()?));
         let invited = |value: &Value| {
@@ -228,6 +246,10 @@ impl Member {
             enrollment: value["enrollment"].as_u64().unwrap_or(0),
             revision: value["revision"].as_u64().unwrap_or(0),
             retired: value["retired"].as_array().into_iter().flatten().filter_map(text).collect(),
+            suspended: value
+                .get("suspended")
+                .and_then(|it| Self::from_json(name, it))
+                .map(Box::new),
         })
     }
 }

@@ -359,3 +359,27 @@ fn regression_older_copy_undoes_no_revocation_around_the_upgrade() {
     restarted.attach(Box::new(InMemory::default())).unwrap();
     assert!(restarted.get("only").is_err());
 }
+
+#[test]
+fn regression_members_whose_files_were_lost_after_an_earlier_release_can_be_readmitted() {
+    let ((directory, members), home) = (members(), InMemory::default());
+    members.attach(Box::new(home.clone())).unwrap();
+    for name in ["kept", "stolen"] {
+        members.add_token(&[1; 32], name, Rights::default(), 100).unwrap();
+    }
+    fs::remove_dir_all(directory.path().join("members")).unwrap();
+    members.expect_unnumbered();
+    members.attach(Box::new(home.clone())).unwrap();
+    assert_eq!(members.all().unwrap(), []);
+
+    let command = Members::new(directory.path());
+    assert_eq!(command.suspended().unwrap(), ["kept", "stolen"]);
+    command.revoke("stolen").unwrap();
+    command.readmit("kept").unwrap();
+    members.attach(Box::new(home)).unwrap();
+    assert!(members.get("kept").unwrap().has_token(&[1; 32]));
+    for name in ["kept", "stolen", "unknown"] {
+        assert_eq!(members.readmit(name).unwrap_err().code, Code::NotFound);
+    }
+    assert!(members.get("stolen").is_err());
+}

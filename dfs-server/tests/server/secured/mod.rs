@@ -284,11 +284,6 @@ fn revoked_member_loses_access() {
         let reads = async || wire.call(&stat, rows::stat("")).await;
         assert!(matches!(reads().await, Outcome::Done(_)));
         site.revoke("laptop");
-        let started = std::time::Instant::now();
-        while matches!(reads().await, Outcome::Done(_)) {
-            assert!(started.elapsed() < crate::harness::DEADLINE, "reads succeed");
-            // Polling interval.
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
+        assert!(!matches!(reads().await, Outcome::Done(_)), "reads succeed");
     });
 }
