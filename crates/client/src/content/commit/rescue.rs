@@ -162,10 +162,8 @@ impl Rescuer {
                     // The server may have the work already. Otherwise the recovery area reports it.
                     tracing::info!(path = self.services.client.metadata.named(file.ino), %error, "the lease is not granted again");
                     let mut state = file.lock();
-                    if matches!(error.code, Code::NotFound | Code::Stale)
-                        && state.loss_reason == CONFLICT
-                    {
-                        state.loss_reason = "the write lease was lost, and the file is gone".into();
+                    if state.loss_reason == CONFLICT {
+                        state.loss_reason = loss_reason(&error).into();
                     }
                     return self.services.dispatcher.step_locked(
                         file,
@@ -326,7 +324,17 @@ fn is_refusal(error: &FsError) -> bool {
             | Code::Busy
             | Code::Invalid
             | Code::IsDirectory
+            | Code::NotPermitted
     )
+}
+
+/// The reason that the recovery area records for a refused rescue.
+fn loss_reason(refusal: &FsError) -> &'static str {
+    match refusal.code {
+        Code::NotFound | Code::Stale => "the write lease was lost, and the file is gone",
+        Code::NotPermitted => "the write lease was lost, and the server refuses this mount",
+        _ => CONFLICT,
+    }
 }
 
 /// A version to switch to.

@@ -180,6 +180,19 @@ fn refused_file_is_forgotten_and_its_bytes_are_kept() {
 }
 
 #[test]
+fn regression_fsync_of_a_new_file_returns_on_a_revoked_mount() {
+    run(async {
+        let rig = alone().await;
+        let (ino, fh) = make(&rig, "new").unwrap();
+        rig.content.write(fh, 0, b"precious", false).await.unwrap();
+        rig.fake.lock().refuse = Some(Code::NotPermitted);
+        rig.content.sender.send_create(ino).await.unwrap_err();
+        rig.until("the recovery entry exists", |rig| rig.content.conflict_of(ino).is_some()).await;
+        assert_eq!(rig.content.fsync(fh).await.unwrap_err().code, Code::Io);
+    });
+}
+
+#[test]
 fn deferred_create_is_retried_after_no_space() {
     run(async {
         let rig = alone().await;

@@ -36,7 +36,7 @@ pub(super) struct Store {
     pub(super) objects: HashMap<(u64, u64, u32), Vec<u8>>,
     /// The last version or grant number.
     pub(super) next: u64,
-    /// Refuse commits with this.
+    /// Refuse commits with this. `NotPermitted` also applies to rescues.
     pub(super) refuse: Option<Code>,
     /// Another client holds the lease.
     pub(super) taken: bool,
@@ -203,6 +203,9 @@ impl Store {
     }
 
     fn rescue(&mut self, r: &RescueReq) -> Result<AcquireRep> {
+        if self.refuse == Some(Code::NotPermitted) {
+            return Err(FsError::from(Code::NotPermitted));
+        }
         let content = self.content(r.ino, 0, 0, 0)?;
         if self.taken || self.files[&r.ino].manifest.ver() != r.base_ver {
             return Err(FsError::from(Code::Fenced));
