@@ -12,6 +12,7 @@ use crate::storage::disk;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::v1::Rights;
 use dfs_tls::{Invitation, Pin};
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -127,14 +128,23 @@ impl Command {
         if names.is_empty() {
             return Ok(access.members.suspended()?.into_iter().map(|name| name + "\n").collect());
         }
-        for name in names {
+        if let Some(name) = names.iter().find(|name| !access.members.is_suspended(name)) {
+            fail!(NotFound, "'{name}' is not suspended; nothing was changed");
+        }
+        for name in BTreeSet::from_iter(names) {
             audited("readmit", &directory, name, access.members.readmit(name))?;
         }
         Ok(String::new())
     }
 
-    /// What to print on stderr after it has succeeded: a problem with `--path`.
+    /// What to print on stderr after it has succeeded: suspended members, or a problem with `--path`.
     pub fn warning(&self) -> Option<String> {
+        if self.act == Action::Clients || self.act == Action::Readmit(Vec::new()) {
+            let names = Members::new(&self.directory().ok()?).suspended().ok()?;
+            let text = "an earlier release has revoked them, or their files were lost";
+            let text = format!("suspended: {}; {text}", names.join(", "));
+            return (!names.is_empty()).then(|| text + "; see `dfs-server readmit --help`");
+        }
         let (Action::Invite { rights, .. }
         | Action::Expect { rights, .. }
         | Action::UserToken { rights, .. }) = &self.act
@@ -315,6 +325,23 @@ mod tests {
                 run(&[&["invite", "b", "--data", data][..], &rights].concat()).unwrap_err();
             assert!(response.contains(why), "{response}");
         }
+    }
+
+    #[test]
+    fn readmit_changes_nothing_if_a_name_is_wrong() {
+        let temp = tempfile::tempdir().unwrap();
+        let data = temp.path().to_str().unwrap();
+        run(&["secure", "--data", data]).unwrap();
+        run(&["invite", "a", "--data", data]).unwrap();
+        let file = temp.path().join("security/members/a");
+        let record: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        let mut suspended = record.clone();
+        (suspended["revoked"], suspended["suspended"]) = (true.into(), record);
+        fs::write(&file, suspended.to_string()).unwrap();
+        assert!(run(&["readmit", "a", "b", "--data", data]).unwrap_err().contains("'b' is not"));
+        assert_eq!(run(&["readmit", "--data", data]).unwrap(), "a\n");
+        run(&["readmit", "a", "a", "--data", data]).unwrap();
+        assert!(run(&["clients", "--data", data]).unwrap().starts_with("a "));
     }
 
     #[test]

@@ -48,6 +48,11 @@ impl Security {
             }
             _ if is_external() => {}
             Err(error) if error.code != Code::NotPermitted => return Err(error),
+            Err(_) if self.members.is_suspended(&name) => {
+                let text =
+                    format!("'{name}' is suspended until `dfs-server readmit`, or a new login");
+                return Err(revoked(text));
+            }
             // The handshake has verified the certificate, and only members get one.
             Err(_) => return Err(revoked(format!("the access of '{name}' was revoked"))),
             Ok(_) => {

@@ -378,6 +378,7 @@ impl NameServer {
     }
 
     /// For simulations: whether the server would wait for the session before a change (I7).
+    #[doc(hidden)]
     pub fn counts_on(&self, sid: SessionId, epoch: Seq) -> bool {
         self.coherence.counts_on(sid, epoch)
     }

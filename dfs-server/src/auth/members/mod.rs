@@ -278,17 +278,20 @@ impl Members {
 
     /// The names of the members that were revoked only because their files were missing.
     pub(super) fn suspended(&self) -> Result<Vec<String>> {
-        let is_suspended = |name: &String| self.former(name).is_ok();
-        Ok(self.names()?.into_iter().filter(is_suspended).collect())
+        Ok(self.names()?.into_iter().filter(|name| self.is_suspended(name)).collect())
+    }
+
+    pub(super) fn is_suspended(&self, name: &str) -> bool {
+        self.before_suspension(name).is_ok()
     }
 
     /// Admits a suspended member again, with the credentials that it had. Fails with `NotFound`.
     pub(super) fn readmit(&self, name: &str) -> Result<()> {
-        let former = self.former(name)?;
+        let former = self.before_suspension(name)?;
         self.put(&Member { enrollment: former.enrollment + 1, ..former })
     }
 
-    fn former(&self, name: &str) -> Result<Member> {
+    fn before_suspension(&self, name: &str) -> Result<Member> {
         let former = self.find(name)?.and_then(|member| member.suspended).map(|it| *it);
         former.ok_or_else(|| FsError::new(Code::NotFound, format!("'{name}' is not suspended")))
     }
