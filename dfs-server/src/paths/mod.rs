@@ -99,6 +99,7 @@ pub struct Paths {
     own: bool,
     /// Changes in one transaction of a restore.
     restore_step: usize,
+    restores: Arc<history::RestoreQueues>,
 }
 
 impl Paths {
@@ -106,8 +107,8 @@ impl Paths {
     pub fn new(server: Arc<NameServer>) -> Paths {
         let locks = Arc::new(Locks::new(server.leader_epoch));
         let name_queries = Arc::new(Semaphore::new(errors::NAME_QUERIES_MAX));
-        let digest_cache = Arc::default();
-        Paths { server, locks, digest_cache, name_queries, own: false, restore_step: RESTORE_STEP }
+        let (digest_cache, restores, restore_step) = (Arc::default(), Arc::default(), RESTORE_STEP);
+        Paths { server, locks, digest_cache, name_queries, own: false, restore_step, restores }
     }
 
     /// The path API for the server's own use, without root squash.

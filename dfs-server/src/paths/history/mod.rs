@@ -10,6 +10,7 @@ mod snapshots;
 mod trash;
 mod versions;
 
+pub(super) use restore::RestoreQueues;
 pub use restore::{Restored, Source as RestoreSource};
 pub use snapshots::Listed;
 pub use trash::{Purged, TrashedName};

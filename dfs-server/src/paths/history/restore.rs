@@ -17,7 +17,9 @@ use dfs_core::extent::Source as Stored;
 use dfs_core::name::Name;
 use dfs_core::quota::Account;
 use dfs_core::{Code, FsError, Ino, Result};
-use std::collections::BTreeSet;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 
 /// What is restored.
 #[derive(Clone, Debug)]
@@ -58,12 +60,28 @@ impl From<Counts> for Restored {
     }
 }
 
+/// Makes the restores of one user wait for each other. A restore continues after its client has
+/// gone, and would otherwise collide with its repetition or its undo.
+#[derive(Default)]
+pub(crate) struct RestoreQueues(Mutex<BTreeMap<u32, Weak<tokio::sync::Mutex<()>>>>);
+
+impl RestoreQueues {
+    fn of(&self, uid: u32) -> Arc<tokio::sync::Mutex<()>> {
+        let mut queues = self.0.lock();
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = queues.get(&uid).and_then(Weak::upgrade).unwrap_or_default();
+        queues.insert(uid, Arc::downgrade(&queue));
+        queue
+    }
+}
+
 fn not_found(text: impl Into<String>) -> FsError {
     FsError::new(Code::NotFound, text)
 }
 
 impl Paths {
-    /// Like [`restore`](Paths::restore), but dropping the future does not stop it halfway.
+    /// Like [`restore`](Paths::restore), but dropping the future does not stop it halfway. It
+    /// waits for the user's earlier ones.
     pub async fn restore_to_end(
         &self,
         user: User,
@@ -71,8 +89,11 @@ impl Paths {
         source: Source,
     ) -> Result<Restored> {
         let paths = self.clone();
-        let task =
-            tokio::spawn(async move { paths.restore(&user, (&place, to.as_ref()), source).await });
+        let turn = self.restores.of(user.who.uid).lock_owned().await;
+        let task = tokio::spawn(async move {
+            let _turn = turn;
+            paths.restore(&user, (&place, to.as_ref()), source).await
+        });
         task.await.map_err(|_| FsError::new(Code::Io, "the restore was interrupted"))?
     }
 

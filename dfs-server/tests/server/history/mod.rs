@@ -305,3 +305,24 @@ fn regression_schedule_has_its_first_snapshot_when_it_returns() {
         assert_eq!(snapshot_names(&site).len(), 1);
     });
 }
+
+#[test]
+fn regression_repeated_restore_waits_for_the_one_that_is_running() {
+    run(async {
+        let mut site = Site::new().await;
+        site.program.make_dir("d").await;
+        site.snapshot("d", "empty").await.unwrap();
+        for n in 0..20 {
+            site.program.put(&format!("d/{n}"), b"data").await;
+        }
+        let paths = site.paths.clone().with_restore_step(1);
+        let restore = || {
+            let source = RestoreSource::Snapshot("empty".into());
+            paths.restore_to_end(user(0), (place("d"), None), source)
+        };
+        let (first, second) = tokio::join!(restore(), restore());
+        let mut removed = [first, second].map(|restored| restored.unwrap().removed);
+        removed.sort_unstable();
+        assert_eq!(removed, [0, 20]);
+    });
+}
