@@ -1,5 +1,6 @@
 //! Mounts of a server with authentication enabled.
 
+use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::secured::administer;
 use dfs_tests::{programs, shell, wait, world};
@@ -65,6 +66,31 @@ fn secured_server_serves_machines_until_they_are_revoked() {
         });
         assert_eq!(names(&a).unwrap(), 222);
         w.say("two hosts were admitted, and one was revoked");
+    });
+}
+
+#[test]
+fn regression_stores_to_a_mapping_outlast_a_suspension() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let server = w.server();
+        let [a, b] = ["a", "b"].map(|name| {
+            let line = administer(server.data(), &format!("invite {name} --host --root"));
+            w.mount_builder(&server, name).option(format!("invite={line}")).start()
+        });
+        let file = File::create_new(b.at("mapped")).unwrap();
+        file.write_all_at(b"old", 0).and_then(|()| file.sync_all()).unwrap();
+        let mut mapping = Mapping::new(&file, 3, Sharing::Shared, false).unwrap();
+        mapping.put(0, b"new");
+        // No command runs here, because starting one would write the page back.
+        std::fs::remove_file(server.data().join("security/members/b")).unwrap();
+        wait::until_true(LIMIT / 4, "the suspension", || b.log().contains("no longer admits"));
+        mapping.sync().unwrap_err();
+
+        administer(server.data(), "readmit b");
+        wait::until_true(LIMIT / 2, "the stores to arrive", || {
+            std::fs::read(a.at("mapped")).unwrap() == b"new"
+        });
     });
 }
 
