@@ -48,7 +48,7 @@ fn reencode(name: &str, bytes: &[u8]) -> Vec<u8> {
     generated! {
         ConfigureHistoryReq FileVersion HistoryStatusRep HistoryStatusReq PurgeRep PurgeReq RestoreRep RestoreReq RetainedByUser
         ScheduleInfo ScheduleReq SnapshotInfo SnapshotReq SnapshotsRep TrashEntry TrashRep TrashReq VersionsRep VersionsReq
-        EntryUsage QuotaInfo QuotasRep QuotasReq SetQuotaReq UsageRep UsageReq
+        EntryUsage QuotaInfo QuotasChanged QuotasRep QuotasReq SetQuotaReq UsageRep UsageReq
         BreakLocksRep BreakLocksReq
         CommitRangesReq
         Cursor HistoryRep HistoryReq
@@ -114,7 +114,10 @@ fn describe(file: &FileDescriptor) -> String {
     for message in file.messages() {
         for choice in 0..choices(&message) {
             let bytes = example(&message, choice).encode_to_vec();
-            assert_eq!(reencode(message.name(), &bytes), bytes, "{}", message.name());
+            // The generated types write a `oneof` at its lowest number, so sort the fields again.
+            let again = reencode(message.name(), &bytes);
+            let again = DynamicMessage::decode(message.clone(), &again[..]).unwrap();
+            assert_eq!(again.encode_to_vec(), bytes, "{}", message.name());
             let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
             writeln!(text, "message {} {choice} {hex}", message.name()).unwrap();
         }

@@ -204,6 +204,20 @@ fn regression_write_fails_at_a_full_quota_and_replaces_nothing() {
 }
 
 #[test]
+fn regression_overwrite_fails_above_a_quota_that_was_just_set() {
+    with_mounts(
+        r#"
+        mkdir a/q; echo old > a/q/config; echo old > a/q/log; head -c 1048576 random > a/q/filler
+        exec 3>> a/q/log; sync a/q/*; cat b/q/filler a/q/filler > /dev/null
+        dfs quota set /q --size 1M
+        # This waits for an invalidation, which follows the notice of the quota.
+        chmod 600 b/q/filler
+        if printf %5000s x >&3; then exit 1; fi
+        refused 'quota exceeded' bash -c 'echo new > a/q/config'"#,
+    );
+}
+
+#[test]
 fn snapshots_beyond_a_quota_are_shown_and_can_be_limited() {
     with_mounts(
         r#"

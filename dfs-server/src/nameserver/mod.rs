@@ -342,6 +342,7 @@ impl NameServer {
         let dir = if let Account::Directory(dir) = account { dir } else { Ino::ROOT };
         self.coherence.recall_below(dir).await?;
         self.state.edit(Edit::Limit(account, limits)).await?;
+        self.state.lock().outboxes.quotas_changed();
         // Delegations that were granted meanwhile have ignored the limits.
         self.coherence.recall_below(dir).await
     }

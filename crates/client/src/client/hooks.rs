@@ -45,6 +45,8 @@ pub trait ContentHooks: Send + Sync {
     fn revoked(&self, revoked: v1::Revoked);
     /// A grant or the record locks of an inode were lost while the session was disconnected.
     fn lost(&self, lost: v1::Lost);
+    /// The limits of a quota have changed.
+    fn quotas_changed(&self) {}
     /// There is a new session: nothing of the old one is held, unsaved work must be rescued.
     fn session_replaced(&self);
     /// The session lease expired: all cached state may be stale until the gate reopens.

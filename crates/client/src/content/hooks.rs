@@ -113,6 +113,10 @@ impl ContentHooks for Content {
         }
     }
 
+    fn quotas_changed(&self) {
+        self.services.files.forget_quotas(None);
+    }
+
     fn session_replaced(&self) {
         self.services.files.spares.clear();
         self.tokens.doubt_all();

@@ -93,6 +93,12 @@ impl Events for Client {
         }
     }
 
+    fn quotas_changed(&self) {
+        if let Some(hooks) = self.hooks() {
+            hooks.quotas_changed();
+        }
+    }
+
     fn lost(&self, lost: v1::Lost) {
         if let Some(v1::lost::What::Locks(_)) = lost.what {
             self.locks.forget(Ino(lost.ino));

@@ -380,6 +380,7 @@ impl<'a> Stream<'a> {
             Some(Hear::Trim(push)) => events.trim(number, push),
             Some(Hear::Recall(recall)) => events.recall(recall),
             Some(Hear::Revoked(revoked)) => events.revoked(revoked),
+            Some(Hear::QuotasChanged(_)) => events.quotas_changed(),
             Some(Hear::Shutdown(_)) => {
                 return Err(FsError::new(Code::Unavailable, "the server is stopping").into());
             }

@@ -71,6 +71,8 @@ pub trait Events: Send + Sync {
     fn replaced(&self);
     /// The server confirmed the release of these promises (inodes, directories).
     fn heard(&self, attrs: &[Ino], dirs: &[Ino]);
+    /// The limits of a quota have changed.
+    fn quotas_changed(&self) {}
     /// The control thread's periodic tick, for housekeeping.
     fn beat(&self);
 }

@@ -141,6 +141,13 @@ impl Outboxes {
         self.send(token.session, from_server::Kind::Recall(recall));
     }
 
+    /// Notifies all connected clients that the limits of a quota have changed.
+    pub(crate) fn quotas_changed(&mut self) {
+        for sid in Vec::from_iter(self.open.keys().copied()) {
+            self.send(sid, from_server::Kind::QuotasChanged(v1::QuotasChanged {}));
+        }
+    }
+
     /// Notifies the client that a grant was revoked.
     pub fn revoked(&mut self, sid: SessionId, ino: Ino, id: GrantId, fence: Fence) {
         let revoked = v1::Revoked { grant: id.0, fence: fence.0, ino: ino.0 };

@@ -363,6 +363,7 @@ impl Committer {
     async fn committed(&self, file: &Arc<File>, job: &Job, attr: &Attr, extents: &[Extent]) {
         let _gate = file.gate.write().await;
         let (view, ver) = (&job.view, attr.content_ver);
+        let has_truncated = job.snapshot.min_size < view.manifest().size();
         if job.content {
             if let Err(error) = view.working.committed(&job.snapshot, ver) {
                 tracing::warn!(path = self.services.client.metadata.named(file.ino), %error, "cannot record a commit in the cache");
@@ -382,6 +383,10 @@ impl Committer {
         (state.unsure, state.logged_no_space, state.own_version) = (false, false, 0);
         if job.content {
             state.pages = state.pages.move_to(ver);
+        }
+        if has_truncated {
+            // Above a limit, the freed bytes cannot be used again.
+            state.bytes_max = state.bytes_max.map(|_| 0);
         }
         if job.rest.is_none() {
             // Every part carries the attributes, or a later part would overwrite the mtime.
