@@ -143,7 +143,8 @@ impl Command {
             let names = Members::new(&self.directory().ok()?).suspended().ok()?;
             let text = "an earlier release has revoked them, or their files were lost";
             let text = format!("suspended: {}; {text}", names.join(", "));
-            return (!names.is_empty()).then(|| text + "; see `dfs-server readmit --help`");
+            return (!names.is_empty())
+                .then(|| text + "; `dfs-server readmit NAME` restores access");
         }
         let (Action::Invite { rights, .. }
         | Action::Expect { rights, .. }

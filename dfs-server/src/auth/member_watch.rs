@@ -28,9 +28,8 @@ impl MemberWatch {
         let inode = inode_of(directory);
         let watching = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
         let watching = watching.and_then(|inotify| {
-            let changes = AddWatchFlags::IN_MOVED_TO
-                | AddWatchFlags::IN_CLOSE_WRITE
-                | AddWatchFlags::IN_DELETE;
+            let changes =
+                AddWatchFlags::IN_MOVE | AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE;
             inotify.add_watch(directory, changes).map(|_| inotify)
         });
         if let Err(error) = &watching {
@@ -64,6 +63,11 @@ fn added_and_removed_files_wake_the_watcher() {
     std::fs::rename(&new, &file).unwrap();
     news.wait(Duration::from_secs(60));
     std::fs::remove_file(&file).unwrap();
+    news.wait(Duration::from_secs(60));
+    std::fs::write(&file, "").unwrap();
+    news.wait(Duration::from_secs(60));
+    let elsewhere = tempfile::tempdir().unwrap();
+    std::fs::rename(&file, elsewhere.path().join("a")).unwrap();
     news.wait(Duration::from_secs(60));
     let inner = directory.path().join("inner");
     std::fs::create_dir(&inner).unwrap();
