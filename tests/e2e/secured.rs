@@ -3,7 +3,7 @@
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::secured::administer;
-use dfs_tests::{programs, shell, wait, world};
+use dfs_tests::{programs, shell, sys, wait, world};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -69,29 +69,57 @@ fn secured_server_serves_machines_until_they_are_revoked() {
     });
 }
 
-#[test]
-fn regression_stores_to_a_mapping_outlast_a_suspension() {
-    world::run(LIMIT, |w| {
+/// Two mounts. The member of the second is suspended between `before` and `meanwhile`, and then
+/// readmitted. Ends when `is_done` holds for the first.
+fn with_suspension<T: 'static>(
+    before: fn(&Mount) -> T,
+    meanwhile: fn(T) -> Option<T>,
+    is_done: fn(&Mount) -> bool,
+) {
+    world::run(LIMIT, move |w| {
         administer(&w.dir().join("data"), "secure");
         let server = w.server();
         let [a, b] = ["a", "b"].map(|name| {
             let line = administer(server.data(), &format!("invite {name} --host --root"));
             w.mount_builder(&server, name).option(format!("invite={line}")).start()
         });
-        let file = File::create_new(b.at("mapped")).unwrap();
+        let state = before(&b);
+        // No command runs here, because starting one would flush the open files.
+        std::fs::remove_file(server.data().join("security/members/b")).unwrap();
+        wait::until_true(LIMIT / 4, "the suspension", || b.log().contains("no longer admits"));
+        let _state = meanwhile(state);
+        administer(server.data(), "readmit b");
+        wait::until_true(LIMIT / 2, "the other mount to see the result", || is_done(&a));
+    });
+}
+
+#[test]
+fn regression_stores_to_a_mapping_outlast_a_suspension() {
+    let store = |mount: &Mount| {
+        let file = File::create_new(mount.at("mapped")).unwrap();
         file.write_all_at(b"old", 0).and_then(|()| file.sync_all()).unwrap();
         let mut mapping = Mapping::new(&file, 3, Sharing::Shared, false).unwrap();
         mapping.put(0, b"new");
-        // No command runs here, because starting one would write the page back.
-        std::fs::remove_file(server.data().join("security/members/b")).unwrap();
-        wait::until_true(LIMIT / 4, "the suspension", || b.log().contains("no longer admits"));
-        mapping.sync().unwrap_err();
+        (mapping, file)
+    };
+    let sync = |open: (Mapping, File)| {
+        open.0.sync().unwrap_err();
+        Some(open)
+    };
+    with_suspension(store, sync, |mount| std::fs::read(mount.at("mapped")).unwrap() == b"new");
+}
 
-        administer(server.data(), "readmit b");
-        wait::until_true(LIMIT / 2, "the stores to arrive", || {
-            std::fs::read(a.at("mapped")).unwrap() == b"new"
-        });
-    });
+#[test]
+fn regression_lock_of_a_file_that_is_closed_during_a_suspension_ends() {
+    let lock = |mount: &Mount| {
+        let file = File::create_new(mount.at("locked")).unwrap();
+        sys::try_record_lock(&file, false).map(|()| file).unwrap()
+    };
+    let is_free = |mount: &Mount| {
+        let file = File::options().write(true).open(mount.at("locked")).unwrap();
+        sys::try_record_lock(&file, true).is_ok()
+    };
+    with_suspension(lock, |_closed| None, is_free);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use dfs_core::Ino;
 use dfs_core::lock::Kind;
 use dfs_core::range::Range;
 use dfs_proto::{convert, v1};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 
 /// A held lock on a half-open range.
@@ -22,7 +22,13 @@ struct HeldRange {
 
 /// Held locks by inode and owner. One owner's locks of interacting kinds never overlap.
 #[derive(Debug, Default)]
-pub struct HeldLocks(Mutex<Locks>);
+pub struct HeldLocks {
+    locks: Mutex<Locks>,
+    /// The unlock requests that have not reached the server, oldest first.
+    pub(crate) unsent: parking_lot::Mutex<VecDeque<v1::UnlockReq>>,
+    /// Held while those are sent again.
+    pub(crate) resending: tokio::sync::Mutex<()>,
+}
 
 #[derive(Debug, Default)]
 struct Locks {
@@ -42,7 +48,7 @@ pub(crate) fn range_of(lock: &RecordLock) -> Range {
 
 impl HeldLocks {
     fn all(&self) -> MutexGuard<'_, Locks> {
-        self.0.lock().expect("a panic under this lock is a bug already reported")
+        self.locks.lock().expect("a panic under this lock is a bug already reported")
     }
 
     /// Records a granted lock, replacing the owner's locks in the range. `one_client`: it is shared

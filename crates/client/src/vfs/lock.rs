@@ -5,6 +5,7 @@
 //! on one machine. Every user holds a read lock on one byte of it. That lock is shared only within
 //! one mount, so programs elsewhere find the database busy instead of losing rows.
 
+use super::unlocks;
 use super::{RecordLock, Vfs};
 use crate::locks::range_of;
 use dfs_core::access::Credentials;
@@ -96,6 +97,7 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
+        unlocks::catch_up(&self.client).await?;
         let (stamp, losses) =
             (self.client.metadata.stamp(), self.content.services.files.lock_losses(ino));
         let reply = match self.client.call(creds, request).await {
@@ -161,8 +163,7 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        self.client.change(creds, Vec::new(), request, |_, _| Ok(())).await?;
-        saved
+        unlocks::send(&self.client, creds, request).await.and(saved)
     }
 
     async fn release_fence(&self, ino: Ino) -> Result<()> {

@@ -24,6 +24,7 @@ mod report;
 mod statfs;
 mod strict;
 mod sync;
+mod unlocks;
 mod unnamed;
 mod users;
 mod walk;
