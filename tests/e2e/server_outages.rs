@@ -124,6 +124,33 @@ fn soft_mount_waits_for_a_lock_longer_than_for_a_server() {
     });
 }
 
+#[test]
+fn regression_lock_ends_if_a_soft_mount_releases_it_during_an_outage() {
+    world::run(LIMIT, |w| {
+        keep_in_memory(w);
+        let server = w.server_builder().env(("DFS_TEST_TIMERS", "session=3s")).start();
+        let (a, b) =
+            (w.mount(&server, "a"), w.mount_builder(&server, "b").option("soft=2").start());
+        std::fs::write(a.at("f"), "x").unwrap();
+        let held = sys::open(&b.at("f"), libc::O_RDONLY).unwrap();
+        sys::try_record_lock(&held, false).unwrap();
+        server.process().stop();
+        // From then on, requests time out before they are sent.
+        wait::until_true(LIMIT / 2, "the mount to give up", || {
+            let _failed = std::fs::create_dir(b.at("d"));
+            b.log().contains("the session lease ran out")
+        });
+        sys::record_unlock(&held).unwrap_err();
+        server.process().resume();
+        // Until then, the server would revoke the lock for any other client.
+        wait::until_true(LIMIT / 2, "the mount to return", || std::fs::read(b.at("f")).is_ok());
+        let file = sys::open(&a.at("f"), libc::O_RDWR).unwrap();
+        wait::until_true(BACK_WITHIN, "the lock to end", || {
+            sys::try_record_lock(&file, true).is_ok()
+        });
+    });
+}
+
 /// Returns how long a process blocked in a call on `mount` survives `signal`. Requires
 /// [`Realtime`].
 fn interrupted(mount: &Mount, signal: Signal, name: &str) -> Duration {

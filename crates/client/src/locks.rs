@@ -7,7 +7,7 @@ use dfs_core::Ino;
 use dfs_core::lock::Kind;
 use dfs_core::range::Range;
 use dfs_proto::{convert, v1};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
 /// A held lock on a half-open range.
@@ -25,7 +25,7 @@ struct HeldRange {
 pub struct HeldLocks {
     locks: Mutex<Locks>,
     /// The unlock requests that have not reached the server, oldest first.
-    pub(crate) unsent: parking_lot::Mutex<VecDeque<v1::UnlockReq>>,
+    pub(crate) unsent: parking_lot::Mutex<Vec<v1::UnlockReq>>,
     /// Held while those are sent again.
     pub(crate) resending: tokio::sync::Mutex<()>,
 }

@@ -97,7 +97,7 @@ impl Vfs {
             kind: convert::lock_kind_to(lock.kind).into(),
             ..Default::default()
         };
-        unlocks::catch_up(&self.client).await?;
+        unlocks::catch_up(&self.client, ino).await?;
         let (stamp, losses) =
             (self.client.metadata.stamp(), self.content.services.files.lock_losses(ino));
         let reply = match self.client.call(creds, request).await {

@@ -6,7 +6,7 @@
 use crate::client::Client;
 use crate::interrupt;
 use dfs_core::access::Credentials;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::v1::UnlockReq;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -21,52 +21,53 @@ pub(super) async fn send(
     request: UnlockReq,
 ) -> Result<()> {
     let sent = client.change(creds, Vec::new(), request.clone(), |_, _| Ok(())).await.map(drop);
-    if sent.as_ref().is_err_and(|error| is_cut_off(client, error)) {
-        let mut unsent = client.locks.unsent.lock();
-        unsent.push_back(request);
-        if unsent.len() == 1 {
-            client.runtime.spawn(keep_resending(Arc::downgrade(client)));
-        }
+    if sent.as_ref().is_err_and(is_cut_off) {
+        let ino = Ino(request.ino);
+        client.locks.unsent.lock().push(request);
+        client.runtime.spawn(keep_resending(Arc::downgrade(client), ino));
     }
     sent
 }
 
-/// Returns when no request is left to repeat. One could otherwise release a newer lock.
-pub(super) async fn catch_up(client: &Arc<Client>) -> Result<()> {
-    if client.locks.unsent.lock().is_empty() {
+/// Returns when no request for `ino` is left to repeat. One could otherwise release a newer lock.
+pub(super) async fn catch_up(client: &Arc<Client>, ino: Ino) -> Result<()> {
+    if oldest(client, ino).is_none() {
         return Ok(());
     }
     // In a task, so that a signal leaves no request in flight without its turn.
-    let resent = interrupt::wait(client.runtime.spawn(resend(Arc::clone(client)))).await?;
+    let resent = interrupt::wait(client.runtime.spawn(resend(Arc::clone(client), ino))).await?;
     resent.unwrap_or_else(|error| Err(FsError::new(Code::Io, format!("cannot unlock: {error}"))))
 }
 
-async fn resend(client: Arc<Client>) -> Result<()> {
-    let first = || client.locks.unsent.lock().front().cloned();
-    let _turn = client.locks.resending.lock().await;
-    while let Some(request) = first() {
-        match client.change(&Credentials::root(), Vec::new(), request, |_, _| Ok(())).await {
-            Err(error) if is_cut_off(&client, &error) => return Err(error),
-            _ => drop(client.locks.unsent.lock().pop_front()),
-        }
-    }
-    Ok(())
-}
-
-async fn keep_resending(client: Weak<Client>) {
+async fn keep_resending(client: Weak<Client>, ino: Ino) {
     loop {
         tokio::time::sleep(RETRY).await;
         let Some(client) = client.upgrade() else { return };
-        if resend(client).await.is_ok() {
+        if resend(client, ino).await.is_ok() {
             return;
         }
     }
 }
 
-fn is_cut_off(client: &Client, error: &FsError) -> bool {
-    match error.code {
-        // A soft mount has timed out.
-        Code::Io => client.session.lease_left().is_none(),
-        code => code == Code::NotPermitted,
+async fn resend(client: Arc<Client>, ino: Ino) -> Result<()> {
+    // Only the holder of the turn removes requests, so their indexes stay valid.
+    let _turn = client.locks.resending.lock().await;
+    while let Some((index, request)) = oldest(&client, ino) {
+        match client.change(&Credentials::root(), Vec::new(), request, |_, _| Ok(())).await {
+            Err(error) if is_cut_off(&error) => return Err(error),
+            _ => drop(client.locks.unsent.lock().remove(index)),
+        }
     }
+    Ok(())
+}
+
+/// The oldest request to repeat for `ino`, with its index.
+fn oldest(client: &Client, ino: Ino) -> Option<(usize, UnlockReq)> {
+    let unsent = client.locks.unsent.lock();
+    unsent.iter().position(|request| request.ino == ino.0).map(|at| (at, unsent[at].clone()))
+}
+
+/// Whether the server refuses the mount, or a soft mount has timed out.
+fn is_cut_off(error: &FsError) -> bool {
+    matches!(error.code, Code::NotPermitted | Code::Io)
 }
