@@ -12,6 +12,7 @@
 //! | [`storeserver`] | the file store role: chain writes, the replica index, gossip and scrubbing |
 //! | [`coordination`] | leader election and the cluster's shared keys |
 //! | [`identity`] | the check that metadata and objects belong to one file system |
+//! | [`bucket`] | the ownership of a bucket, and the copy of the metadata in it |
 //! | [`gc`] | garbage collection and the quarantine |
 //! | [`cluster`] | the leader's view of the file stores: membership, replicas and repair |
 //! | [`maintenance`] | backup, restore, fsck, health, migration and import |
@@ -38,6 +39,7 @@ macro_rules! require {
 pub mod api;
 pub mod app;
 pub mod auth;
+pub mod bucket;
 pub mod clock;
 pub mod cluster;
 #[macro_use]

@@ -3,7 +3,7 @@
 use dfs_server::app::cli::{self, Command};
 use dfs_server::cluster::rebuild;
 use dfs_server::maintenance::moving::{from_database, reactivate, to_database};
-use dfs_server::maintenance::{extract, restore};
+use dfs_server::maintenance::{bucket, extract, restore};
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -15,6 +15,7 @@ fn main() -> ExitCode {
         Ok(Command::Restore { from, to }) => return checked(restore::run(&from, &to)),
         Ok(Command::Extract { from, path, to }) => return checked(extract::run(&from, &path, &to)),
         Ok(Command::Verify(backup)) => return checked(restore::run_verify(&backup)),
+        Ok(Command::Bucket(source, action)) => return checked(bucket::run(&source, &action)),
         Ok(Command::Salvage(data)) => return print(dfs_server::maintenance::salvage::run(&data)),
         Ok(Command::Security(command)) => {
             let done = command.run();

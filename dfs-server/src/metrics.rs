@@ -1,6 +1,7 @@
 //! The server's Prometheus metrics. All metric names and help texts are defined in this module and
 //! its submodules.
 
+mod bucket;
 mod process;
 mod roles;
 mod sample;

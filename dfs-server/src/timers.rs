@@ -99,6 +99,21 @@ impl Timers {
         self.collection * 30
     }
 
+    /// How long a change waits for others before it is sent to a bucket: 20 seconds.
+    pub(crate) fn bucket_delay(&self) -> Duration {
+        self.collection / 6
+    }
+
+    /// The shortest interval between deletions from a bucket that has room: one minute.
+    pub(crate) fn bucket_deletions(&self) -> Duration {
+        self.collection / 2
+    }
+
+    /// The interval between listings of a bucket: one day.
+    pub(crate) fn bucket_listing(&self) -> Duration {
+        self.audit() * 24
+    }
+
     /// How long a new leader waits for the file stores of the previous one: 30 seconds.
     pub fn store_wait(&self) -> Duration {
         (self.repair * 3 / 2).max(Duration::from_secs(5))

@@ -16,10 +16,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crates/krb5", &["dfs-core"]),
     ("crates/oracle", &["dfs-core"]),
     ("crates/tls", &["dfs-core"]),
-    ("crates/storage", &["dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
+    ("crates/bucket", &["dfs-core", "dfs-proto", "dfs-threads"]),
+    ("crates/storage", &["dfs-bucket", "dfs-core", "dfs-proto", "dfs-threads", "dfs-tls"]),
     (
         "dfs-server",
         &[
+            "dfs-bucket",
             "dfs-core",
             "dfs-logs",
             "dfs-metrics",
@@ -48,7 +50,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("crates/paths", &["dfs-client", "dfs-core", "dfs-proto"]),
     ("crates/sync", &["dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-threads"]),
-    ("crates/cli", &["dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-sync", "dfs-tls"]),
+    (
+        "crates/cli",
+        &["dfs-bucket", "dfs-client", "dfs-core", "dfs-paths", "dfs-proto", "dfs-sync", "dfs-tls"],
+    ),
     ("crates/library", &["dfs-client", "dfs-core", "dfs-proto", "dfs-threads"]),
     ("dfs-pfs", &["dfs-library"]),
     ("dfs-python", &["dfs-library"]),

@@ -63,6 +63,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/client/src/content/file/pages.rs",
             "crates/library/src/memory.rs",
             "crates/storage/src/objects/recent_reads.rs",
+            "crates/storage/src/objects/bucket/cache.rs",
             "dfs-server/src/api/http/sessions.rs",
             "crates/storage/src/metadata/cached/mod.rs",
             "dfs-server/src/nameserver/namespace/lookups.rs",
@@ -101,6 +102,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "tests/sim/src/sync/",
         ],
     ),
+    ("object_store", &["crates/bucket/src/s3.rs"]),
     ("pin_project_lite", &["crates/client/src/interrupt.rs"]),
     ("prometheus_client", &["crates/metrics/"]),
     // Besides the wire protocol, the metadata store and the client's deferred creates are stored as
@@ -108,6 +110,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "prost",
         &[
+            "crates/bucket/src/generation.rs",
+            "crates/bucket/src/volume.rs",
             "proto/src/bulk/mod.rs",
             "proto/src/bulk/reader.rs",
             "proto/src/bulk/body.rs",
@@ -131,6 +135,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "rand",
         &[
+            "crates/bucket/src/keys.rs",
             "crates/storage/src/metadata/postgres/write.rs",
             "crates/storage/src/metadata/sqlite/open.rs",
             "dfs-server/src/paths/timed_locks.rs",
@@ -150,6 +155,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "dfs-server/src/cluster/table.rs",
             "crates/storage/src/metadata/sqlite/",
+            "crates/storage/src/objects/bucket/inventory.rs",
             "crates/storage/src/row_counts.rs",
             "crates/storage/src/tally.rs",
             "dfs-server/src/storeserver/replica_index",
@@ -204,6 +210,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
     ("tokio_postgres", &["crates/storage/src/metadata/postgres/"]),
     ("turmoil", &["tests/sim/src/"]),
+    ("zstd", &["crates/bucket/src/s3.rs"]),
     ("zookeeper_client", &["crates/oracle/"]),
     (
         "x509_parser",

@@ -7,6 +7,7 @@
 
 pub mod access;
 pub mod attr;
+pub mod bucket;
 pub mod cache;
 pub mod callback;
 pub mod change_queue;

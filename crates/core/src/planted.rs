@@ -56,6 +56,7 @@ faults! {
     "Pages of a removed file are not dropped if it reappears." PagesOfRemovedKept,
     "A commit is accepted on the wrong base version." NoBaseCheck,
     "The unsaved data of a killed client is discarded." UnsavedForgotten,
+    "An object is deleted from the bucket before the metadata there has dropped it." BucketDeletesEarly,
     // Exactly once.
     "An operation that arrives late is executed again." LateOperationDone,
     "A retried operation is executed twice." AnswerForgotten,

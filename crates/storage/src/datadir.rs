@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! DIR/lock      held with flock(2) by the process that uses the directory; contains its PID
-//! DIR/format    "dfs 1\n": the layout version; "dfs 2\n": the same with `security`
+//! DIR/format    "dfs 1\n": the layout version; 2 with `security`, 3 with a bucket, 4 with both
 //! DIR/meta.db   metadata (metastore/sqlite), with meta.db-wal and the log (metastore/logged)
 //! DIR/delegations  left by earlier releases (nameserver/coherence/delegations.rs)
 //! DIR/objects/  file data (filestore)
+//! DIR/bucket.db the objects that are known to be in the bucket (objects/bucket)
 //! DIR/security/ the CA and members (security); absent if authentication is disabled
 //! DIR/copies.db the replica index of a file store (stores/copies.rs)
 //! DIR/store-id  identifies the directory of a file store (storeserver/store_id.rs)
@@ -26,12 +27,16 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 /// The layout version that this program writes.
 pub const FORMAT: u32 = 1;
 /// The same layout with authentication enabled. The higher number keeps a release without
 /// authentication from serving the files to everyone.
 const SECURED: u32 = 2;
+/// Added to either if file data is in a bucket, which an earlier release would report as lost.
+const WITH_BUCKET: u32 = 2;
+const NEWEST: u32 = SECURED + WITH_BUCKET;
 /// A new data directory needs this many available bytes.
 pub const FREE_MIN: u64 = 4 * 1024 * 1024;
 
@@ -46,6 +51,10 @@ pub const META: &str = "meta.db";
 const DELEGATIONS: &str = "delegations";
 /// The directory of the file store.
 pub const OBJECTS: &str = "objects";
+/// The inventory of the bucket.
+pub const BUCKET_INVENTORY: &str = "bucket.db";
+/// The file that identifies the directory of a file store in a cluster.
+pub const STORE_ID: &str = "store-id";
 const IMPORT: &str = "import";
 /// The directory of the CA and the member list.
 pub const SECURITY: &str = "security";
@@ -106,10 +115,30 @@ impl DataDir {
 
     /// Marks authentication as enabled, so that a release without it refuses the directory.
     pub fn set_secured(&self) -> Result<()> {
-        match self.is_secured()? {
+        self.raise_format(true, uses_bucket(&self.path))
+    }
+
+    /// Marks the file data as being in a bucket, so that a release without them refuses it.
+    pub fn set_uses_bucket(&self) -> Result<()> {
+        self.raise_format(self.is_secured()?, true)
+    }
+
+    fn raise_format(&self, is_secured: bool, has_bucket: bool) -> Result<()> {
+        let format =
+            if is_secured { SECURED } else { FORMAT } + WITH_BUCKET * u32::from(has_bucket);
+        match read_format(&self.path)? == Some(format) {
             true => Ok(()),
-            false => replace(&self.path, FORMAT_FILE, format!("dfs {SECURED}\n").as_bytes()),
+            false => replace(&self.path, FORMAT_FILE, format!("dfs {format}\n").as_bytes()),
         }
+    }
+
+    /// A number that survives a restart and a rename, but differs in a copy of the directory.
+    pub fn fingerprint(&self) -> Result<u64> {
+        let found =
+            fs::metadata(&self.path).map_err(|e| startup_error(&self.path, "stat it", &e))?;
+        // Not every file system records when a directory was created.
+        let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok((found.ino() ^ created.unwrap_or_default().as_nanos() as u64) | 1 << 62)
     }
 
     /// Locks an empty directory, which the caller fills and then [completes](DataDir::complete).
@@ -150,6 +179,11 @@ impl DataDir {
     /// The file of the replica index.
     pub fn copies(&self) -> PathBuf {
         self.path.join("copies.db")
+    }
+
+    /// The file of the inventory of the bucket.
+    pub fn bucket_inventory(&self) -> PathBuf {
+        self.path.join(BUCKET_INVENTORY)
     }
 
     /// The file in which earlier releases recorded delegations.
@@ -259,10 +293,10 @@ pub fn format() -> String {
 fn has_format(path: &Path) -> Result<bool> {
     match read_format(path)? {
         None => Ok(false),
-        Some(FORMAT | SECURED) => Ok(true),
+        Some(FORMAT..=NEWEST) => Ok(true),
         Some(newer) => {
             let text = format!(
-                "data directory {} has format {newer} (at most {SECURED} is supported): use a newer dfs-server",
+                "data directory {} has format {newer} (at most {NEWEST} is supported): use a newer dfs-server",
                 path.display()
             );
             Err(FsError::new(Code::NotSupported, text))
@@ -309,7 +343,12 @@ pub fn each_file(path: &Path, each: &mut dyn FnMut(&Path, bool) -> Result<()>) -
 
 /// Whether a data directory has authentication enabled.
 pub fn is_secured(data: &Path) -> Result<bool> {
-    Ok(read_format(data)? == Some(SECURED))
+    Ok(matches!(read_format(data)?, Some(SECURED | NEWEST)))
+}
+
+/// Whether the path is a data directory whose file data is in a bucket.
+pub fn uses_bucket(data: &Path) -> bool {
+    read_format(data).is_ok_and(|format| format > Some(SECURED))
 }
 
 /// The format number; `None` if the directory is new. No format below [`FORMAT`] exists.
@@ -384,97 +423,4 @@ pub fn replace(path: &Path, name: &str, bytes: &[u8]) -> Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn code_and_text(path: &Path) -> (Code, String) {
-        let err = DataDir::open(path).unwrap_err();
-        assert!(!err.message.contains('\n'), "{err}");
-        assert!(err.message.contains(path.to_str().unwrap()), "{err}");
-        (err.code, err.message)
-    }
-
-    #[test]
-    fn regression_written_file_belongs_to_the_owner_of_its_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        if nix::unistd::geteuid().is_root() {
-            std::os::unix::fs::chown(dir.path(), Some(4001), None).unwrap();
-        }
-        std::os::unix::fs::symlink("other", dir.path().join(format!("f{NEW}"))).unwrap();
-        replace(dir.path(), "f", b"text").unwrap();
-        let owner = |name| dir.path().join(name).symlink_metadata().map(|it| it.uid()).ok();
-        assert_eq!([owner("f"), owner("other")], [owner("."), None]);
-    }
-
-    #[test]
-    fn datadir_is_created_and_reopened() {
-        let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join("data");
-        for _ in 0..2 {
-            let dir = DataDir::open(&path).unwrap();
-            assert!(dir.objects().is_dir());
-            assert!(dir.space().unwrap().total > 0);
-            fs::write(dir.meta_db(), "").unwrap();
-        }
-        assert_eq!(fs::read_to_string(path.join("format")).unwrap(), "dfs 1\n");
-    }
-
-    #[test]
-    fn datadir_in_use_is_refused_with_the_holder() {
-        let temp = tempfile::tempdir().unwrap();
-        let held = DataDir::open(temp.path()).unwrap();
-        let (code, text) = code_and_text(temp.path());
-        assert_eq!(code, Code::Busy);
-        assert!(text.contains(&format!("process {}", std::process::id())), "{text}");
-        drop(held);
-        DataDir::open(temp.path()).unwrap();
-    }
-
-    #[test]
-    fn datadir_of_a_newer_format_is_refused() {
-        let temp = tempfile::tempdir().unwrap();
-        fs::write(temp.path().join("format"), "dfs 3\n").unwrap();
-        assert_eq!(code_and_text(temp.path()).0, Code::NotSupported);
-        fs::write(temp.path().join("format"), "junk").unwrap();
-        assert_eq!(code_and_text(temp.path()).0, Code::Invalid);
-    }
-
-    /// A release without authentication must refuse the directory.
-    #[test]
-    fn datadir_with_authentication_has_another_format() {
-        let temp = tempfile::tempdir().unwrap();
-        let data = DataDir::open(temp.path()).unwrap();
-        assert!(!data.is_secured().unwrap());
-        fs::create_dir(data.security()).unwrap();
-        drop(data);
-        assert!(DataDir::open(temp.path()).unwrap().is_secured().unwrap());
-        assert_eq!(fs::read(temp.path().join("format")).unwrap(), b"dfs 2\n");
-        // A further name server of a cluster starts with a copy of `security`.
-        let next = tempfile::tempdir().unwrap();
-        fs::create_dir(next.path().join(SECURITY)).unwrap();
-        assert!(DataDir::open(next.path()).unwrap().is_secured().unwrap());
-    }
-
-    #[test]
-    fn datadir_refuses_foreign_directories() {
-        let temp = tempfile::tempdir().unwrap();
-        assert_eq!(code_and_text(&temp.path().join("no/parent")).0, Code::NotFound);
-        let file = temp.path().join("file");
-        fs::write(&file, "").unwrap();
-        assert_eq!(code_and_text(&file).0, Code::NotDirectory);
-        assert_eq!(code_and_text(&file.join("below")).0, Code::NotDirectory);
-        let (code, text) = code_and_text(temp.path());
-        assert_eq!(code, Code::Invalid);
-        assert!(text.contains("'file'"), "{text}");
-    }
-
-    #[test]
-    fn partly_created_datadir_is_completed() {
-        let temp = tempfile::tempdir().unwrap();
-        fs::write(temp.path().join("format.new"), "df").unwrap();
-        fs::create_dir(temp.path().join("objects")).unwrap();
-        fs::create_dir(temp.path().join("lost+found")).unwrap();
-        DataDir::open(temp.path()).unwrap();
-        DataDir::open(temp.path()).unwrap();
-    }
-}
+mod tests;

@@ -4,14 +4,17 @@
 //! `cluster` validate single options and their combinations. Nothing here changes any file.
 
 mod arguments;
+mod bucket;
 mod cluster;
 mod values;
 
+pub use bucket::BucketOptions;
 pub use cluster::{Cluster, Role};
 
 use crate::api::http::PublicUrl;
 use crate::auth::{TlsFiles, command};
 use crate::identity::Abandon;
+use crate::maintenance::bucket::{Action, Source};
 use crate::nameserver::RootDir;
 use crate::storage::metadata::Durability;
 use arguments::Arguments;
@@ -44,6 +47,8 @@ pub struct Options {
     pub cluster: Cluster,
     /// The data directory.
     pub data: PathBuf,
+    /// The bucket that holds the file data.
+    pub bucket: Option<BucketOptions>,
     /// A directory to import before serving.
     pub import: Option<PathBuf>,
     /// Where to listen.
@@ -113,6 +118,8 @@ pub enum Command {
         /// The local path to create.
         to: PathBuf,
     },
+    /// Restore, verify or extract from a bucket, or rotate its key.
+    Bucket(Source, Action),
     /// Rebuild lost metadata from the file stores.
     Rebuild(crate::cluster::rebuild::Request),
     /// Let servers use the source of a move again: a data directory or a connection string.
@@ -227,7 +234,14 @@ mod tests {
 
     #[test]
     fn cli_errors_are_one_line_with_the_cause() {
-        let cases: [(&[&str], &str); 14] = [
+        let cases: [(&[&str], &str); 21] = [
+            (&["--data", "/d", "--bucket", "b/p"], "is written as s3://NAME/PREFIX"),
+            (&["--data", "/d", "--key-file", "/k"], "--key-file requires --bucket"),
+            (&["--data", "/d", "--bucket", "s3://b", "--replicas", "2"], "replaces file stores"),
+            (&["--data", "/d", "--bucket", "s3://b", "--cache-size", "9"], "at least 16M, not '9'"),
+            (&["--verify", "/b", "--key-file", "/k"], "a local backup is not encrypted"),
+            (&["--verify", "/b", "--data", "/d"], "cannot be used with"),
+            (&["--restore", "s3:/b", "--data", "/d"], "is written as s3://NAME/PREFIX"),
             (&["--data", "/d", "--http-public-url", "https://a.example"], "requires --http-listen"),
             (&["--data", "/d", "--http-public-url", "a.example"], "url a.example: it must begin"),
             (&["--data", "/d", "--http-listen", "0.0.0.0:7480"], "must be a loopback address"),

@@ -4,6 +4,7 @@
 mod admission;
 mod advertise;
 mod ballast;
+mod bucket;
 mod connections;
 mod database;
 mod election;
@@ -18,6 +19,7 @@ pub use connections::grpc;
 use sd_notify::NotifyState;
 
 use advertise::{address, reached};
+use bucket::Connection;
 use connections::{Listeners, WorkerPool, bind};
 use election::Term;
 use fitness::Fitness;
@@ -26,10 +28,11 @@ use standby::Standby;
 
 use crate::api::grpc::{ClusterState, Services};
 use crate::api::http::{self, Encrypted, Http};
-use crate::app::cli::{Cluster, Listen, Options, Role};
+use crate::app::cli::{Listen, Options, Role};
 use crate::auth::{
     Acceptor, Authenticator, Security, TlsFiles, check_directory, enrollment, requirement,
 };
+use crate::bucket::{Mirror, binding};
 use crate::clock::SystemClock;
 use crate::gc::Collector;
 use crate::maintenance::{import, moving};
@@ -77,6 +80,9 @@ pub fn run(options: &Options) -> Result<()> {
     let tasks = &Tasks::default();
     let mut signals = runtime.block_on(async { Signals::install(tasks) })?;
     roles::check(options)?;
+    let bucket =
+        runtime.block_on(unless_stopped(Box::pin(Connection::open(options)), &mut signals));
+    let Some(bucket) = bucket.transpose()? else { return Ok(()) };
     ballast::make_room_to_start(&options.data);
     let data = Arc::new(DataDir::open(&options.data)?);
     let (objects, reserve) = open_objects(&data)?;
@@ -91,12 +97,8 @@ pub fn run(options: &Options) -> Result<()> {
         tracing::info!("stopped");
         return Ok(());
     }
-    let started = runtime.block_on(async {
-        tokio::select! {
-            started = Box::pin(start(options, &data, objects, reserve, tasks)) => Some(started),
-            () = signals.stop() => None,
-        }
-    });
+    let starting = Box::pin(start(options, &data, (objects, reserve), bucket, tasks));
+    let started = runtime.block_on(unless_stopped(starting, &mut signals));
     let Some(started) = started else {
         // The start may be waiting for the database. Ending it here is as safe as a crash.
         runtime.shutdown_background();
@@ -114,6 +116,13 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
+async fn unless_stopped<T>(step: impl Future<Output = T>, signals: &mut Signals) -> Option<T> {
+    tokio::select! {
+        done = step => Some(done),
+        () = signals.stop() => None,
+    }
+}
+
 /// Ends the workers, then the background tasks, then the rest. The last two share one `DRAIN`.
 fn end_runtime(runtime: Runtime, workers: WorkerPool, tasks: &Tasks) {
     workers.end();
@@ -126,12 +135,12 @@ fn end_runtime(runtime: Runtime, workers: WorkerPool, tasks: &Tasks) {
 async fn start(
     options: &Options,
     data: &Arc<DataDir>,
-    objects: ObjectStore,
-    reserve: u64,
+    (objects, reserve): (ObjectStore, u64),
+    mut bucket: Option<Connection>,
     tasks: &Tasks,
 ) -> Result<StartedServer> {
     let standby = Standby::start(options, tasks).await?;
-    let mut fitness = database::wait_until_available(options, &objects).await?;
+    let mut fitness = database::wait_until_available(options, &objects, &mut bucket).await?;
     // Only now: a name server that has lost its keys must not replace the CA of its cluster.
     if options.secure && !data.is_secured()? {
         enrollment::secure(data)?;
@@ -153,17 +162,30 @@ async fn start(
     let replicas = roles::replicas(options, &leading).await?;
     let admission = Admission::begin(options, data, &objects, &replicas).await?;
     let replicated = replicas.is_shared().then(|| replicas.clone() as _);
-    let objects = Objects::new(objects, replicated, settings.threads);
-    let (cluster, dir) = (options.cluster.clone(), data.clone());
-    let (checks, background) = (admission.clone(), tasks.clone());
+    let mut objects = Objects::new(objects, replicated, settings.threads);
+    if options.cluster.metadata.is_some() {
+        Box::pin(Connection::refresh(&mut bucket)).await?;
+    }
+    if let Some(bucket) = &bucket {
+        objects = objects.clone().in_bucket(bucket.objects(data, objects.local())?);
+    }
+    let (all, dir) = (options.clone(), data.clone());
+    let (checks, background) = ((admission.clone(), bucket.clone()), tasks.clone());
     // This can take long, and the ZooKeeper session ends unless the runtime keeps running.
     let opened = tokio::task::spawn_blocking(move || {
-        open(&cluster, &fitness, &dir, &checks, objects, settings, &background)
+        open(&all, &fitness, &dir, checks, objects, settings, &background)
     });
     let server = extend_start(opened).await??;
     tasks.spawn("timers", server.clone().run_timers());
     admission.apply(&server).await?;
     record_authentication(&server, data).await?;
+    let mirror = match &bucket {
+        Some(bucket) => Some(Box::pin(bucket.attach(options, &server, data)).await?),
+        None => None,
+    };
+    if let Some(mirror) = &mirror {
+        tasks.spawn("bucket", mirror.clone().run());
+    }
     if options.history {
         server.timeline.enable_if_new().await?;
     }
@@ -173,21 +195,22 @@ async fn start(
     let sharing =
         roles::start_cluster(options, &server, data, auth, &leading, replicas, tasks).await?;
     let cluster = sharing.as_ref().map(|sharing| &sharing.cluster);
-    let collector = admission.collector(options, &server, cluster).await?;
+    let collector = admission.collector(options, &server, cluster, mirror).await?;
     standby.end().await;
     Ok(StartedServer { server, security, sharing, collector, term: leading.term })
 }
 
 /// Opens the metadata, in PostgreSQL or in the data directory, and starts the name server on it.
 fn open(
-    cluster: &Cluster,
+    options: &Options,
     fitness: &Fitness,
     data: &DataDir,
-    admission: &Admission,
+    (admission, bucket): (Arc<Admission>, Option<Connection>),
     objects: Objects,
     settings: Settings,
     tasks: &Tasks,
 ) -> Result<Arc<NameServer>> {
+    let cluster = &options.cluster;
     let store: Arc<dyn MetaStore> = match &cluster.metadata {
         None => Arc::new(metadata::open(&data.meta_db())?),
         Some(url) => Arc::new(CachedStore::new(database::open(
@@ -200,6 +223,12 @@ fn open(
     moving::check_not_moved(&*store)?;
     requirement::check(&*store, data.path())?;
     admission.verify(&*store, &objects)?;
+    Connection::check(bucket.as_ref(), &*store)?;
+    if let Some(objects) =
+        objects.bucket().filter(|_| bucket::may_have_remote_objects(options, data))
+    {
+        binding::check_objects_are_local(&*store, objects)?;
+    }
     let server =
         NameServer::start_in(tasks.clone(), store, objects, Arc::new(SystemClock), settings)?;
     server.remember_delegations(&data.delegations())?;
@@ -310,16 +339,21 @@ async fn serve(
     }
     tasks.spawn("compaction", server.clone().run_compaction());
     tasks.spawn("history", server.timeline.clone().run());
-    tasks.spawn("garbage collection", collector.run());
+    tasks.spawn("garbage collection", collector.clone().run());
     ballast::adjust(&options.data);
     announce(options, security.is_some());
     listeners.until_stopped(signals).await?;
-    shut_down(&server, term, listeners).await;
+    shut_down(&server, collector.mirror(), term, listeners).await;
     Ok(())
 }
 
 /// Ends the service of a name server, and hands the leadership over.
-async fn shut_down(server: &NameServer, term: Option<Term>, listeners: Listeners) {
+async fn shut_down(
+    server: &NameServer,
+    mirror: Option<&Arc<Mirror>>,
+    term: Option<Term>,
+    listeners: Listeners,
+) {
     election::note_stop();
     let has_successor = match &term {
         Some(term) => term.has_successor().await,
@@ -327,6 +361,10 @@ async fn shut_down(server: &NameServer, term: Option<Term>, listeners: Listeners
     };
     server.sessions.close_streams();
     listeners.drain(if has_successor { HANDOVER_DRAIN } else { DRAIN }).await;
+    // A successor copies the metadata itself, and must not wait for the bucket.
+    if let Some(mirror) = mirror.filter(|_| !has_successor) {
+        mirror.finish().await;
+    }
     if let Some(term) = term {
         Box::pin(term.end(server)).await;
     }

@@ -120,7 +120,7 @@ impl Collector {
             }
         }
         self.queue_abandoned(&abandoned).await?;
-        if !request.dry_run && census.wrong == 0 {
+        if !request.dry_run && census.wrong == 0 && self.server.history.may_change().is_ok() {
             let due = suspects.update(&unexplained, self.server.clock.now(), timers().collection);
             if !due.is_empty() {
                 tracing::warn!(objects = due.len(), "quarantining objects that no record explains");

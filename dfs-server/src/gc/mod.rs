@@ -10,6 +10,7 @@
 //! period, or while deletion is suspended. One pass runs at a time, under the lock of `state`.
 
 mod audit;
+mod bucket;
 mod garbage;
 pub mod quarantine;
 mod schedule;
@@ -17,9 +18,11 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+pub use bucket::BucketStorage;
 pub(crate) use storage::collect;
 pub use storage::{LocalStorage, Storage, is_short};
 
+use crate::bucket::Mirror;
 use crate::identity::IdentityRecords;
 use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
@@ -145,6 +148,9 @@ impl Collector {
 
     /// Why nothing may be deleted until an administrator acts, with the remedy.
     pub fn obstacle(&self) -> Option<(String, &'static str)> {
+        if self.server.history.may_change().is_err() {
+            return Some(("this server does not own its bucket".into(), "see `dfs health`"));
+        }
         if self.server.history.is_deletion_suspended() {
             let remedy =
                 "put the right metadata in place if it is not, then run `dfs gc --accept-history`";
@@ -166,8 +172,16 @@ impl Collector {
         self.storage.quarantine_totals()
     }
 
+    /// The mirror of the metadata, if the objects are in a bucket.
+    pub(crate) fn mirror(&self) -> Option<&Arc<Mirror>> {
+        self.storage.mirror()
+    }
+
     fn may_delete(&self) -> bool {
-        !self.server.history.is_deletion_suspended() && self.counts() == Counts::Verified
+        let history = &self.server.history;
+        history.may_change().is_ok()
+            && !history.is_deletion_suspended()
+            && self.counts() == Counts::Verified
     }
 
     fn is_ready(&self) -> Result<()> {

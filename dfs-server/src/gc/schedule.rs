@@ -18,6 +18,8 @@ const DUTY: u32 = 20;
 struct Schedule {
     /// The next pass over the garbage queue; `None` while it is empty.
     garbage: Option<Instant>,
+    /// New garbage waits until then, because each deletion from a bucket costs requests.
+    garbage_earliest: Instant,
     audit: Instant,
     /// A requested audit does not start earlier.
     audit_earliest: Instant,
@@ -33,7 +35,13 @@ impl Collector {
         let review = now + timers().audit();
         // In a cluster, the first repair pass requests the first audit.
         let audit = if self.server.objects.is_shared() { review } else { now };
-        let mut schedule = Schedule { garbage: Some(now), audit, audit_earliest: now, review };
+        let mut schedule = Schedule {
+            garbage: Some(now),
+            garbage_earliest: now,
+            audit,
+            audit_earliest: now,
+            review,
+        };
         // File stores may wait for the counts to register, so this cannot wait for them.
         while self.counts() == Counts::Pending {
             if let Err(error) = self.recount(false).await {
@@ -72,7 +80,7 @@ impl Collector {
         let (activity, began) = (&self.server.activity, Instant::now());
         let mut suspects = self.state.lock().await;
         if activity.take_garbage() {
-            let due = began + self.garbage_delay();
+            let due = schedule.garbage_earliest.max(began + self.garbage_delay());
             schedule.garbage = Some(schedule.garbage.map_or(due, |earlier| earlier.min(due)));
         }
         if activity.take_audit() {
@@ -90,7 +98,13 @@ impl Collector {
         } else if is_urgent || is_short || schedule.garbage.is_some_and(|due| due <= began) {
             let pass = self.collect_garbage(is_urgent || is_short, false).await?;
             let pause = (began.elapsed() * DUTY).min(timers().collection).max(RECHECK);
-            schedule.garbage = pass.next_due.map(|remaining| Instant::now() + remaining.max(pause));
+            if self.mirror().is_some() && pass.removed.objects > 0 {
+                schedule.garbage_earliest = Instant::now() + timers().bucket_deletions();
+            }
+            let due = |remaining: Duration| {
+                schedule.garbage_earliest.max(Instant::now() + remaining.max(pause))
+            };
+            schedule.garbage = pass.next_due.map(due);
         }
         if schedule.audit <= began && !is_urgent {
             let audited = self.audit(&mut suspects, Request::default()).await;

@@ -1,5 +1,6 @@
 //! The operations that the collector needs on stored objects, and those of a single server.
 
+use crate::bucket::Mirror;
 use crate::nameserver::NameServer;
 use crate::storage::objects::{Entry, ObjectStore, QuarantineEntry, Totals};
 use dfs_core::Result;
@@ -16,6 +17,10 @@ const SHORT_SHARE: u64 = 10;
 pub trait Storage: Send + Sync {
     /// Fails with `Grace` until the location of every object can be known.
     fn is_ready(&self) -> Result<()>;
+    /// The mirror of the metadata, if the objects are in a bucket.
+    fn mirror(&self) -> Option<&Arc<Mirror>> {
+        None
+    }
     /// Whether garbage should be deleted without its usual delay.
     fn is_space_short(&self) -> bool;
     /// The objects in service, with their sizes.

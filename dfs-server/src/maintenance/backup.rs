@@ -10,8 +10,8 @@ use super::storage::{Storage, intact};
 use crate::cluster::Prober;
 use crate::nameserver::NameServer;
 use crate::nameserver::snapshot::Snapshot;
-use crate::storage::metadata::MetaStore;
-use crate::storage::objects::{Depth, Health, ObjectStore, Temp};
+use crate::storage::metadata::{MetaStore, forget_bucket};
+use crate::storage::objects::{BucketObjects, Depth, Health, ObjectStore, Temp};
 use crate::storeserver::VERIFY_BATCH_MAX;
 use dfs_core::extent::ObjectName;
 use dfs_core::fsck::Inconsistency;
@@ -19,10 +19,14 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::{self as layout, object_path};
 use dfs_proto::object_file;
 use dfs_proto::v1::BackupFile;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
+
+/// Concurrent requests for the lengths of objects in a bucket.
+const LENGTH_REQUESTS: usize = 16;
 
 /// The contents of a file to send, and a description if it is corrupt.
 pub type Opened = (Box<dyn Read + Send>, Option<String>);
@@ -61,10 +65,14 @@ impl Backup {
         if let Err(error) = server.history.checkpoint().await {
             tracing::warn!(%error, "cannot record a checkpoint for the backup");
         }
-        let metadata = server.objects.local().temp();
+        let (metadata, has_bucket) =
+            (server.objects.local().temp(), server.objects.bucket().is_some());
         let copy = server.snapshot(move |store| {
             let mut names = Vec::new();
             store.copy_to(metadata.path(), &mut |name| names.push(name))?;
+            if has_bucket {
+                forget_bucket(metadata.path())?;
+            }
             names.sort_unstable();
             names.dedup();
             Ok((metadata, names, metadata_losses(store)?))
@@ -99,6 +107,12 @@ impl Backup {
                 let probed = prober.probe(names, Depth::Footers).await?;
                 let lengths = probed.iter().map(|found| Some(intact(found).next()?.health.len));
                 lengths.map(|len| len.map(object_file::file_len)).collect()
+            }
+            Storage::Bucket(bucket) => {
+                let lengths = stream::iter(names.to_vec()).map(|name| bucket.content_len(name));
+                let lengths =
+                    lengths.buffered(LENGTH_REQUESTS).map_ok(|len| len.map(object_file::file_len));
+                lengths.try_collect().await?
             }
         };
         let fault = if self.storage.is_complete() { Health::MISSING } else { "is unavailable" };
@@ -151,6 +165,11 @@ impl Backup {
             let opened = match &self.storage {
                 Storage::Local(store) => open_local(store, name),
                 Storage::Cluster(prober) => open_remote(prober, name, file_len).await,
+                Storage::Bucket(bucket) => match open_in_bucket(bucket, name).await {
+                    // An outage is not damage.
+                    Err(error) if matches!(error.code, Code::Retry(_)) => return Err(error),
+                    opened => opened,
+                },
             };
             return Ok(opened.unwrap_or_else(|error| {
                 (Box::new(io::empty()), Some(describe(name, &format!("cannot be read: {error}"))))
@@ -194,6 +213,15 @@ fn open_local(store: &ObjectStore, name: ObjectName) -> Result<Opened> {
     let fault = health.lost.or((!health.bad.is_empty()).then_some("is damaged"));
     let (file, _) = store.file(name)?.ok_or(FsError::from(Code::NotFound))?;
     Ok((Box::new(file), fault.map(|fault| describe(name, fault))))
+}
+
+/// Does not fill the cache, because a backup reads each object once.
+async fn open_in_bucket(bucket: &BucketObjects, name: ObjectName) -> Result<Opened> {
+    let content = match bucket.local().read_whole(name) {
+        Ok(content) => content,
+        Err(_) => bucket.download(name).await?,
+    };
+    Ok((Box::new(Cursor::new(object_file::seal(name, content.into()))), None))
 }
 
 async fn open_remote(prober: &Prober, name: ObjectName, file_len: u64) -> Result<Opened> {

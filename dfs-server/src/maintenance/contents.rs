@@ -143,10 +143,8 @@ impl Contents {
         let fault = replica.health.lost.unwrap_or(MISMATCH);
         let what = format!("the replica of object {object} on {store} {fault}");
         let mut found = Found { ino: Some(used.ino), what, ..Found::default() };
-        if let Storage::Cluster(prober) = &self.storage
-            && self.repairs_replicas
-        {
-            match prober.cluster().repair_replica(store, used.object, &source.store).await {
+        if self.repairs_replicas {
+            match Box::pin(self.storage.repair(store, used.object, &source.store)).await {
                 Ok(()) => found.repaired = Some(format!("rewritten from {}", source.store)),
                 Err(error) => found.what += &format!("; not repaired: {error}"),
             }
@@ -163,7 +161,10 @@ impl Contents {
         let best = healths.min_by_key(|health| (health.lost.is_some(), health.bad.len()));
         let best = best.unwrap_or(&missing);
         let found: Vec<_> = uses.iter().flat_map(|used| losses(used, best)).collect();
-        if best.lost.is_none() && !found.is_empty() && self.corrupt.len() < CORRUPT_MAX {
+        // A scan finds every other loss by itself.
+        let is_hidden = best.lost.is_none()
+            || matches!(self.storage, Storage::Bucket(_)) && best.lost != Some(Health::MISSING);
+        if is_hidden && !found.is_empty() && self.corrupt.len() < CORRUPT_MAX {
             self.corrupt.insert(uses[0].object);
         }
         found

@@ -7,8 +7,9 @@ use super::restore::{cannot, check_manifest, writable_view};
 use crate::storage::metadata::{self, Dentry, Durability, MetaStore};
 use crate::storage::objects::{ObjectStore, Options};
 use crate::storage::{datadir, disk};
+use bytes::Bytes;
 use dfs_core::attr::{Attr, Kind};
-use dfs_core::extent::Source;
+use dfs_core::extent::{ObjectName, Source};
 use dfs_core::limits::READDIR_PAGE;
 use dfs_core::range::Range;
 use dfs_core::time::Timestamp;
@@ -35,9 +36,12 @@ struct Item {
     local: PathBuf,
 }
 
+/// Reads a part of an object, given its offset and length.
+type ReadObject<'a> = &'a dyn Fn(ObjectName, u64, u64) -> Result<Bytes>;
+
 struct Extraction<'a> {
     store: &'a dyn MetaStore,
-    objects: ObjectStore,
+    read: ReadObject<'a>,
     pending: Vec<Item>,
     /// The local paths of directories and of inodes with several names.
     created: HashMap<Ino, PathBuf>,
@@ -58,7 +62,18 @@ pub fn run(backup: &Path, path: &Path, to: &Path) -> Result<bool> {
     let store = metadata::open(&view.path().join(METADATA))?;
     let options = Options { durability: Durability::Strict, reserve: 0 };
     let (objects, _) = ObjectStore::open(&view.path().join(OBJECTS), options)?;
-    let top = resolve(&store, path)?;
+    extract(&store, &|name, offset, len| objects.read(name, offset, len), mismatch, path, to)
+}
+
+/// As [`run`], from open metadata. `problem` is a finding about that metadata as a whole.
+pub(super) fn extract(
+    store: &dyn MetaStore,
+    read: ReadObject<'_>,
+    problem: Option<&str>,
+    path: &Path,
+    to: &Path,
+) -> Result<bool> {
+    let top = resolve(store, path)?;
     let parent = to.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let private = Permissions::from_mode(0o700);
     let temp =
@@ -68,8 +83,8 @@ pub fn run(backup: &Path, path: &Path, to: &Path) -> Result<bool> {
     let is_tree = top.kind == Kind::Directory;
     let local = if is_tree { temp.path().to_path_buf() } else { temp.path().join("file") };
     let mut extraction = Extraction {
-        store: &store,
-        objects,
+        store,
+        read,
         pending: vec![Item {
             ino: top.ino,
             source: Path::new("/").join(path),
@@ -80,8 +95,8 @@ pub fn run(backup: &Path, path: &Path, to: &Path) -> Result<bool> {
         count: 0,
         problems: 0,
     };
-    if let Some(mismatch) = mismatch {
-        extraction.report(Path::new("metadata"), Err(FsError::new(Code::Io, mismatch)));
+    if let Some(problem) = problem {
+        extraction.report(Path::new("metadata"), Err(FsError::new(Code::Io, problem)));
     }
     extraction.extract_all();
     let Extraction { count, problems, .. } = extraction;
@@ -174,7 +189,7 @@ impl Extraction<'_> {
         let extents = stripes.iter().flat_map(|(_, stripe)| stripe);
         for extent in extents.filter_map(|extent| extent.part(Range::new(0, attr.size))) {
             let data = match extent.source {
-                Source::Object(name, at) => self.objects.read(name, at, extent.range.len())?,
+                Source::Object(name, at) => (self.read)(name, at, extent.range.len())?,
                 Source::Inline(data) => data,
                 Source::Hole => continue,
             };
@@ -282,7 +297,7 @@ fn set_mode(local: &Path, attr: &Attr) -> io::Result<()> {
     fs::set_permissions(local, Permissions::from_mode(mode))
 }
 
-fn require_absent(to: &Path) -> Result<()> {
+pub(super) fn require_absent(to: &Path) -> Result<()> {
     match fs::symlink_metadata(to) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(cannot("create", to)(error)),

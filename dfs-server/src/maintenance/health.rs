@@ -19,13 +19,27 @@ const POLL_SCAN_WAIT: Duration = Duration::from_secs(2);
 /// The age of a scan is shown from this age on.
 const STALE: Duration = Duration::from_secs(30);
 
+/// The age of the metadata in a bucket from which on its check fails.
+const BUCKET_AGE_MAX: Duration = Duration::from_secs(60);
+
 /// The percentage of a quota from which on there is a warning.
 const QUOTA_WARNING: u64 = 90;
 
 /// All checks, in display order. One returns `None` if it does not apply to this server. A check
 /// must not block.
-const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] =
-    &[stores, links, maintenance, placement, data, replicas, collection, quotas, snapshots, timers];
+const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[
+    stores,
+    links,
+    maintenance,
+    placement,
+    bucket,
+    data,
+    replicas,
+    collection,
+    quotas,
+    snapshots,
+    timers,
+];
 
 /// The inputs of the checks.
 pub struct Context<'a> {
@@ -50,7 +64,14 @@ pub async fn run(
     monitor: &Arc<Monitor>,
     collector: &Collector,
 ) -> Vec<HealthCheck> {
-    run_after(monitor.scan(server, cluster, SCAN_WAIT), server, cluster, Some(collector)).await
+    let probe = async {
+        // The check `bucket` shows the outcome. A caller that polls causes no request.
+        if let Some(mirror) = collector.mirror() {
+            let _ = Box::pin(mirror.confirm_owner()).await;
+        }
+    };
+    let scan = async { tokio::join!(monitor.scan(server, cluster, SCAN_WAIT), probe).0 };
+    run_after(Box::pin(scan), server, cluster, Some(collector)).await
 }
 
 /// Like [`run`], for a caller that polls: it reuses a recent scan and waits only briefly for a new
@@ -142,6 +163,33 @@ fn collection(context: &Context<'_>) -> Option<HealthCheck> {
     Some(match context.collector?.obstacle() {
         None => passed("gc", quarantine),
         Some((why, remedy)) => failed("gc", format!("suspended: {why}; {quarantine}"), remedy),
+    })
+}
+
+fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
+    let mirror = context.collector?.mirror()?;
+    if let Err(error) = context.server.history.may_change() {
+        return Some(failed("bucket", error.message, "until then, clients can only read"));
+    }
+    let (age, local) = (mirror.age(), mirror.objects.local_only());
+    let mut found = match age.is_zero() {
+        true => "the metadata in the bucket is current".to_owned(),
+        false => format!("the metadata in the bucket is {} s old", age.as_secs().max(1)),
+    };
+    if local.objects > 0 {
+        let (objects, size) =
+            (counted(local.objects, "object"), dfs_core::size::format(local.bytes));
+        found += &format!("; not uploaded yet: {objects}, {size}");
+    }
+    let hint = "check the bucket, the credentials and the server's log";
+    Some(match mirror.failure() {
+        Some(error) => failed("bucket", format!("{}; {found}", error.message), hint),
+        None if age > BUCKET_AGE_MAX => failed("bucket", found, hint),
+        None if local.objects > 0 => {
+            let hint = "keep the server's disk until the upload has ended".into();
+            HealthCheck { warning: true, hint, ..passed("bucket", found) }
+        }
+        None => passed("bucket", found),
     })
 }
 

@@ -6,6 +6,7 @@
 
 pub mod availability;
 pub mod backup;
+pub mod bucket;
 pub mod check;
 pub mod contents;
 pub mod extract;

@@ -28,18 +28,7 @@ pub struct Restored {
 
 /// Restores and prints the result. Returns whether everything is intact.
 pub fn run(from: &Path, to: &Path) -> Result<bool> {
-    let restored = block_on(restore(from, to))?;
-    let path = to.display();
-    let is_intact = restored.print(&format!("are in {path}"));
-    if !datadir::is_secured(to)? {
-        println!("authentication is disabled; `dfs-server secure --data {path}` enables it");
-    } else if !to.join(SECURITY).is_dir() {
-        println!(
-            "authentication is required, and a backup has no keys: copy the server's 'security' \
-             directory into {path}, or run `dfs-server secure --data {path}`"
-        );
-    }
-    Ok(is_intact)
+    block_on(restore(from, to))?.print_restored(to)
 }
 
 /// Verifies a backup and prints the result. Returns whether everything is intact.
@@ -57,7 +46,22 @@ fn block_on(work: impl Future<Output = Result<Restored>>) -> Result<Restored> {
 }
 
 impl Restored {
-    fn print(&self, outcome: &str) -> bool {
+    /// Prints the result of a restore into `to`, and returns whether everything is intact.
+    pub(super) fn print_restored(&self, to: &Path) -> Result<bool> {
+        let path = to.display();
+        let is_intact = self.print(&format!("are in {path}"));
+        if !datadir::is_secured(to)? {
+            println!("authentication is disabled; `dfs-server secure --data {path}` enables it");
+        } else if !to.join(SECURITY).is_dir() {
+            println!(
+                "authentication is required, and a backup has no keys: copy the server's \
+                 'security' directory into {path}, or run `dfs-server secure --data {path}`"
+            );
+        }
+        Ok(is_intact)
+    }
+
+    pub(super) fn print(&self, outcome: &str) -> bool {
         for Found { what, path, ino, .. } in &self.found {
             match (path, ino) {
                 (Some(path), _) => eprintln!("/{}: {what}", path.escape_ascii()),
@@ -83,17 +87,22 @@ pub async fn restore(from: &Path, to: &Path) -> Result<Restored> {
     copy_files(from, to)?;
     let is_secured = datadir::is_secured(from)? || data.security().is_dir();
     let restored = check(from, to).await?;
+    complete(&data, is_secured).map(|()| restored)
+}
+
+/// Turns a filled directory into a data directory.
+pub(super) fn complete(data: &DataDir, is_secured: bool) -> Result<()> {
     if is_secured {
         // This directory keeps the result closed if the process dies before `set_secured`.
         make_dir(&data.security()).map_err(cannot("create", &data.security()))?;
-        disk::sync_directory(to)?;
+        disk::sync_directory(data.path())?;
     }
     data.complete()?;
     if is_secured {
         data.set_secured()?;
-        crate::auth::remove_backup_marker(&data)?;
+        crate::auth::remove_backup_marker(data)?;
     }
-    Ok(restored)
+    Ok(())
 }
 
 /// Checks a backup as [`restore`] does.
@@ -108,9 +117,7 @@ pub async fn verify(backup: &Path) -> Result<Restored> {
 pub(super) fn writable_view(backup: &Path) -> Result<TempDir> {
     require_metadata(backup)?;
     let backup = &std::path::absolute(backup).map_err(cannot("resolve", backup))?;
-    let private = Permissions::from_mode(0o700);
-    let temp = tempfile::Builder::new().prefix("dfs-verify-").permissions(private).tempdir();
-    let temp = temp.map_err(cannot("create a directory in", &std::env::temp_dir()))?;
+    let temp = private_directory()?;
     let objects = temp.path().join(OBJECTS);
     make_dir(&objects).map_err(cannot("create", &objects))?;
     for name in names_in(backup)?.iter().filter(|name| name.starts_with(METADATA)) {
@@ -125,9 +132,21 @@ pub(super) fn writable_view(backup: &Path) -> Result<TempDir> {
     Ok(temp)
 }
 
+pub(super) fn private_directory() -> Result<TempDir> {
+    let private = Permissions::from_mode(0o700);
+    let temp = tempfile::Builder::new().prefix("dfs-verify-").permissions(private).tempdir();
+    temp.map_err(cannot("create a directory in", &std::env::temp_dir()))
+}
+
 /// Without this check, a backup that lost its database would restore as an empty file system.
 fn require_metadata(backup: &Path) -> Result<()> {
     let path = backup.join(METADATA);
+    require!(
+        !datadir::uses_bucket(backup),
+        Invalid,
+        "the file data of {} is in a bucket: name that instead, as s3://NAME/PREFIX",
+        backup.display()
+    );
     match fs::metadata(&path) {
         Ok(found) if found.len() > 0 => Ok(()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(cannot("read", &path)(error)),
@@ -142,15 +161,25 @@ async fn check(backup: &Path, copy: &Path) -> Result<Restored> {
     let store = metadata::open(&metadata)?;
     let options = Options { durability: Durability::Strict, reserve: 0 };
     let (objects, _) = ObjectStore::open(&copy.join(OBJECTS), options)?;
-    let (checked, mut found) = read_rows(&store)?;
-    found.extend(mismatch.map(|what| Found { what: what.into(), ..Found::default() }));
+    let restored = examine(&store, mismatch, Storage::Local(objects), Depth::Content).await?;
+    store.finish().map(|()| restored)
+}
+
+/// Checks all rows and objects. `problem` is a finding about the metadata as a whole.
+pub(super) async fn examine(
+    store: &dyn MetaStore,
+    problem: Option<&str>,
+    storage: Storage,
+    depth: Depth,
+) -> Result<Restored> {
+    let (checked, mut found) = read_rows(store)?;
+    found.extend(problem.map(|what| Found { what: what.into(), ..Found::default() }));
     found.extend(checked.damages.into_iter().map(Found::from));
-    let mut contents = Contents::new(Storage::Local(objects), Depth::Content, checked.uses, 0);
+    let mut contents = Contents::new(storage, depth, checked.uses, 0);
     while let Some(more) = contents.next().await? {
         found.extend(more);
     }
-    add_paths(&store, &mut found)?;
-    store.finish()?;
+    add_paths(store, &mut found)?;
     Ok(Restored { inodes: checked.inodes, found })
 }
 

@@ -70,6 +70,8 @@ impl Metrics {
         let membership = shared.map(|cluster| cluster.membership()).unwrap_or_default();
         let mut page = self.page(&sample, &membership);
         add_usage(&mut page, &self.usage(server, is_metadata_up));
+        let mirror = self.collector.as_ref().and_then(|collector| collector.mirror());
+        super::bucket::add(&mut page, server, mirror.map(|mirror| &**mirror));
         page.text()
     }
 

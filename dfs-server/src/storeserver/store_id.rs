@@ -6,7 +6,7 @@ use dfs_core::Result;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-const FILE: &str = "store-id";
+const FILE: &str = datadir::STORE_ID;
 /// Replaces the ID of a store that was refused, so that it cannot win a later race with the other.
 const REFUSED: &str = "refused\n";
 

@@ -125,9 +125,7 @@ impl Database {
     /// Fills the empty file `to` from this database and a delta, and verifies that it has exactly
     /// the schema and the rows of the sender's database. The file is not synced.
     pub fn apply_delta(&self, delta: &mut dyn Read, to: &Path) -> Result<()> {
-        // SQLite would take a relative path that starts with `file:` for a URI.
-        let new = Connection::open(std::path::absolute(to)?)?;
-        new.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")?;
+        let new = open_unsynced(to)?;
         new.execute_batch(&format!("{}BEGIN", self.tables_sql))?;
         let (mut number, mut run) = (0, self.apply_rows(delta, &new)?);
         self.each_chunk(|chunk| {
@@ -144,9 +142,7 @@ impl Database {
             return Err("the delta refers to a chunk that does not exist".into());
         }
         new.execute_batch(&self.indexes_sql)?;
-        // Stores use WAL mode. Closing the connection removes the WAL file.
-        new.execute_batch("COMMIT; PRAGMA journal_mode = WAL")?;
-        new.close().map_err(|(_, error)| error)?;
+        commit(new)?;
         let new = Database::open(to)?;
         let mut total = new.start_total();
         new.each_chunk(|chunk| {
@@ -191,7 +187,7 @@ impl Database {
     }
 
     /// Calls `each` for all chunks. A chunk is the number of its table and the values of its rows.
-    fn each_chunk(&self, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    pub fn each_chunk(&self, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
         for ((name, columns), table) in self.tables.iter().zip(0_u64..) {
             // The key columns come first, so SQLite reads this order from an index.
             let order: Vec<_> = (1..=*columns).map(|column| column.to_string()).collect();
@@ -218,6 +214,19 @@ impl Database {
         Ok(())
     }
 
+    /// A database file with the same schema and no rows, for [`Import`]. It is built at `scratch`.
+    pub fn without_rows(&self, scratch: &Path) -> Result<Vec<u8>> {
+        let build = || -> Result<Vec<u8>> {
+            let new = open_unsynced(scratch)?;
+            new.execute_batch(&format!("{}{}", self.tables_sql, self.indexes_sql))?;
+            new.close().map_err(|(_, error)| error)?;
+            Ok(std::fs::read(scratch)?)
+        };
+        let built = build();
+        let removed = std::fs::remove_file(scratch);
+        built.and_then(|bytes| Ok(removed.map(|()| bytes)?))
+    }
+
     fn schema_digest(&self) -> [u8; DIGEST_BYTES] {
         digest_of(format!("{}{}", self.tables_sql, self.indexes_sql).as_bytes())
     }
@@ -228,6 +237,46 @@ impl Database {
         total.update(&self.schema_digest());
         total
     }
+}
+
+/// Builds a database from the chunks of [`Database::each_chunk`].
+pub struct Import {
+    schema: Database,
+    connection: Connection,
+}
+
+impl Import {
+    /// Creates the file `to` from the result of [`Database::without_rows`].
+    pub fn begin(schema: &[u8], to: &Path) -> Result<Import> {
+        std::fs::write(to, schema)?;
+        let (schema, connection) = (Database::open(to)?, open_unsynced(to)?);
+        connection.execute_batch("BEGIN")?;
+        Ok(Import { schema, connection })
+    }
+
+    /// Adds the rows of a chunk.
+    pub fn insert(&self, chunk: &[u8]) -> Result<()> {
+        self.schema.insert(chunk, &self.connection)
+    }
+
+    /// Completes the file, without syncing it.
+    pub fn finish(self) -> Result<()> {
+        drop(self.schema);
+        commit(self.connection)
+    }
+}
+
+fn open_unsynced(path: &Path) -> Result<Connection> {
+    // SQLite would take a relative path that starts with `file:` for a URI.
+    let connection = Connection::open(std::path::absolute(path)?)?;
+    connection.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")?;
+    Ok(connection)
+}
+
+/// Stores use WAL mode. Closing the connection removes the WAL file.
+fn commit(connection: Connection) -> Result<()> {
+    connection.execute_batch("COMMIT; PRAGMA journal_mode = WAL")?;
+    Ok(connection.close().map_err(|(_, error)| error)?)
 }
 
 /// The URI that opens a database without locks and without creating files next to it.

@@ -85,7 +85,7 @@ pub fn is_intact(name: ObjectName, file: &[u8]) -> bool {
 }
 
 /// The checksum table and the footer.
-fn trailer(name: ObjectName, content: &[u8]) -> Vec<u8> {
+pub fn trailer(name: ObjectName, content: &[u8]) -> Vec<u8> {
     let sums: Vec<_> = content.chunks(CHECKSUM_BLOCK as usize).map(crc32c::crc32c).collect();
     let mut bytes = encode_table(&sums);
     let footer = Footer { name, len: content.len() as u64, table_crc: crc32c::crc32c(&bytes) };

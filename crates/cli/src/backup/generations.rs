@@ -64,11 +64,16 @@ pub fn archive(backup: &Directory, objects: impl Iterator<Item = ObjectName>) ->
     backup.copy_to(&place(&backup.root, time), objects)
 }
 
+/// The time of a backup that follows one of this time.
+pub fn next_time(last: Option<Time>) -> Time {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
+    let next = last.map(|last| last.0.saturating_add(1));
+    Time(next.filter(|next| (now..now + AHEAD_SECONDS_MAX).contains(next)).unwrap_or(now))
+}
+
 /// Dates the staged metadata after the current backup, and returns its time.
 pub fn stamp(backup: &Directory, metadata: &Path) -> Time {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
-    let next = time_of(&backup.root).ok().map(|last| last.0.saturating_add(1));
-    let time = next.filter(|next| (now..now + AHEAD_SECONDS_MAX).contains(next)).unwrap_or(now);
+    let Time(time) = next_time(time_of(&backup.root).ok());
     let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(time.cast_unsigned());
     // On a disk that refuses this, the time of the last write serves.
     let _ = File::open(metadata).and_then(|file| file.set_modified(modified));
@@ -109,25 +114,30 @@ pub fn share_repair(backup: &mut Directory, object: ObjectName, corrupt: u64) ->
 /// The directory of the backup with this name.
 pub fn find(root: &Path, name: &str) -> Result<PathBuf> {
     let found = entries(root)?.into_iter().find(|entry| entry.name == name);
-    found.map(|entry| entry.dir).ok_or_else(|| {
-        let (root, name) = (text::shown(root), text::safe(name.as_bytes()));
-        Failure::new(&root, format!("has no generation '{name}'"))
-            .hint(format!("`dfs backup --list {root}` shows the names"))
-    })
+    found.map(|entry| entry.dir).ok_or_else(|| not_found(&text::shown(root), name))
+}
+
+/// The failure for a name that `backup` lacks.
+pub fn not_found(backup: &str, name: &str) -> Failure {
+    Failure::new(backup, format!("has no generation '{}'", text::safe(name.as_bytes())))
+        .hint(format!("`dfs backup --list {backup}` shows the names"))
 }
 
 /// Prints the generations of a backup.
 pub fn list(root: &Path, as_json: bool) -> Result<()> {
-    let (entries, rule) = (entries(root)?, rule_of(root)?.map(|rule| rule.to_string()));
+    let entries = entries(root)?.into_iter().map(|it| (it.name, text::shown(&it.dir).to_string()));
+    print(entries.collect(), rule_of(root)?.map(|rule| rule.to_string()), as_json)
+}
+
+/// Prints the names of generations with their places, and the retention rule.
+pub fn print(entries: Vec<(String, String)>, rule: Option<String>, as_json: bool) -> Result<()> {
     let mut out = Output::default();
     if as_json {
-        let entry =
-            |entry: &Entry| json!({"name": entry.name, "directory": text::shown(&entry.dir)});
-        let entries: Vec<_> = entries.iter().map(entry).collect();
-        return out.json(&json!({"generations": entries, "retention": rule}));
+        let entries = entries.iter().map(|(name, place)| json!({"name": name, "directory": place}));
+        return out.json(&json!({"generations": Vec::from_iter(entries), "retention": rule}));
     }
     let mut rows = vec![row!["GENERATION", "DIRECTORY"]];
-    rows.extend(entries.iter().map(|entry| row![&*entry.name, &*text::shown(&entry.dir)]));
+    rows.extend(entries.iter().map(|(name, place)| row![&**name, &**place]));
     out.table(&[Left; 2], &rows)?;
     out.line(&format!("retention: {}", rule.as_deref().unwrap_or("missing or corrupt")))?;
     out.flush()

@@ -20,7 +20,7 @@ const OLDER_INODE: &str = "SELECT 1 FROM old.inode AS o JOIN main.inode AS n USI
                            WHERE n.attr_ver < o.attr_ver OR n.dir_ver < o.dir_ver LIMIT 1";
 
 /// A metadata database, opened read-only.
-struct Metadata {
+pub struct Metadata {
     connection: Connection,
     id: FileSystemId,
     /// The last checkpoint of each start of a name server.
@@ -34,8 +34,7 @@ pub fn compare(
     manifest: Option<&Manifest>,
     new: &Path,
 ) -> Result<(Identity, Option<String>)> {
-    let unreadable = |error| Failure::new("cannot read the server's metadata", error);
-    let new = Metadata::open(new).map_err(unreadable)?;
+    let new = Metadata::of_server(new)?;
     let path = backup.at(layout::METADATA);
     let (recorded, is_readable) = match manifest {
         Some(manifest) => {
@@ -51,25 +50,13 @@ pub fn compare(
             }
         },
     };
-    let checkpoint = new.checkpoints.get(&recorded.position.start).copied();
-    // Accepting a history at the server does not give up the data in a backup.
-    let peer = Peer { id: Some(new.id), checkpoint, accepted_before: 0 };
-    let rolled_back = || {
-        let id = new.id;
-        format!("the server lacks changes that the backup has: file system {id} was rolled back")
-    };
-    let objection = match identity::check(recorded, peer) {
-        Verdict::Foreign => Some(format!(
-            "is a backup of file system {}, but the server has file system {}",
-            recorded.id, new.id
-        )),
+    let objection = match new.lacks(recorded) {
         // The update repairs a backup whose metadata fails its checksum.
-        Verdict::Same if !is_readable => None,
-        Verdict::Same => match new.has_older_inode(&path) {
-            Ok(is_older) => is_older.then(rolled_back),
+        None if is_readable => match new.has_older_inode(&path) {
+            Ok(is_older) => is_older.then(|| new.rolled_back()),
             Err(error) => Some(format!("cannot compare it with the server's metadata: {error}")),
         },
-        Verdict::Behind => Some(rolled_back()),
+        objection => objection,
     };
     Ok((new.identity(), objection))
 }
@@ -96,7 +83,34 @@ impl Metadata {
         Ok(Metadata { connection, id, checkpoints })
     }
 
-    fn identity(&self) -> Identity {
+    /// Opens the metadata that a server has sent.
+    pub fn of_server(path: &Path) -> Result<Metadata> {
+        Metadata::open(path)
+            .map_err(|error| Failure::new("cannot read the server's metadata", error))
+    }
+
+    /// Why it does not continue the history of a backup at `recorded`, if it does not.
+    pub fn lacks(&self, recorded: Identity) -> Option<String> {
+        let checkpoint = self.checkpoints.get(&recorded.position.start).copied();
+        // Accepting a history at the server does not give up the data in a backup.
+        let peer = Peer { id: Some(self.id), checkpoint, accepted_before: 0 };
+        match identity::check(recorded, peer) {
+            Verdict::Same => None,
+            Verdict::Behind => Some(self.rolled_back()),
+            Verdict::Foreign => Some(format!(
+                "is a backup of file system {}, but the server has file system {}",
+                recorded.id, self.id
+            )),
+        }
+    }
+
+    fn rolled_back(&self) -> String {
+        let id = self.id;
+        format!("the server lacks changes that the backup has: file system {id} was rolled back")
+    }
+
+    /// The file system at its last checkpoint.
+    pub fn identity(&self) -> Identity {
         let last = self.checkpoints.iter().max_by_key(|(_, seq)| **seq);
         let position = last.map(|(&start, &seq)| Position { start, seq }).unwrap_or_default();
         Identity { id: self.id, position }

@@ -1,5 +1,6 @@
 //! `dfs backup` and `dfs restore`: a consistent copy of everything that a server stores.
 
+mod bucket;
 mod directory;
 mod generations;
 mod history;
@@ -7,21 +8,21 @@ mod retention;
 mod update;
 
 use crate::mount;
+use bucket::Target;
 use clap::Args;
 use dfs_paths::client::Client;
 use dfs_paths::failure::{ErrorReporter, Failure, Result, joined};
 use dfs_paths::output::Output;
 use dfs_paths::text;
-pub use generations::list;
 use retention::RetentionArgs;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 
 /// `dfs backup`
 #[derive(Clone, Debug, Args)]
 pub struct Backup {
-    /// Local backup directory: a new one, or an existing backup to update
+    /// A local directory or s3://NAME/PREFIX: a new one, or an existing backup to update
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
     /// Only verify the backup's checksums; needs no running server
@@ -40,6 +41,9 @@ pub struct Backup {
     /// Accept another file system or an earlier state; the old backup is kept in DIR/previous-N
     #[arg(long)]
     pub force: bool,
+    /// With a bucket: the file with its encryption key
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
     #[command(flatten)]
     pub keep: RetentionArgs,
 }
@@ -47,7 +51,7 @@ pub struct Backup {
 /// `dfs restore`
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// Backup directory; it is not modified
+    /// A backup directory, or s3://NAME/PREFIX of a backup or a server; it is not modified
     pub backup: PathBuf,
     /// Data directory to create, for `dfs-server --data`; with --path, the file or directory to create
     #[arg(value_name = "NEW_DIR")]
@@ -58,30 +62,54 @@ pub struct Restore {
     /// Use this generation from `dfs backup --list` instead of the newest backup
     #[arg(long, value_name = "NAME")]
     pub generation: Option<String>,
+    /// With a bucket: the file with its encryption key
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
 }
 
 /// Executes `dfs-server`, which knows the format of the metadata.
-pub fn restore(args: &Restore) -> Result<()> {
-    let backup = match &args.generation {
-        Some(name) => generations::find(&args.backup, name)?,
-        None => args.backup.clone(),
-    };
-    let mut words: Vec<OsString> =
-        vec!["--restore".into(), backup.into(), "--data".into(), args.dir.clone().into()];
+pub async fn restore(args: &Restore) -> Result<()> {
+    let (mut backup, mut words) = (args.backup.clone(), key_option(args.key_file.as_deref()));
+    match (&args.generation, Target::of(&args.backup, args.key_file.as_deref())?) {
+        (Some(name), Some(bucket)) => {
+            words.extend(["--generation".into(), bucket.find(name).await?.to_string().into()]);
+        }
+        (Some(name), None) => backup = generations::find(&args.backup, name)?,
+        (None, _) => {}
+    }
+    words.extend(["--restore".into(), backup.into(), "--data".into(), args.dir.clone().into()]);
     words.extend(args.path.iter().flat_map(|path| ["--path".into(), path.into()]));
     mount::exec_program("dfs-server", &words)
 }
 
 /// Executes `dfs-server`, as [`restore`] does.
 pub fn verify(args: &Backup) -> Result<()> {
-    mount::exec_program("dfs-server", &["--verify".into(), args.dir.clone().into()])
+    let mut words = key_option(args.key_file.as_deref());
+    words.extend(["--verify".into(), args.dir.clone().into()]);
+    mount::exec_program("dfs-server", &words)
+}
+
+fn key_option(key_file: Option<&Path>) -> Vec<OsString> {
+    key_file.into_iter().flat_map(|path| ["--key-file".into(), path.into()]).collect()
+}
+
+/// Prints the generations of a backup.
+pub async fn list(args: &Backup) -> Result<()> {
+    match Target::of(&args.dir, args.key_file.as_deref())? {
+        Some(bucket) => bucket.list(args.json).await,
+        None => generations::list(&args.dir, args.json),
+    }
 }
 
 /// Creates or updates a backup. Fails if anything was skipped or is corrupt.
 pub async fn run(client: &Client, args: &Backup) -> Result<()> {
+    let target = Target::of(&args.dir, args.key_file.as_deref())?;
     let (client, options, runtime) = (client.clone(), args.clone(), Handle::current());
     // The runtime thread must keep the connection alive while the disk is busy.
-    let update = tokio::task::spawn_blocking(move || update::run(&runtime, &client, &options));
+    let update = tokio::task::spawn_blocking(move || match target {
+        Some(bucket) => runtime.block_on(Box::pin(bucket.update(&client, &options))),
+        None => update::run(&runtime, &client, &options),
+    });
     let summary = joined(update.await)?;
     let mut complaints = ErrorReporter::new();
     for problem in summary.problems {

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use dfs_core::time::Timestamp;
+use dfs_paths::failure::Failure;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -82,6 +83,13 @@ impl Rule {
     pub const DEFAULT: Rule = Rule([3, 7, 4, 0]);
     /// Keeps no generation.
     pub const NONE: Rule = Rule([0; 4]);
+
+    /// The failure of a backup at `place` whose rule is unknown.
+    pub fn lost(place: impl fmt::Display) -> Failure {
+        let hint = "the backup was updated and no generation was deleted; pass all four --keep \
+                    options to set the rule again";
+        Failure::new(place, "the retention rule is missing or corrupt").hint(hint)
+    }
 
     /// The generations to delete. Only periods that have a generation count, so a pause in the
     /// backups deletes nothing. Generations after `now` stem from a wrong clock, then or now: they

@@ -124,12 +124,7 @@ pub fn run(runtime: &Handle, client: &Client, options: &Options) -> Result<Summa
 }
 
 fn prune(directory: &Directory, rule: Option<Rule>, now: Time) -> Result<()> {
-    let rule = rule.ok_or_else(|| {
-        let hint = "the backup was updated and no generation was deleted; pass all four --keep \
-                    options to set the rule again";
-        let path = directory.at(generations::RULE);
-        Failure::new(text::shown(&path), "the retention rule is missing or corrupt").hint(hint)
-    })?;
+    let rule = rule.ok_or_else(|| Rule::lost(text::shown(&directory.at(generations::RULE))))?;
     generations::prune(directory, rule, now)
 }
 
@@ -215,20 +210,10 @@ impl Update<'_> {
         out: &mut dyn Write,
         progress: &Progress,
     ) -> Result<u64> {
-        let mut len = 0;
-        loop {
-            let part = self.runtime.block_on(self.snapshot.part())?;
-            len += part.data.len() as u64;
-            if len > file.bytes {
-                return Err(Failure::new(&file.path, "is longer than the server announced"));
-            }
-            out.write_all(&part.data).at_path(&self.directory.at(&file.path))?;
-            progress.add(part.data.len() as u64);
-            if part.end {
-                self.summary.new_bytes += len;
-                return Ok(len);
-            }
-        }
+        let out = (out, &*self.directory.at(&file.path));
+        let len = self.runtime.block_on(receive(&mut self.snapshot, file, out, progress))?;
+        self.summary.new_bytes += len;
+        Ok(len)
     }
 
     /// Fetches the objects that the backup lacks, and installs those that match their checksums.
@@ -269,11 +254,7 @@ impl Update<'_> {
             if !had_copy && !bytes.is_empty() {
                 self.salvaged.push(self.directory.stage(&path, bytes)?);
             }
-            // The server usually reports it too, with the cause.
-            let place = &path[layout::OBJECTS.len() + 1..];
-            if self.snapshot.damaged.last().and_then(|text| object_in(text)) != Some(object) {
-                self.snapshot.damaged.push(format!("{place} does not match its checksums"));
-            }
+            note_corrupt(&mut self.snapshot, object);
             return Ok(None);
         }
         let was_corrupt = self.intact.insert(object) && had_copy;
@@ -339,8 +320,38 @@ impl Update<'_> {
     }
 }
 
+/// Writes the next requested file to `out`, which has this path, and returns its length.
+pub async fn receive(
+    snapshot: &mut Snapshot,
+    file: &BackupFile,
+    (out, path): (&mut dyn Write, &Path),
+    progress: &Progress,
+) -> Result<u64> {
+    let mut len = 0;
+    loop {
+        let part = snapshot.part().await?;
+        len += part.data.len() as u64;
+        if len > file.bytes {
+            return Err(Failure::new(&file.path, "is longer than the server announced"));
+        }
+        out.write_all(&part.data).at_path(path)?;
+        progress.add(part.data.len() as u64);
+        if part.end {
+            return Ok(len);
+        }
+    }
+}
+
+/// Records that the object just received is corrupt, unless the server has said so with the cause.
+pub fn note_corrupt(snapshot: &mut Snapshot, object: ObjectName) {
+    if snapshot.damaged.last().and_then(|text| object_in(text)) != Some(object) {
+        let place = &object_path(object)[layout::OBJECTS.len() + 1..];
+        snapshot.damaged.push(format!("{place} does not match its checksums"));
+    }
+}
+
 /// The object that an entry of `BackupRep.damaged` is about.
-fn object_in(problem: &str) -> Option<ObjectName> {
+pub fn object_in(problem: &str) -> Option<ObjectName> {
     object_at(&format!("{}/{}", layout::OBJECTS, problem.split(' ').next()?))
 }
 

@@ -2,7 +2,7 @@
 
 use super::codec::{past, stripe};
 use super::rows::{Dentry, Inode, LostRow, Record, Row, SessionRow, Stripe};
-use super::{Batch, Durability, MetaStore, Read, Recovered, Reference};
+use super::{Batch, Durability, MetaStore, Read, Recovered, Reference, SqliteStore};
 use dfs_core::extent::ObjectName;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::refcount::RefCount;
@@ -228,6 +228,31 @@ impl MetaStore for MemoryStore {
     fn each_name(&self, each: &mut dyn FnMut(Dentry)) -> Result<()> {
         self.tables.lock().dentries.values().cloned().for_each(each);
         Ok(())
+    }
+
+    fn copy_to(&self, path: &std::path::Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
+        fn present<K, V>(rows: BTreeMap<K, V>) -> BTreeMap<K, Option<V>>
+        where
+            K: Ord,
+        {
+            rows.into_iter().map(|(key, row)| (key, Some(row))).collect()
+        }
+        let (tables, copy) = (self.tables.lock().clone(), SqliteStore::open(path)?);
+        tables.each_object(each)?;
+        copy.set_cookie_key(self.recover()?.cookie_key)?;
+        copy.set_epoch(tables.epoch)?;
+        let rows = Batch {
+            inodes: present(tables.inodes),
+            dentries: present(tables.dentries),
+            xattrs: present(tables.xattrs),
+            stripes: present(tables.stripes),
+            counts: present(tables.counts),
+            records: present(tables.records),
+            numbers: tables.numbers.into_iter().map(|(name, value)| (name.into(), value)).collect(),
+            ..Batch::default()
+        };
+        copy.commit(tables.epoch, Seq(0), &rows, Durability::Relaxed)?;
+        copy.finish()
     }
 
     fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()> {

@@ -42,7 +42,7 @@ pub use rows::{
     cookie_base,
 };
 pub use salvage::salvage;
-pub use sqlite::SqliteStore;
+pub use sqlite::{SqliteStore, forget_bucket};
 
 pub use super::Durability;
 use dfs_core::extent::ObjectName;

@@ -34,3 +34,9 @@ pub const TRASH_INDEX_FROM: &str = "trash_index_from";
 pub const LAST_BACKUP: &str = "last_backup_s";
 /// When the last scrub ended, in seconds since the Unix epoch.
 pub const LAST_SCRUB: &str = "last_scrub_s";
+/// The ID of the volume that holds the file data, if that is in a bucket.
+pub const BUCKET_VOLUME: &str = "bucket_volume";
+/// Identifies the place in which this metadata has owned its bucket; 0 in a restored copy.
+pub const BUCKET_HOME: &str = "bucket_home";
+/// 1 once the objects from before the bucket were uploaded.
+pub const BUCKET_FILLED: &str = "bucket_filled";

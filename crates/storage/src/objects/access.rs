@@ -1,9 +1,10 @@
-//! The name server's asynchronous access to objects, on its own disk or in the file stores.
+//! The name server's asynchronous access to objects, on its own disk, in the file stores or in a
+//! bucket.
 //!
 //! Disk work runs through [`Threads`]; no thread waits for the network. A name server without a
 //! file store of its own keeps no copy of what it reads or writes.
 
-use super::ObjectStore;
+use super::{BucketObjects, ObjectStore};
 use crate::disk::Space;
 use bytes::{Bytes, BytesMut};
 use dfs_core::extent::{Extent, ObjectName, Source};
@@ -52,6 +53,7 @@ pub trait Replicated: Send + Sync {
 pub struct Objects {
     local: ObjectStore,
     replicated: Option<Arc<dyn Replicated>>,
+    bucket: Option<BucketObjects>,
     threads: Threads,
     bytes_read: Arc<AtomicU64>,
     bytes_written: Arc<AtomicU64>,
@@ -65,7 +67,17 @@ impl Objects {
         threads: Threads,
     ) -> Objects {
         let (bytes_read, bytes_written) = Default::default();
-        Objects { local, replicated, threads, bytes_read, bytes_written }
+        Objects { local, replicated, bucket: None, threads, bytes_read, bytes_written }
+    }
+
+    /// Keeps the objects in a bucket instead, with the local directory as its cache.
+    pub fn in_bucket(self, bucket: BucketObjects) -> Objects {
+        Objects { replicated: None, bucket: Some(bucket), ..self }
+    }
+
+    /// The bucket, if there is one.
+    pub fn bucket(&self) -> Option<&BucketObjects> {
+        self.bucket.as_ref()
     }
 
     /// The bytes of all reads and of all writes so far, including failed ones.
@@ -84,7 +96,7 @@ impl Objects {
         self.replicated.as_ref().is_some_and(|stores| stores.is_full())
     }
 
-    /// Whether other processes store objects.
+    /// Whether file stores in other processes hold objects.
     pub fn is_shared(&self) -> bool {
         self.replicated.is_some()
     }
@@ -94,9 +106,18 @@ impl Objects {
         self.replicated.as_ref().map(|stores| stores.stripes())
     }
 
-    /// Capacity for file data: of all file stores, or of the local disk.
+    /// Capacity for file data: of all file stores, of the bucket, or of the local disk.
     pub fn space(&self) -> Result<Space> {
-        self.replicated.as_ref().map_or_else(|| self.local.statfs(), |stores| Ok(stores.space()))
+        match (&self.replicated, &self.bucket) {
+            (Some(stores), _) => Ok(stores.space()),
+            (None, Some(bucket)) => Ok(bucket.space()),
+            (None, None) => self.local.statfs(),
+        }
+    }
+
+    /// Bytes available for new objects in the bucket, or else on the local disk.
+    pub fn room(&self) -> Result<u64> {
+        self.bucket.as_ref().map_or_else(|| self.local.room(), |it| Ok(it.space().available))
     }
 
     /// Capacity of the local disk, which also holds the metadata of a single server.
@@ -104,9 +125,12 @@ impl Objects {
         self.local.statfs()
     }
 
-    /// Length of the local replica of an object; `None` if there is no local replica.
+    /// Length of an object that this server has stored, on its disk or in the bucket.
     pub fn content_len(&self, name: ObjectName) -> Result<Option<u64>> {
-        self.local.content_len(name)
+        match self.bucket.as_ref().map(|bucket| bucket.known_len(name)).transpose()?.flatten() {
+            None => self.local.content_len(name),
+            known => Ok(known),
+        }
     }
 
     /// Length of an object in any store; `None` if it is not known.
@@ -121,7 +145,7 @@ impl Objects {
     /// [`Replicated::read`].
     pub async fn read(&self, name: ObjectName, off: u64, len: u64) -> Result<Bytes> {
         self.bytes_read.fetch_add(len, Ordering::Relaxed);
-        let local = self.local.clone();
+        let local = self.local_for(name);
         match self.on_disk(async move { local.read(name, off, len) }).await? {
             Err(error) => self.read_replica(name, Some(Range::of_len(off, len)), error).await,
             read => read,
@@ -130,7 +154,7 @@ impl Objects {
 
     /// Reads and verifies a whole object. Fails as [`read`](Objects::read).
     pub async fn read_whole(&self, name: ObjectName) -> Result<Bytes> {
-        let local = self.local.clone();
+        let local = self.local_for(name);
         let bytes = match self.on_disk(async move { local.read_whole(name) }).await? {
             Err(error) => self.read_replica(name, None, error).await?,
             Ok(bytes) => bytes,
@@ -179,7 +203,7 @@ impl Objects {
         len: u64,
     ) -> Result<Vec<(Bytes, u32)>> {
         self.bytes_read.fetch_add(len, Ordering::Relaxed);
-        let local = self.local.clone();
+        let local = self.local_for(name);
         let read = self.on_disk(async move {
             let mut chunks = Vec::new();
             let collect = |bytes, crc| {
@@ -206,7 +230,7 @@ impl Objects {
         mut sink: impl FnMut(Bytes, u32) -> Taken + Send + 'static,
     ) -> Result<()> {
         self.bytes_read.fetch_add(len, Ordering::Relaxed);
-        let local = self.local.clone();
+        let local = self.local_for(name);
         let read = self.on_disk(async move {
             let mut sent = 0;
             let counted = |bytes: Bytes, crc| {
@@ -230,6 +254,9 @@ impl Objects {
     /// `Io`, or `Unavailable` if too few file stores accept it.
     pub async fn write(&self, name: ObjectName, bytes: Bytes) -> Result<()> {
         self.bytes_written.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        if let Some(bucket) = &self.bucket {
+            return Box::pin(bucket.write(name, bytes)).await;
+        }
         if self.replicated.as_ref().is_none_or(|stores| stores.includes_local()) {
             let (local, bytes) = (self.local.clone(), bytes.clone());
             let write = self.on_disk(async move {
@@ -254,7 +281,7 @@ impl Objects {
         mut chunks: mpsc::Receiver<(Bytes, u32)>,
     ) -> JoinHandle<Result<()>> {
         let objects = self.clone();
-        if self.is_shared() {
+        if self.is_shared() || self.bucket.is_some() {
             return tokio::spawn(async move {
                 objects.write(name, gather(name, len, chunks).await?).await
             });
@@ -269,7 +296,13 @@ impl Objects {
         })
     }
 
-    /// Reads from the file stores after the local read failed with `local`.
+    /// The local directory, for a read of this object.
+    fn local_for(&self, name: ObjectName) -> ObjectStore {
+        self.bucket.iter().for_each(|bucket| bucket.note_read(name));
+        self.local.clone()
+    }
+
+    /// Reads from the file stores or the bucket after the local read failed with `local`.
     async fn read_replica(
         &self,
         name: ObjectName,
@@ -277,10 +310,13 @@ impl Objects {
         local: FsError,
     ) -> Result<Bytes> {
         let is_replaceable = matches!(local.code, Code::NotFound | Code::BadChecksum | Code::Io);
-        let Some(stores) = self.replicated.as_ref().filter(|_| is_replaceable) else {
-            return Err(local);
+        let read = match (&self.replicated, &self.bucket) {
+            (Some(stores), _) if is_replaceable => stores.read(name, part).await,
+            (_, Some(bucket)) if is_replaceable => {
+                Box::pin(bucket.fetch(name)).await.and_then(|content| part_of(name, content, part))
+            }
+            _ => return Err(local),
         };
-        let read = stores.read(name, part).await;
         read.map_err(|error| if error.code == Code::NotFound { local } else { error })
     }
 
@@ -291,6 +327,15 @@ impl Objects {
         let done = self.threads.blocking(&Handle::current(), work).await;
         done.map_err(|_| FsError::new(Code::Io, "the disk task was interrupted"))
     }
+}
+
+fn part_of(name: ObjectName, content: Bytes, part: Option<Range>) -> Result<Bytes> {
+    let Some(Range { start, end }) = part else { return Ok(content) };
+    if end > content.len() as u64 {
+        let text = format!("object {} ends before byte {end}", ObjectStore::text(name));
+        return Err(FsError::new(Code::Invalid, text));
+    }
+    Ok(content.slice(start as usize..end as usize))
 }
 
 fn with_checksums(bytes: Bytes) -> impl Iterator<Item = (Bytes, u32)> {

@@ -26,6 +26,7 @@
 //! taken before `unsynced`.
 
 mod access;
+mod bucket;
 mod compat;
 mod direct;
 mod list;
@@ -39,6 +40,7 @@ mod verify;
 mod writer;
 
 pub use access::{Objects, Replicated};
+pub use bucket::{BucketLimits, BucketObjects};
 pub use list::{Entry, Listing};
 pub use quarantine::{QuarantineEntry, Totals};
 pub use verify::{Checked, Depth, Health};

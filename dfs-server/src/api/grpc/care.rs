@@ -1,6 +1,7 @@
 //! The `Care` service: checks, backups and garbage collection.
 
 use super::{Answer, NOBODY, Services, log_refusal};
+use crate::bucket::Mirror;
 use crate::cluster::Cluster;
 use crate::gc;
 use crate::maintenance::backup::Backup;
@@ -166,7 +167,16 @@ impl Services {
             fail!(ReadOnly, "this client is read-only");
         }
         let _alone = if repair { Some(self.repairing.lock().await) } else { None };
-        let options = Options { data, repair, repair_replicas: repair || data && !read_only, rate };
+        let may_write = !read_only && self.server.history.may_change().is_ok();
+        let options =
+            Options { data, repair, repair_replicas: (repair || data) && may_write, rate };
+        let mirror = self.collector.mirror();
+        if let Some(mirror) = mirror {
+            Box::pin(mirror.objects.list(true)).await?;
+            if mirror.objects.local_only().objects > 0 {
+                mirror.request_listing();
+            }
+        }
         let mut check = Check::begin(&self.server, self.storage().await, options).await?;
         loop {
             let found = Box::pin(check.next()).await?;
@@ -191,6 +201,9 @@ impl Services {
                 findings.extend(
                     counts.into_iter().filter_map(|count| recount_finding(count, is_explained)),
                 );
+            }
+            if let Some(mirror) = mirror.filter(|_| end && data && may_write) {
+                findings.extend(Box::pin(scrub_metadata(mirror)).await?);
             }
             if end && data {
                 Task::Scrub.record(&self.server, self.server.clock.wall().seconds).await;
@@ -241,6 +254,15 @@ impl Services {
         let repair = if repair { "they were recounted" } else { "" }.into();
         Ok((wrong > 0).then(|| Finding { what, repair, ..Finding::default() }))
     }
+}
+
+/// Replaces the metadata in the bucket with a verified copy.
+async fn scrub_metadata(mirror: &Mirror) -> Result<Option<Finding>> {
+    mirror.volume.repair_descriptors().await?;
+    let corrupt = mirror.send_base(true).await?;
+    let what = format!("{corrupt} parts of the metadata in the bucket are corrupt");
+    let repair = "they were uploaded again".into();
+    Ok((corrupt > 0).then(|| Finding { what, repair, ..Finding::default() }))
 }
 
 /// The finding of a recount. A failure is one too, unless `is_explained`: the tree check has

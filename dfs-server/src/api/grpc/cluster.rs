@@ -22,6 +22,8 @@ fn store_of(store: Option<StoreInfo>) -> Result<StoreInfo> {
 impl Services {
     async fn register_store(&self, mut stream: Streaming<RegisterReq>) -> Result<RegisterRep> {
         let cluster = &self.cluster()?.cluster;
+        let has_bucket = self.server.objects.bucket().is_some();
+        require!(!has_bucket, NotSupported, "a name server with --bucket uses no file stores");
         let mut next = async || stream.message().await.map_err(|status| to_error(&status));
         let first = next().await?.unwrap_or_default();
         let (store, recorded) = (store_of(first.store)?, identity_from(first.identity));

@@ -1,10 +1,12 @@
 //! The syntax and the help text of the command line.
 
+use super::bucket::BucketArguments;
 use super::values::{self, address, number, owner};
 use super::{Cluster, Command, DEFAULT_LISTEN, Listen, Options, Role, cluster};
 use crate::auth::{TlsFiles, command};
 use crate::cluster::rebuild;
 use crate::gc::QUARANTINE_RETENTION;
+use crate::maintenance::bucket::{Action, Source};
 use crate::nameserver::RootDir;
 use clap::{Args, Parser, Subcommand};
 use dfs_core::FsError;
@@ -29,6 +31,8 @@ pub struct Arguments {
     task: Option<Task>,
     #[command(flatten, next_help_heading = "Storage")]
     storage: Storage,
+    #[command(flatten, next_help_heading = "Object storage")]
+    bucket: BucketArguments,
     #[command(flatten, next_help_heading = "Network")]
     network: Network,
     #[command(flatten, next_help_heading = "Cluster")]
@@ -63,7 +67,8 @@ struct Storage {
     #[arg(long, value_name = "PATH", requires = "restore")]
     path: Option<PathBuf>,
     /// Verify every byte of a backup, and exit
-    #[arg(long, value_name = "BACKUP", exclusive = true)]
+    #[arg(long, value_name = "BACKUP")]
+    #[arg(conflicts_with_all = ["data", "restore", "import", "Network", "ClusterArguments", "Access"])]
     verify: Option<PathBuf>,
 }
 
@@ -218,6 +223,19 @@ enum Task {
         #[arg(long)]
         allow_partial: bool,
     },
+    /// Replace the key of a bucket
+    #[command(mut_args = command::allow_hyphens)]
+    RotateKey {
+        /// s3://NAME/PREFIX of a server or a backup
+        #[arg(long, value_name = "URL")]
+        bucket: String,
+        /// The present key
+        #[arg(long, value_name = "FILE")]
+        key_file: PathBuf,
+        /// The new key
+        #[arg(long, value_name = "FILE")]
+        new_key_file: PathBuf,
+    },
     /// Discard corrupt metadata and keep the rest
     #[command(mut_args = command::allow_hyphens)]
     Salvage {
@@ -234,16 +252,23 @@ impl Arguments {
             return task.into_command();
         }
         if let Some(backup) = self.storage.verify.take() {
-            return Ok(Command::Verify(backup));
+            let source = self.bucket.source(&backup)?;
+            return Ok(
+                source.map_or(Command::Verify(backup), |it| Command::Bucket(it, Action::Verify))
+            );
         }
         let (backup, has_key) = (self.storage.restore.take(), self.access.tls_key.is_some());
         let has_certificate = self.access.tls_cert.is_some();
         let path = self.storage.path.take();
+        let source = backup.as_deref().map(|it| self.bucket.source(it)).transpose()?.flatten();
         let mut options = self.into_options()?;
         if let Some(from) = backup {
-            return Ok(match path {
-                Some(path) => Command::Extract { from, path, to: options.data },
-                None => Command::Restore { from, to: options.data },
+            let to = options.data;
+            return Ok(match (source, path) {
+                (Some(source), Some(path)) => Command::Bucket(source, Action::Extract(path, to)),
+                (Some(source), None) => Command::Bucket(source, Action::Restore(to)),
+                (None, Some(path)) => Command::Extract { from, path, to },
+                (None, None) => Command::Restore { from, to },
             });
         }
         if has_certificate != has_key {
@@ -259,13 +284,13 @@ impl Arguments {
         }
         // With an invitation, the role is known only after joining.
         if options.join.is_none() {
-            options.cluster.check()?;
+            options.cluster.check_with(options.bucket.is_some())?;
         }
         Ok(Command::Serve(Box::new(options)))
     }
 
     fn into_options(self) -> Result<Options, String> {
-        let Arguments { storage, network, cluster, access, logging, .. } = self;
+        let Arguments { storage, bucket, network, cluster, access, logging, .. } = self;
         let listen = network.listen.iter().map(|text| values::listen(text));
         let mut listen = listen.collect::<Result<Vec<_>, _>>()?;
         let first_tcp = listen.iter().position(|listen| matches!(listen, Listen::Tcp(_)));
@@ -281,6 +306,7 @@ impl Arguments {
         let threads = optional(&network.threads, |n| number("--threads", 1024, n))?;
         Ok(Options {
             cluster: cluster.into_cluster(network.advertise)?,
+            bucket: bucket.into_options()?,
             import: storage.import,
             listen,
             listen_text: first_tcp.map(|index| network.listen[index].clone()),
@@ -349,6 +375,14 @@ impl Task {
             Task::Rebuild { from_stores, data: to, security, allow_partial } => {
                 let stores = cluster::stores(&from_stores)?;
                 Ok(Command::Rebuild(rebuild::Request { stores, to, security, allow_partial }))
+            }
+            Task::RotateKey { bucket, key_file, new_key_file } => {
+                let source = Source {
+                    location: bucket.parse()?,
+                    key_file: Some(key_file),
+                    generation: None,
+                };
+                Ok(Command::Bucket(source, Action::RotateKey(new_key_file)))
             }
             Task::Salvage { data } => Ok(Command::Salvage(data)),
         }

@@ -89,6 +89,22 @@ impl Cluster {
         Ok(())
     }
 
+    /// Like [`check`](Cluster::check), for a process that may have a bucket in place of stores.
+    pub(crate) fn check_with(&mut self, has_bucket: bool) -> Result<(), String> {
+        if !has_bucket {
+            return self.check();
+        }
+        if self.role == Role::Store || self.plan != Plan::default() {
+            return Err(
+                "--bucket replaces file stores, and excludes --role store and their options".into(),
+            );
+        }
+        if self.metadata.is_some() || self.oracle.is_some() {
+            self.role = Role::Name;
+        }
+        self.check().map(|()| self.plan.is_shared = false)
+    }
+
     /// Refuses invalid combinations.
     pub fn check(&mut self) -> Result<(), String> {
         let Plan { stores, stripes, .. } = self.plan;

@@ -1,8 +1,9 @@
 //! The identity checks around the start of a name server.
 
 use crate::app::cli::Options;
+use crate::bucket::Mirror;
 use crate::cluster::{Cluster, Replicas, storage};
-use crate::gc::Collector;
+use crate::gc::{BucketStorage, Collector};
 use crate::identity::{self, Abandon, IdentityRecords, RecordedIdentities};
 use crate::nameserver::NameServer;
 use crate::storage::datadir::DataDir;
@@ -60,8 +61,13 @@ impl Admission {
         options: &Options,
         server: &Arc<NameServer>,
         cluster: Option<&Arc<Cluster>>,
+        mirror: Option<Arc<Mirror>>,
     ) -> Result<Arc<Collector>> {
-        let (storage, records) = (storage(server, cluster), Some(self.records.clone()));
+        let storage = match mirror {
+            Some(mirror) => Arc::new(BucketStorage::new(server.clone(), mirror)),
+            None => storage(server, cluster),
+        };
+        let records = Some(self.records.clone());
         let collector = Collector::new(server.clone(), storage, records, options.quarantine);
         Box::pin(collector.prepare()).await.map(|()| collector)
     }

@@ -1,5 +1,6 @@
 //! The parts of a name server process that exist only when its metadata is in PostgreSQL.
 
+use super::bucket::Connection;
 use super::fitness::Fitness;
 use super::{DRAIN, election, extend_start};
 use crate::app::cli::Options;
@@ -33,7 +34,11 @@ pub fn runtime(options: &Options) -> Result<(Runtime, usize)> {
 /// Waits until the database accepts this server. A standby thus reports a wrong password or
 /// database now rather than at a failover, and a server that cannot reach the database does not
 /// take the lead.
-pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> Result<Fitness> {
+pub async fn wait_until_available(
+    options: &Options,
+    objects: &ObjectStore,
+    bucket: &mut Option<Connection>,
+) -> Result<Fitness> {
     let Some(url) = options.cluster.metadata.clone() else { return Ok(Fitness::default()) };
     // Before the database: a leader records an identity only after it has created the tables.
     let (recorded, abandon) = (recorded(options, objects).await, options.abandon);
@@ -42,9 +47,15 @@ pub async fn wait_until_available(options: &Options, objects: &ObjectStore) -> R
         let store = PostgresStore::open_when_available(&url)?;
         moving::check_not_moved(&store)?;
         requirement::check(&store, &data)?;
-        recorded.verify(&store, abandon).map(|_| Fitness::of(store))
+        recorded.verify(&store, abandon).map(|_| store)
     };
-    Ok(extend_start(tokio::task::spawn_blocking(open)).await??)
+    let store = extend_start(tokio::task::spawn_blocking(open)).await??;
+    if Connection::check(bucket.as_ref(), &store).is_err() {
+        // The leader may have created the volume since it was read.
+        Box::pin(Connection::refresh(bucket)).await?;
+        Connection::check(bucket.as_ref(), &store)?;
+    }
+    Ok(Fitness::of(store))
 }
 
 /// What the witnesses of a standby have recorded. A failure only postpones the check until this

@@ -60,7 +60,7 @@ pub fn joined(options: &Options) -> Result<Options> {
             cluster.names = invitation.server.split(',').map(str::to_owned).collect();
         }
     }
-    cluster.check().map_err(anyhow::Error::msg)?;
+    cluster.check_with(options.bucket.is_some()).map_err(anyhow::Error::msg)?;
     Ok(options)
 }
 
@@ -160,9 +160,13 @@ async fn keep_certified(joined: Arc<StoreIdentity>, store: Arc<FileStore>) {
     }
 }
 
+fn has_own_store(options: &Options) -> bool {
+    options.cluster.role == Role::All && options.bucket.is_none()
+}
+
 /// The replica map that a leader starts with.
 pub async fn replicas(options: &Options, leading: &Leadership) -> Result<Arc<Replicas>> {
-    let (plan, has_own_store) = (options.cluster.plan, options.cluster.role == Role::All);
+    let (plan, has_own_store) = (options.cluster.plan, has_own_store(options));
     Ok(Replicas::open(plan, has_own_store, leading.oracle.clone(), Arc::new(SystemClock)).await?)
 }
 
@@ -187,7 +191,7 @@ pub async fn start_cluster(
     let peers = Peers::new(security.map(Security::encrypted).transpose()?);
     let cluster = Cluster::lead(server.clone(), replicas, address.clone(), peers.clone()).await?;
     let mut own = None;
-    if options.cluster.role == Role::All {
+    if has_own_store(options) {
         let leaders = LeaderDiscovery::Listed(vec![address]);
         let objects = server.objects.local().clone();
         let store = open_store(options, data, objects, leaders, peers)?;

@@ -56,9 +56,12 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
         true => "warning: this metadata had been moved before and lacks all changes since then\n",
         false => "",
     };
+    let start = match datadir::uses_bucket(data.path()) {
+        true => "`dfs-server --metadata --bucket` with this data directory; it names an --adopt",
+        false => "`dfs-server --role name --metadata`, and `--role store` with this data directory",
+    };
     Ok(format!(
-        "{warning}{} files and directories are in the database: start `dfs-server --role name \
-         --metadata`, and `--role store` with this data directory\n",
+        "{warning}{} files and directories are in the database: start {start}\n",
         found.inodes
     ))
 }

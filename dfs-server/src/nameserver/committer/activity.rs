@@ -1,5 +1,6 @@
 //! Tells the garbage collector when there is work, so that an idle server stays asleep.
 
+use super::change_log::ChangeLog;
 use crate::storage::metadata::Batch;
 use dfs_core::extent::ObjectName;
 use parking_lot::Mutex;
@@ -30,11 +31,14 @@ pub struct Activity {
     /// The objects whose reference counts have changed; `None` if that is not known.
     recounted: Mutex<Option<Vec<ObjectName>>>,
     wake: Notify,
+    /// The rows for the copy of the metadata in a bucket.
+    pub(crate) changes: ChangeLog,
 }
 
 impl Activity {
     /// Records a committed batch.
     pub(crate) fn committed(&self, batch: &Batch) {
+        self.changes.record(batch);
         if !batch.inodes.is_empty() || !batch.stripes.is_empty() {
             self.set(&self.changed);
         }

@@ -12,6 +12,7 @@ mod accounts;
 pub mod activity;
 mod batches;
 mod capture;
+mod change_log;
 mod counts;
 mod diff;
 mod homes;

@@ -55,7 +55,9 @@ impl UploadManager {
             self.state.catalog.check_growth(&*self.state.store, &row.attr, growth.cast_signed())?;
         }
         self.make_room(bytes).await;
-        if self.state.objects.statfs()?.available < bytes {
+        let objects = &self.state.objects;
+        let space = if objects.bucket().is_some() { objects.space() } else { objects.statfs() };
+        if space?.available < bytes {
             fail!(NoSpace, "{bytes} bytes do not fit on the file store");
         }
         self.reserve_version(caller.sid, Some(guard.fence)).await
@@ -99,7 +101,7 @@ impl UploadManager {
         let machines = self.state.lock();
         machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
         if machines.uploads.is_live(name, caller.sid) {
-            return Ok(());
+            return self.state.read_only.get().cloned().map_or(Ok(()), Err);
         }
         let text = format!("session {} has no upload {}", caller.sid, name.born);
         Err(FsError::new(Code::Fenced, text))
@@ -176,10 +178,10 @@ impl UploadManager {
         self.state.commit_work(Work::VersionsAbove(floor)).await.map(drop)
     }
 
-    /// Collects garbage first if the local disk is too full for `bytes` more.
+    /// Collects garbage first if the local disk or the bucket is too full for `bytes` more.
     pub async fn make_room(&self, bytes: u64) {
         let needed = bytes.saturating_add(HEADROOM);
-        let has_room = || self.state.objects.local().room().map_or(true, |room| room >= needed);
+        let has_room = || self.state.objects.room().map_or(true, |room| room >= needed);
         self.state.reclaim_until(has_room).await;
     }
 

@@ -175,7 +175,9 @@ impl Writer {
     /// Commits what a mount has uploaded. Also returns whether the disk has ample free space.
     pub async fn commit(&self, caller: &Caller, commit: MountCommit) -> Result<(Applied, bool)> {
         let MountCommit { grant, change, upload, release } = commit;
-        if let Some(stored) = self.check_objects(caller, grant.ino, &change.commit().extents)? {
+        if let Some(stored) =
+            self.check_objects(caller, grant.ino, &change.commit().extents).await?
+        {
             return Ok((stored, false));
         }
         let ranges = change.ranges();
@@ -199,7 +201,7 @@ impl Writer {
         let TokenCommit { tokens, write, upload, invalidate_caller } = commit;
         let (ino, sid) = (write.ino, caller.sid);
         require!(!write.extents.is_empty(), Invalid, "the commit has no extents");
-        if let Some(stored) = self.check_objects(&caller, ino, &write.extents)? {
+        if let Some(stored) = self.check_objects(&caller, ino, &write.extents).await? {
             return Ok(stored);
         }
         // While the tokens last, no other client can move the end of the file into these ranges.
@@ -220,14 +222,23 @@ impl Writer {
 
     /// Checks that the objects of a commit belong to an upload of the caller. A retried commit
     /// finds its upload ended, and gets its stored reply.
-    fn check_objects(
+    async fn check_objects(
         &self,
         caller: &Caller,
         ino: Ino,
         extents: &[Extent],
     ) -> Result<Option<Applied>> {
+        let ends = object_ends(extents);
+        if let Some(bucket) = self.state.objects.bucket() {
+            // Another leader may have uploaded them.
+            for (name, _) in ends.clone() {
+                if self.uploads.may_upload(caller, name).is_ok() {
+                    Box::pin(bucket.content_len(name)).await?;
+                }
+            }
+        }
         let check = |(name, end)| self.uploads.check_object(caller, name, ino, end);
-        match object_ends(extents).into_iter().try_for_each(check) {
+        match ends.into_iter().try_for_each(check) {
             Ok(()) => Ok(None),
             Err(error) => self.mutator.stored_reply(caller)?.ok_or(error).map(Some),
         }

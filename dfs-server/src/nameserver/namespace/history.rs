@@ -7,7 +7,7 @@ use crate::nameserver::state::State;
 pub(crate) use crate::storage::metadata::number_names::SUSPENDED;
 use crate::storage::metadata::{Batch, MetaStore, Read};
 use dfs_core::identity::{self, FileSystemId, Identity, Peer, Position, Verdict};
-use dfs_core::{Result, Seq};
+use dfs_core::{Code, FsError, Result, Seq};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -104,6 +104,19 @@ impl History {
              `dfs gc --accept-history` is run"
         );
         self.state.commit_numbers([(SUSPENDED.into(), 1)]).await
+    }
+
+    /// Makes the file system read-only until the server restarts.
+    pub(crate) fn refuse_changes(&self, reason: String) {
+        self.state.read_only.get_or_init(|| {
+            tracing::error!("the file system is read-only: {reason}");
+            FsError::new(Code::ReadOnly, reason)
+        });
+    }
+
+    /// Fails with `ReadOnly` after [`refuse_changes`](History::refuse_changes).
+    pub(crate) fn may_change(&self) -> Result<()> {
+        self.state.read_only.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Gives up the positions that the metadata lacks, and resumes deletion.

@@ -91,6 +91,8 @@ pub struct State {
     pub catalog: Arc<Catalog>,
     /// What frees space when collecting garbage is not enough.
     pub expendable: OnceLock<Weak<dyn Expendable>>,
+    /// The error for all changes, once the file system is read-only.
+    pub read_only: OnceLock<FsError>,
     /// What gives way before that: the data of uploads that may be resumed.
     pub(super) resumable: OnceLock<Weak<dyn Expendable>>,
     /// Unlinked inodes that could not be freed for lack of space.
@@ -134,6 +136,7 @@ impl State {
             activity,
             catalog,
             expendable: OnceLock::new(),
+            read_only: OnceLock::new(),
             resumable: OnceLock::new(),
             postponed: Arc::default(),
             machines,
@@ -231,7 +234,7 @@ impl State {
         self.store.check_available()?;
         match caller.who.reach.read_only {
             true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
-            false => Ok(()),
+            false => self.read_only.get().cloned().map_or(Ok(()), Err),
         }
     }
 
@@ -317,6 +320,11 @@ impl State {
     pub(super) async fn reclaim_unused(&self) {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
             uploads.free_space(u64::MAX).await;
+        }
+        if let Some(bucket) = self.objects.bucket()
+            && let Err(error) = bucket.trim_cache(0).await
+        {
+            tracing::warn!(%error, "cannot evict objects from the cache");
         }
         self.free_postponed();
         // Orphans that were settled before are in the committer's queue.

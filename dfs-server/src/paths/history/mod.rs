@@ -35,6 +35,8 @@ struct Request {
     /// The path from the caller's root.
     path: Vec<Name>,
     location: Location,
+    /// Whether the file system accepts changes.
+    writable: Result<()>,
 }
 
 fn names_of(place: &Place) -> Result<&[Name]> {
@@ -48,7 +50,7 @@ impl Request {
     fn may_change(&self) -> Result<()> {
         match self.who.reach.read_only {
             true => Err(FsError::new(Code::ReadOnly, "this client may only read")),
-            false => Ok(()),
+            false => self.writable.clone(),
         }
     }
 }
@@ -77,7 +79,7 @@ impl Paths {
         {
             fail!(Invalid, "give the live path, not one below .snapshots");
         }
-        Ok(Request { session, who, path, location })
+        Ok(Request { session, who, path, location, writable: self.server.history.may_change() })
     }
 
     /// Reads the store for a caller, on a blocking thread.

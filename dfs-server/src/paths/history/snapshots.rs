@@ -97,7 +97,9 @@ impl Paths {
                             administrator";
                 return Err(FsError::new(Code::NotPermitted, text));
             }
-            self.server.timeline.delete_snapshot(id).await
+            self.server.timeline.delete_snapshot(id).await?;
+            self.server.activity.changes.note_removal();
+            Ok(())
         };
         self.explain(user, &[place], result.await).await
     }

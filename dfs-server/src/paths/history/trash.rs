@@ -129,6 +129,7 @@ impl Paths {
                 self.server.timeline.forget(own.iter().map(|entry| entry.id).collect()).await?;
             let (timeline, files) = (&self.server.timeline, Vec::from_iter(files));
             let (erased, still_linked) = timeline.purge_counting(files, Keep::Snapshots).await?;
+            self.server.activity.changes.note_erasure();
             Ok(Purged { purged: if entries > 0 { entries } else { erased }, still_linked })
         };
         self.explain(user, &[place], result.await).await
@@ -151,6 +152,7 @@ impl Paths {
                 rows.iter().flatten().filter(|row| row.attr.nlink > 0).count() as u64;
             let purged = files.len() as u64 - still_linked;
             self.server.timeline.purge(files, Keep::Nothing).await?;
+            self.server.activity.changes.note_erasure();
             Ok(Purged { purged, still_linked })
         };
         self.explain(user, &[place], result.await).await

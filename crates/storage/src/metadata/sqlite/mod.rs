@@ -43,6 +43,8 @@ mod tests;
 mod transfer;
 mod write;
 
+pub use snapshot::forget_bucket;
+
 use super::CORRUPTION_HINT;
 use dfs_core::{Code, FsError, Result};
 use parking_lot::{Condvar, Mutex};

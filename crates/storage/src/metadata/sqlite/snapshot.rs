@@ -8,6 +8,7 @@ use super::{CORRUPTION_HINT, SqliteStore, failed, read, records, schema, tables}
 use crate::disk::{self, Space};
 use crate::metadata::codec::stripe;
 use crate::metadata::logged;
+use crate::metadata::number_names::{BUCKET_FILLED, BUCKET_HOME, BUCKET_VOLUME};
 use crate::metadata::rows::Row;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -98,4 +99,11 @@ pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectNa
         Err(error) => drop(corruption.get_or_insert(error)),
     })?;
     corruption.map_or_else(|| records::objects_in(&conn, each), Err)
+}
+
+/// Unties a copy from the bucket of its original, for a backup that holds all objects itself.
+pub fn forget_bucket(copy: &Path) -> Result<()> {
+    let (conn, names) = (connect(copy, CACHE_KIB)?, [BUCKET_VOLUME, BUCKET_HOME, BUCKET_FILLED]);
+    let deleted = conn.execute("DELETE FROM number WHERE name IN (?1, ?2, ?3)", names);
+    deleted.map(drop).map_err(|e| failed("prepare the copy of the metadata", &e))
 }

@@ -1,0 +1,233 @@
+//! The keys below `metadata/` of a volume. Their names are numbers, so one listing describes them.
+//!
+//! Every key carries its [`Owner`], so two processes never write the same key, and ownership needs
+//! no conditional write: a process adds a claim, and the highest claim wins.
+
+use crate::{Generation, Volume};
+use bytes::Bytes;
+use dfs_core::{Code, FsError, Result};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::future::ready;
+use std::str::FromStr;
+
+const METADATA: &str = "metadata/";
+const CLAIMS: &str = "owners/";
+const GENERATIONS: &str = "generations/";
+const PACKS: &str = "packs/";
+const LOG: &str = "log/";
+
+/// One run of a server or of `dfs backup`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner {
+    /// Higher than that of every earlier owner.
+    pub term: u64,
+    /// The start of the process, in nanoseconds since 1970.
+    pub start: u64,
+}
+
+/// An owner, and a checkpoint of its start that it has published.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Claim {
+    /// The owner.
+    pub owner: Owner,
+    /// The sequence number of the checkpoint; 0 for a backup.
+    pub seq: u64,
+}
+
+/// The name of a [`Generation`]. Their order does not depend on a clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GenerationId {
+    /// Its writer.
+    pub owner: Owner,
+    /// Counts the generations that the owner has begun.
+    pub number: u64,
+    /// The time of its snapshot, in seconds since 1970.
+    pub time_s: u64,
+}
+
+/// A part of a segment of the log of changes. A segment counts only with all its parts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogPart {
+    /// Its writer.
+    pub owner: Owner,
+    /// Rises after a gap in the changes.
+    pub stream: u64,
+    /// Counts the segments of the owner.
+    pub segment: u64,
+    /// Its index in the segment.
+    pub part: u64,
+    /// The number of parts of the segment.
+    pub parts: u64,
+    /// The last checkpoint in the segment.
+    pub seq: u64,
+}
+
+/// The owner, generation number and index of a pack.
+pub(crate) type PackId = [u64; 4];
+
+fn text(numbers: &[u64]) -> String {
+    Vec::from_iter(numbers.iter().map(u64::to_string)).join(".")
+}
+
+/// Parses exactly what [`text`] writes, after `prefix`.
+fn numbers<const N: usize>(key: &str, prefix: &str) -> Option<[u64; N]> {
+    let key = key.strip_prefix(prefix)?;
+    let numbers: Vec<u64> = key.split('.').map(|it| it.parse().ok()).collect::<Option<_>>()?;
+    <[u64; N]>::try_from(numbers).ok().filter(|numbers| text(numbers) == key)
+}
+
+pub(crate) fn pack_key(id: &[u64]) -> String {
+    format!("{METADATA}{PACKS}{}", text(id))
+}
+
+impl Claim {
+    fn key(self) -> String {
+        format!("{METADATA}{CLAIMS}{}", text(&[self.owner.term, self.owner.start, self.seq]))
+    }
+
+    /// Writes the claim, which supersedes all with a lower term.
+    pub async fn write(self, volume: &Volume) -> Result<()> {
+        volume.put(&self.key(), Bytes::new()).await.map(drop)
+    }
+
+    /// The owner with the highest claim.
+    pub async fn current(volume: &Volume) -> Result<Option<Owner>> {
+        Ok(Catalog::list(volume, CLAIMS).await?.claims.last().map(|claim| claim.owner))
+    }
+}
+
+impl GenerationId {
+    pub(crate) fn key(self) -> String {
+        format!("{METADATA}{GENERATIONS}{self}")
+    }
+}
+
+impl fmt::Display for GenerationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&text(&[self.owner.term, self.owner.start, self.number, self.time_s]))
+    }
+}
+
+impl FromStr for GenerationId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<GenerationId, String> {
+        let [term, start, number, time_s] =
+            numbers(text, "").ok_or("not the ID of a generation")?;
+        Ok(GenerationId { owner: Owner { term, start }, number, time_s })
+    }
+}
+
+impl LogPart {
+    /// Its key in the volume.
+    pub fn key(self) -> String {
+        let LogPart { owner: Owner { term, start }, stream, segment, part, parts, seq } = self;
+        format!("{METADATA}{LOG}{}", text(&[term, start, stream, segment, part, parts, seq]))
+    }
+}
+
+/// The result of one listing. Keys with other names are left out, and so are never deleted.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    claims: BTreeSet<Claim>,
+    /// The generations, from old to new.
+    pub generations: BTreeSet<GenerationId>,
+    pub(crate) packs: BTreeSet<PackId>,
+    log: BTreeSet<LogPart>,
+}
+
+impl Catalog {
+    /// Lists the metadata of a volume.
+    pub async fn read(volume: &Volume) -> Result<Catalog> {
+        Catalog::list(volume, "").await
+    }
+
+    async fn list(volume: &Volume, below: &str) -> Result<Catalog> {
+        let mut catalog = Catalog::default();
+        let add = |page: Vec<(String, u64)>| {
+            page.iter().for_each(|(key, _)| catalog.add(&format!("{below}{key}")));
+            ready(Ok(()))
+        };
+        volume.list(&format!("{METADATA}{below}"), add).await?;
+        Ok(catalog)
+    }
+
+    fn add(&mut self, key: &str) {
+        let claim = |[term, start, seq]: [u64; 3]| Claim { owner: Owner { term, start }, seq };
+        let part = |[term, start, stream, segment, part, parts, seq]: [u64; 7]| LogPart {
+            owner: Owner { term, start },
+            stream,
+            segment,
+            part,
+            parts,
+            seq,
+        };
+        self.claims.extend(numbers(key, CLAIMS).map(claim));
+        self.log.extend(numbers(key, LOG).map(part));
+        self.packs.extend(numbers::<4>(key, PACKS));
+        self.generations
+            .extend(key.strip_prefix(GENERATIONS).and_then(|id| id.parse::<GenerationId>().ok()));
+    }
+
+    /// The last owner, with the highest checkpoint that it has published.
+    pub fn head(&self) -> Option<Claim> {
+        let log = self.log.iter().map(|part| Claim { owner: part.owner, seq: part.seq });
+        let generations = self.generations.iter().map(|id| Claim { owner: id.owner, seq: 0 });
+        self.claims.iter().copied().chain(log).chain(generations).max()
+    }
+
+    /// The owner that follows the last one.
+    pub fn next_owner(&self, start: u64) -> Owner {
+        Owner { term: self.head().map_or(0, |head| head.owner.term).saturating_add(1), start }
+    }
+
+    /// The parts of the log that follow a generation.
+    fn log_of(&self, generation: &Generation) -> impl Iterator<Item = LogPart> {
+        let (owner, range) = (generation.id().owner, generation.log);
+        self.log.iter().copied().filter(move |part| {
+            range.is_some_and(|it| {
+                (part.owner, part.stream) == (owner, it.stream) && part.segment >= it.first
+            })
+        })
+    }
+
+    /// The complete segments that follow a generation up to the first gap, and whether any segment
+    /// follows that gap. Fails with `NotFound` if they end before the generation is consistent.
+    pub fn segments(&self, generation: &Generation) -> Result<(Vec<Vec<LogPart>>, bool)> {
+        let Some(range) = generation.log else { return Ok((Vec::new(), false)) };
+        let parts = Vec::from_iter(self.log_of(generation));
+        let complete = parts.chunk_by(|a, b| a.segment == b.segment).zip(range.first..).take_while(
+            |(parts, number)| parts[0].segment == *number && parts[0].parts == parts.len() as u64,
+        );
+        let segments = Vec::from_iter(complete.map(|(parts, _)| parts.to_vec()));
+        let missing = range.first + segments.len() as u64;
+        if missing <= range.through {
+            let text = format!("segment {missing} of the log of metadata changes is missing");
+            return Err(FsError::new(Code::NotFound, text));
+        }
+        // An incomplete last segment is an interrupted upload.
+        Ok((segments, parts.last().is_some_and(|last| last.segment > missing)))
+    }
+
+    /// Whether a generation and all its packs exist.
+    pub fn has(&self, generation: &Generation) -> bool {
+        self.generations.contains(&generation.id())
+            && generation.pack_ids().all(|id| self.packs.contains(&id))
+    }
+
+    /// Deletes the listed keys that `kept` does not need. The caller must have confirmed after the
+    /// listing that it is the `owner`.
+    pub async fn prune(&self, volume: &Volume, owner: Owner, kept: &[Generation]) -> Result<()> {
+        let is_kept = |id: &GenerationId| kept.iter().any(|generation| generation.id() == *id);
+        let generations = self.generations.iter().filter(|id| !is_kept(id));
+        // First, so that every generation that exists is complete.
+        volume.delete(Vec::from_iter(generations.map(|id| id.key()))).await?;
+        let packs = kept.iter().flat_map(Generation::pack_ids).collect();
+        let log = kept.iter().flat_map(|generation| self.log_of(generation)).collect();
+        let mut keys = Vec::from_iter(self.packs.difference(&packs).map(|id| pack_key(id)));
+        keys.extend(self.log.difference(&log).map(|part| part.key()));
+        keys.extend(self.claims.iter().filter(|it| it.owner < owner).map(|claim| claim.key()));
+        volume.delete(keys).await
+    }
+}

@@ -1,0 +1,111 @@
+//! A bucket in memory with injected faults, for tests and the simulator.
+
+use crate::{Backend, Page};
+use bytes::Bytes;
+use dfs_core::{Code, FsError, Result};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Keys in one page of a listing; few, so that tests have several pages.
+const PAGE: usize = 16;
+
+/// What happens to one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It takes effect after this time, and is answered.
+    Answered(Duration),
+    /// It is refused without effect, as during throttling.
+    Refused,
+    /// It takes effect, and the connection breaks.
+    ReplyLost,
+    /// It takes effect, and no reply ever arrives.
+    Unanswered,
+    /// The connection breaks, and it takes effect after this time.
+    Delayed(Duration),
+}
+
+type Values = BTreeMap<String, Bytes>;
+
+/// The values, and the source of faults.
+pub struct Memory {
+    /// All keys with their values.
+    pub values: Arc<Mutex<Values>>,
+    fate: Box<dyn Fn() -> Fate + Send + Sync>,
+}
+
+impl Memory {
+    /// An empty bucket that calls `fate` for each request.
+    pub fn new(fate: impl Fn() -> Fate + Send + Sync + 'static) -> Arc<Memory> {
+        Arc::new(Memory { values: Arc::default(), fate: Box::new(fate) })
+    }
+
+    /// The same values without faults or delays.
+    pub fn reliable(&self) -> Arc<Memory> {
+        let fate = Box::new(|| Fate::Answered(Duration::ZERO));
+        Arc::new(Memory { values: self.values.clone(), fate })
+    }
+
+    fn request<T: Send>(
+        &self,
+        effect: impl FnOnce(&mut Values) -> Result<T> + Send + 'static,
+    ) -> BoxFuture<'_, Result<T>> {
+        let (fate, values) = ((self.fate)(), self.values.clone());
+        let apply = move || effect(&mut values.lock());
+        Box::pin(async move {
+            match fate {
+                Fate::Answered(Duration::ZERO) => return apply(),
+                Fate::Answered(delay) => {
+                    sleep(delay).await;
+                    return apply();
+                }
+                Fate::Refused => {}
+                Fate::ReplyLost => drop(apply()),
+                Fate::Unanswered => {
+                    drop(apply());
+                    std::future::pending().await
+                }
+                Fate::Delayed(delay) => drop(tokio::spawn(async move {
+                    sleep(delay).await;
+                    drop(apply());
+                })),
+            }
+            Err(FsError::new(Code::Unavailable, format!("injected fault {fate:?}")))
+        })
+    }
+}
+
+impl Backend for Memory {
+    fn get(&self, key: String, first: Option<u64>) -> BoxFuture<'_, Result<Bytes>> {
+        self.request(move |values| {
+            let value = values.get(&key).ok_or(FsError::new(Code::NotFound, "NoSuchKey"))?;
+            Ok(value.slice(..first.map_or(value.len(), |len| value.len().min(len as usize))))
+        })
+    }
+
+    fn put(&self, key: String, value: Bytes) -> BoxFuture<'_, Result<()>> {
+        self.request(move |values| {
+            values.insert(key, value);
+            Ok(())
+        })
+    }
+
+    fn list(&self, prefix: String, token: Option<String>) -> BoxFuture<'_, Result<Page>> {
+        self.request(move |values| {
+            let from = values.range(token.unwrap_or_else(|| prefix.clone())..);
+            let mut keys = from.take_while(|(key, _)| key.starts_with(&prefix));
+            let page = keys.by_ref().take(PAGE).map(|(key, it)| (key.clone(), it.len() as u64));
+            Ok(Page { keys: page.collect(), next: keys.next().map(|(key, _)| key.clone()) })
+        })
+    }
+
+    fn delete(&self, keys: Vec<String>) -> BoxFuture<'_, Result<()>> {
+        self.request(move |values| {
+            keys.iter().for_each(|key| drop(values.remove(key)));
+            Ok(())
+        })
+    }
+}

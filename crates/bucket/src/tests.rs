@@ -1,0 +1,166 @@
+use crate::keys::Keys;
+use crate::memory::{Fate, Memory};
+use crate::*;
+use bytes::Bytes;
+use dfs_core::identity::FileSystemId;
+use dfs_core::{Code, Result};
+use proptest::prelude::*;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+const ANSWERED: Fate = Fate::Answered(Duration::ZERO);
+
+fn bucket(memory: &Arc<Memory>) -> Bucket {
+    Bucket::new("s3://b/p".parse().unwrap(), memory.clone())
+}
+
+fn key_file(secret: &str) -> KeyFile {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("{secret:x<32}\n")).unwrap();
+    KeyFile::read(file.path()).unwrap()
+}
+
+async fn create(bucket: &Bucket, key: Option<&KeyFile>) -> Volume {
+    Volume::create(bucket, key, Contents::FileSystem, FileSystemId(7)).await.unwrap()
+}
+
+fn both_keys() -> [Keys; 2] {
+    [Keys::default(), Keys::default().extended().unwrap()]
+}
+
+#[test]
+fn every_flipped_bit_truncation_and_other_place_is_detected() {
+    let contents = |keys: Keys| [(keys.clone(), &[7; 300][..]), (keys, b"short")];
+    for (keys, content) in both_keys().into_iter().flat_map(contents) {
+        let value = stored::seal(&keys, "here", content).unwrap();
+        assert_eq!(stored::open(&keys, "here", value.clone()).unwrap(), content);
+        assert!(stored::open(&keys, "there", value.clone()).is_err());
+        for bit in 0..value.len() * 8 {
+            let mut flipped = value.to_vec();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(stored::open(&keys, "here", flipped.into()).is_err(), "bit {bit}");
+            assert!(stored::open(&keys, "here", value.slice(..bit / 8)).is_err());
+        }
+    }
+}
+
+#[test]
+fn encrypted_values_differ_hide_their_content_and_cannot_be_downgraded() {
+    let [none, keys] = both_keys();
+    let seal = |keys| stored::seal(keys, "here", b"a known text").unwrap();
+    assert_ne!(seal(&keys)[stored::HEADER..], seal(&keys)[stored::HEADER..]);
+    assert!(!seal(&keys).windows(5).any(|bytes| bytes == b"known"));
+    assert!(stored::open(&keys, "here", seal(&none)).is_err());
+}
+
+#[cfg(feature = "s3")]
+#[test]
+fn decompression_stops_at_the_length_in_the_header() {
+    let mut value = stored::seal(&Keys::default(), "", &[0; 1 << 20]).unwrap().to_vec();
+    assert!(value.len() < 200, "{} bytes", value.len());
+    value.truncate(value.len() - 4);
+    value[6..10].copy_from_slice(&100_u32.to_le_bytes());
+    value.extend(crc32c::crc32c(&value).to_le_bytes());
+    assert_eq!(stored::open(&Keys::default(), "", value.into()), Err("cannot be decompressed"));
+}
+
+proptest! {
+    /// With a valid checksum, so that the codec sees the bytes.
+    #[test]
+    fn forged_value_never_panics(codec in 0..3u8, len in 0..99u32, body: Vec<u8>) {
+        let mut value = [b"dfsb\x01", &[codec][..], &len.to_le_bytes(), &[0; 36], &body].concat();
+        value.extend(crc32c::crc32c(&value).to_le_bytes());
+        for keys in both_keys() {
+            let content = stored::open(&keys, "", value.clone().into());
+            prop_assert!(content.is_err() || content.unwrap().len() == len as usize);
+        }
+    }
+}
+
+#[tokio::test]
+async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
+    let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
+    let bucket = bucket(&memory);
+    let before = create(&bucket, Some(&old)).await;
+    before.put("a", "first".into()).await.unwrap();
+    for _repeated in 0..2 {
+        Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    }
+    // A server that still runs with the old key must not undo the rotation.
+    before.repair_descriptors().await.unwrap();
+    memory.values.lock().insert("p/dfs-volume".into(), "corrupt".into());
+    for (key, why) in [(Some(&old), "another key than"), (None, "pass --key-file")] {
+        assert!(Volume::open(&bucket, key).await.err().unwrap().message.contains(why));
+    }
+    let after = Volume::open_existing(&bucket, Some(&new)).await.unwrap();
+    after.put("b", "second".into()).await.unwrap();
+    assert_eq!(after.get("a").await.unwrap(), "first");
+    assert_eq!(before.get("b").await.unwrap_err().code, Code::BadChecksum);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_are_repeated_and_the_timeout_grows_on_a_slow_link() {
+    let (count, slow) = (AtomicUsize::new(0), Fate::Answered(Duration::from_secs(50)));
+    let fates = [Fate::Refused, Fate::ReplyLost, ANSWERED, slow];
+    let bucket = bucket(&Memory::new(move || fates[count.fetch_add(1, Ordering::Relaxed).min(3)]));
+    assert_eq!(bucket.put("k", Bytes::new()).await, Ok(()));
+    for limit in ["15 s", "30 s"] {
+        let error = bucket.get("k", None).await.unwrap_err();
+        assert!(error.message.ends_with(limit) && bucket.traffic().failure.is_some(), "{error}");
+    }
+    assert_eq!(bucket.get("k", None).await, Ok(Bytes::new()));
+    assert_eq!((bucket.traffic().failed, bucket.traffic().failure), (4, None));
+}
+
+#[tokio::test]
+async fn generation_shares_unchanged_packs_and_outlives_the_previous_one() -> Result<()> {
+    let (memory, dir) = (Memory::new(|| ANSWERED), tempfile::tempdir().unwrap());
+    let (volume, path) = (create(&bucket(&memory), None).await, dir.path().join("db"));
+    let fill = "CREATE TABLE t (k INTEGER PRIMARY KEY, v); CREATE INDEX i ON t (length(v));
+                WITH n(k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM n WHERE k < 600)
+                INSERT INTO t SELECT k, zeroblob(40000 + k) FROM n";
+    let (owner, mut previous, mut uploaded) = (Owner { term: 1, start: 5 }, None, Vec::new());
+    for (number, sql) in (1..).zip([fill, "UPDATE t SET v = 'changed' WHERE k = 300"]) {
+        rusqlite::Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+        let (id, catalog) =
+            (GenerationId { owner, number, time_s: 0 }, Catalog::read(&volume).await?);
+        let mut writer = GenerationWriter::new(&volume, id, &catalog, previous.as_ref());
+        writer.add_database(&path).await?;
+        writer.generation.write(&volume).await?;
+        uploaded.push(writer.new_bytes);
+        previous = Some(writer.generation);
+    }
+    assert!(uploaded[1] < uploaded[0] / 2, "{uploaded:?}");
+    volume.put("metadata/packs/notes", Bytes::new()).await?;
+    let kept = previous.unwrap();
+    Catalog::read(&volume).await?.prune(&volume, owner, std::slice::from_ref(&kept)).await?;
+    let catalog = Catalog::read(&volume).await?;
+    assert_eq!((catalog.generations.len(), catalog.packs.len()), (1, kept.pack_ids().count()));
+    volume.get("metadata/packs/notes").await?;
+    Generation::read(&volume, kept.id()).await?.download(&volume, &dir.path().join("copy")).await?;
+    let digests = |name| {
+        dfs_proto::backup::delta::Database::open(&dir.path().join(name)).unwrap().digests().unwrap()
+    };
+    assert_eq!(digests("copy"), digests("db"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn log_counts_up_to_its_first_gap() -> Result<()> {
+    let volume = create(&bucket(&Memory::new(|| ANSWERED)), None).await;
+    let log = Some(LogRange { stream: 0, first: 2, through: 3 });
+    let mut generation = Generation::default();
+    generation.log = log;
+    let mut found = Vec::new();
+    for (segment, part, parts) in [(1, 0, 1), (2, 0, 1), (3, 1, 2), (3, 0, 2), (4, 0, 2), (5, 0, 1)]
+    {
+        let part = LogPart { segment, part, parts, seq: segment, ..LogPart::default() };
+        volume.put(&part.key(), Bytes::new()).await?;
+        let segments = Catalog::read(&volume).await?.segments(&generation);
+        found.push(segments.ok().map(|(segments, has_gap)| (segments.len(), has_gap)));
+    }
+    assert_eq!(found, [None, None, None, Some((2, false)), Some((2, false)), Some((2, true))]);
+    assert_eq!(Catalog::read(&volume).await?.head().map(|head| head.seq), Some(5));
+    Ok(())
+}

@@ -1,0 +1,276 @@
+//! The keys of one file system or one backup in a bucket.
+//!
+//! A descriptor below the prefix names a random ID and holds the encrypted data keys. All other
+//! keys are below that ID, so no key of another program can be mistaken for one of them.
+
+use crate::keys::{KeyFile, Keys, random};
+use crate::{Bucket, stored};
+use bytes::Bytes;
+use dfs_core::extent::ObjectName;
+use dfs_core::identity::FileSystemId;
+use dfs_core::{Code, FsError, Result};
+use dfs_proto::object_file::name;
+use dfs_threads::Threads;
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// The descriptor is stored twice, because nothing can be decrypted without it.
+const DESCRIPTORS: [&str; 2] = ["dfs-volume", "dfs-volume.copy"];
+const OBJECTS: &str = "objects/";
+/// How long a command repeats a request.
+const COMMAND_RETRY_TIME: Duration = Duration::from_secs(120);
+
+/// What a volume holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// The data of a server that runs with `--bucket`.
+    FileSystem,
+    /// The generations of `dfs backup`.
+    Backup,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Descriptor {
+    #[prost(fixed64, tag = "1")]
+    id: u64,
+    #[prost(fixed64, tag = "2")]
+    file_system: u64,
+    #[prost(bool, tag = "3")]
+    is_backup: bool,
+    /// The data keys as a stored value under the key file; empty without encryption.
+    #[prost(bytes = "bytes", tag = "4")]
+    keys: Bytes,
+}
+
+impl Descriptor {
+    /// Authenticates the other fields along with the keys.
+    fn context(&self) -> String {
+        format!("{:016x} {:016x} {}", self.id, self.file_system, self.is_backup)
+    }
+
+    fn with_keys(self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
+        let keys = stored::seal(&key_file.keys(), &self.context(), &keys.encode())?;
+        Ok(Descriptor { keys, ..self })
+    }
+
+    /// The error completes a sentence about the bucket.
+    fn keys(&self, key_file: Option<&KeyFile>) -> Result<Keys, String> {
+        match (self.keys.is_empty(), key_file) {
+            (true, None) => Ok(Keys::default()),
+            (true, Some(_)) => Err("is not encrypted: omit --key-file, or use a new prefix".into()),
+            (false, None) => Err("is encrypted: pass --key-file".into()),
+            (false, Some(file)) => stored::open(&file.keys(), &self.context(), self.keys.clone())
+                .map(|bytes| Keys::decode(&bytes))
+                .map_err(|_| format!("is encrypted with another key than {}", file.path.display())),
+        }
+    }
+
+    /// The first intact descriptor. Fails if there are only corrupt ones.
+    async fn read(bucket: &Bucket) -> Result<Option<Descriptor>> {
+        let mut corrupt = None;
+        for key in DESCRIPTORS {
+            let value = match bucket.get(key, None).await {
+                Err(error) if error.code == Code::NotFound => continue,
+                value => stored::open(&Keys::default(), key, value?),
+            };
+            match value.and_then(|bytes| Descriptor::decode(bytes).map_err(|_| "is malformed")) {
+                Ok(descriptor) => return Ok(Some(descriptor)),
+                Err(why) => corrupt = Some(corrupt_value(bucket, key, why)),
+            }
+        }
+        corrupt.map_or(Ok(None), Err)
+    }
+
+    async fn write(&self, bucket: &Bucket) -> Result<()> {
+        for key in DESCRIPTORS {
+            bucket.put(key, stored::seal(&Keys::default(), key, &self.encode_to_vec())?).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A volume with its keys. Its methods fail as [`Backend`](crate::Backend), and with `BadChecksum`
+/// for a corrupt value.
+#[derive(Clone)]
+pub struct Volume {
+    bucket: Bucket,
+    descriptor: Descriptor,
+    keys: Arc<Keys>,
+    pub(crate) threads: Threads,
+}
+
+impl Volume {
+    /// Opens the volume of a bucket; `None` if it has none. Fails with `Invalid` for a wrong key.
+    pub async fn open(bucket: &Bucket, key_file: Option<&KeyFile>) -> Result<Option<Volume>> {
+        let Some(descriptor) = Descriptor::read(bucket).await? else { return Ok(None) };
+        let keys = descriptor.keys(key_file).map_err(|why| invalid(bucket, &why))?.into();
+        Ok(Some(Volume { bucket: bucket.clone(), descriptor, keys, threads: Threads::Many }))
+    }
+
+    /// Opens a volume that must exist, for a command.
+    pub async fn open_existing(bucket: &Bucket, key_file: Option<&KeyFile>) -> Result<Volume> {
+        let missing = || invalid(bucket, "holds neither a file system nor a backup");
+        Ok(Volume::open(bucket, key_file).await?.ok_or_else(missing)?.for_command())
+    }
+
+    /// Creates a volume in a bucket that has none.
+    pub async fn create(
+        bucket: &Bucket,
+        key_file: Option<&KeyFile>,
+        contents: Contents,
+        FileSystemId(file_system): FileSystemId,
+    ) -> Result<Volume> {
+        let (id, is_backup) = (u64::from_le_bytes(random()?).max(1), contents == Contents::Backup);
+        let mut descriptor = Descriptor { id, file_system, is_backup, keys: Bytes::new() };
+        if let Some(key_file) = key_file {
+            descriptor = descriptor.with_keys(&Keys::default().extended()?, key_file)?;
+        }
+        if Descriptor::read(bucket).await?.is_none() {
+            descriptor.write(bucket).await?;
+        }
+        let volume = Volume::open(bucket, key_file).await?.filter(|volume| volume.id() == id);
+        volume.ok_or_else(|| invalid(bucket, "was taken by another process at the same time"))
+    }
+
+    /// Encrypts the data keys with `new`, and adds one for later values. Can be repeated after an
+    /// interruption.
+    pub async fn rotate_key(bucket: &Bucket, old: &KeyFile, new: &KeyFile) -> Result<()> {
+        if old.keys() == new.keys() {
+            return Err(FsError::new(Code::Invalid, "both key files hold the same key"));
+        }
+        let volume = match Volume::open_existing(bucket, Some(new)).await {
+            Ok(rotated) => return rotated.descriptor.write(bucket).await,
+            Err(error) if error.code != Code::Invalid => return Err(error),
+            Err(_) => Volume::open_existing(bucket, Some(old)).await?,
+        };
+        let keys = Keys::clone(&volume.keys).extended()?;
+        volume.descriptor.with_keys(&keys, new)?.write(bucket).await
+    }
+
+    /// Rewrites both descriptors: from an intact one, which may be of a later rotation, or else
+    /// from memory. Fails with `Invalid` if the prefix now holds another volume.
+    pub async fn repair_descriptors(&self) -> Result<()> {
+        let found = match Descriptor::read(&self.bucket).await {
+            Err(error) if error.code == Code::BadChecksum => None,
+            found => found?,
+        };
+        match found.as_ref().unwrap_or(&self.descriptor) {
+            descriptor if descriptor.id == self.id() => descriptor.write(&self.bucket).await,
+            _ => Err(invalid(&self.bucket, "now holds another volume")),
+        }
+    }
+
+    /// Makes requests outlast an outage, because no client repeats them.
+    pub fn for_command(mut self) -> Volume {
+        self.bucket.set_retry_time(COMMAND_RETRY_TIME);
+        self
+    }
+
+    /// Sets where compression and encryption run.
+    pub fn on(self, threads: Threads) -> Volume {
+        Volume { threads, ..self }
+    }
+
+    /// The random ID, which is never 0.
+    pub fn id(&self) -> u64 {
+        self.descriptor.id
+    }
+
+    /// The file system whose data it holds.
+    pub fn file_system(&self) -> FileSystemId {
+        FileSystemId(self.descriptor.file_system)
+    }
+
+    /// Whether it is a backup.
+    pub fn contents(&self) -> Contents {
+        if self.descriptor.is_backup { Contents::Backup } else { Contents::FileSystem }
+    }
+
+    /// Its bucket.
+    pub fn bucket(&self) -> &Bucket {
+        &self.bucket
+    }
+
+    /// Reads and verifies a value.
+    pub async fn get(&self, key: &str) -> Result<Bytes> {
+        let (key, keys) = (self.full(key), self.keys.clone());
+        let (value, context) = (self.bucket.get(&key, None).await?, key.clone());
+        let content = self.compute(move || stored::open(&keys, &context, value)).await?;
+        content.map_err(|why| corrupt_value(&self.bucket, &key, why))
+    }
+
+    /// The length of a value's content, without verification.
+    pub async fn content_len(&self, key: &str) -> Result<u64> {
+        let key = self.full(key);
+        let start = self.bucket.get(&key, Some(stored::HEADER as u64)).await?;
+        stored::content_len(&start).map_err(|why| corrupt_value(&self.bucket, &key, why))
+    }
+
+    /// Writes a value, and returns its stored size.
+    pub async fn put(&self, key: &str, content: Bytes) -> Result<u64> {
+        let (key, keys) = (self.full(key), self.keys.clone());
+        let context = key.clone();
+        let value = self.compute(move || stored::seal(&keys, &context, &content)).await??;
+        let size = value.len() as u64;
+        self.bucket.put(&key, value).await.map(|()| size)
+    }
+
+    /// Deletes those of these keys that exist.
+    pub async fn delete(&self, keys: impl IntoIterator<Item = String>) -> Result<()> {
+        let keys = Vec::from_iter(keys.into_iter().map(|key| self.full(&key)));
+        self.bucket.delete(&keys).await
+    }
+
+    /// Calls `each` with pages of the keys below `prefix`, without it, and their stored sizes.
+    pub async fn list<Done: Future<Output = Result<()>>>(
+        &self,
+        prefix: &str,
+        mut each: impl FnMut(Vec<(String, u64)>) -> Done,
+    ) -> Result<()> {
+        let (prefix, mut token) = (self.full(prefix), None);
+        loop {
+            let page = self.bucket.list(&prefix, token).await?;
+            each(page.keys).await?;
+            let Some(next) = page.next else { return Ok(()) };
+            token = Some(next);
+        }
+    }
+
+    /// Like [`list`](Volume::list), for the objects. Keys with other names are left out.
+    pub async fn list_objects<Done: Future<Output = Result<()>>>(
+        &self,
+        mut each: impl FnMut(Vec<(ObjectName, u64)>) -> Done,
+    ) -> Result<()> {
+        let parse = |(key, bytes): (String, u64)| {
+            Some((name::parse(&key).filter(|object| name::text(*object) == key)?, bytes))
+        };
+        self.list(OBJECTS, |page| each(page.into_iter().filter_map(parse).collect())).await
+    }
+
+    fn full(&self, key: &str) -> String {
+        format!("dfs-{:016x}/{key}", self.id())
+    }
+
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        let done = self.threads.blocking(&Handle::current(), async move { work() }).await;
+        done.map_err(|_| FsError::new(Code::Unavailable, "the process is stopping"))
+    }
+}
+
+/// The key of an object in a volume.
+pub fn object_key(object: ObjectName) -> String {
+    format!("{OBJECTS}{}", name::text(object))
+}
+
+fn invalid(bucket: &Bucket, why: &str) -> FsError {
+    FsError::new(Code::Invalid, format!("{} {why}", bucket.location()))
+}
+
+fn corrupt_value(bucket: &Bucket, key: &str, why: &str) -> FsError {
+    FsError::new(Code::BadChecksum, format!("{}/{key} {why}", bucket.location()))
+}

@@ -1,0 +1,129 @@
+use super::*;
+use crate::Durability;
+use crate::objects::{Objects, Options};
+use dfs_bucket::memory::{Fate, Memory};
+use dfs_bucket::{Bucket, Contents};
+use dfs_core::Ino;
+use dfs_core::identity::FileSystemId;
+use futures_util::future::join_all;
+
+const SIZE: usize = 100_000;
+
+struct Fixture {
+    _dir: tempfile::TempDir,
+    memory: Arc<Memory>,
+    fate: Arc<Mutex<Fate>>,
+    bucket: BucketObjects,
+    objects: Objects,
+}
+
+fn name(born: u64) -> ObjectName {
+    ObjectName { ino: Ino(2), born, n: 0 }
+}
+
+fn content(born: u64) -> Bytes {
+    vec![born as u8; SIZE].into()
+}
+
+impl Fixture {
+    /// The cache holds two objects.
+    async fn new() -> Fixture {
+        let (dir, threads) = (tempfile::tempdir().unwrap(), Threads::One(|| Duration::ZERO));
+        let options = Options { durability: Durability::Relaxed, reserve: 0 };
+        let (local, _) = ObjectStore::open(dir.path(), options).unwrap();
+        let limits = BucketLimits { cache: SIZE as u64 * 5 / 2, capacity: None };
+        let bucket = BucketObjects::open(local.clone(), &dir.path().join("db"), limits, threads);
+        let fate = Arc::new(Mutex::new(Fate::Answered(Duration::from_millis(20))));
+        let (shared, bucket) = (fate.clone(), bucket.unwrap());
+        let memory = Memory::new(move || *shared.lock());
+        let remote = Bucket::new("s3://b".parse().unwrap(), memory.clone());
+        let volume = Volume::create(&remote, None, Contents::FileSystem, FileSystemId(1)).await;
+        bucket.attach(volume.unwrap(), false);
+        let objects = Objects::new(local, None, threads).in_bucket(bucket.clone());
+        Fixture { _dir: dir, memory, fate, bucket, objects }
+    }
+
+    async fn write(&self, borns: impl IntoIterator<Item = u64>) {
+        for born in borns {
+            self.objects.write(name(born), content(born)).await.unwrap();
+            drop(self.bucket.turn(name(born)).await);
+        }
+    }
+
+    fn local(&self) -> Vec<u64> {
+        (0..20).filter(|born| self.objects.local().file_len(name(*born)) != Ok(None)).collect()
+    }
+
+    fn gets(&self) -> u64 {
+        self.bucket.volume().unwrap().bucket().traffic().requests["get"]
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cache_keeps_recently_read_objects_and_readers_share_a_fetch() {
+    let it = Fixture::new().await;
+    it.write([1, 2]).await;
+    it.objects.read(name(1), 0, 1).await.unwrap();
+    it.write([3]).await;
+    assert_eq!(it.local(), [1, 3]);
+    let before = it.gets();
+    for read in join_all((0..8).map(|part| it.objects.read(name(2), part * 10, 10))).await {
+        assert_eq!(read.unwrap(), content(2).slice(..10));
+    }
+    assert_eq!(it.gets(), before + 1);
+    let beyond = it.objects.read(name(1), SIZE as u64, 1).await;
+    assert_eq!(beyond.unwrap_err().code, Code::Invalid);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_is_neither_a_loss_nor_a_success() {
+    let it = Fixture::new().await;
+    it.write([1, 2, 3]).await;
+    for fate in [Fate::Refused, Fate::ReplyLost, Fate::Unanswered] {
+        *it.fate.lock() = fate;
+        let written = it.objects.write(name(4), content(4)).await;
+        for error in [written.unwrap_err(), it.objects.read_whole(name(1)).await.unwrap_err()] {
+            assert!(matches!(error.code, Code::Retry(_)), "{error}");
+        }
+        assert_eq!((it.objects.content_len(name(4)), it.local()), (Ok(None), vec![2, 3]));
+    }
+    *it.fate.lock() = Fate::Answered(Duration::ZERO);
+    it.write([4, 4]).await;
+    assert_eq!(it.objects.write(name(4), content(5)).await.unwrap_err().code, Code::Exists);
+    assert_eq!(it.objects.read_whole(name(9)).await.unwrap_err().code, Code::NotFound);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_copy_is_not_evicted_until_it_is_uploaded() {
+    let it = Fixture::new().await;
+    let plain = Objects::new(it.objects.local().clone(), None, it.bucket.0.threads);
+    plain.write(name(1), content(1)).await.unwrap();
+    it.write([2]).await;
+    it.memory.values.lock().retain(|key, _| !key.ends_with("objects/2.2.0"));
+    it.bucket.list(false).await.unwrap();
+    it.write(3..9).await;
+    assert_eq!(it.local(), [1, 2, 7, 8]);
+    it.bucket.upload_local(it.bucket.next_local_only(None)).await.unwrap();
+    it.write([9, 10]).await;
+    assert_eq!((it.local(), it.bucket.local_only().objects), (vec![9, 10], 0));
+    for born in [1, 2] {
+        assert_eq!(it.objects.read_whole(name(born)).await, Ok(content(born)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantine_survives_a_listing_and_keeps_the_object() {
+    let it = Fixture::new().await;
+    it.write([1]).await;
+    it.bucket.quarantine(vec![name(1)], 77).await.unwrap();
+    it.bucket.list(true).await.unwrap();
+    it.bucket.each(|name, _| panic!("{name:?} is in service")).await.unwrap();
+    let entries = it.bucket.quarantined().unwrap();
+    assert_eq!((entries.len(), entries[0].since_s), (1, 77));
+    it.bucket.release(entries).await.unwrap();
+    it.bucket.list(true).await.unwrap();
+    assert_eq!(
+        (it.bucket.quarantined(), it.bucket.download(name(1)).await),
+        (Ok(vec![]), Ok(content(1)))
+    );
+}

@@ -1,0 +1,227 @@
+//! Compares the bucket with the inventory and the object directory, uploads what only the directory
+//! has, checks objects, and deletes them. The caller decides what may be deleted.
+//!
+//! A bucket cannot rename, so a quarantined object stays in place beside an empty marker.
+
+use super::{BucketObjects, Stored, for_client};
+use crate::objects::{Depth, Entry, Health, OBJECT_MAX, ObjectStore, QuarantineEntry, Totals};
+use bytes::Bytes;
+use dfs_bucket::object_key;
+use dfs_core::extent::ObjectName;
+use dfs_core::{Code, Result};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use std::future::ready;
+
+const QUARANTINE: &str = "quarantine/";
+/// Concurrent requests of one task.
+const WINDOW: usize = 8;
+
+/// The results of the last listing.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) keeps_local: bool,
+    /// The objects that only the directory has, with their sizes, and the sum of those.
+    local_only: BTreeMap<ObjectName, u64>,
+    local_only_bytes: u64,
+    /// The quarantined objects, with the times of their markers.
+    quarantined: BTreeMap<ObjectName, i64>,
+}
+
+impl Findings {
+    fn remove_local_only(&mut self, name: ObjectName) -> Option<u64> {
+        self.local_only.remove(&name).inspect(|bytes| self.local_only_bytes -= bytes)
+    }
+}
+
+fn marker(name: ObjectName, since_s: i64) -> String {
+    format!("{QUARANTINE}{}.{since_s}", ObjectStore::text(name))
+}
+
+fn parse_marker(key: &str) -> Option<(ObjectName, i64)> {
+    let (name, since_s) = key.rsplit_once('.')?;
+    Some((ObjectStore::named(name)?, since_s.parse().ok()?))
+}
+
+impl BucketObjects {
+    /// Lists the bucket, unless that has been done and `again` is not set.
+    pub async fn list(&self, again: bool) -> Result<()> {
+        let mut is_listed = self.0.is_listed.lock().await;
+        if *is_listed && !again {
+            return Ok(());
+        }
+        let (volume, mut quarantined) = (self.volume()?, BTreeMap::new());
+        let markers = volume.list(QUARANTINE, |page| {
+            quarantined.extend(page.iter().filter_map(|(key, _)| parse_marker(key)));
+            ready(Ok(()))
+        });
+        markers.await.map_err(for_client)?;
+        self.0.inventory.begin_listing();
+        let objects = volume.list_objects(|page| {
+            let row = |(name, bytes)| (name, Some(Stored { bytes, len: None }));
+            self.on_disk(move |shared| shared.inventory.update(page.into_iter().map(row)))
+        });
+        objects.await.map_err(for_client)?;
+        self.on_disk(|shared| {
+            shared.inventory.end_listing()?;
+            let (keeps_local, mut local_only) =
+                (shared.findings.lock().keeps_local, BTreeMap::new());
+            for entry in shared.local.list() {
+                let Entry::Object { name, bytes, .. } = entry? else { continue };
+                if shared.inventory.get(name)?.is_none() {
+                    shared.cache.pin(name);
+                    local_only.insert(name, bytes);
+                } else if !keeps_local {
+                    shared.cache.add(name, bytes);
+                }
+            }
+            let local_only_bytes = local_only.values().sum();
+            *shared.findings.lock() =
+                Findings { keeps_local, local_only, local_only_bytes, quarantined };
+            shared.cache.make_room(0).map(drop)
+        })
+        .await?;
+        *is_listed = true;
+        Ok(())
+    }
+
+    /// The objects that only the directory has, as of the last listing.
+    pub fn local_only(&self) -> Totals {
+        let findings = self.0.findings.lock();
+        Totals { objects: findings.local_only.len() as u64, bytes: findings.local_only_bytes }
+    }
+
+    /// The next few of those objects after `after`.
+    pub fn next_local_only(&self, after: Option<ObjectName>) -> Vec<ObjectName> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let (findings, from) = (self.0.findings.lock(), after.map_or(Unbounded, Excluded));
+        findings.local_only.range((from, Unbounded)).take(WINDOW).map(|(name, _)| *name).collect()
+    }
+
+    /// Uploads objects that only the directory has, which makes them evictable. One that cannot be
+    /// read stays where it is.
+    pub async fn upload_local(&self, names: Vec<ObjectName>) -> Result<()> {
+        let _no_deletion = self.0.is_listed.lock().await;
+        let upload = |name| async move {
+            match self.on_disk(move |shared| shared.local.read_whole(name)).await {
+                Ok(content) => self.upload(name, content).await?,
+                Err(error) if error.code == Code::NotFound => {}
+                Err(error) => {
+                    tracing::error!(%error, "cannot upload an object; `dfs scrub` names its file");
+                    return Ok(());
+                }
+            }
+            let bytes = self.0.findings.lock().remove_local_only(name);
+            bytes.into_iter().for_each(|bytes| self.0.cache.add(name, bytes));
+            Result::<()>::Ok(())
+        };
+        stream::iter(names).map(upload).buffered(WINDOW).try_collect::<()>().await?;
+        self.trim_cache(0).await
+    }
+
+    /// Replaces an object in the bucket with its intact local copy.
+    pub async fn repair(&self, name: ObjectName) -> Result<()> {
+        let content = self.on_disk(move |shared| shared.local.read_whole(name)).await?;
+        self.upload(name, content.clone()).await?;
+        self.0.findings.lock().remove_local_only(name);
+        self.0.cache.add(name, content.len() as u64);
+        Ok(())
+    }
+
+    /// Removes the local copies of objects that no file needs.
+    pub async fn remove_local(&self, names: Vec<ObjectName>) -> Result<()> {
+        self.on_disk(|shared| {
+            names.into_iter().try_for_each(|name| {
+                shared.cache.pin(name);
+                shared.findings.lock().remove_local_only(name);
+                shared.local.remove(name).map(drop)
+            })
+        })
+        .await
+    }
+
+    /// Deletes objects from the bucket and the directory.
+    pub async fn delete(&self, names: Vec<ObjectName>) -> Result<()> {
+        let _no_listing = self.0.is_listed.lock().await;
+        let keys = Vec::from_iter(names.iter().copied().map(object_key));
+        self.volume()?.delete(keys).await.map_err(for_client)?;
+        self.remove_local(names.clone()).await?;
+        self.on_disk(|shared| shared.inventory.update(names.into_iter().map(|it| (it, None)))).await
+    }
+
+    /// Calls `each` for all objects in service, with their sizes.
+    pub async fn each(&self, mut each: impl FnMut(ObjectName, u64) + Send + 'static) -> Result<()> {
+        self.list(false).await?;
+        let _stable = self.0.is_listed.lock().await;
+        self.on_disk(move |shared| {
+            let mut after = None;
+            loop {
+                let mut page = shared.inventory.page(after)?;
+                let Some((last, _)) = page.last() else { break };
+                after = Some(*last);
+                page.retain(|(name, _)| !shared.findings.lock().quarantined.contains_key(name));
+                page.into_iter().for_each(|(name, bytes)| each(name, bytes));
+            }
+            let local_only = shared.findings.lock().local_only.clone();
+            local_only.into_iter().for_each(|(name, bytes)| each(name, bytes));
+            Ok(())
+        })
+        .await
+    }
+
+    /// The size of an object in the bucket or else in the directory; 0 if neither has it. Blocks on
+    /// the disk.
+    pub fn size(&self, name: ObjectName) -> Result<u64> {
+        let local = || self.0.findings.lock().local_only.get(&name).copied().unwrap_or(0);
+        Ok(self.0.inventory.get(name)?.map_or_else(local, |stored| stored.bytes))
+    }
+
+    /// The state of an object in the bucket; `None` if the bucket lacks it. Only a check of the
+    /// content makes a request.
+    pub async fn examine(&self, name: ObjectName, depth: Depth) -> Result<Option<Health>> {
+        let intact = |len| Health { len, bad: Vec::new(), lost: None };
+        let Some(stored) = self.0.inventory.get(name)? else { return Ok(None) };
+        if depth == Depth::Footers {
+            return Ok(Some(intact(stored.len.unwrap_or(OBJECT_MAX))));
+        }
+        let lost = |why| Health { lost: Some(why), ..intact(0) };
+        match self.download(name).await {
+            Ok(content) => Ok(Some(intact(content.len() as u64))),
+            Err(error) if error.code == Code::NotFound => Ok(Some(lost(Health::MISSING))),
+            Err(error) if error.code == Code::BadChecksum => Ok(Some(lost(Health::MALFORMED))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Takes objects out of service: those in the bucket by a marker, the others in the directory.
+    pub async fn quarantine(&self, names: Vec<ObjectName>, now_s: i64) -> Result<()> {
+        let _no_listing = self.0.is_listed.lock().await;
+        let quarantine = |name| async move {
+            if self.0.findings.lock().remove_local_only(name).is_some() {
+                return self.on_disk(move |shared| shared.local.quarantine(name, now_s)).await;
+            }
+            self.volume()?.put(&marker(name, now_s), Bytes::new()).await.map_err(for_client)?;
+            self.0.findings.lock().quarantined.insert(name, now_s);
+            Ok(())
+        };
+        stream::iter(names).map(quarantine).buffered(WINDOW).try_collect().await
+    }
+
+    /// The quarantined objects of the bucket. Blocks on the disk.
+    pub fn quarantined(&self) -> Result<Vec<QuarantineEntry>> {
+        let quarantined = self.0.findings.lock().quarantined.clone();
+        let entry =
+            |(name, since_s)| Ok(QuarantineEntry { name, since_s, bytes: self.size(name)? });
+        quarantined.into_iter().map(entry).collect()
+    }
+
+    /// Removes the markers of objects, which returns those that still exist to service.
+    pub async fn release(&self, entries: Vec<QuarantineEntry>) -> Result<()> {
+        let _no_listing = self.0.is_listed.lock().await;
+        let markers = Vec::from_iter(entries.iter().map(|it| marker(it.name, it.since_s)));
+        self.volume()?.delete(markers).await.map_err(for_client)?;
+        let mut findings = self.0.findings.lock();
+        entries.iter().for_each(|entry| _ = findings.quarantined.remove(&entry.name));
+        Ok(())
+    }
+}

@@ -1,0 +1,143 @@
+//! Ties metadata to one volume, and decides which server may change that volume.
+
+use super::Mirror;
+use crate::nameserver::NameServer;
+use crate::nameserver::namespace::history;
+use crate::storage::metadata::number_names::{BUCKET_FILLED, BUCKET_HOME, BUCKET_VOLUME};
+use crate::storage::metadata::{Batch, MetaStore};
+use crate::storage::objects::BucketObjects;
+use dfs_bucket::{Bucket, Catalog, Claim, Contents, Owner, Volume};
+use dfs_core::bucket::{Candidate, LastOwner, Ownership, ownership};
+use dfs_core::{Code, FsError, Result};
+use std::sync::Arc;
+
+const IS_BACKUP: &str = "holds a backup: `dfs restore` reads it, and a server needs its own prefix";
+
+/// Fails with `Invalid` unless `store` may be served with this bucket, or without one. `volume` is
+/// what the bucket holds. Must precede any change to `store`.
+pub(crate) fn check(
+    store: &dyn MetaStore,
+    bucket: Option<&Bucket>,
+    volume: Option<&Volume>,
+) -> Result<()> {
+    let id = history::stored_id(store)?;
+    // Empty metadata may have no tables to read.
+    let bound = if id.is_some() { number(store, BUCKET_VOLUME)? } else { None };
+    let Some(location) = bucket.map(Bucket::location) else {
+        require!(
+            bound.is_none(),
+            Invalid,
+            "the file data of this file system is in a bucket: pass --bucket"
+        );
+        return Ok(());
+    };
+    let why = match (volume, id) {
+        (Some(volume), _) if volume.contents() == Contents::Backup => IS_BACKUP.into(),
+        (Some(volume), None) => return Err(refuse_empty(volume)),
+        (Some(volume), Some(id)) if volume.file_system() != id => {
+            format!(
+                "holds file system {}, but the metadata is of file system {id}",
+                volume.file_system()
+            )
+        }
+        (volume, _) if bound.is_some() && bound != volume.map(Volume::id) => {
+            "does not hold the file data of this file system: check the name, the prefix and \
+             AWS_ENDPOINT_URL"
+                .into()
+        }
+        _ => return Ok(()),
+    };
+    fail!(Invalid, "{location} {why}; nothing was changed")
+}
+
+/// The error for a start with empty metadata on a volume that exists.
+pub(crate) fn refuse_empty(volume: &Volume) -> FsError {
+    let (location, id) = (volume.bucket().location(), volume.file_system());
+    if volume.contents() == Contents::Backup {
+        return FsError::new(Code::Invalid, format!("{location} {IS_BACKUP}"));
+    }
+    let text = format!(
+        "{location} holds file system {id}, but the metadata is empty; nothing was changed. \
+         `dfs restore {location} NEW_DIR` gets it back, and a new file system needs a new prefix"
+    );
+    FsError::new(Code::Invalid, text)
+}
+
+/// Fails with `Invalid` if files need objects that only file stores or another name server's disk
+/// can have. This server could neither serve nor upload them.
+pub(crate) fn check_objects_are_local(
+    store: &dyn MetaStore,
+    objects: &BucketObjects,
+) -> Result<()> {
+    if store.inodes()? == 0 || number(store, BUCKET_FILLED)?.is_some() {
+        return Ok(());
+    }
+    let mut missing = 0;
+    store.each_object(&mut |name| {
+        let is_here = objects.local().file_len(name).is_ok_and(|len| len.is_some());
+        missing += u64::from(!is_here && !objects.size(name).is_ok_and(|bytes| bytes > 0));
+    })?;
+    require!(
+        missing == 0,
+        Invalid,
+        "{missing} objects are not in this data directory; nothing was changed. Let the name server \
+         that has them finish its upload. File stores cannot upload: restore a backup into one data \
+         directory, and start that with --bucket"
+    );
+    Ok(())
+}
+
+fn number(store: &dyn MetaStore, name: &str) -> Result<Option<u64>> {
+    Ok(store.number(name)?.filter(|number| *number != 0))
+}
+
+/// Attaches the volume and claims it if that is safe. Otherwise the file system is read-only.
+/// `home` identifies the place of the metadata, and `adopt` is the term that `--adopt` names.
+pub async fn attach(
+    server: &Arc<NameServer>,
+    volume: Volume,
+    home: u64,
+    adopt: Option<u64>,
+) -> Result<Arc<Mirror>> {
+    let objects = server.objects.bucket().ok_or(FsError::from(Code::NotSupported))?.clone();
+    let (catalog, store) = (Catalog::read(&volume).await?, &*server.store);
+    let head = catalog.head();
+    let checkpoint =
+        head.map(|head| server.history.last_checkpoint(head.owner.start)).transpose()?;
+    let candidate = Candidate {
+        is_at_home: number(store, BUCKET_HOME)? == Some(home),
+        checkpoint: checkpoint.flatten(),
+        adopt,
+    };
+    let last = head.map(|head| LastOwner { term: head.owner.term, seq: head.seq });
+    match ownership(last, candidate) {
+        Ownership::Claim => {}
+        Ownership::ClaimRolledBack => {
+            let reason = "the bucket has changes that the adopted metadata lacks";
+            server.history.suspend_deletion(reason).await?;
+        }
+        Ownership::ReadOnly => {
+            refuse_changes(server, &volume, head.unwrap_or_default().owner);
+            objects.attach(volume, number(store, BUCKET_FILLED)?.is_none());
+            return Mirror::new(server.clone(), objects, None).map(Arc::new);
+        }
+    }
+    let numbers = [(BUCKET_VOLUME.into(), volume.id()), (BUCKET_HOME.into(), home)].into();
+    Box::pin(server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
+    let position = server.history.identity().position;
+    let claim = Claim { owner: catalog.next_owner(position.start), seq: position.seq };
+    claim.write(&volume).await?;
+    objects.attach(volume, false);
+    server.activity.changes.start();
+    Mirror::new(server.clone(), objects, Some(claim)).map(Arc::new)
+}
+
+/// Makes the file system read-only, because `owner` may change and delete its objects.
+pub(super) fn refuse_changes(server: &NameServer, volume: &Volume, owner: Owner) {
+    server.history.refuse_changes(format!(
+        "{} belongs to another copy of this file system; if that is gone for good, restart this \
+         server with `--adopt {}`",
+        volume.bucket().location(),
+        owner.term
+    ));
+}

@@ -1,0 +1,127 @@
+//! A name server whose file data is in a bucket (`docs/internals/design/bucket.md`).
+//!
+//! `binding` decides at the start whether the metadata belongs to the bucket, and whether this
+//! server owns it. The [`Mirror`] of an owner copies the metadata to the bucket: `log` sends the
+//! changes, `base` sends complete copies, and `schedule` decides when.
+
+mod base;
+pub mod binding;
+mod log;
+mod schedule;
+
+use crate::nameserver::NameServer;
+use crate::storage::objects::BucketObjects;
+use dfs_bucket::{Claim, Owner, Volume};
+use dfs_core::planted::{Fault, planted};
+use dfs_core::{Code, FsError, Result};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use tokio::time::Instant;
+
+/// Keeps the copy of the metadata in the bucket current, and guards all deletions there.
+pub struct Mirror {
+    server: Arc<NameServer>,
+    pub(crate) objects: BucketObjects,
+    pub(crate) volume: Volume,
+    /// `None` if this server has never owned the bucket.
+    claim: Option<Claim>,
+    log: AsyncMutex<log::Log>,
+    base: AsyncMutex<base::Base>,
+    progress: Mutex<Progress>,
+    base_wanted: Notify,
+    listing_wanted: Notify,
+}
+
+/// What the copy in the bucket lacks.
+#[derive(Clone, Debug, Default)]
+struct Progress {
+    /// Since when the log has no base, and so cannot be restored.
+    without_base: Option<Instant>,
+    /// The first change by a user in the segment that is being sent.
+    unsent: Option<Instant>,
+    /// The errors of the tasks that are failing.
+    failures: std::collections::BTreeMap<&'static str, FsError>,
+}
+
+impl Mirror {
+    fn new(
+        server: Arc<NameServer>,
+        objects: BucketObjects,
+        claim: Option<Claim>,
+    ) -> Result<Mirror> {
+        let without_base = claim.map(|_| Instant::now());
+        Ok(Mirror {
+            server,
+            volume: objects.volume()?.clone(),
+            objects,
+            claim,
+            log: Default::default(),
+            base: Default::default(),
+            progress: Mutex::new(Progress { without_base, ..Progress::default() }),
+            base_wanted: Notify::new(),
+            listing_wanted: Notify::new(),
+        })
+    }
+
+    /// The age of the oldest change that a restore from the bucket would lack.
+    pub(crate) fn age(&self) -> Duration {
+        let pending = self.server.activity.changes.since();
+        let progress = self.progress.lock();
+        let oldest = [progress.without_base, progress.unsent, pending].into_iter().flatten().min();
+        oldest.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Why the bucket or a task of the mirror is failing.
+    pub(crate) fn failure(&self) -> Option<FsError> {
+        let own = || self.progress.lock().failures.values().next().cloned();
+        self.volume.bucket().traffic().failure.or_else(own)
+    }
+
+    /// Fails with `ReadOnly` unless this server owns the bucket, as far as it knows.
+    fn claim(&self) -> Result<Claim> {
+        self.server.history.may_change()?;
+        self.claim
+            .ok_or_else(|| FsError::new(Code::ReadOnly, "this server does not own the bucket"))
+    }
+
+    /// Checks with one request that this server still owns the bucket. If another has claimed it,
+    /// the file system becomes read-only. If the bucket has lost the claim, it is filled again.
+    pub(crate) async fn confirm_owner(&self) -> Result<Owner> {
+        let (current, claim) = (Claim::current(&self.volume).await?, self.claim()?);
+        if let Some(other) = current.filter(|current| *current > claim.owner) {
+            binding::refuse_changes(&self.server, &self.volume, other);
+        } else if current != Some(claim.owner) {
+            tracing::error!(
+                "the bucket has lost data; everything that this server has is uploaded again"
+            );
+            self.volume.repair_descriptors().await?;
+            self.lose_base();
+            self.listing_wanted.notify_one();
+            claim.write(&self.volume).await?;
+        }
+        Ok(self.claim()?.owner)
+    }
+
+    /// Records that the bucket has no generation that the log continues.
+    fn lose_base(&self) {
+        self.progress.lock().without_base.get_or_insert_with(Instant::now);
+        self.base_wanted.notify_one();
+    }
+
+    /// Must succeed before objects are deleted: the metadata in the bucket then has every commit
+    /// that dropped a reference, and this server is still the owner.
+    pub(crate) async fn prepare_deletion(&self) -> Result<()> {
+        if !planted(Fault::BucketDeletesEarly) {
+            self.send_changes().await?;
+        }
+        match self.progress.lock().without_base {
+            None => Ok(()),
+            Some(_) => {
+                let text = "the metadata is still being copied to the bucket";
+                Err(FsError::new(Code::Grace(Duration::from_secs(1)), text))
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The background tasks of the mirror. An idle server sends one segment per hour, and lists the
+//! bucket once per day.
+
+use super::Mirror;
+use crate::storage::metadata::Batch;
+use crate::storage::metadata::number_names::BUCKET_FILLED;
+use crate::timers::timers;
+use dfs_core::collect::Usage;
+use dfs_core::{Code, Result};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// The pauses after a failure. A failed base has cost a scan of the metadata, so its pause grows.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// A stopping server waits this long for its last changes to be sent.
+const FINISH_WAIT: Duration = Duration::from_secs(10);
+
+impl Mirror {
+    /// Runs until the process ends or another server owns the bucket.
+    pub async fn run(self: Arc<Self>) {
+        let listings = async {
+            loop {
+                self.until_done("listing", || self.reconcile()).await;
+                let _ = timeout(timers().bucket_listing(), self.listing_wanted.notified()).await;
+            }
+        };
+        let bases = async {
+            while self.claim().is_ok() {
+                self.until_done("base", || async { self.send_base(false).await.map(drop) }).await;
+                self.base_wanted.notified().await;
+            }
+        };
+        let segments = async {
+            while self.claim().is_ok() {
+                self.wait_for_changes().await;
+                self.until_done("log", || self.send_and_trim()).await;
+            }
+        };
+        tokio::join!(Box::pin(listings), Box::pin(bases), Box::pin(segments));
+    }
+
+    /// Sends the last changes of a server that stops.
+    pub(crate) async fn finish(&self) {
+        if self.claim().is_err() || self.age().is_zero() {
+            return;
+        }
+        let send = async {
+            let has_base = self.progress.lock().without_base.is_none();
+            if has_base {
+                self.send_changes().await.map(drop)
+            } else {
+                self.send_base(false).await.map(drop)
+            }
+        };
+        let error = match timeout(FINISH_WAIT, Box::pin(send)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.message,
+            Err(timeout) => timeout.to_string(),
+        };
+        tracing::warn!(error, "the bucket lacks the last changes until a server starts again");
+    }
+
+    /// Repeats a task until it succeeds, or this server has lost the bucket.
+    async fn until_done<Done>(&self, task: &'static str, run: impl Fn() -> Done)
+    where
+        Done: Future<Output = Result<()>>,
+    {
+        let mut pause = PAUSE;
+        while let Err(error) = run().await {
+            if error.code == Code::ReadOnly && self.claim().is_err() {
+                break;
+            }
+            tracing::warn!(task, %error, "an update of the bucket failed and will be repeated");
+            self.progress.lock().failures.insert(task, error);
+            sleep(pause).await;
+            pause = if task == "base" { PAUSE_MAX.min(pause * 2) } else { PAUSE };
+        }
+        self.progress.lock().failures.remove(task);
+    }
+
+    async fn wait_for_changes(&self) {
+        let (changes, latest) = (&self.server.activity.changes, Instant::now() + timers().audit());
+        while !changes.is_full() {
+            // Another caller may have failed to send a segment.
+            let since = self.progress.lock().unsent.or(changes.since());
+            let due = since.map_or(latest, |since| since + timers().bucket_delay());
+            if Instant::now() >= due {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = changes.wait() => {}
+                () = sleep_until(due) => {}
+            }
+        }
+    }
+
+    async fn send_and_trim(&self) -> Result<()> {
+        // The metadata has grown on the disk that it shares with the cache.
+        if let Err(error) = self.objects.trim_cache(0).await {
+            tracing::warn!(%error, "cannot evict objects from the cache");
+        }
+        self.send_changes().await.map(drop)
+    }
+
+    /// Lists the bucket, and uploads what it lacks.
+    async fn reconcile(&self) -> Result<()> {
+        self.objects.list(true).await?;
+        self.claim()?;
+        self.check_base().await?;
+        let is_filled = self.server.store.number(BUCKET_FILLED)?.is_some_and(|flag| flag != 0);
+        let mut after = None;
+        loop {
+            let mut names = self.objects.next_local_only(after);
+            let Some(last) = names.last() else { break };
+            after = Some(*last);
+            self.claim()?;
+            if is_filled
+                && self.server.references.is_counted()
+                && !self.server.history.is_deletion_suspended()
+            {
+                // These were cached here, and another leader has deleted them since.
+                let holds = self.server.references.holds(names.clone()).await?;
+                let mut is_stale =
+                    holds.iter().map(|it| it.count.is_none() && it.usage != Usage::Held);
+                let stale = names.extract_if(.., |_| is_stale.next() == Some(true)).collect();
+                self.objects.remove_local(stale).await?;
+            }
+            self.objects.upload_local(names).await?;
+        }
+        if !is_filled {
+            let numbers = [(BUCKET_FILLED.into(), 1)].into();
+            Box::pin(self.server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
+            tracing::info!("all file data is in the bucket");
+        }
+        Ok(())
+    }
+
+    /// Has the bucket listed again, because the directory may have objects that it lacks.
+    pub(crate) fn request_listing(&self) {
+        self.listing_wanted.notify_one();
+    }
+}

@@ -1,0 +1,244 @@
+//! The commands that read a bucket without a running server: restore, verification, extraction and
+//! key rotation. They treat a backup and the volume of a server alike, and delete nothing.
+
+use super::extract;
+use super::restore::{Restored, cannot, examine, private_directory};
+use super::storage::Storage;
+use crate::storage::datadir::{self, DataDir};
+use crate::storage::disk;
+use crate::storage::metadata::number_names::{BUCKET_HOME, BUCKET_VOLUME, COUNTED_EPOCH};
+use crate::storage::metadata::{self, Batch, Durability, MetaStore, SqliteStore};
+use crate::storage::objects::{BucketLimits, BucketObjects, Depth, ObjectStore, Objects, Options};
+use dfs_bucket::{
+    Bucket, Catalog, Contents, Generation, GenerationId, KeyFile, Location, LogPart, Volume,
+    object_key,
+};
+use dfs_core::data_dir::LOST_FOUND;
+use dfs_core::extent::ObjectName;
+use dfs_core::{Code, FsError, Result};
+use dfs_threads::Threads;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::fs;
+use std::path::{Path, PathBuf};
+use tokio::runtime::{Builder, Runtime};
+
+/// Requests in flight.
+const WINDOW: usize = 16;
+/// The same for segments of the log, which are larger.
+const SEGMENT_WINDOW: usize = 4;
+/// Holds the objects of the stripe that is being extracted.
+const LIMITS: BucketLimits = BucketLimits { cache: 64 << 20, capacity: None };
+
+/// A bucket that a command reads.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub(crate) location: Location,
+    pub(crate) key_file: Option<PathBuf>,
+    /// `None` for the newest.
+    pub(crate) generation: Option<GenerationId>,
+}
+
+/// What a command does with a [`Source`].
+#[derive(Clone, Debug)]
+pub enum Action {
+    /// Checks every byte.
+    Verify,
+    /// Creates this data directory.
+    Restore(PathBuf),
+    /// Copies a path of the file system to a new local path.
+    Extract(PathBuf, PathBuf),
+    /// Replaces the key with the one in this file.
+    RotateKey(PathBuf),
+}
+
+/// Executes a command and prints its result. Returns whether everything is intact.
+pub fn run(source: &Source, action: &Action) -> Result<bool> {
+    let runtime = Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.map_err(|e| disk::failed("start", &e))?;
+    let (bucket, key_file) = (Bucket::connect(&source.location)?, source.key_file.as_deref());
+    let key_file = key_file.map(KeyFile::read).transpose()?;
+    let open = || {
+        runtime.block_on(async {
+            let volume = Volume::open_existing(&bucket, key_file.as_ref()).await?;
+            Reader::open(volume, source.generation).await
+        })
+    };
+    match action {
+        Action::Verify => Ok(runtime.block_on(Box::pin(open()?.verify()))?.print("were verified")),
+        Action::Restore(to) => restore(&runtime, source, &open()?, to),
+        Action::Extract(path, to) => extract_path(&runtime, &open()?, path, to),
+        Action::RotateKey(new) => {
+            let old =
+                key_file.as_ref().ok_or(FsError::new(Code::Invalid, "--key-file is missing"))?;
+            runtime.block_on(Volume::rotate_key(&bucket, old, &KeyFile::read(new)?))?;
+            let (location, new) = (&source.location, new.display());
+            println!("{location} now needs {new}: give it to every server, and restart them");
+            Ok(true)
+        }
+    }
+}
+
+fn restore(runtime: &Runtime, source: &Source, reader: &Reader, to: &Path) -> Result<bool> {
+    let data = DataDir::begin(to)?;
+    let restored = runtime.block_on(Box::pin(reader.restore(&data))).inspect_err(|_| {
+        // The directory was empty, and must be so for the next attempt.
+        for entry in fs::read_dir(to).into_iter().flatten().flatten() {
+            if entry.file_name() != LOST_FOUND {
+                let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
+            }
+        }
+    })?;
+    let is_intact = restored.print_restored(to)?;
+    if reader.volume.contents() == Contents::FileSystem {
+        let key = source.key_file.iter().map(|path| format!(" --key-file {}", path.display()));
+        let (to, term) = (to.display(), reader.catalog.head().unwrap_or_default().owner.term);
+        println!(
+            "file data stays in the bucket: `dfs-server --data {to} --bucket {}{}` serves it \
+             read-only\nif the original server is gone for good, add `--adopt {term}` to allow changes",
+            source.location,
+            String::from_iter(key)
+        );
+    }
+    Ok(is_intact)
+}
+
+fn extract_path(runtime: &Runtime, reader: &Reader, path: &Path, to: &Path) -> Result<bool> {
+    extract::require_absent(to)?;
+    let temp = private_directory()?;
+    let (store, problem) = runtime.block_on(reader.metadata(&temp.path().join(datadir::META)))?;
+    let (local, in_bucket) = reader.objects(temp.path())?;
+    let objects = Objects::new(local, None, Threads::Many).in_bucket(in_bucket);
+    let read = |name, offset, len| runtime.block_on(objects.read(name, offset, len));
+    extract::extract(&store, &read, problem, path, to)
+}
+
+/// One generation of a volume.
+pub struct Reader {
+    volume: Volume,
+    catalog: Catalog,
+    generation: Generation,
+}
+
+impl Reader {
+    /// Reads the manifest of a generation, by default the newest.
+    pub async fn open(volume: Volume, id: Option<GenerationId>) -> Result<Reader> {
+        let (catalog, location) = (Catalog::read(&volume).await?, volume.bucket().location());
+        let Some(id) = id.or(catalog.generations.last().copied()) else {
+            fail!(NotFound, "{location} has no complete copy of the metadata yet");
+        };
+        let generation = Generation::read(&volume, id).await.map_err(replaced)?;
+        Ok(Reader { volume, catalog, generation })
+    }
+
+    /// Creates the database `path` from the generation and its log. Also describes why it lacks
+    /// the end of the log, if it does.
+    pub async fn metadata(&self, path: &Path) -> Result<(SqliteStore, Option<&'static str>)> {
+        let (segments, has_gap) = self.catalog.segments(&self.generation).map_err(replaced)?;
+        self.generation.download(&self.volume, path).await.map_err(replaced)?;
+        let store = SqliteStore::open(path)?;
+        let commit = |rows: &Batch| {
+            store.commit(store.epoch()?, store.last_commit()?, rows, Durability::Relaxed)
+        };
+        let through = self.generation.log.map_or(0, |log| log.through);
+        let mut problem =
+            has_gap.then_some("a segment of the log is missing, so later changes are lost");
+        let read =
+            |parts: Vec<LogPart>| async move { (parts[0].segment, self.segment(parts).await) };
+        let mut segments = stream::iter(segments).map(read).buffered(SEGMENT_WINDOW);
+        while let Some((number, rows)) = segments.next().await {
+            match rows {
+                Err(error) if error.code == Code::BadChecksum && number > through => {
+                    problem = Some("a segment of the log is corrupt, so later changes are lost");
+                    break;
+                }
+                rows => commit(&rows.map_err(replaced)?)?,
+            }
+        }
+        if self.volume.contents() == Contents::FileSystem {
+            // The copy is not the owner. A base from PostgreSQL has no reference counts.
+            let numbers =
+                [(BUCKET_VOLUME, self.volume.id()), (BUCKET_HOME, 0), (COUNTED_EPOCH, u64::MAX)];
+            let numbers = numbers.map(|(name, value)| (name.into(), value)).into();
+            commit(&Batch { numbers, ..Batch::default() })?;
+        }
+        Ok((store, problem))
+    }
+
+    async fn segment(&self, parts: Vec<LogPart>) -> Result<Batch> {
+        let mut bytes = Vec::new();
+        for part in parts {
+            bytes.extend_from_slice(&self.volume.get(&part.key()).await?);
+        }
+        metadata::unpack(&bytes)
+    }
+
+    /// The object directory below `dir`, and the bucket with that as its cache.
+    fn objects(&self, dir: &Path) -> Result<(ObjectStore, BucketObjects)> {
+        let path = dir.join(datadir::OBJECTS);
+        fs::create_dir_all(&path).map_err(cannot("create", &path))?;
+        let (local, _) =
+            ObjectStore::open(&path, Options { durability: Durability::Relaxed, reserve: 0 })?;
+        let objects = BucketObjects::open(
+            local.clone(),
+            &dir.join(datadir::BUCKET_INVENTORY),
+            LIMITS,
+            Threads::Many,
+        )?;
+        objects.attach(self.volume.clone(), false);
+        Ok((local, objects))
+    }
+
+    async fn verify(self) -> Result<Restored> {
+        let temp = private_directory()?;
+        let (store, problem) = self.metadata(&temp.path().join(datadir::META)).await?;
+        let (_, objects) = self.objects(temp.path())?;
+        examine(&store, problem, Storage::Bucket(objects), Depth::Content).await
+    }
+
+    /// A backup becomes a complete data directory. The objects of a server stay in its bucket.
+    async fn restore(&self, data: &DataDir) -> Result<Restored> {
+        let (store, problem) = self.metadata(&data.meta_db()).await?;
+        let is_backup = self.volume.contents() == Contents::Backup;
+        let storage = match is_backup {
+            true => Storage::Local(self.download_objects(&store, data).await?),
+            false => Storage::Bucket(self.objects(data.path())?.1),
+        };
+        let restored = examine(&store, problem, storage, Depth::Footers).await?;
+        let is_secured =
+            self.generation.is_secured || crate::auth::requirement::is_recorded(&store)?;
+        store.finish()?;
+        drop(store);
+        let path = data.meta_db();
+        fs::File::open(&path).and_then(|file| file.sync_all()).map_err(cannot("sync", &path))?;
+        super::restore::complete(data, is_secured)?;
+        if !is_backup {
+            data.set_uses_bucket()?;
+        }
+        Ok(restored)
+    }
+
+    /// Missing and corrupt objects are left out; the check then names their files.
+    async fn download_objects(&self, store: &dyn MetaStore, data: &DataDir) -> Result<ObjectStore> {
+        let options = Options { durability: Durability::Relaxed, reserve: 0 };
+        let (local, _) = ObjectStore::open(&data.objects(), options)?;
+        let (objects, mut names) = (Objects::new(local.clone(), None, Threads::Many), Vec::new());
+        store.each_object(&mut |name| names.push(name))?;
+        names.sort_unstable();
+        names.dedup();
+        let download = async |name: ObjectName| match self.volume.get(&object_key(name)).await {
+            Err(error) if matches!(error.code, Code::NotFound | Code::BadChecksum) => Ok(()),
+            content => objects.write(name, content?).await,
+        };
+        stream::iter(names).map(download).buffer_unordered(WINDOW).try_collect::<()>().await?;
+        local.flush().map(|()| local)
+    }
+}
+
+/// A server or a backup may delete a generation while it is read.
+fn replaced(error: FsError) -> FsError {
+    let hint = match error.code {
+        Code::NotFound => "; if a server or a backup has just replaced this generation, try again",
+        _ => "",
+    };
+    FsError::new(error.code, error.message + hint)
+}
