@@ -56,6 +56,18 @@ install_test_packages() {
     [ ${#packages[@]} -eq 0 ] || install_packages "${packages[@]}"
 }
 
+# Puts SeaweedFS, the S3 server of the tests, into PATH. Debian has no package of it.
+install_s3_server() {
+    local prefix=${CARGO_TARGET_DIR:-$ROOT/target}/seaweedfs
+    have weed && return 0
+    if [ ! -x "$prefix/bin/weed" ]; then
+        have micromamba || return 1
+        say "installing: seaweedfs"
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge seaweedfs=4.18 >/dev/null || return 1
+    fi
+    PATH=$PATH:$(realpath "$prefix")/bin
+}
+
 # Whether there is a cargo and a rustc >= RUST_MIN; sets RUST_FOUND.
 have_rust() {
     # rustup puts them here; a fresh root shell may not have read its profile.

@@ -160,6 +160,7 @@ SUITES = [
     ),
     Suite("seeds", LONG, "simulations with new seeds"),
     Suite("deny", LONG, "licences and dependency sources", needs_programs=False),
+    Suite("minimal", LONG, "the demo's build, without S3 support", needs_programs=False),
     Suite("api", LONG, "the last release's Rust API is intact", needs_programs=False),
     Suite("secured", LONG, "real mounts with authentication enabled"),
     Suite("churn", LONG, "50 times the size of a small disk is written and removed"),

@@ -1,6 +1,7 @@
 //! End-to-end tests with real servers, daemons and kernel mounts. The harness is `dfs_tests`.
 
 mod backup;
+mod bucket;
 mod budgets;
 mod cache;
 mod cluster;

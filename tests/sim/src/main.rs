@@ -4,6 +4,7 @@
 //! (`program`, `kernel`) on top of the real client. `history` checks their results, and
 //! `invariants` and `storage` check the state. The same seed always gives the same trace.
 
+mod bucket;
 mod cli;
 mod cluster;
 mod disk;

@@ -40,6 +40,8 @@ pub struct Scenario {
     pub pause: Duration,
     pub faults: Faults,
     pub flaws: FaultRates,
+    /// Whether a single server keeps its objects in a bucket.
+    pub has_bucket: bool,
     /// No call may take longer. Only for scenarios without outages.
     pub slowest: Option<Duration>,
 }
@@ -123,6 +125,7 @@ const GENERAL: Scenario = Scenario {
     pause: Duration::from_millis(20),
     faults: Faults::Random,
     flaws: FaultRates::NONE,
+    has_bucket: false,
     slowest: None,
 };
 

@@ -2,7 +2,8 @@
 
 use crate::invariants::LiveProcesses;
 use crate::storage::OBJECTS;
-use crate::{disk, machine, network};
+use crate::{bucket, disk, machine, network};
+use dfs_bucket::memory::Memory;
 use dfs_core::BootTime;
 use dfs_core::limits::CLOCK_RATE_ERROR_PER_MILLE;
 use dfs_core::time::Timestamp;
@@ -12,7 +13,7 @@ use dfs_server::gc::Collector;
 use dfs_server::metrics::Metrics;
 use dfs_server::nameserver::{NameServer, Settings};
 use dfs_server::storage::metadata::{Durability, MemoryStore};
-use dfs_server::storage::objects::{ObjectStore, Options};
+use dfs_server::storage::objects::{ObjectStore, Objects, Options};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -33,6 +34,8 @@ pub struct Disk {
     pub work_dir: PathBuf,
     /// The rate error of its clock, in thousandths.
     pub drift: i32,
+    /// The bucket, if the objects are in one.
+    pub bucket: Option<Arc<Memory>>,
 }
 
 /// A clock with a rate error within the allowed bound.
@@ -50,12 +53,19 @@ impl clock::Clock for Clock {
 
 /// Serves the disk until the machine dies.
 pub async fn run(disk: Arc<Disk>, running: Rc<LiveProcesses>) -> turmoil::Result {
-    let objects = Arc::new(open_objects(&disk.work_dir)?);
+    let local = open_objects(&disk.work_dir)?;
+    let objects = match disk.bucket {
+        Some(_) => bucket::objects(local, &disk.work_dir)?,
+        None => Objects::new(local, None, machine::THREADS),
+    };
     let (store, clock) = (disk.metadata.clone(), Arc::new(Clock(disk.drift)));
-    let server = NameServer::start(store, objects, clock, settings())?;
+    let server = NameServer::start_with(store, objects, clock, settings())?;
     running.serves(&server);
     tokio::spawn(server.clone().run_timers());
-    let collector = Collector::local(server.clone());
+    let collector = match &disk.bucket {
+        Some(memory) => Box::pin(bucket::attach(&server, memory)).await?,
+        None => Collector::local(server.clone()),
+    };
     serve(server, collector, None).await
 }
 

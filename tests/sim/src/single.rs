@@ -6,7 +6,7 @@ use crate::scenario::Faults;
 use crate::server::{self, Disk, SERVER};
 use crate::storage::{self, Disks};
 use crate::world::{self, ENDED, World};
-use crate::{disk, machine};
+use crate::{bucket, disk, machine};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::rc::Rc;
@@ -21,8 +21,15 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
     let latency = Duration::from_millis(random.random_range(2..fault::LATENCY_MAX_MS));
     let mut sim = world::network(world.seed, latency).build();
     let drift = random.random_range(-server::DRIFT_MAX..=server::DRIFT_MAX);
-    let disk =
-        Arc::new(Disk { metadata: Arc::default(), work_dir: world.work_dir.join(SERVER), drift });
+    let (work_dir, bucket) =
+        (world.work_dir.join(SERVER), world.scenario.has_bucket.then(bucket::faulty));
+    let disk = Arc::new(Disk { metadata: Arc::default(), work_dir, drift, bucket });
+    bucket::start_restorer(
+        &mut sim,
+        disk.bucket.clone(),
+        disk.metadata.clone(),
+        world.work_dir.clone(),
+    );
     let (of_server, running) = (disk.clone(), world.running.clone());
     sim.host(SERVER, move || server::run(of_server.clone(), running.clone()));
     world.start_clients(&mut sim);
@@ -82,7 +89,11 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
 }
 
 fn check_storage(disk: &Disk, disks: &mut Disks) -> Result<(), String> {
-    let lost = disks.lost(&storage::referenced(&disk.metadata));
+    let referenced = storage::referenced(&disk.metadata);
+    let lost = match &disk.bucket {
+        Some(memory) => bucket::lost(memory, &referenced),
+        None => disks.lost(&referenced),
+    };
     lost.or_else(|| storage::miscounted(&disk.metadata)).map_or(Ok(()), Err)
 }
 

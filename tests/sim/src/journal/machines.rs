@@ -54,7 +54,7 @@ impl Machines<'_> {
         let latency = Duration::from_millis(random.random_range(2..fault::LATENCY_MAX_MS));
         let mut sim = world::network(world.seed, latency).build();
         let work_dir = world.work_dir.join(SERVER);
-        let disk = Arc::new(Disk { metadata: Arc::default(), work_dir, drift: 0 });
+        let disk = Arc::new(Disk { metadata: Arc::default(), work_dir, drift: 0, bucket: None });
         let running = world.running.clone();
         sim.host(SERVER, move || server::run(disk.clone(), running.clone()));
         let inboxes: BTreeMap<_, Rc<Inbox>> =

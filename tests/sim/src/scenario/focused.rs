@@ -405,4 +405,5 @@ pub(super) const FOCUSED: &[Scenario] = &[
         ..JOURNAL
     },
     Scenario { name: "partial", faults: Faults::Cluster(ClusterEvent::Partial), ..CLUSTER },
+    Scenario { name: "bucket", has_bucket: true, calls: 40, faults: Faults::Random, ..CLUSTER },
 ];

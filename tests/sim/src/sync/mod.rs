@@ -144,7 +144,8 @@ impl Site {
         let latency = Duration::from_millis(random.random_range(2..fault::LATENCY_MAX_MS));
         let mut sim = world::network(seed, latency).build();
         let work_dir = work_dir.join(SERVER);
-        let disk = Arc::new(server::Disk { metadata: Arc::default(), work_dir, drift: 0 });
+        let disk =
+            Arc::new(server::Disk { metadata: Arc::default(), work_dir, drift: 0, bucket: None });
         let of_server = disk.clone();
         sim.host(SERVER, move || server::run(of_server.clone(), Rc::default()));
         (0..self.early_clients().len()).for_each(|index| self.start(&mut sim, index));

@@ -1,0 +1,74 @@
+//! `dfs backup` into a bucket, and of a server with a bucket.
+
+use super::site::{LIMIT, Site, URL};
+use dfs_tests::world;
+
+const BACKUP: &str = "s3://test/backup --key-file key";
+
+#[test]
+fn generations_in_a_bucket_are_restored_verified_repaired_and_expired() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let names =
+            w.server_builder().short_session().args(["--role=name", "--no-history"]).start();
+        let _store = crate::cluster::store(w, &names, "store");
+        site.fill(w.mount(&names, "a").path());
+        site.sh(&names, &format!("dfs backup {BACKUP}"));
+        let objects = site.s3.keys("/objects/");
+        let second = site.sh(&names, &format!("dfs rm /tree/large; dfs backup {BACKUP}"));
+        assert!(
+            second.contains("KiB of it new") && site.s3.keys("/objects/") == objects,
+            "{second}"
+        );
+        let listing = site.sh(&names, &format!("dfs backup --list {BACKUP}"));
+        let first = listing.lines().nth(2).unwrap().split(' ').next().unwrap();
+        site.sh(&names, &format!(
+            "dfs restore {BACKUP} old --generation {first}
+             dfs restore {BACKUP} large --generation {first} --path /tree/large; cmp large want/tree/large"
+        ));
+        let old = w.server_builder().data(&w.dir().join("old")).start();
+        site.sh(&old, "dfs get /tree got; diff -r --no-dereference want/tree got; dfs scrub");
+        site.fails(&old, &format!("dfs backup {BACKUP}"), "was rolled back");
+        let other = w.server_builder().data(&w.dir().join("other")).start();
+        site.fails(&other, &format!("dfs backup --force {BACKUP}"), "is a backup of file system");
+        site.refused(&format!("--data old2 --bucket {BACKUP}"), "holds a backup");
+        site.sh(
+            &names,
+            &format!("dfs backup {BACKUP} --keep-last 0 --keep-daily 0 --keep-weekly 0"),
+        );
+        let kept = site.s3.keys("/objects/");
+        assert_eq!((kept.len(), site.s3.keys("/generations/").len()), (objects.len() - 6, 1));
+        site.s3.put(&kept[0], b"junk");
+        site.fails(&names, &format!("dfs backup --verify {BACKUP}"), "/tree/");
+        let repaired =
+            site.sh(&names, &format!("dfs backup --repair {BACKUP}; dfs backup --verify {BACKUP}"));
+        assert!(repaired.contains("1 corrupt objects"), "{repaired}");
+        // The generation that a rolled back server replaces never expires.
+        site.sh(&old, &format!("dfs backup --force {BACKUP}; dfs backup {BACKUP}"));
+        assert_eq!(site.s3.keys("/generations/").len(), 2);
+    });
+}
+
+#[test]
+fn backup_of_a_server_with_a_bucket_needs_no_bucket() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        site.fill(w.mount(&server, "a").path());
+        server.stop();
+        // As on a new leader, the lengths of the objects are unknown.
+        site.sh(&server, "rm -r data/objects/?? data/bucket.db*");
+        server.start();
+        site.fails(&server, &format!("dfs backup {URL} --key-file key"), "a prefix of its own");
+        site.sh(&server, "dfs backup local; dfs backup s3://test/plain");
+        site.fails(&server, "dfs backup s3://test/plain --key-file key", "is not encrypted");
+        site.sh(&server, "dfs restore local one; dfs restore s3://test/plain two");
+        for name in ["one", "two"] {
+            let restored = w.server_builder().data(&w.dir().join(name)).start();
+            site.sh(
+                &restored,
+                "dfs get /tree got; diff -r --no-dereference want/tree got; rm -r got",
+            );
+        }
+    });
+}

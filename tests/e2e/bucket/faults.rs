@@ -1,0 +1,177 @@
+//! The bucket's part of the fault matrix: outages under a writer and a reader, and damage to its
+//! keys. `scripts/test mistakes` runs the ignored cells.
+
+use super::gateway::Mode;
+use super::site::{LIMIT, STEP, Site, URL, metric, until_copied};
+use dfs_tests::process::Process;
+use dfs_tests::server::Server;
+use dfs_tests::{sizes, tree, wait, world};
+use std::fs;
+use std::io::Write;
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Gateway(Mode),
+    Killed,
+    Frozen,
+    DownAtStart,
+}
+
+/// Beyond the time for which the server repeats a request.
+const SHORT: Duration = Duration::from_secs(8);
+
+#[test]
+fn mounts_wait_through_throttling() {
+    outage(Outage::Gateway(Mode::Refuse(503, "SlowDown")), SHORT);
+}
+
+#[test]
+#[ignore = "scripts/test mistakes"]
+fn mounts_wait_through_refusals_and_lost_replies() {
+    let refusals =
+        [(400, "ExpiredToken"), (403, "AccessDenied"), (404, "NoSuchBucket"), (507, "Full")];
+    for mode in refusals
+        .map(|(status, code)| Mode::Refuse(status, code))
+        .into_iter()
+        .chain([Mode::LoseReplies])
+    {
+        outage(Outage::Gateway(mode), SHORT);
+    }
+}
+
+#[test]
+#[ignore = "scripts/test mistakes"]
+fn mounts_wait_for_a_killed_bucket() {
+    outage(Outage::Killed, sizes::long_outage().max(Duration::from_secs(70)));
+}
+
+#[test]
+#[ignore = "scripts/test mistakes"]
+fn mounts_wait_for_a_frozen_bucket() {
+    outage(Outage::Frozen, Duration::from_secs(70));
+}
+
+#[test]
+#[ignore = "scripts/test mistakes"]
+fn server_waits_for_a_bucket_that_is_down_at_its_start() {
+    outage(Outage::DownAtStart, SHORT);
+}
+
+fn outage(outage: Outage, time: Duration) {
+    world::run(LIMIT, move |w| {
+        let mut site = Site::start(w);
+        let server = site.server("data").start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
+        site.fill(a.path());
+        site.sh(&server, "rm -r data/objects/??/??/*");
+        let bucket = Process::running(site.s3.pid() as i32).unwrap();
+        match outage {
+            Outage::Gateway(mode) => site.gateway.set(mode),
+            Outage::Killed => site.s3.kill(),
+            Outage::Frozen => bucket.stop(),
+            Outage::DownAtStart => {
+                site.gateway.set(Mode::Refuse(503, "ServiceUnavailable"));
+                server.kill();
+                let (gateway, server) = (&site.gateway, &server);
+                std::thread::scope(|scope| {
+                    scope.spawn(|| server.start());
+                    wait::pause(time);
+                    gateway.set(Mode::Forward);
+                });
+            }
+        }
+        let bytes = tree::random_bytes(&mut w.random(2), 9 << 20);
+        fs::write(w.dir().join("want/tree/during"), &bytes).unwrap();
+        let (path, large) = (a.at("tree/during"), b.at("tree/large"));
+        let writer = wait::start("a write", move || {
+            let mut file = fs::File::create(path)?;
+            file.write_all(&bytes).and_then(|()| file.sync_all())
+        });
+        let reader = wait::start("a read", move || fs::read(large));
+        if !matches!(outage, Outage::DownAtStart) {
+            writer.must_wait(time);
+            assert!(metric(&server, "dfs_bucket_metadata_age_seconds") > 0);
+        }
+        match outage {
+            Outage::Killed => site.s3.restart(),
+            Outage::Frozen => bucket.resume(),
+            _ => site.gateway.set(Mode::Forward),
+        }
+        writer.within(STEP).unwrap();
+        assert!(reader.within(STEP).unwrap() == fs::read(w.dir().join("want/tree/large")).unwrap());
+        until_copied(&server);
+        assert_bucket_has_everything(&site, &server);
+        w.say(format!("{outage:?}: no call failed"));
+    });
+}
+
+fn assert_bucket_has_everything(site: &Site<'_>, server: &Server) {
+    let get = format!("dfs restore {URL} got --path /tree --key-file key");
+    site.sh(
+        server,
+        &format!("{get}; diff -r --no-dereference want/tree got; rm -r got; dfs health"),
+    );
+}
+
+#[test]
+fn damaged_objects_are_never_served_and_are_repaired_from_the_cache() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        site.sh(
+            &server,
+            "mkdir -p want/tree; for n in 0 1 2 3; do seq $n 99999 >want/tree/$n; done
+             dfs put -r want/tree /tree",
+        );
+        until_copied(&server);
+        let keys = site.s3.keys("/objects/");
+        let values = Vec::from_iter(keys.iter().map(|key| site.s3.get(key).unwrap()));
+        let damage = || {
+            let mut flipped = values[0].clone();
+            flipped[100] ^= 1;
+            site.s3.put(&keys[0], &flipped);
+            site.s3.put(&keys[1], &values[1][..1000]);
+            site.s3.put(&keys[2], &values[3]);
+            site.s3.delete(&keys[3]);
+        };
+        damage();
+        site.s3.put(&site.s3.keys("/packs/")[0], b"junk");
+        site.s3.put("fs/dfs-volume", b"junk");
+        site.fails(
+            &server,
+            &format!("dfs backup --verify {URL} --key-file key"),
+            "not written by dfs",
+        );
+        let scrub = site.sh(&server, "dfs scrub 2>&1 || true");
+        assert!(
+            scrub.contains("rewritten from the server's disk") && scrub.contains("uploaded again"),
+            "{scrub}"
+        );
+        wait::until_true(STEP, "the missing object is uploaded", || {
+            site.s3.get(&keys[3]).is_some()
+        });
+        assert_bucket_has_everything(&site, &server);
+        damage();
+        site.sh(&server, "rm -r data/objects/??/??/*");
+        let a = w.mount(&server, "a");
+        for name in 0..4 {
+            let error = fs::read(a.at(format!("tree/{name}"))).unwrap_err();
+            assert!(
+                [Some(nix::libc::EIO), Some(nix::libc::ESTALE)].contains(&error.raw_os_error()),
+                "{error}"
+            );
+        }
+        site.fails(&server, "dfs scrub", "damage found: 4");
+        site.fails(&server, "dfs health", "4 objects of 4 files are lost");
+        keys.iter().zip(&values).for_each(|(key, value)| site.s3.put(key, value));
+        site.sh(&server, "dfs scrub");
+        // Someone empties the bucket, and the cache still has everything.
+        site.sh(&server, "dfs get /tree cached");
+        site.s3.keys("fs/").iter().for_each(|key| site.s3.delete(key));
+        site.sh(&server, "dfs health || true");
+        wait::until_true(STEP, "the objects return", || site.s3.keys("/objects/") == keys);
+        until_copied(&server);
+        assert_bucket_has_everything(&site, &server);
+    });
+}
