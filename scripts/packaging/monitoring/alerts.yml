@@ -120,6 +120,30 @@ groups:
           summary: "Garbage collection is suspended, so deleted files free no space"
           remedy: >-
             Run `dfs health`, which names the cause and the command that resumes collection.
+      - alert: DfsBucketMetadataOld
+        expr: dfs_bucket_metadata_age_seconds > 60
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The bucket lacks the changes of the last {{ $value | humanizeDuration }}"
+          remedy: "Run `dfs health`, which names the cause. Until then, only this disk has them."
+      - alert: DfsBucketFailing
+        expr: dfs_bucket_failing == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Requests to the bucket fail"
+          remedy: "Run `dfs health`, and check the bucket and the credentials."
+      - alert: DfsBucketReadOnly
+        expr: dfs_bucket_read_only == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Another server owns the bucket, so this one is read-only"
+          remedy: "Stop the server that is the copy. `dfs health` shows how to take the bucket over."
       - alert: DfsBackupMissing
         expr: dfs_backup_age_seconds == -1
         for: 1d
