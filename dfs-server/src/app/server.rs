@@ -107,13 +107,13 @@ pub fn run(options: &Options) -> Result<()> {
     };
     let started = started.inspect_err(|error| election::restart_after_outage(options, error))?;
     let server = started.server.clone();
-    runtime.block_on(serve(options, &workers, started, &mut signals, tasks))?;
+    let copied = runtime.block_on(serve(options, &workers, started, &mut signals, tasks))?;
     end_runtime(runtime, workers, tasks);
     // Tasks that hold the server end with the runtime; the last batch is flushed here.
     server.finish();
     drop(data);
     tracing::info!("stopped");
-    Ok(())
+    Ok(copied?)
 }
 
 async fn unless_stopped<T>(step: impl Future<Output = T>, signals: &mut Signals) -> Option<T> {
@@ -290,13 +290,14 @@ async fn security(
     Ok(Some(security))
 }
 
+/// The inner result is that of [`shut_down`].
 async fn serve(
     options: &Options,
     workers: &WorkerPool,
     StartedServer { server, security, sharing, collector, term }: StartedServer,
     signals: &mut Signals,
     tasks: &Tasks,
-) -> Result<()> {
+) -> Result<dfs_core::Result<()>> {
     let metrics = Arc::new(Metrics::new().with_collector(collector.clone()));
     let mut listeners = Listeners::default();
     let mut services =
@@ -343,17 +344,16 @@ async fn serve(
     ballast::adjust(&options.data);
     announce(options, security.is_some());
     listeners.until_stopped(signals).await?;
-    shut_down(&server, collector.mirror(), term, listeners).await;
-    Ok(())
+    Ok(shut_down(&server, collector.mirror(), term, listeners).await)
 }
 
-/// Ends the service of a name server, and hands the leadership over.
+/// Ends the service of a name server, and hands the leadership over. Fails as [`Mirror::finish`].
 async fn shut_down(
     server: &NameServer,
     mirror: Option<&Arc<Mirror>>,
     term: Option<Term>,
     listeners: Listeners,
-) {
+) -> dfs_core::Result<()> {
     election::note_stop();
     let has_successor = match &term {
         Some(term) => term.has_successor().await,
@@ -362,12 +362,14 @@ async fn shut_down(
     server.sessions.close_streams();
     listeners.drain(if has_successor { HANDOVER_DRAIN } else { DRAIN }).await;
     // A successor copies the metadata itself, and must not wait for the bucket.
-    if let Some(mirror) = mirror.filter(|_| !has_successor) {
-        mirror.finish().await;
-    }
+    let copied = match mirror.filter(|_| !has_successor) {
+        Some(mirror) => mirror.finish().await,
+        None => Ok(()),
+    };
     if let Some(term) = term {
         Box::pin(term.end(server)).await;
     }
+    copied
 }
 
 /// Logs the address of the console, and returns the TLS settings for a non-loopback address.

@@ -98,12 +98,16 @@ impl Mirror {
     }
 
     /// Sends a new base if the bucket has lost a part of the last one or of its log.
-    pub(super) async fn check_base(&self) -> Result<()> {
-        let base = self.base.lock().await;
-        let Some(mut generation) = base.last.clone() else { return Ok(()) };
-        let (stream, through) = self.send_changes().await?;
+    pub(crate) async fn check_base(&self) -> Result<()> {
+        // A base that is being sent is checked at its end.
+        let Ok(base) = self.base.try_lock() else { return Ok(()) };
+        let last = base.last.clone().filter(|_| self.require_base().is_ok());
+        let Some(mut generation) = last else { return Ok(()) };
+        let (stream, through) = self.progress.lock().sent;
         generation.log = generation.log.map(|log| LogRange { stream, through, ..log });
         if !is_complete(&Catalog::read(&self.volume).await?, &generation) {
+            // A later owner deletes this base.
+            self.confirm_owner().await?;
             tracing::error!("the metadata in the bucket is incomplete and is copied again");
             self.lose_base();
         }

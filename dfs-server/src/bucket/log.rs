@@ -79,6 +79,7 @@ impl Mirror {
         };
         stream::iter(0..parts).map(send).buffered(WINDOW).try_collect::<()>().await?;
         (log.unsent, self.progress.lock().unsent) = (None, None);
+        self.progress.lock().sent = (stream, segment);
         log.growth = (log.growth.0 + 1, log.growth.1 + bytes.len() as u64);
         if log.growth.0 > SEGMENTS_MAX || log.growth.1 > log.base_bytes.max(BYTES_MIN) {
             self.base_wanted.notify_one();

@@ -41,6 +41,8 @@ struct Progress {
     without_base: Option<Instant>,
     /// The first change by a user in the segment that is being sent.
     unsent: Option<Instant>,
+    /// The stream and number of the last segment that was sent.
+    sent: (u64, u64),
     /// The errors of the tasks that are failing.
     failures: std::collections::BTreeMap<&'static str, FsError>,
 }
@@ -113,15 +115,20 @@ impl Mirror {
     /// Must succeed before objects are deleted: the metadata in the bucket then has every commit
     /// that dropped a reference, and this server is still the owner.
     pub(crate) async fn prepare_deletion(&self) -> Result<()> {
+        self.require_base()?;
         if !planted(Fault::BucketDeletesEarly) {
             self.send_changes().await?;
         }
-        match self.progress.lock().without_base {
-            None => Ok(()),
-            Some(_) => {
-                let text = "the metadata is still being copied to the bucket";
-                Err(FsError::new(Code::Grace(Duration::from_secs(1)), text))
-            }
+        self.require_base()
+    }
+
+    /// Fails unless the bucket has a copy of the metadata that can be restored.
+    pub(crate) fn require_base(&self) -> Result<()> {
+        let (progress, text) = (self.progress.lock(), "the metadata is not in the bucket yet");
+        match (progress.without_base, progress.failures.get("base")) {
+            (None, _) => Ok(()),
+            (_, None) => Err(FsError::new(Code::Grace(Duration::from_secs(1)), text)),
+            (_, Some(cause)) => fail!(Unavailable, "{text}: {}", cause.message),
         }
     }
 }

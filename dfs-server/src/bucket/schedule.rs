@@ -1,5 +1,5 @@
-//! The background tasks of the mirror. An idle server sends one segment per hour, and lists the
-//! bucket once per day.
+//! The background tasks of the mirror. Once per hour, an idle server sends a segment and lists the
+//! metadata. Once per day, it lists the objects.
 
 use super::Mirror;
 use crate::storage::metadata::Batch;
@@ -29,7 +29,9 @@ impl Mirror {
         let bases = async {
             while self.claim().is_ok() {
                 self.until_done("base", || async { self.send_base(false).await.map(drop) }).await;
-                self.base_wanted.notified().await;
+                while timeout(timers().audit(), self.base_wanted.notified()).await.is_err() {
+                    self.until_done("check", || self.check_base()).await;
+                }
             }
         };
         let segments = async {
@@ -41,25 +43,30 @@ impl Mirror {
         tokio::join!(Box::pin(listings), Box::pin(bases), Box::pin(segments));
     }
 
-    /// Sends the last changes of a server that stops.
-    pub(crate) async fn finish(&self) {
-        if self.claim().is_err() || self.age().is_zero() {
-            return;
+    /// Sends the last changes of a server that stops. Fails with `Unavailable` if the bucket lacks
+    /// any.
+    pub(crate) async fn finish(&self) -> Result<()> {
+        if self.claim().is_err() {
+            return Ok(());
         }
         let send = async {
-            let has_base = self.progress.lock().without_base.is_none();
-            if has_base {
-                self.send_changes().await.map(drop)
-            } else {
-                self.send_base(false).await.map(drop)
+            self.check_base().await?;
+            if !self.is_filled()? {
+                self.objects.list(false).await?;
+            }
+            match self.require_base() {
+                Err(_) => self.send_base(false).await.map(drop),
+                Ok(()) if self.age().is_zero() => Ok(()),
+                Ok(()) => self.send_changes().await.map(drop),
             }
         };
-        let error = match timeout(FINISH_WAIT, Box::pin(send)).await {
-            Ok(Ok(())) => return,
+        let cause = match timeout(FINISH_WAIT, Box::pin(send)).await {
             Ok(Err(error)) => error.message,
             Err(timeout) => timeout.to_string(),
+            Ok(Ok(())) if self.objects.local_only().objects == 0 => return Ok(()),
+            Ok(Ok(())) => "the upload of existing data has not ended".into(),
         };
-        tracing::warn!(error, "the bucket lacks the last changes until a server starts again");
+        fail!(Unavailable, "keep the data directory, because the bucket may lack changes: {cause}")
     }
 
     /// Repeats a task until it succeeds, or this server has lost the bucket.
@@ -105,12 +112,16 @@ impl Mirror {
         self.send_changes().await.map(drop)
     }
 
+    /// Whether the data from before the bucket has been uploaded.
+    fn is_filled(&self) -> Result<bool> {
+        Ok(self.server.store.number(BUCKET_FILLED)?.is_some_and(|flag| flag != 0))
+    }
+
     /// Lists the bucket, and uploads what it lacks.
     async fn reconcile(&self) -> Result<()> {
         self.objects.list(true).await?;
         self.claim()?;
-        self.check_base().await?;
-        let is_filled = self.server.store.number(BUCKET_FILLED)?.is_some_and(|flag| flag != 0);
+        let is_filled = self.is_filled()?;
         let mut after = None;
         loop {
             let mut names = self.objects.next_local_only(after);

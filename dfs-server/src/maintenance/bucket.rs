@@ -73,6 +73,7 @@ pub fn run(source: &Source, action: &Action) -> Result<bool> {
             runtime.block_on(Volume::rotate_key(&bucket, old, &KeyFile::read(new)?))?;
             let (location, new) = (&source.location, new.display());
             println!("{location} now needs {new}: give it to every server, and restart them");
+            println!("keep the old key for other prefixes that use it, such as backups");
             Ok(true)
         }
     }
@@ -124,7 +125,7 @@ impl Reader {
     pub async fn open(volume: Volume, id: Option<GenerationId>) -> Result<Reader> {
         let (catalog, location) = (Catalog::read(&volume).await?, volume.bucket().location());
         let Some(id) = id.or(catalog.generations.last().copied()) else {
-            fail!(NotFound, "{location} has no complete copy of the metadata yet");
+            fail!(NotFound, "{location} has no complete copy of the metadata");
         };
         let generation = Generation::read(&volume, id).await.map_err(replaced)?;
         Ok(Reader { volume, catalog, generation })

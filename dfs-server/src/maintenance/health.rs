@@ -9,6 +9,7 @@ use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
 use dfs_core::FsError;
 use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
+use futures_util::future::try_join;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ pub async fn run(
     let probe = async {
         // The check `bucket` shows the outcome. A caller that polls causes no request.
         if let Some(mirror) = collector.mirror() {
-            let _ = Box::pin(mirror.confirm_owner()).await;
+            let _ = Box::pin(try_join(mirror.confirm_owner(), mirror.check_base())).await;
         }
     };
     let scan = async { tokio::join!(monitor.scan(server, cluster, SCAN_WAIT), probe).0 };
@@ -172,7 +173,9 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
         return Some(failed("bucket", error.message, "until then, clients can only read"));
     }
     let (age, local) = (mirror.age(), mirror.objects.local_only());
+    let has_base = mirror.require_base().is_ok();
     let mut found = match age.is_zero() {
+        _ if !has_base => "the metadata is being copied to the bucket".to_owned(),
         true => "the metadata in the bucket is current".to_owned(),
         false => format!("the metadata in the bucket is {} s old", age.as_secs().max(1)),
     };
@@ -185,7 +188,7 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
     Some(match mirror.failure() {
         Some(error) => failed("bucket", format!("{}; {found}", error.message), hint),
         None if age > BUCKET_AGE_MAX => failed("bucket", found, hint),
-        None if local.objects > 0 => {
+        None if local.objects > 0 || !has_base => {
             let hint = "keep the server's disk until the upload has ended".into();
             HealthCheck { warning: true, hint, ..passed("bucket", found) }
         }

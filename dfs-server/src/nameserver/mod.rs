@@ -256,7 +256,7 @@ impl NameServer {
             root_squash: self.state.settings.root_squash,
             recovering,
             total_bytes: space.total,
-            available_bytes: space.available.saturating_sub(self.state.settings.reserve_bytes),
+            available_bytes: self.state.usable(&space),
             inodes: self.store.inodes()?,
             file_system_id: self.history.identity().id.0,
             ..v1::StatusRep::default()

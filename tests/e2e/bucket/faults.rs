@@ -175,3 +175,29 @@ fn damaged_objects_are_never_served_and_are_repaired_from_the_cache() {
         assert_bucket_has_everything(&site, &server);
     });
 }
+
+#[test]
+fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        w.small_disk("disk", 48);
+        let server = site.server("disk/data").arg("--bucket-capacity=30M").start();
+        site.sh(&server, "dfs health");
+        site.sh(&server, "mkdir -p want/tree; seq 99999 >want/tree/f; dfs put -r want/tree /tree");
+        let lose_metadata = || {
+            until_copied(&server);
+            site.s3.keys("/packs/").iter().for_each(|key| site.s3.delete(key));
+        };
+        lose_metadata();
+        site.sh(&server, "dfs health");
+        until_copied(&server);
+        assert_bucket_has_everything(&site, &server);
+        lose_metadata();
+        assert!(server.stop().success());
+        site.sh(&server, &format!("dfs backup --verify {URL} --key-file key"));
+        server.start();
+        site.gateway.set(Mode::Refuse(503, "ServiceUnavailable"));
+        site.sh(&server, "dfs mkdir /unsent");
+        assert_eq!(server.stop().code(), Some(1));
+    });
+}

@@ -173,6 +173,12 @@ impl State {
         found.ok().flatten().map(|entry| entry.ino)
     }
 
+    /// The bytes of the `space` for file data that writes may use. A bucket has no reserve.
+    pub fn usable(&self, space: &crate::storage::disk::Space) -> u64 {
+        let reserve = self.objects.bucket().map_or(self.settings.reserve_bytes, |_| 0);
+        space.available.saturating_sub(reserve)
+    }
+
     /// Fires expired timers and writes the journal.
     pub fn tick(&self) {
         self.lock().tick(self.clock.now());

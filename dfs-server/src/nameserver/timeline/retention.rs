@@ -242,7 +242,7 @@ impl Timeline {
     /// The bytes by which the space for writes is below the headroom.
     fn headroom_deficit(&self) -> Result<u64> {
         let space = self.state.objects.space()?;
-        let usable = space.available.saturating_sub(self.state.settings.reserve_bytes);
+        let usable = self.state.usable(&space);
         Ok(retention::headroom(space.total).saturating_sub(usable))
     }
 
@@ -278,7 +278,7 @@ impl Timeline {
             self.prune().await?;
         }
         if is_any {
-            tracing::warn!(bytes, "history gave way because the disk is nearly full");
+            tracing::warn!(bytes, "history gave way because the storage is nearly full");
         }
         Ok(is_any || was_pruned)
     }

@@ -19,8 +19,9 @@ use std::path::Path;
 
 /// Page cache of a connection that makes a single pass.
 const CACHE_KIB: i64 = 8 * 1024;
-/// Disk space in bytes that a copy leaves free for ongoing changes.
+/// A copy leaves this many bytes free for ongoing changes, or this part of a small disk.
 const LEFT_FREE: u64 = 64 * 1024 * 1024;
+const LEFT_FREE_PART: u64 = 20;
 /// SQLite's own check stops after this many findings.
 const FINDINGS_MAX: i64 = 20;
 /// Deletes client state, because clients of a copy open new sessions.
@@ -72,11 +73,11 @@ pub(super) fn walk(conn: &Connection, each: &mut dyn FnMut(Result<Row>)) -> Resu
 /// See [`MetaStore::copy_to`](crate::metadata::MetaStore::copy_to).
 pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
     let len = std::fs::metadata(&store.path).map_err(|e| disk::failed("stat meta.db", &e))?.len();
-    let available = Space::of(to.parent().unwrap_or(Path::new(".")))?.available;
-    if available < len.saturating_add(LEFT_FREE) {
-        let text = format!(
-            "a copy of the metadata needs up to {len} bytes, but only {available} are free"
-        );
+    let Space { total, available, .. } = Space::of(to.parent().unwrap_or(Path::new(".")))?;
+    let needed = len.saturating_add(LEFT_FREE.min(total / LEFT_FREE_PART));
+    if available < needed {
+        let text =
+            format!("a copy of the metadata needs {needed} free bytes, but there are {available}");
         return Err(FsError::new(Code::NoSpace, text));
     }
     let from = connect(&store.path, CACHE_KIB)?;
