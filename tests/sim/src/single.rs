@@ -24,12 +24,8 @@ pub fn run(world: &Rc<World>, mut random: StdRng) -> Result<Vec<String>, String>
     let (work_dir, bucket) =
         (world.work_dir.join(SERVER), world.scenario.has_bucket.then(bucket::faulty));
     let disk = Arc::new(Disk { metadata: Arc::default(), work_dir, drift, bucket });
-    bucket::start_restorer(
-        &mut sim,
-        disk.bucket.clone(),
-        disk.metadata.clone(),
-        world.work_dir.clone(),
-    );
+    let (bucket, metadata) = (disk.bucket.clone(), disk.metadata.clone());
+    bucket::start_restorer(&mut sim, bucket, metadata, world.work_dir.clone());
     let (of_server, running) = (disk.clone(), world.running.clone());
     sim.host(SERVER, move || server::run(of_server.clone(), running.clone()));
     world.start_clients(&mut sim);
