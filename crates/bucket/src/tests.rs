@@ -99,6 +99,30 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
     assert_eq!(before.get("b").await.unwrap_err().code, Code::BadChecksum);
 }
 
+#[tokio::test]
+async fn older_descriptor_never_wins_and_a_lost_one_is_not_replaced_by_a_new_volume() {
+    let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
+    let bucket = bucket(&memory);
+    create(&bucket, Some(&old)).await.put("a", "first".into()).await.unwrap();
+    let earlier = memory.values.lock().clone();
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    let copy = Volume::open_existing(&bucket, Some(&new)).await.unwrap().descriptor();
+    let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
+    memory.values.lock().extend(earlier.clone());
+    assert!(open(&old).await.is_err());
+    let volume = open(&new).await.unwrap().unwrap();
+    assert!(*memory.values.lock() == earlier, "only an owner writes");
+    assert_eq!(volume.repair_descriptors().await, Ok(true));
+    assert_eq!(volume.repair_descriptors().await, Ok(false));
+    assert!(Volume::open(&bucket, Some(&new)).await.is_ok());
+    memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
+    let second = Volume::create(&bucket, None, Contents::Backup, FileSystemId(8)).await;
+    assert!(second.err().unwrap().message.contains("has lost"));
+    assert_eq!(open(&new).await.unwrap().unwrap().get("a").await.unwrap(), "first");
+    memory.values.lock().clear();
+    assert!(open(&new).await.unwrap().is_none());
+}
+
 #[tokio::test(start_paused = true)]
 async fn requests_are_repeated_and_the_timeout_grows_on_a_slow_link() {
     let (count, slow) = (AtomicUsize::new(0), Fate::Answered(Duration::from_secs(50)));

@@ -18,6 +18,8 @@ use tokio::runtime::Handle;
 
 /// The descriptor is stored twice, because nothing can be decrypted without it.
 const DESCRIPTORS: [&str; 2] = ["dfs-volume", "dfs-volume.copy"];
+const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its key `dfs-volume`: restore that, \
+    start the server that owns it, or use a new prefix";
 const OBJECTS: &str = "objects/";
 /// How long a command repeats a request.
 const COMMAND_RETRY_TIME: Duration = Duration::from_secs(120);
@@ -42,6 +44,9 @@ struct Descriptor {
     /// The data keys as a stored value under the key file; empty without encryption.
     #[prost(bytes = "bytes", tag = "4")]
     keys: Bytes,
+    /// The number of rotations. An older descriptor lacks keys, and must never replace a newer one.
+    #[prost(uint32, tag = "5")]
+    rotations: u32,
 }
 
 impl Descriptor {
@@ -67,20 +72,25 @@ impl Descriptor {
         }
     }
 
-    /// The first intact descriptor. Fails if there are only corrupt ones.
+    /// The newest intact descriptor. Fails if there are only corrupt ones.
     async fn read(bucket: &Bucket) -> Result<Option<Descriptor>> {
-        let mut corrupt = None;
-        for key in DESCRIPTORS {
+        let found = Descriptor::read_both(bucket).await?;
+        match found.iter().flatten().flatten().max_by_key(|it| it.rotations) {
+            Some(newest) => Ok(Some(newest.clone())),
+            None => found.into_iter().flatten().next().transpose(),
+        }
+    }
+
+    async fn read_both(bucket: &Bucket) -> Result<[Option<Result<Descriptor>>; 2]> {
+        let read = |key: &'static str| async move {
             let value = match bucket.get(key, None).await {
-                Err(error) if error.code == Code::NotFound => continue,
+                Err(error) if error.code == Code::NotFound => return Ok(None),
                 value => stored::open(&Keys::default(), key, value?),
             };
-            match value.and_then(|bytes| Descriptor::decode(bytes).map_err(|_| "is malformed")) {
-                Ok(descriptor) => return Ok(Some(descriptor)),
-                Err(why) => corrupt = Some(corrupt_value(bucket, key, why)),
-            }
-        }
-        corrupt.map_or(Ok(None), Err)
+            let found = value.and_then(|it| Descriptor::decode(it).map_err(|_| "is malformed"));
+            Result::<_>::Ok(Some(found.map_err(|why| corrupt_value(bucket, key, why))))
+        };
+        Ok([read(DESCRIPTORS[0]).await?, read(DESCRIPTORS[1]).await?])
     }
 
     async fn write(&self, bucket: &Bucket) -> Result<()> {
@@ -105,14 +115,47 @@ impl Volume {
     /// Opens the volume of a bucket; `None` if it has none. Fails with `Invalid` for a wrong key.
     pub async fn open(bucket: &Bucket, key_file: Option<&KeyFile>) -> Result<Option<Volume>> {
         let Some(descriptor) = Descriptor::read(bucket).await? else { return Ok(None) };
+        Volume::new(bucket, descriptor, key_file).map(Some)
+    }
+
+    fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
         let keys = descriptor.keys(key_file).map_err(|why| invalid(bucket, &why))?.into();
-        Ok(Some(Volume { bucket: bucket.clone(), descriptor, keys, threads: Threads::Many }))
+        Ok(Volume { bucket: bucket.clone(), descriptor, keys, threads: Threads::Many })
+    }
+
+    /// A copy of the descriptor, for [`open_with`](Volume::open_with). Its keys are encrypted.
+    pub fn descriptor(&self) -> Vec<u8> {
+        self.descriptor.encode_to_vec()
+    }
+
+    /// Like [`open`](Volume::open), but uses a `copy` of the descriptor if the bucket has an older
+    /// one or has lost it. A bucket without any key of that volume counts only if it `may_be_empty`.
+    pub async fn open_with(
+        bucket: &Bucket,
+        key_file: Option<&KeyFile>,
+        copy: &[u8],
+        may_be_empty: bool,
+    ) -> Result<Option<Volume>> {
+        let Some(copy) = Descriptor::decode(copy).ok().filter(|copy| copy.id != 0) else {
+            return Volume::open(bucket, key_file).await;
+        };
+        let descriptor = match Descriptor::read(bucket).await {
+            Ok(Some(found)) if found.id != copy.id || found.rotations >= copy.rotations => found,
+            Ok(Some(_)) => copy,
+            Err(error) if error.code != Code::BadChecksum => return Err(error),
+            _ if may_be_empty || has_volume(bucket, &format!("{:016x}", copy.id)).await? => copy,
+            lost => return lost.map(|_| None),
+        };
+        Volume::new(bucket, descriptor, key_file).map(Some)
     }
 
     /// Opens a volume that must exist, for a command.
     pub async fn open_existing(bucket: &Bucket, key_file: Option<&KeyFile>) -> Result<Volume> {
-        let missing = || invalid(bucket, "holds neither a file system nor a backup");
-        Ok(Volume::open(bucket, key_file).await?.ok_or_else(missing)?.for_command())
+        match Volume::open(bucket, key_file).await? {
+            Some(volume) => Ok(volume.for_command()),
+            None if has_volume(bucket, "").await? => Err(invalid(bucket, LOST_DESCRIPTOR)),
+            None => Err(invalid(bucket, "holds neither a file system nor a backup")),
+        }
     }
 
     /// Creates a volume in a bucket that has none.
@@ -123,11 +166,14 @@ impl Volume {
         FileSystemId(file_system): FileSystemId,
     ) -> Result<Volume> {
         let (id, is_backup) = (u64::from_le_bytes(random()?).max(1), contents == Contents::Backup);
-        let mut descriptor = Descriptor { id, file_system, is_backup, keys: Bytes::new() };
+        let mut descriptor = Descriptor { id, file_system, is_backup, ..Descriptor::default() };
         if let Some(key_file) = key_file {
             descriptor = descriptor.with_keys(&Keys::default().extended()?, key_file)?;
         }
         if Descriptor::read(bucket).await?.is_none() {
+            if has_volume(bucket, "").await? {
+                return Err(invalid(bucket, LOST_DESCRIPTOR));
+            }
             descriptor.write(bucket).await?;
         }
         let volume = Volume::open(bucket, key_file).await?.filter(|volume| volume.id() == id);
@@ -146,20 +192,23 @@ impl Volume {
             Err(_) => Volume::open_existing(bucket, Some(old)).await?,
         };
         let keys = Keys::clone(&volume.keys).extended()?;
-        volume.descriptor.with_keys(&keys, new)?.write(bucket).await
+        let rotations = volume.descriptor.rotations + 1;
+        Descriptor { rotations, ..volume.descriptor }.with_keys(&keys, new)?.write(bucket).await
     }
 
-    /// Rewrites both descriptors: from an intact one, which may be of a later rotation, or else
-    /// from memory. Fails with `Invalid` if the prefix now holds another volume.
-    pub async fn repair_descriptors(&self) -> Result<()> {
-        let found = match Descriptor::read(&self.bucket).await {
-            Err(error) if error.code == Code::BadChecksum => None,
-            found => found?,
-        };
-        match found.as_ref().unwrap_or(&self.descriptor) {
-            descriptor if descriptor.id == self.id() => descriptor.write(&self.bucket).await,
-            _ => Err(invalid(&self.bucket, "now holds another volume")),
+    /// Makes both descriptors the newest one, from the bucket or from memory, and returns whether
+    /// they were not. Fails with `Invalid` if the prefix now holds another volume.
+    pub async fn repair_descriptors(&self) -> Result<bool> {
+        let found = Descriptor::read_both(&self.bucket).await?.map(|it| it?.ok());
+        if found.iter().flatten().any(|descriptor| descriptor.id != self.id()) {
+            return Err(invalid(&self.bucket, "now holds another volume"));
         }
+        let newer = found.iter().flatten().filter(|it| it.rotations >= self.descriptor.rotations);
+        let newest = newer.max_by_key(|it| it.rotations).unwrap_or(&self.descriptor);
+        if found.iter().all(|descriptor| descriptor.as_ref() == Some(newest)) {
+            return Ok(false);
+        }
+        newest.write(&self.bucket).await.map(|()| true)
     }
 
     /// Makes requests outlast an outage, because no client repeats them.
@@ -265,6 +314,17 @@ impl Volume {
 /// The key of an object in a volume.
 pub fn object_key(object: ObjectName) -> String {
     format!("{OBJECTS}{}", name::text(object))
+}
+
+/// Whether the bucket has a key of a volume whose ID starts with `id`.
+async fn has_volume(bucket: &Bucket, id: &str) -> Result<bool> {
+    let is_of_volume = |(rest, _): &(String, u64)| {
+        let digits = rest.split_once('/').map(|(digits, _)| digits);
+        digits.is_some_and(|it| {
+            id.len() + it.len() == 16 && it.bytes().all(|b| b.is_ascii_hexdigit())
+        })
+    };
+    Ok(bucket.list(&format!("dfs-{id}"), None).await?.keys.iter().any(is_of_volume))
 }
 
 fn invalid(bucket: &Bucket, why: &str) -> FsError {

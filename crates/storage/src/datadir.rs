@@ -53,6 +53,8 @@ const DELEGATIONS: &str = "delegations";
 pub const OBJECTS: &str = "objects";
 /// The inventory of the bucket.
 pub const BUCKET_INVENTORY: &str = "bucket.db";
+/// A copy of the descriptor of the bucket, without which nothing in it can be read.
+pub const BUCKET_VOLUME: &str = "bucket-volume";
 /// The file that identifies the directory of a file store in a cluster.
 pub const STORE_ID: &str = "store-id";
 const IMPORT: &str = "import";

@@ -113,7 +113,7 @@ pub fn run(options: &Options) -> Result<()> {
     server.finish();
     drop(data);
     tracing::info!("stopped");
-    Ok(copied?)
+    copied.map_err(|error| anyhow::anyhow!(error.message))
 }
 
 async fn unless_stopped<T>(step: impl Future<Output = T>, signals: &mut Signals) -> Option<T> {

@@ -97,8 +97,12 @@ impl Mirror {
         catalog.prune(&self.volume, owner, std::slice::from_ref(kept)).await
     }
 
-    /// Sends a new base if the bucket has lost a part of the last one or of its log.
+    /// Sends the descriptor again if the bucket has lost it, and a new base if the bucket has lost a
+    /// part of the last one or of its log.
     pub(crate) async fn check_base(&self) -> Result<()> {
+        if self.claim().is_ok() && self.volume.repair_descriptors().await? {
+            tracing::error!("`dfs-volume` was missing or outdated, and was written again");
+        }
         // A base that is being sent is checked at its end.
         let Ok(base) = self.base.try_lock() else { return Ok(()) };
         let last = base.last.clone().filter(|_| self.require_base().is_ok());

@@ -42,7 +42,7 @@ pub(crate) fn check(
         }
         (volume, _) if bound.is_some() && bound != volume.map(Volume::id) => {
             "does not hold the file data of this file system: check the name, the prefix and \
-             AWS_ENDPOINT_URL"
+             AWS_ENDPOINT_URL, or pass `--adopt 0` if it was emptied"
                 .into()
         }
         _ => return Ok(()),
@@ -127,6 +127,7 @@ pub async fn attach(
     let position = server.history.identity().position;
     let claim = Claim { owner: catalog.next_owner(position.start), seq: position.seq };
     claim.write(&volume).await?;
+    volume.repair_descriptors().await?;
     objects.attach(volume, false);
     server.activity.changes.start();
     Mirror::new(server.clone(), objects, Some(claim)).map(Arc::new)

@@ -46,10 +46,11 @@ impl Mirror {
     /// Sends the last changes of a server that stops. Fails with `Unavailable` if the bucket lacks
     /// any.
     pub(crate) async fn finish(&self) -> Result<()> {
-        if self.claim().is_err() {
+        if self.claim.is_none() {
             return Ok(());
         }
         let send = async {
+            self.claim()?;
             self.check_base().await?;
             if !self.is_filled()? {
                 self.objects.list(false).await?;

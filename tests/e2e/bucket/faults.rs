@@ -5,9 +5,8 @@ use super::gateway::Mode;
 use super::site::{LIMIT, STEP, Site, URL, metric, until_copied};
 use dfs_tests::process::Process;
 use dfs_tests::server::Server;
-use dfs_tests::{sizes, tree, wait, world};
+use dfs_tests::{shell, sizes, tree, wait, world};
 use std::fs;
-use std::io::Write;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
@@ -83,11 +82,10 @@ fn outage(outage: Outage, time: Duration) {
         }
         let bytes = tree::random_bytes(&mut w.random(2), 9 << 20);
         fs::write(w.dir().join("want/tree/during"), &bytes).unwrap();
-        let (path, large) = (a.at("tree/during"), b.at("tree/large"));
-        let writer = wait::start("a write", move || {
-            let mut file = fs::File::create(path)?;
-            file.write_all(&bytes).and_then(|()| file.sync_all())
-        });
+        let (dir, large) = (w.dir().to_owned(), b.at("tree/large"));
+        // Not in this process, whose children would wait for the bucket to close the file.
+        let write = format!("dd if=want/tree/during of={:?} bs=1M conv=fsync", a.at("tree/during"));
+        let writer = wait::start("a write", move || shell::script(LIMIT, &dir, &write));
         let reader = wait::start("a read", move || fs::read(large));
         if !matches!(outage, Outage::DownAtStart) {
             writer.must_wait(time);
@@ -98,7 +96,7 @@ fn outage(outage: Outage, time: Duration) {
             Outage::Frozen => bucket.resume(),
             _ => site.gateway.set(Mode::Forward),
         }
-        writer.within(STEP).unwrap();
+        writer.within(STEP);
         assert!(reader.within(STEP).unwrap() == fs::read(w.dir().join("want/tree/large")).unwrap());
         until_copied(&server);
         assert_bucket_has_everything(&site, &server);
@@ -184,9 +182,11 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         let server = site.server("disk/data").arg("--bucket-capacity=30M").start();
         site.sh(&server, "dfs health");
         site.sh(&server, "mkdir -p want/tree; seq 99999 >want/tree/f; dfs put -r want/tree /tree");
+        let delete = |text| site.s3.keys(text).iter().for_each(|key| site.s3.delete(key));
         let lose_metadata = || {
             until_copied(&server);
-            site.s3.keys("/packs/").iter().for_each(|key| site.s3.delete(key));
+            delete("/packs/");
+            delete("/dfs-volume");
         };
         lose_metadata();
         site.sh(&server, "dfs health");
@@ -195,7 +195,16 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         lose_metadata();
         assert!(server.stop().success());
         site.sh(&server, &format!("dfs backup --verify {URL} --key-file key"));
+        delete("/dfs-volume");
+        site.fails(&server, &format!("dfs backup --verify {URL} --key-file key"), "has lost");
         server.start();
+        assert_bucket_has_everything(&site, &server);
+        assert!(server.stop().success());
+        delete("fs/");
+        let server = site.server("disk/data").arg("--adopt=0").start();
+        wait::until_true(STEP, "the object returns", || !site.s3.keys("/objects/").is_empty());
+        until_copied(&server);
+        assert_bucket_has_everything(&site, &server);
         site.gateway.set(Mode::Refuse(503, "ServiceUnavailable"));
         site.sh(&server, "dfs mkdir /unsent");
         assert_eq!(server.stop().code(), Some(1));

@@ -236,9 +236,7 @@ impl<'a> Update<'a> {
             }
             update.preserve();
         }
-        if options.repair {
-            volume.repair_descriptors().await.map_err(failure)?;
-        }
+        volume.repair_descriptors().await.map_err(failure)?;
         let listed = volume.list_objects(|page| {
             update.existing.extend(page.into_iter().map(|(object, _)| object));
             ready(Ok(()))

@@ -25,6 +25,8 @@ pub(super) struct Connection {
     options: BucketOptions,
     bucket: Bucket,
     volume: Option<Volume>,
+    /// The data directory's copy of the descriptor; empty if it has none.
+    descriptor: Vec<u8>,
 }
 
 impl Connection {
@@ -33,7 +35,9 @@ impl Connection {
     pub(super) async fn open(options: &Options) -> Result<Option<Connection>> {
         let Some(settings) = &options.bucket else { return Ok(None) };
         let bucket = Bucket::connect(&settings.location)?;
-        let mut this = Connection { options: settings.clone(), bucket, volume: None };
+        let descriptor =
+            std::fs::read(options.data.join(datadir::BUCKET_VOLUME)).unwrap_or_default();
+        let mut this = Connection { options: settings.clone(), bucket, volume: None, descriptor };
         this.volume = match datadir::uses_bucket(&options.data) {
             true => patiently(|| this.read()).await?,
             false => this.read().await?,
@@ -52,7 +56,8 @@ impl Connection {
     }
 
     async fn read(&self) -> Result<Option<Volume>> {
-        Volume::open(&self.bucket, self.key_file()?.as_ref()).await
+        let (key_file, may_be_empty) = (self.key_file()?, self.options.adopt == Some(0));
+        Volume::open_with(&self.bucket, key_file.as_ref(), &self.descriptor, may_be_empty).await
     }
 
     /// Reads the volume again, which another name server may have created or rotated.
@@ -94,6 +99,9 @@ impl Connection {
         };
         let volume = patiently(|| self.open_or_create(server)).await?;
         data.set_uses_bucket()?;
+        if self.descriptor != volume.descriptor() {
+            datadir::replace(data.path(), datadir::BUCKET_VOLUME, &volume.descriptor())?;
+        }
         let adopt = self.options.adopt;
         patiently(|| binding::attach(server, volume.clone(), home, adopt)).await
     }
@@ -107,7 +115,7 @@ impl Connection {
         binding::check(&*server.store, Some(&self.bucket), found.as_ref())?;
         let (id, key_file) = (server.history.identity().id, self.key_file()?);
         match found {
-            Some(volume) => volume.repair_descriptors().await.map(|()| volume),
+            Some(volume) => Ok(volume),
             None => Volume::create(&self.bucket, key_file.as_ref(), Contents::FileSystem, id).await,
         }
     }
