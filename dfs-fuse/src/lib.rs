@@ -15,6 +15,7 @@ pub mod attr;
 mod cache;
 mod command;
 pub mod driver;
+mod events;
 pub mod exit;
 pub mod fstab;
 mod lifecycle;

@@ -10,6 +10,7 @@ pub mod blocks;
 pub mod bulk;
 pub mod call;
 pub mod convert;
+pub mod event;
 pub mod fail;
 pub mod health;
 pub mod json;

@@ -10,6 +10,7 @@ mod copies;
 mod daemons;
 mod data;
 mod edges;
+mod events;
 mod exercise;
 mod garbage;
 mod growth;

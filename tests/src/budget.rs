@@ -15,6 +15,7 @@ const BACKGROUND: &[&str] = &[
     "release",
     "reserve",
     "delegate",
+    "getevents",
     "store_register",
     "store_beat",
 ];

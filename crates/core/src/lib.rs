@@ -21,6 +21,7 @@ pub mod dir_mode;
 pub mod early_upload;
 pub mod errno;
 pub mod error;
+pub mod event;
 pub mod extent;
 pub mod file_lock;
 pub mod fsck;

@@ -3,6 +3,7 @@
 use super::Driver;
 use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
+use crate::events::Events;
 use crate::requests::busy_poll::RequestGuard;
 use crate::requests::waitlist::WaitingRequest;
 use dfs_client::direct_send;
@@ -16,6 +17,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+
+/// The only requests of the replay thread that reach the client. It has no handle to write to, but
+/// the kernel may write back the pages of other programs in its name.
+const REPLAY_ALLOWED: [&str; 4] = ["lookup", "getattr", "getxattr", "write"];
 
 /// The context of one FUSE request.
 pub struct Call<'a> {
@@ -49,6 +54,20 @@ impl<'a> Call<'a> {
         (self.request.uid().unwrap_or(NOBODY), self.request.gid().unwrap_or(NOBODY))
     }
 
+    /// The events of the mount, if this request is from the thread that raises them.
+    pub(super) fn replay(&self) -> Option<&'a Events> {
+        self.driver.events.as_deref().filter(|events| events.script.is_caller(self.tid))
+    }
+
+    /// Refuses a request of that thread that could change something, and returns any other reply.
+    fn admit<R: Fail>(&self, reply: R) -> Option<R> {
+        if self.replay().is_none() || REPLAY_ALLOWED.contains(&self.op) {
+            return Some(reply);
+        }
+        reply.fail(Errno::EPERM);
+        None
+    }
+
     /// Marks a request that no thread waits for, so that no signal interrupts it. The thread that
     /// it names may have exited.
     pub fn without_caller(self) -> Self {
@@ -63,6 +82,7 @@ impl<'a> Call<'a> {
         work: impl FnOnce() -> Option<dfs_core::Result<T>>,
         send_reply: impl FnOnce(R, T),
     ) -> Option<R> {
+        let reply = self.admit(reply)?;
         match catch_unwind(AssertUnwindSafe(|| self.start.enter(work))) {
             Ok(None) => return Some(reply),
             Ok(Some(Ok(value))) => send_reply(reply, value),
@@ -81,6 +101,7 @@ impl<'a> Call<'a> {
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
     ) {
+        let Some(reply) = self.admit(reply) else { return };
         self.prepared(reply, work, send_reply).begin();
     }
 
@@ -92,6 +113,7 @@ impl<'a> Call<'a> {
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
     ) {
+        let Some(reply) = self.admit(reply) else { return };
         self.prepared(reply, work, send_reply).run();
     }
 

@@ -67,7 +67,7 @@ pub fn readdirplus(call: Call<'_>, fh: u64, after: u64, reply: ReplyDirectoryPlu
         async move { full_page(&vfs, &creds.without_path_check().await?, dir, fh, after).await };
     call.serve(reply, work, move |mut reply, page: Vec<Listed>| {
         for item in &page {
-            if push(&entry_builder, &mut reply, item) {
+            if push(&entry_builder, &mut reply, dir, item) {
                 break;
             }
         }
@@ -121,13 +121,22 @@ async fn unnamed(vfs: &Vfs, ino: Ino) -> Result<Option<Entry>> {
 
 /// Adds an entry. Returns true if the buffer is full. For `.` and `..` the kernel uses only the
 /// inode number.
-fn push(entry_builder: &EntryBuilder, reply: &mut ReplyDirectoryPlus, item: &Listed) -> bool {
+fn push(
+    entry_builder: &EntryBuilder,
+    reply: &mut ReplyDirectoryPlus,
+    dir: Ino,
+    item: &Listed,
+) -> bool {
     let name = OsStr::from_bytes(&item.name);
     let (attr, ttl) = match &item.entry {
         Some(entry) => (entry_builder.attr(entry), entry.ttl),
         None => (entry_builder.numbers.bare_attr(item.ino, item.kind), Duration::ZERO),
     };
-    reply.add(attr.ino, item.cookie, name, &ttl, &attr, NO_REUSE)
+    let is_full = reply.add(attr.ino, item.cookie, name, &ttl, &attr, NO_REUSE);
+    if let Some(entry) = item.entry.as_ref().filter(|_| !is_full) {
+        entry_builder.record_name(entry_builder.link(dir, &item.name).as_ref(), entry);
+    }
+    is_full
 }
 
 fn is_dot(item: &Listed) -> bool {

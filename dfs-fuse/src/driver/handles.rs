@@ -1,8 +1,8 @@
 //! Opening, flushing and closing files.
 
 use super::call::Call;
-use super::flags;
 use super::passthrough::{self, OpenReply};
+use super::{flags, replayed};
 use dfs_client::vfs::{Opened, Vfs};
 use dfs_core::access::Privilege;
 use dfs_core::{Code, Ino};
@@ -26,6 +26,9 @@ impl OpenReply for ReplyOpen {
 }
 
 pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
+    if call.replay().is_some() {
+        return replayed::open(reply);
+    }
     let (vfs, ino, flags) = (call.vfs(), call.ino, flags::open(bits));
     let (answering, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
     let (locks, times) = (call.driver.lock_owners.clone(), call.driver.relative_times.clone());
@@ -55,6 +58,9 @@ pub fn flush(call: Call<'_>, fh: u64, owner: u64, reply: ReplyEmpty) {
 
 /// The last descriptor and mapping are gone, and with them the locks of the open file.
 pub fn release(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
+    if fh == replayed::HANDLE {
+        return reply.ok();
+    }
     let (vfs, ino) = (call.vfs(), call.ino);
     let owners = call.driver.lock_owners.released(ino, fh);
     call.driver.backings.released(fh);

@@ -1,6 +1,7 @@
 //! Operations on the inode `call.ino`.
 
 use super::call::{Call, Fail};
+use super::replayed;
 use dfs_client::vfs::Entry;
 use dfs_core::access::{self, Privilege};
 use dfs_core::attr::SetAttr;
@@ -30,6 +31,9 @@ impl AttrReply for ReplyStatx {
 }
 
 pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
+    if let Some(attr) = call.replay().and_then(|_| replayed::stand_in(&call, call.ino)) {
+        return reply.send(Duration::ZERO, attr);
+    }
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
     let send_reply =
         move |reply: R, entry: Entry| reply.send(entry.ttl, numbers.file_attr(&entry.attr));
@@ -46,6 +50,9 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
 }
 
 pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAttr) {
+    if call.replay().is_some() {
+        return replayed::setattr(call, reply);
+    }
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
     let creds = match set.uid.is_some() || set.gid.is_some() {
         // This clears the set-id bits, which only the owner may do.

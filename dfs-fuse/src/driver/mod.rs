@@ -21,17 +21,22 @@ mod names;
 mod open_retries;
 mod passthrough;
 mod relative_times;
+mod replayed;
 mod system_calls;
 mod xattr;
 
 use crate::attr::IdMap;
+use crate::events::Events;
 use crate::notifier::RecentInodes;
 use crate::requests::busy_poll::BusyPoll;
 use crate::requests::callers;
 use crate::requests::waitlist::{WaitList, WaitingRequest};
 use call::Call;
 use dfs_client::vfs::{Entry, Vfs};
+use dfs_core::Ino;
 use dfs_core::access::OwnerMap;
+use dfs_core::attr::Kind;
+use dfs_core::event::Link;
 use fuser::{FileAttr, INodeNo, Request};
 use std::path::Path;
 use std::sync::Arc;
@@ -54,6 +59,7 @@ pub struct Driver {
     backings: Arc<passthrough::Backings>,
     waits: Arc<WaitList>,
     busy_poll: Arc<BusyPoll>,
+    events: Option<Arc<Events>>,
 }
 
 /// The driver state that the control socket reports.
@@ -79,6 +85,9 @@ impl Diagnostics {
 pub struct EntryBuilder {
     numbers: IdMap,
     recent_inodes: Arc<RecentInodes>,
+    events: Option<Arc<Events>>,
+    /// The name of the entries, if `events` needs it.
+    link: Option<Link>,
 }
 
 impl EntryBuilder {
@@ -90,7 +99,23 @@ impl EntryBuilder {
     /// Converts an entry's attributes and records that the kernel is about to receive the inode.
     fn attr(&self, entry: &Entry) -> FileAttr {
         self.recent_inodes.record_sent(entry.attr.ino);
+        self.record_name(self.link.as_ref(), entry);
         self.numbers.file_attr(&entry.attr)
+    }
+
+    fn link(&self, dir: Ino, name: &[u8]) -> Option<Link> {
+        self.events.as_ref().and_then(|_| replayed::link(dir, name))
+    }
+
+    /// The builder for the entry with this name.
+    fn at(self, dir: Ino, name: &[u8]) -> EntryBuilder {
+        EntryBuilder { link: self.link(dir, name), ..self }
+    }
+
+    fn record_name(&self, link: Option<&Link>, entry: &Entry) {
+        if let (Some(events), Some(link)) = (&self.events, link) {
+            events.known.add(link, entry.attr.ino, entry.attr.kind == Kind::Directory);
+        }
     }
 }
 
@@ -125,7 +150,13 @@ impl Driver {
             backings,
             waits,
             busy_poll,
+            events: None,
         })
+    }
+
+    /// Answers the requests that raise these events.
+    pub(crate) fn with_events(self, events: Option<Arc<Events>>) -> Driver {
+        Driver { events, ..self }
     }
 
     /// The busy poller, to which the caller attaches the session's descriptor.
@@ -140,7 +171,8 @@ impl Driver {
 
     /// The builder for replies that introduce inodes.
     pub fn entry_builder(&self) -> EntryBuilder {
-        EntryBuilder { numbers: self.numbers.clone(), recent_inodes: self.recent_inodes.clone() }
+        let (numbers, recent_inodes) = (self.numbers.clone(), self.recent_inodes.clone());
+        EntryBuilder { numbers, recent_inodes, events: self.events.clone(), link: None }
     }
 
     fn call<'a>(&'a self, op: &'static str, request: &'a Request, ino: INodeNo) -> Call<'a> {

@@ -2,9 +2,10 @@
 
 use super::EntryBuilder;
 use super::call::{Call, Fail};
-use super::flags;
 use super::passthrough::{self, OpenReply};
+use super::{flags, replayed};
 use crate::attr::{self, NO_ATTR, NO_REUSE};
+use crate::events::Answer;
 use dfs_client::vfs::{Entry, Found, Opened};
 use dfs_core::access::Privilege;
 use dfs_core::attr::NewMode;
@@ -21,10 +22,13 @@ use std::time::Duration;
 
 /// Attempts of a create while other clients keep adding and removing a symbolic link of that name.
 const CREATE_TRIES: usize = 64;
+/// Counts the kernel's reference to a file without a name, which may get one later.
+const UNNAMED: &[u8] = b".dfs-unnamed";
 
 pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
-    let (vfs, creds, dir, entry_builder) =
-        (call.vfs(), call.creds(), call.ino, call.driver.entry_builder());
+    let Some(reply) = replayed::lookup(&call, name.as_bytes(), reply) else { return };
+    let (vfs, creds, dir) = (call.vfs(), call.creds(), call.ino);
+    let entry_builder = call.driver.entry_builder().at(dir, name.as_bytes());
     let send_reply = move |reply: ReplyEntry, found| match found {
         Found::Entry(entry) => reply_with_entry(&entry_builder, reply, &entry),
         Found::Absent { ttl } if ttl.is_zero() => reply.error(Errno::ENOENT),
@@ -51,6 +55,7 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
 }
 
 pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, reply: ReplyEntry) {
+    let Some(reply) = replayed::create(&call, Answer::File, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
     let work = async move {
@@ -61,6 +66,7 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
 }
 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
+    let Some(reply) = replayed::create(&call, Answer::Directory, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
     let work = async move { vfs.mkdir(&creds.for_inodes(&[dir]).await?, dir, &name, mode).await };
@@ -88,6 +94,7 @@ pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
 }
 
 pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
+    let Some(reply) = replayed::change_name(&call, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
@@ -100,6 +107,7 @@ pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
 }
 
 pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
+    let Some(reply) = replayed::change_name(&call, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
@@ -118,8 +126,9 @@ pub fn rename(
     bits: fuser::RenameFlags,
     reply: ReplyEmpty,
 ) {
+    let Some(reply) = replayed::change_name(&call, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let to_name = to_name.as_bytes().to_vec();
+    let (to_name, events) = (to_name.as_bytes().to_vec(), call.driver.events.clone());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let work = async move {
         let (creds, flags) = (creds.for_inodes(&[dir, to_dir]).await?, flags::rename(bits)?);
@@ -127,6 +136,12 @@ pub fn rename(
         created.check(tid, &creds, to_dir, &to_name).await?;
         let moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
         vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
+        if let Some(events) = events
+            && let Some((from, to)) =
+                replayed::link(dir, &name).zip(replayed::link(to_dir, &to_name))
+        {
+            events.known.rename(&from, &to, flags.exchange);
+        }
         // Only the rename of a cached name returns early.
         if let Some(Ok(Found::Entry(entry))) = moved {
             created.add(tid, (to_dir, to_name), entry.attr.ino);
@@ -139,7 +154,7 @@ pub fn rename(
 
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
-    let (flags, send_reply) = (flags::open(bits), reply_to_create(&call));
+    let (flags, send_reply) = (flags::open(bits), reply_to_create(&call, name));
     let record = creation_recorder(&call, name);
     let send_reply = move |reply, created: (Entry, Opened)| {
         record(&created.0);
@@ -169,7 +184,7 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
 /// open(2) with `O_TMPFILE`.
 pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, flags, send_reply) =
-        (call.vfs(), call.ino, flags::open(bits), reply_to_create(&call));
+        (call.vfs(), call.ino, flags::open(bits), reply_to_create(&call, UNNAMED));
     let creds = call.exact_creds(&[Privilege::SetId]);
     let work =
         async move { vfs.create_unnamed(&creds.for_inodes(&[dir]).await?, dir, mode, flags).await };
@@ -183,16 +198,20 @@ fn creation_recorder(call: &Call<'_>, name: &[u8]) -> impl FnOnce(&Entry) + Clon
 }
 
 fn reply_to_exclusive(call: &Call<'_>, name: &[u8]) -> impl FnOnce(ReplyEntry, Entry) + use<> {
-    let (record, entry_builder) = (creation_recorder(call, name), call.driver.entry_builder());
+    let record = creation_recorder(call, name);
+    let entry_builder = call.driver.entry_builder().at(call.ino, name);
     move |reply, entry| {
         record(&entry);
         reply_with_entry(&entry_builder, reply, &entry);
     }
 }
 
-fn reply_to_create(call: &Call<'_>) -> impl FnOnce(ReplyCreate, (Entry, Opened)) + Clone + use<> {
+fn reply_to_create(
+    call: &Call<'_>,
+    name: &[u8],
+) -> impl FnOnce(ReplyCreate, (Entry, Opened)) + Clone + use<> {
     let (vfs, backings, op) = (call.vfs(), call.driver.backings.clone(), call.op);
-    let entry_builder = call.driver.entry_builder();
+    let entry_builder = call.driver.entry_builder().at(call.ino, name);
     move |reply, (entry, opened)| {
         let ino = entry.attr.ino;
         let reply = CreateReply { reply, ttl: entry.ttl, attr: entry_builder.attr(&entry) };

@@ -8,6 +8,7 @@ use crate::cache::location::{self, CacheLocation};
 use crate::cache::registry::{CacheLock, TAKE_OVER};
 use crate::command::cli::MountArgs;
 use crate::driver::{Diagnostics, Driver};
+use crate::events::Events;
 use crate::exit::{Failure, Result};
 use crate::lifecycle::control::{ControlServer, ListenerGuard};
 use crate::lifecycle::daemonize::{self, Reporter, Side};
@@ -35,6 +36,11 @@ const START_MAX: Duration = Duration::from_secs(60);
 
 /// Mounts. Without `-f` returns when the mount can be used, else when it has ended.
 pub fn mount(args: MountArgs) -> Result<()> {
+    if args.options.events && args.options.read_only {
+        return Err(Failure::usage(
+            "option 'events' needs a writable mount; a read-only bind mount of it gets them too",
+        ));
+    }
     let mountpoint = mounting::prepare(&args.mountpoint)?;
     mounting::refuse_twice(&args.source, &mountpoint)?;
     if args.fake {
@@ -240,12 +246,14 @@ fn start_session(
     cache: &Path,
     shutdown: &Arc<Shutdown>,
 ) -> Result<(Session<Driver>, Diagnostics)> {
+    let events = args.options.events.then(|| subscribe(shutdown)).transpose()?;
     let start = || {
         let passthrough = args.options.passthrough.then_some(cache);
         let (vfs, runtime, served) =
             (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
         apply_options(args, &vfs);
-        let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?;
+        let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?
+            .with_events(events.clone());
         let (numbers, recent_inodes) = driver.entry_builder().parts();
         let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
         let session = Session::new(driver, mountpoint, &mounting::config(args))?;
@@ -263,11 +271,18 @@ fn start_session(
             mountpoint.to_owned(),
         );
         shutdown.notifier.attach(Box::new(sink))?;
+        events.iter().try_for_each(|events| events.raise_at(mountpoint.to_owned()))?;
         Ok((session, diagnostics))
     };
     start().map_err(|e: std::io::Error| {
         let why = mounting::explain(&e);
         Failure::mount(format!("cannot mount on {}: {why}", mountpoint.display()))
+    })
+}
+
+fn subscribe(shutdown: &Shutdown) -> Result<Arc<Events>> {
+    shutdown.runtime.block_on(Events::subscribe(shutdown.vfs.clone())).map_err(|error| {
+        Failure::mount(format!("option 'events': the server does not send changes: {error}"))
     })
 }
 

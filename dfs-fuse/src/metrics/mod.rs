@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static REQUESTS: LazyLock<Counters> = LazyLock::new(|| Counters::new("op", &[]));
 static IO_ERRORS: AtomicU64 = AtomicU64::new(0);
+static EVENTS: AtomicU64 = AtomicU64::new(0);
+static LOST_EVENTS: AtomicU64 = AtomicU64::new(0);
 
 /// Counts a request from the kernel.
 pub(crate) fn count_request(op: &'static str) {
@@ -24,11 +26,20 @@ pub(crate) fn count_io_error() {
     IO_ERRORS.fetch_add(1, Ordering::Relaxed);
 }
 
+/// Counts changes of other clients that have raised their events, and those that have not.
+pub(crate) fn count_events(raised: u64, lost: u64) {
+    EVENTS.fetch_add(raised, Ordering::Relaxed);
+    LOST_EVENTS.fetch_add(lost, Ordering::Relaxed);
+}
+
 /// All metrics in the Prometheus text format. Does not contact the server.
 fn text(vfs: &Vfs) -> String {
     let mut page = Page::new("dfs_mount");
     page.counters("requests", "Requests from the kernel, by operation", &REQUESTS);
     page.total("errors", "Requests that failed with EIO", IO_ERRORS.load(Ordering::Relaxed));
+    let [raised, lost] = [&EVENTS, &LOST_EVENTS].map(|count| count.load(Ordering::Relaxed));
+    page.total("events", "Changes of other clients that were raised as events", raised);
+    page.total("events_lost", "Changes whose events were dropped or replaced", lost);
     add_client(&mut page, &vfs.client().metrics);
     let state = vfs.usage();
     let unsaved_bytes = state.unsaved.iter().map(|file| file.bytes).sum();

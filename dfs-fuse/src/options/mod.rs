@@ -44,6 +44,8 @@ pub struct Options {
     pub rdwr_lease: RdwrLease,
     /// `rwlock=on|off`.
     pub rwlock: bool,
+    /// `events`: raise inotify events for the changes of other clients.
+    pub events: bool,
     /// `passthrough=on|off`; also true by default, which limits it to snapshots and old trees.
     pub passthrough: bool,
     /// `lease_wait=SECONDS`.
@@ -97,6 +99,7 @@ impl Default for Options {
             reads: Reads::Follow,
             rdwr_lease: RdwrLease::Try,
             rwlock: false,
+            events: false,
             multiuser: false,
             passthrough: true,
             lease_wait: LEASE_WAIT_MAX,
@@ -126,6 +129,7 @@ impl Options {
             ("reads", self.reads == other.reads),
             ("rdwr_lease", self.rdwr_lease == other.rdwr_lease),
             ("rwlock", self.rwlock == other.rwlock),
+            ("events", self.events == other.events),
             ("passthrough", self.passthrough == other.passthrough),
             ("lease_wait", self.lease_wait == other.lease_wait),
             ("allow_other", others(self) == others(other)),

@@ -96,6 +96,9 @@ sections! { |o, text|
         "rdwr_lease=open" => o.rdwr_lease = RdwrLease::Open;
         /// Opening for reading takes a read lease, which excludes writers. Default: `off`
         "rwlock=on" => o.rwlock = true, "rwlock=off" => o.rwlock = false;
+        /// Raise [inotify events](../guide/mount.md#watching-for-changes) for the changes of other
+        /// clients. Not with `ro`. Default: off
+        "events" => o.events = true;
         /// With `dirsync`, changes of directories are durable when they return; with `sync`, writes
         /// are too. A remount can enable them, but directories then stay synchronous. Default: off
         "sync" => o.flags.sync = true, "async" => o.flags.sync = false,

@@ -34,6 +34,7 @@ pub mod committer;
 mod compat;
 pub(crate) mod data;
 mod eras;
+pub(crate) mod events;
 #[cfg(test)]
 mod fixture;
 pub mod locks;

@@ -130,6 +130,7 @@ verbs! {
     Access "access": AccessReq => AccessRep, meta MetaClient::access, false, [streamed];
     Flush "flush": FlushReq => FlushRep, meta MetaClient::flush, false, [streamed];
     Delegate "delegate": DelegateReq => DelegateRep, meta MetaClient::delegate, false, [alone];
+    GetEvents "get_events": GetEventsReq => GetEventsRep, meta MetaClient::get_events, false, [alone];
     GetContent "get_content": GetContentReq => ContentRep, coherence CoherenceClient::get_content, false, [streamed];
     GetContents "get_contents": GetContentsReq => ContentsRep, coherence CoherenceClient::get_contents, false, [streamed];
     Acquire "acquire": AcquireReq => AcquireRep, coherence CoherenceClient::acquire, true, [alone];

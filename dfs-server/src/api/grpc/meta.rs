@@ -1,6 +1,7 @@
 //! The `Meta` service: the namespace and attributes.
 
 use super::{Answer, Services, attr_of, mark, mark_of, xattr_to};
+use crate::nameserver::events;
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
 use crate::storage::metadata::Dentry;
@@ -353,6 +354,16 @@ impl Meta for Services {
         let caller = self.caller(&req);
         let ino = if req.ino == 0 { caller.who.reach.root } else { ino_from(req.ino) };
         self.answer("statfs", req.identity(), async { self.server.statfs_at(&caller, ino) }).await
+    }
+
+    async fn get_events(&self, req: Request<GetEventsReq>) -> Answer<GetEventsRep> {
+        self.serve("getevents", req, |req| async move {
+            let from = events::Position { feed: req.feed, next: req.next };
+            let (found, missed, to) = events::read(&self.server, self.caller(&req), from).await?;
+            let events = found.iter().map(dfs_proto::event::to_wire).collect();
+            Ok(GetEventsRep { fail: None, feed: to.feed, next: to.next, missed, events })
+        })
+        .await
     }
 
     async fn access(&self, req: Request<AccessReq>) -> Answer<AccessRep> {

@@ -1,6 +1,7 @@
 //! Tells the garbage collector when there is work, so that an idle server stays asleep.
 
 use super::change_log::ChangeLog;
+use super::feed::Feed;
 use crate::storage::metadata::Batch;
 use dfs_core::extent::ObjectName;
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ pub struct Activity {
     wake: Notify,
     /// The rows for the copy of the metadata in a bucket.
     pub(crate) changes: ChangeLog,
+    /// The changes for mounts that raise events.
+    pub(crate) feed: Feed,
 }
 
 impl Activity {

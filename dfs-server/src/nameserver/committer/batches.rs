@@ -1,5 +1,7 @@
 //! Batches of jobs: one transaction of the store for each.
 
+use super::diff::Diff;
+use super::feed::{self, Change};
 use super::recorder::Recorder;
 use super::recount::{Recount, recount};
 use super::{Done, Edit, Job, Setup, Work, counts};
@@ -8,7 +10,7 @@ use crate::nameserver::resolve::Context;
 use crate::storage::metadata::records::{Settings, Stored, Table};
 use crate::storage::metadata::{Batch, Durability, Overlay};
 use dfs_core::access::Credentials;
-use dfs_core::{Ino, Result};
+use dfs_core::{Ino, Result, SessionId};
 use tokio::time::Instant;
 
 /// Files whose home one commit corrects.
@@ -18,13 +20,15 @@ const HOMES_MAX: usize = 4096;
 pub(super) struct Batches {
     setup: Setup,
     recorder: Recorder,
+    /// The changes in the batch that is being built, if the feed records them.
+    changes: Option<Vec<Change>>,
     /// The time of the oldest commit that is not yet durable.
     pub(super) unflushed: Option<Instant>,
 }
 
 impl Batches {
     pub(super) fn new(setup: Setup) -> Batches {
-        Batches { setup, recorder: Recorder::new(), unflushed: None }
+        Batches { setup, recorder: Recorder::new(), changes: None, unflushed: None }
     }
 
     /// Makes everything committed so far survive a power loss.
@@ -63,6 +67,7 @@ impl Batches {
     fn commit(&mut self, group: &[Job]) -> Result<Vec<Done>> {
         let mut batch = Batch::default();
         self.recorder.begin(&self.setup);
+        self.changes = self.setup.activity.feed.is_recording().then(Vec::new);
         let results = self.build(group, &mut batch);
         // Allocated numbers must never be reused, even after a power loss.
         let durable =
@@ -71,6 +76,7 @@ impl Batches {
         self.recorder.end(&self.setup, committed.is_ok().then_some(&batch));
         if committed.is_ok() {
             self.setup.numbers.recorded(&batch);
+            self.setup.activity.feed.add(self.changes.take().unwrap_or_default());
         }
         committed
     }
@@ -143,18 +149,29 @@ impl Batches {
         Ok(corrections as u64)
     }
 
-    fn operate(&mut self, op: &dyn Op, who: &Credentials, batch: &mut Batch) -> Result<Outcome> {
+    fn operate(
+        &mut self,
+        op: &dyn Op,
+        (who, origin): (&Credentials, Option<SessionId>),
+        batch: &mut Batch,
+    ) -> Result<Outcome> {
         let Setup { store, numbers, clock, cookie_key, catalog, .. } = &mut self.setup;
         let (cx, now) = (Context { who, cookie_key }, clock.wall());
-        if catalog.tables().settings.is_none() {
+        let is_recorded = catalog.tables().settings.is_some();
+        if !is_recorded && self.changes.is_none() {
             return op.effect(&cx, &mut Txn { store: &**store, batch, numbers, now });
         }
         // The operation writes into a batch of its own, which shows what it alone changes.
         let (mut rows, first_new) = (Batch::default(), numbers.next_ino());
         let store = &Overlay { store: &**store, batch };
         let outcome = op.effect(&cx, &mut Txn { store, batch: &mut rows, numbers, now })?;
-        let by = (who.uid, op.quota_rule());
-        self.recorder.record(&mut self.setup, (batch, first_new), &mut rows, by)?;
+        if let Some(changes) = &mut self.changes {
+            changes.extend(feed::changes_of(&Diff::new(store, &rows, first_new)?, origin));
+        }
+        if is_recorded {
+            let by = (who.uid, op.quota_rule());
+            self.recorder.record(&mut self.setup, (batch, first_new), &mut rows, by)?;
+        }
         batch.append(rows);
         Ok(outcome)
     }
@@ -191,7 +208,8 @@ impl Batches {
             }
             Work::Op { op: work, who, answer, rows } => {
                 batch.append(rows.clone());
-                let outcome = self.operate(&**work, who, batch)?;
+                let outcome =
+                    self.operate(&**work, (who, answer.as_ref().map(|key| key.sid)), batch)?;
                 if let Some(key) = answer {
                     op::keep_answer(batch, key.sid, key.op, key.done_below, &outcome);
                 }

@@ -15,6 +15,7 @@ mod capture;
 mod change_log;
 mod counts;
 mod diff;
+pub(crate) mod feed;
 mod homes;
 pub mod numbers;
 mod recorder;

@@ -218,6 +218,7 @@ pub fn ask(method: &MethodDescriptor, scene: &Scene, session: &Session) -> (Vec<
         }
         "Meta.RemoveXattr" => ask!(all, RemoveXattrReq { caller, ino, name: "user.a".into() }),
         "Meta.StatFs" => ask!(no, StatFsReq { caller }),
+        "Meta.GetEvents" => ask!(no, GetEventsReq { caller }),
         "Meta.Flush" => ask!(no, FlushReq { caller }),
         "Meta.Delegate" => ask!(all, DelegateReq { caller, inos: vec![ino] }),
         "Meta.Access" => ask!(readers, AccessReq { caller, ino, mask: 4 }),

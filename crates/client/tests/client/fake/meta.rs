@@ -228,6 +228,7 @@ impl Meta for Fake {
     unused! {
         lookup_path: LookupPathReq => EntryRep;
         delegate: DelegateReq => DelegateRep;
+        get_events: GetEventsReq => GetEventsRep;
         set_attr: SetAttrReq => AttrRep;
         create: CreateReq => CreateRep;
         mknod: MknodReq => EntryRep;

@@ -1,0 +1,85 @@
+//! Answers the requests of the thread that raises events. None of them may change anything.
+//!
+//! [`call`](super::call) refuses all its requests except reads of names and
+//! attributes. The functions here answer before that, and send no change. Those that return the
+//! reply leave it to the normal handler.
+
+use super::call::{Call, Fail};
+use crate::attr::{NO_ATTR, NO_REUSE};
+use crate::events::{Answer, Events, is_stand_in};
+use dfs_core::Ino;
+use dfs_core::event::Link;
+use dfs_core::name::Name;
+use fuser::{
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry,
+    ReplyOpen,
+};
+use std::time::Duration;
+
+/// The handle of a replayed open. The client never issues it.
+pub(super) const HANDLE: u64 = u64::MAX;
+
+pub(super) fn link(dir: Ino, name: &[u8]) -> Option<Link> {
+    Some(Link { dir, name: Name::new(name).ok()? })
+}
+
+/// The attributes of a stand-in, which belongs to the caller.
+pub(super) fn stand_in(call: &Call<'_>, ino: Ino) -> Option<FileAttr> {
+    let (kind, perm) = match is_stand_in(ino)? {
+        Answer::Directory => (FileType::Directory, 0o700),
+        _ => (FileType::RegularFile, 0o600),
+    };
+    let (uid, gid) = call.ids();
+    Some(FileAttr { ino: INodeNo(ino.0), kind, perm, nlink: 1, uid, gid, ..NO_ATTR })
+}
+
+/// The kernel looks such a name up again for every other use, and so drops it.
+fn send_stand_in(call: &Call<'_>, events: &Events, kind: Answer, reply: ReplyEntry) {
+    match stand_in(call, events.script.new_stand_in(kind)) {
+        Some(attr) => reply.entry(&Duration::ZERO, &attr, NO_REUSE),
+        None => reply.fail(Errno::EIO),
+    }
+}
+
+pub(super) fn lookup(call: &Call<'_>, name: &[u8], reply: ReplyEntry) -> Option<ReplyEntry> {
+    let Some(events) = call.replay() else { return Some(reply) };
+    match link(call.ino, name).and_then(|link| events.answer(&link)) {
+        None => return Some(reply),
+        Some(Answer::Absent) => reply.fail(Errno::ENOENT),
+        Some(kind) => send_stand_in(call, events, kind, reply),
+    }
+    None
+}
+
+pub(super) fn create(call: &Call<'_>, kind: Answer, reply: ReplyEntry) -> Option<ReplyEntry> {
+    let Some(events) = call.replay().filter(|it| it.script.expects_absent()) else {
+        return Some(reply);
+    };
+    send_stand_in(call, events, kind, reply);
+    None
+}
+
+/// For a removal or a rename.
+pub(super) fn change_name(call: &Call<'_>, reply: ReplyEmpty) -> Option<ReplyEmpty> {
+    if !call.replay().is_some_and(|events| events.script.is_followed()) {
+        return Some(reply);
+    }
+    reply.ok();
+    None
+}
+
+/// Answers a change of attributes with the present ones.
+pub(super) fn setattr(mut call: Call<'_>, reply: ReplyAttr) {
+    if let Some(attr) = stand_in(&call, call.ino) {
+        return reply.attr(&Duration::ZERO, &attr);
+    }
+    call.op = "getattr";
+    let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
+    call.serve(reply, async move { vfs.getattr(ino, None).await }, move |reply, entry| {
+        reply.attr(&Duration::ZERO, &numbers.file_attr(&entry.attr));
+    });
+}
+
+pub(super) fn open(reply: ReplyOpen) {
+    reply.opened(FileHandle(HANDLE), FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH);
+}

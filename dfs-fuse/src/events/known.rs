@@ -1,0 +1,156 @@
+//! The inodes that the kernel has, and the names that it may have for them.
+//!
+//! A name is recorded before the kernel gets it, and stays until the kernel forgets its inode or is
+//! found not to have it. So a name that is missing here is not in the kernel.
+
+use dfs_core::Ino;
+use dfs_core::event::Link;
+use dfs_core::limits::PATH_COMPONENTS;
+use parking_lot::Mutex;
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// The inode that the kernel may have under a name.
+#[derive(Clone, Copy)]
+pub(super) struct Occupant {
+    pub(super) ino: Ino,
+    pub(super) is_directory: bool,
+    /// When the kernel first and last got the name for this inode.
+    pub(super) first: Instant,
+    last: Instant,
+}
+
+struct Inode {
+    references: u64,
+    is_directory: bool,
+    /// Its latest name.
+    place: Link,
+    names: HashSet<Link>,
+}
+
+#[derive(Default)]
+struct Tables {
+    inodes: HashMap<Ino, Inode>,
+    names: HashMap<Link, Occupant>,
+}
+
+/// The tables of one mount.
+pub(crate) struct KnownNames {
+    root: Ino,
+    tables: Mutex<Tables>,
+}
+
+impl Tables {
+    fn remove_name(&mut self, link: &Link) -> Option<Occupant> {
+        let occupant = self.names.remove(link)?;
+        self.inodes.get_mut(&occupant.ino)?.names.remove(link);
+        Some(occupant)
+    }
+
+    fn add_name(&mut self, link: &Link, ino: Ino) {
+        let (old, last) = (self.remove_name(link), Instant::now());
+        let first = old.filter(|old| old.ino == ino).map_or(last, |old| old.first);
+        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        inode.place = link.clone();
+        inode.names.insert(link.clone());
+        let is_directory = inode.is_directory;
+        self.names.insert(link.clone(), Occupant { ino, is_directory, first, last });
+    }
+}
+
+impl KnownNames {
+    pub(super) fn new(root: Ino) -> KnownNames {
+        KnownNames { root, tables: Mutex::default() }
+    }
+
+    /// Records a reply that gives the kernel a reference to an inode.
+    pub(crate) fn add(&self, link: &Link, ino: Ino, is_directory: bool) {
+        let mut tables = self.tables.lock();
+        let new = || Inode { references: 0, is_directory, place: link.clone(), names: [].into() };
+        tables.inodes.entry(ino).or_insert_with(new).references += 1;
+        tables.add_name(link, ino);
+    }
+
+    /// Records that the kernel has dropped references.
+    pub(crate) fn forget(&self, ino: Ino, count: u64) {
+        let Tables { inodes, names } = &mut *self.tables.lock();
+        let Some(inode) = inodes.get_mut(&ino) else { return };
+        inode.references = inode.references.saturating_sub(count);
+        if inode.references == 0 {
+            inode.names.iter().for_each(|link| _ = names.remove(link));
+            inodes.remove(&ino);
+        }
+    }
+
+    /// Records a rename on this mount.
+    pub(crate) fn rename(&self, from: &Link, to: &Link, is_exchange: bool) {
+        let mut tables = self.tables.lock();
+        let (moved, replaced) = (tables.remove_name(from), tables.remove_name(to));
+        moved.inspect(|moved| tables.add_name(to, moved.ino));
+        replaced.filter(|_| is_exchange).inspect(|other| tables.add_name(from, other.ino));
+    }
+
+    /// Records where another client has moved an inode.
+    pub(super) fn set_place(&self, ino: Ino, place: &Link) {
+        if let Some(inode) = self.tables.lock().inodes.get_mut(&ino) {
+            inode.place = place.clone();
+        }
+    }
+
+    /// Records that a lookup which began at `time` has not found a name.
+    pub(super) fn set_absent(&self, link: &Link, time: Instant) {
+        let mut tables = self.tables.lock();
+        if tables.names.get(link).is_some_and(|occupant| occupant.last < time) {
+            tables.remove_name(link);
+        }
+    }
+
+    pub(super) fn has(&self, ino: Ino) -> bool {
+        ino == self.root || self.tables.lock().inodes.contains_key(&ino)
+    }
+
+    pub(super) fn occupant(&self, link: &Link) -> Option<Occupant> {
+        self.tables.lock().names.get(link).copied()
+    }
+
+    pub(super) fn directories(&self) -> Vec<Ino> {
+        let tables = self.tables.lock();
+        let known = tables.inodes.iter().filter(|(_, inode)| inode.is_directory);
+        known.map(|(ino, _)| *ino).chain([self.root]).collect()
+    }
+
+    /// The latest path of a directory, relative to the root.
+    pub(super) fn path(&self, mut dir: Ino) -> Option<PathBuf> {
+        let (tables, mut names) = (self.tables.lock(), Vec::new());
+        while dir != self.root {
+            let place = &tables.inodes.get(&dir).filter(|_| names.len() < PATH_COMPONENTS)?.place;
+            names.push(OsStr::from_bytes(place.name.as_bytes()));
+            dir = place.dir;
+        }
+        Some([OsStr::new(".")].into_iter().chain(names.into_iter().rev()).collect())
+    }
+}
+
+#[test]
+fn names_follow_renames_and_end_with_the_last_reference() {
+    let link = |dir, name: &str| Link {
+        dir: Ino(dir),
+        name: dfs_core::name::Name::new(name.as_bytes()).unwrap(),
+    };
+    let known = KnownNames::new(Ino(1));
+    let before = Instant::now();
+    known.add(&link(1, "a"), Ino(2), true);
+    known.add(&link(2, "b"), Ino(3), true);
+    known.add(&link(2, "b"), Ino(3), true);
+    known.rename(&link(1, "a"), &link(1, "c"), false);
+    assert_eq!(known.path(Ino(3)), Some("./c/b".into()));
+    assert!(known.occupant(&link(1, "a")).is_none());
+    known.set_absent(&link(2, "b"), before);
+    known.forget(Ino(3), 1);
+    assert!(known.occupant(&link(2, "b")).is_some());
+    known.forget(Ino(3), 1);
+    assert!(known.occupant(&link(2, "b")).is_none() && !known.has(Ino(3)));
+}

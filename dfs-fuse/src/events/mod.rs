@@ -1,0 +1,109 @@
+//! Raises inotify events for the changes of other clients (`docs/internals/design/events.md`).
+//!
+//! Only a system call raises an event. So `replay` repeats each change on the mount, and the driver
+//! answers its requests from the [`Script`] without changing anything. `known` records the names
+//! that the kernel has, and this file receives the changes.
+
+mod known;
+mod replay;
+mod script;
+
+pub(crate) use known::KnownNames;
+pub(crate) use script::{Answer, Script, is_stand_in};
+
+use dfs_client::vfs::Vfs;
+use dfs_core::Result;
+use dfs_core::access::Credentials;
+use dfs_core::event::{Action, Link, Queue};
+use dfs_proto::v1::{GetEventsRep, GetEventsReq};
+use parking_lot::{Condvar, Mutex};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause after the server has refused a request for changes.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Nothing is assumed to be mounted on a file that the kernel has known for less than this.
+const RECENT: Duration = Duration::from_secs(1);
+
+/// The events of one mount.
+pub(crate) struct Events {
+    vfs: Arc<Vfs>,
+    pub(crate) known: KnownNames,
+    pub(crate) script: Script,
+    backlog: Mutex<Backlog>,
+    added: Condvar,
+}
+
+#[derive(Default)]
+struct Backlog {
+    queue: Queue,
+    /// Whether events were dropped, so that watchers must read their directories again.
+    has_gap: bool,
+}
+
+impl Events {
+    /// Subscribes to the changes. Fails if the server does not offer them.
+    pub(crate) async fn subscribe(vfs: Arc<Vfs>) -> Result<Arc<Events>> {
+        let first = request(&vfs, &GetEventsRep::default()).await?;
+        let (known, script) = (KnownNames::new(vfs.root()), Script::default());
+        let (backlog, added) = Default::default();
+        let events = Arc::new(Events { vfs, known, script, backlog, added });
+        tokio::spawn(events.clone().receive(first));
+        Ok(events)
+    }
+
+    /// Starts to raise the events on the mount.
+    pub(crate) fn raise_at(self: &Arc<Self>, mountpoint: PathBuf) -> io::Result<()> {
+        let events = self.clone();
+        let thread = std::thread::Builder::new().name("dfs-events".to_owned());
+        thread.spawn(move || replay::run(&events, &mountpoint)).map(drop)
+    }
+
+    /// The answer to a lookup by the replay thread; `None` for the truth.
+    ///
+    /// A false answer detaches the name that the kernel has. That would break a working directory,
+    /// a mount on the name, and the path of an open file.
+    pub(crate) fn answer(&self, link: &Link) -> Option<Answer> {
+        let is_harmless = self.known.occupant(link).is_none_or(|it| {
+            !it.is_directory && it.first.elapsed() < RECENT && !self.vfs.client().is_open(it.ino)
+        });
+        self.script.answer(link, is_harmless)
+    }
+
+    async fn receive(self: Arc<Self>, mut last: GetEventsRep) {
+        loop {
+            match request(&self.vfs, &last).await {
+                Ok(reply) => {
+                    self.enqueue(&reply);
+                    last = reply;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot get the changes of other clients");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn enqueue(&self, reply: &GetEventsRep) {
+        let (mut backlog, mut lost) = (self.backlog.lock(), reply.missed);
+        for event in reply.events.iter().filter_map(dfs_proto::event::from_wire) {
+            if let Action::MovedTo(to) = &event.action {
+                self.known.set_place(event.ino, to);
+            }
+            // A watch keeps its inode in the kernel, and a name keeps its directory.
+            let event = event.within(|dir| self.known.has(dir));
+            lost += u64::from(event.is_some_and(|event| !backlog.queue.push(event)));
+        }
+        backlog.has_gap |= lost > 0;
+        crate::metrics::count_events(0, lost);
+        self.added.notify_one();
+    }
+}
+
+async fn request(vfs: &Vfs, last: &GetEventsRep) -> Result<GetEventsRep> {
+    let request = GetEventsReq { caller: None, feed: last.feed, next: last.next };
+    vfs.client().call(&Credentials::root(), request).await
+}

@@ -1,0 +1,209 @@
+//! The thread that repeats changes as system calls on the mount.
+//!
+//! It waits for its own process, so it has no descriptors of that process, and cannot log. A call
+//! on another file system would be real: all start from a root that the driver has confirmed, and
+//! follow neither a symbolic link nor a mount point.
+
+use super::{Answer, Events};
+use crate::process::isolated;
+use dfs_core::Ino;
+use dfs_core::event::{Action, Event, Link};
+use dfs_core::name::Name;
+use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags};
+use rustix::io::{Errno, Result};
+use rustix::mount::{OpenTreeFlags, open_tree};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// The root is opened again after this time, so that a burst does not keep the mount alive.
+const TURN: Duration = Duration::from_millis(100);
+/// Attempts of a call. A lookup by another thread can remove its stand-in.
+const TRIES: usize = 4;
+const PATH_ONLY: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+
+/// Raises events until the process ends.
+pub(super) fn run(events: &Events, mountpoint: &Path) {
+    events.script.enter();
+    let is_isolated = isolated::keep_only(None).is_ok();
+    // The directories that are still to be told of a gap.
+    let mut behind = Vec::new();
+    loop {
+        let mut next = Some(next_work(events, &mut behind, true).expect("it waits"));
+        let until = Instant::now() + TURN;
+        let replay = is_isolated.then(|| Replay::open(events, mountpoint).ok()).flatten();
+        while let Some(work) = next {
+            let done = replay.as_ref().ok_or(Errno::NODEV).and_then(|it| it.raise(&work));
+            // Programs cannot watch a directory that is gone.
+            let is_lost = done.is_err_and(|errno| errno != Errno::NOENT);
+            crate::metrics::count_events(done.is_ok().into(), is_lost.into());
+            next =
+                (Instant::now() < until).then(|| next_work(events, &mut behind, false)).flatten();
+        }
+    }
+}
+
+enum Work {
+    Event(Event),
+    /// Tells the watchers of a directory that they may have missed something.
+    Gap(Ino),
+}
+
+fn next_work(events: &Events, behind: &mut Vec<Ino>, waits: bool) -> Option<Work> {
+    let mut backlog = events.backlog.lock();
+    loop {
+        if behind.is_empty() && std::mem::take(&mut backlog.has_gap) {
+            *behind = events.known.directories();
+        }
+        let work = behind.pop().map(Work::Gap).or_else(|| backlog.queue.pop().map(Work::Event));
+        if work.is_some() || !waits {
+            return work;
+        }
+        events.added.wait(&mut backlog);
+    }
+}
+
+struct Replay<'a> {
+    events: &'a Events,
+    root: OwnedFd,
+}
+
+/// A name with its open directory.
+struct At<'a>(OwnedFd, &'a Link);
+
+impl At<'_> {
+    fn name(&self) -> &[u8] {
+        self.1.name.as_bytes()
+    }
+}
+
+fn open_below(dir: &OwnedFd, path: impl rustix::path::Arg) -> Result<OwnedFd> {
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    fs::openat2(dir, path, PATH_ONLY, Mode::empty(), resolve)
+}
+
+/// Raises `IN_ATTRIB` with `UTIME_NOW`, and `IN_MODIFY` with `UTIME_OMIT`.
+fn touch(file: &OwnedFd, access_time: fs::Nsecs) -> Result<()> {
+    let time = |tv_nsec| fs::Timespec { tv_sec: 0, tv_nsec };
+    let times =
+        fs::Timestamps { last_access: time(access_time), last_modification: time(fs::UTIME_NOW) };
+    fs::utimensat(file, "", &times, AtFlags::EMPTY_PATH)
+}
+
+fn repeat(mut attempt: impl FnMut() -> Result<()>) -> Result<()> {
+    (1..TRIES).fold(attempt(), |done, _| done.or_else(|_| attempt()))
+}
+
+impl<'a> Replay<'a> {
+    /// Fails unless the driver gets this thread's lookup in what is now at the mount point.
+    fn open(events: &'a Events, mountpoint: &Path) -> Result<Replay<'a>> {
+        // A private copy of the mount, which only root may make, does not keep it busy.
+        let private = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        let root = open_tree(CWD, mountpoint, private)
+            .or_else(|_| fs::open(mountpoint, PATH_ONLY, Mode::empty()))?;
+        let name = format!(".dfs-events-{}", events.script.new_stand_in(Answer::File));
+        let name = Name::new(name.as_bytes()).map_err(|_| Errno::INVAL)?;
+        let link = Link { dir: events.vfs.root(), name };
+        let look_up = || open_below(&root, link.name.as_bytes()).map(drop);
+        let (_, is_ours) = events.script.play(&[(&link, Answer::Absent)], look_up);
+        is_ours.then_some(Replay { events, root }).ok_or(Errno::XDEV)
+    }
+
+    fn raise(&self, work: &Work) -> Result<()> {
+        let event = match work {
+            Work::Gap(dir) => return touch(&self.directory(*dir)?, fs::UTIME_NOW),
+            Work::Event(event) => event,
+        };
+        let kind = if event.is_directory { Answer::Directory } else { Answer::File };
+        let (link, changed) = (&event.link, |link| self.change(&self.at(link)?, kind, false));
+        // A name in use gets `IN_ATTRIB` in place of its event.
+        let in_use = |link| changed(link).and(Err(Errno::BUSY));
+        match &event.action {
+            Action::Changed => repeat(|| changed(link)),
+            Action::Written => repeat(|| self.change(&self.at(link)?, kind, true)),
+            Action::Removed => repeat(|| self.remove(&self.at(link)?, kind)),
+            Action::Created => {
+                repeat(|| self.create(&self.at(link)?, kind)).or_else(|_| in_use(link))
+            }
+            Action::MovedTo(to) => repeat(|| self.rename(&self.at(link)?, &self.at(to)?, kind))
+                .or_else(|_| {
+                    let removed = repeat(|| self.remove(&self.at(link)?, kind));
+                    let created = self.create(&self.at(to)?, kind).or_else(|_| in_use(to));
+                    created.and(removed).and(Err(Errno::BUSY))
+                }),
+        }
+    }
+
+    fn directory(&self, dir: Ino) -> Result<OwnedFd> {
+        let opened = open_below(&self.root, self.events.known.path(dir).ok_or(Errno::NOENT)?)?;
+        let is_root = dir == self.events.vfs.root();
+        (is_root || fs::fstat(&opened)?.st_ino == dir.0).then_some(opened).ok_or(Errno::NOENT)
+    }
+
+    /// Opens the directory of a name, and lets the kernel drop the name if it is outdated.
+    fn at<'l>(&self, link: &'l Link) -> Result<At<'l>> {
+        let (at, known) = (At(self.directory(link.dir)?, link), &self.events.known);
+        let began = Instant::now();
+        if known.occupant(link).is_some()
+            && open_below(&at.0, at.name()).is_err_and(|errno| errno == Errno::NOENT)
+        {
+            known.set_absent(link, began);
+        }
+        Ok(at)
+    }
+
+    fn play(&self, lines: &[(&Link, Answer)], call: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.events.script.play(lines, call).0.map_err(|_| Errno::BUSY)
+    }
+
+    /// Makes the kernel forget that a name is absent. Only an exclusive creation always asks.
+    fn expose(&self, at: &At<'_>, kind: Answer) {
+        // The answer makes it fail.
+        let _ = self.play(&[(at.1, kind)], || fs::mkdirat(&at.0, at.name(), Mode::empty()));
+    }
+
+    fn create(&self, at: &At<'_>, kind: Answer) -> Result<()> {
+        self.play(&[(at.1, Answer::Absent)], || match kind {
+            Answer::Directory => fs::mkdirat(&at.0, at.name(), Mode::empty()),
+            _ => fs::mknodat(&at.0, at.name(), FileType::RegularFile, Mode::empty(), 0),
+        })
+    }
+
+    fn remove(&self, at: &At<'_>, kind: Answer) -> Result<()> {
+        let flags = if kind == Answer::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        self.expose(at, kind);
+        self.play(&[(at.1, kind)], || fs::unlinkat(&at.0, at.name(), flags))
+    }
+
+    fn rename(&self, from: &At<'_>, to: &At<'_>, kind: Answer) -> Result<()> {
+        self.expose(from, kind);
+        let lines = [(from.1, kind), (to.1, Answer::Absent)];
+        self.play(&lines, || fs::renameat(&from.0, from.name(), &to.0, to.name()))
+    }
+
+    /// Raises the events of an inode. If the kernel has the real one, that may be watched itself.
+    fn change(&self, at: &At<'_>, kind: Answer, is_written: bool) -> Result<()> {
+        let open = || open_below(&at.0, at.name());
+        let file = match self.events.known.occupant(at.1) {
+            Some(_) => open(),
+            None => {
+                self.expose(at, kind);
+                self.events.script.play(&[(at.1, kind)], open).0
+            }
+        };
+        let file = file.map_err(|_| Errno::BUSY)?;
+        if !is_written {
+            return touch(&file, fs::UTIME_NOW);
+        }
+        // Only the owner may set one time alone.
+        touch(&file, fs::UTIME_OMIT).or_else(|_| touch(&file, fs::UTIME_NOW))?;
+        // A program cannot be started while its file is open for writing.
+        let mode = fs::fstat(&file)?.st_mode;
+        if FileType::from_raw_mode(mode) != FileType::RegularFile || mode & 0o111 != 0 {
+            return Ok(());
+        }
+        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let path = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
+        fs::open(path, flags, Mode::empty()).map(drop)
+    }
+}
