@@ -282,7 +282,7 @@ fn start_session(
 
 fn subscribe(shutdown: &Shutdown) -> Result<Arc<Events>> {
     shutdown.runtime.block_on(Events::subscribe(shutdown.vfs.clone())).map_err(|error| {
-        Failure::mount(format!("option 'events': the server does not send changes: {error}"))
+        Failure::mount(format!("option 'events': the server may need an upgrade: {error}"))
     })
 }
 

@@ -1,9 +1,11 @@
 //! The `Meta` service: the namespace and attributes.
 
 use super::{Answer, Services, attr_of, mark, mark_of, xattr_to};
+use crate::api::wait_stopped;
 use crate::nameserver::events;
 use crate::nameserver::mutation::{Applied, Mutation};
 use crate::nameserver::op;
+use crate::nameserver::replies::stopping;
 use crate::storage::metadata::Dentry;
 use dfs_core::attr::NewMode;
 use dfs_core::limits::{PATH_COMPONENTS, READDIR_PAGE};
@@ -359,7 +361,12 @@ impl Meta for Services {
     async fn get_events(&self, req: Request<GetEventsReq>) -> Answer<GetEventsRep> {
         self.serve("getevents", req, |req| async move {
             let from = events::Position { feed: req.feed, next: req.next };
-            let (found, missed, to) = events::read(&self.server, self.caller(&req), from).await?;
+            let mut stopped = self.stopped.clone();
+            let (found, missed, to) = tokio::select! {
+                biased;
+                () = wait_stopped(&mut stopped) => return Err(stopping()),
+                read = events::read(&self.server, self.caller(&req), from) => read?,
+            };
             let events = found.iter().map(dfs_proto::event::to_wire).collect();
             Ok(GetEventsRep { fail: None, feed: to.feed, next: to.next, missed, events })
         })
