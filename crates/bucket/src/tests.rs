@@ -110,11 +110,19 @@ async fn older_descriptor_never_wins_and_a_lost_one_is_not_replaced_by_a_new_vol
     let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
     memory.values.lock().extend(earlier.clone());
     assert!(open(&old).await.is_err());
-    let volume = open(&new).await.unwrap().unwrap();
+    open(&new).await.unwrap().unwrap();
     assert!(*memory.values.lock() == earlier, "only an owner writes");
+    // This creates another second data key.
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    let volume = open(&new).await.unwrap().unwrap();
+    assert_eq!(volume.descriptor(), copy);
     assert_eq!(volume.repair_descriptors().await, Ok(true));
     assert_eq!(volume.repair_descriptors().await, Ok(false));
     assert!(Volume::open(&bucket, Some(&new)).await.is_ok());
+    volume.put("metadata/generations/1.1.1.1", "manifest".into()).await.unwrap();
+    memory.values.lock().extend(earlier);
+    let refusal = Volume::rotate_key(&bucket, &old, &new).await.unwrap_err();
+    assert!(refusal.message.contains("from before a rotation"), "{refusal}");
     memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
     let second = Volume::create(&bucket, None, Contents::Backup, FileSystemId(8)).await;
     assert!(second.err().unwrap().message.contains("has lost"));

@@ -4,7 +4,7 @@
 //! keys are below that ID, so no key of another program can be mistaken for one of them.
 
 use crate::keys::{KeyFile, Keys, random};
-use crate::{Bucket, stored};
+use crate::{Bucket, Catalog, Generation, stored};
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::FileSystemId;
@@ -19,7 +19,9 @@ use tokio::runtime::Handle;
 /// The descriptor is stored twice, because nothing can be decrypted without it.
 const DESCRIPTORS: [&str; 2] = ["dfs-volume", "dfs-volume.copy"];
 const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its key `dfs-volume`: restore that, \
-    start the server that owns it, or use a new prefix";
+    start its server if it has one, or use a new prefix";
+const OUTDATED: &str = "has metadata that this key cannot read, so `dfs-volume` may be from before \
+    a rotation: restore its newest version, or restart the server; nothing was changed";
 const OBJECTS: &str = "objects/";
 /// How long a command repeats a request.
 const COMMAND_RETRY_TIME: Duration = Duration::from_secs(120);
@@ -44,12 +46,17 @@ struct Descriptor {
     /// The data keys as a stored value under the key file; empty without encryption.
     #[prost(bytes = "bytes", tag = "4")]
     keys: Bytes,
-    /// The number of rotations. An older descriptor lacks keys, and must never replace a newer one.
-    #[prost(uint32, tag = "5")]
-    rotations: u32,
+    /// A random number for each rotation.
+    #[prost(fixed64, repeated, tag = "5")]
+    rotations: Vec<u64>,
 }
 
 impl Descriptor {
+    /// Whether it has all data keys of `other`. Only then may it replace that.
+    fn extends(&self, other: &Descriptor) -> bool {
+        self.rotations.starts_with(&other.rotations)
+    }
+
     /// Authenticates the other fields along with the keys.
     fn context(&self) -> String {
         format!("{:016x} {:016x} {}", self.id, self.file_system, self.is_backup)
@@ -75,7 +82,7 @@ impl Descriptor {
     /// The newest intact descriptor. Fails if there are only corrupt ones.
     async fn read(bucket: &Bucket) -> Result<Option<Descriptor>> {
         let found = Descriptor::read_both(bucket).await?;
-        match found.iter().flatten().flatten().max_by_key(|it| it.rotations) {
+        match found.iter().flatten().flatten().max_by_key(|it| it.rotations.len()) {
             Some(newest) => Ok(Some(newest.clone())),
             None => found.into_iter().flatten().next().transpose(),
         }
@@ -128,8 +135,8 @@ impl Volume {
         self.descriptor.encode_to_vec()
     }
 
-    /// Like [`open`](Volume::open), but uses a `copy` of the descriptor if the bucket has an older
-    /// one or has lost it. A bucket without any key of that volume counts only if it `may_be_empty`.
+    /// Like [`open`](Volume::open), but uses a `copy` of the descriptor if the bucket lacks any of
+    /// its keys. A bucket without any key of that volume counts only if it `may_be_empty`.
     pub async fn open_with(
         bucket: &Bucket,
         key_file: Option<&KeyFile>,
@@ -140,7 +147,7 @@ impl Volume {
             return Volume::open(bucket, key_file).await;
         };
         let descriptor = match Descriptor::read(bucket).await {
-            Ok(Some(found)) if found.id != copy.id || found.rotations >= copy.rotations => found,
+            Ok(Some(found)) if found.id != copy.id || found.extends(&copy) => found,
             Ok(Some(_)) => copy,
             Err(error) if error.code != Code::BadChecksum => return Err(error),
             _ if may_be_empty || has_volume(bucket, &format!("{:016x}", copy.id)).await? => copy,
@@ -192,8 +199,19 @@ impl Volume {
             Err(_) => Volume::open_existing(bucket, Some(old)).await?,
         };
         let keys = Keys::clone(&volume.keys).extended()?;
-        let rotations = volume.descriptor.rotations + 1;
-        Descriptor { rotations, ..volume.descriptor }.with_keys(&keys, new)?.write(bucket).await
+        if let Some(newest) = Catalog::read(&volume).await?.generations.last() {
+            match Generation::read(&volume, *newest).await {
+                Err(error) if error.code == Code::BadChecksum => {
+                    return Err(invalid(bucket, OUTDATED));
+                }
+                // A server may just have replaced it.
+                Err(error) if error.code != Code::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        let mut descriptor = volume.descriptor;
+        descriptor.rotations.push(u64::from_le_bytes(random()?));
+        descriptor.with_keys(&keys, new)?.write(bucket).await
     }
 
     /// Makes both descriptors the newest one, from the bucket or from memory, and returns whether
@@ -203,8 +221,8 @@ impl Volume {
         if found.iter().flatten().any(|descriptor| descriptor.id != self.id()) {
             return Err(invalid(&self.bucket, "now holds another volume"));
         }
-        let newer = found.iter().flatten().filter(|it| it.rotations >= self.descriptor.rotations);
-        let newest = newer.max_by_key(|it| it.rotations).unwrap_or(&self.descriptor);
+        let newer = found.iter().flatten().filter(|it| it.extends(&self.descriptor));
+        let newest = newer.max_by_key(|it| it.rotations.len()).unwrap_or(&self.descriptor);
         if found.iter().all(|descriptor| descriptor.as_ref() == Some(newest)) {
             return Ok(false);
         }

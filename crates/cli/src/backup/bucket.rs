@@ -112,7 +112,9 @@ impl Target {
         if options.repair {
             update.summary.repaired += writer.verify_shared().await.map_err(failure)?;
         }
-        update.upload_objects(&files, options.repair).await?;
+        // The objects of an unreadable generation may have a data key that is lost.
+        let is_unreadable = update.previous.is_none() && !update.catalog.generations.is_empty();
+        update.upload_objects(&files, options.repair || is_unreadable).await?;
         let (objects, defects) = update.assess(&files);
         writer.add_database(&path).await.map_err(failure)?;
         writer.add_objects(&objects).await.map_err(failure)?;
@@ -211,7 +213,9 @@ impl<'a> Update<'a> {
                 let position = Position { start: it.start, seq: it.seq };
                 metadata.lacks(Identity { id: volume.file_system(), position })
             }
-            None => catalog.generations.last().map(|_| "its newest generation is corrupt".into()),
+            None => catalog.generations.last().map(|_| {
+                "its newest generation is corrupt, or has a key of a later rotation".into()
+            }),
         };
         let preserved = match &previous {
             Some(previous) => previous.preserved.iter().filter_map(|id| id.parse().ok()).collect(),
