@@ -110,12 +110,14 @@ async fn older_descriptor_never_wins_and_a_lost_one_is_not_replaced_by_a_new_vol
     let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
     memory.values.lock().extend(earlier.clone());
     assert!(open(&old).await.is_err());
-    open(&new).await.unwrap().unwrap();
+    let volume = open(&new).await.unwrap().unwrap();
     assert!(*memory.values.lock() == earlier, "only an owner writes");
     // This creates another second data key.
     Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    let volume = open(&new).await.unwrap().unwrap();
-    assert_eq!(volume.descriptor(), copy);
+    for refusal in [open(&new).await.err(), volume.repair_descriptors().await.err()] {
+        assert!(refusal.unwrap().message.contains("rotated separately"));
+    }
+    memory.values.lock().extend(earlier.clone());
     assert_eq!(volume.repair_descriptors().await, Ok(true));
     assert_eq!(volume.repair_descriptors().await, Ok(false));
     assert!(Volume::open(&bucket, Some(&new)).await.is_ok());

@@ -21,7 +21,10 @@ const DESCRIPTORS: [&str; 2] = ["dfs-volume", "dfs-volume.copy"];
 const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its key `dfs-volume`: restore that, \
     start its server if it has one, or use a new prefix";
 const OUTDATED: &str = "has metadata that this key cannot read, so `dfs-volume` may be from before \
-    a rotation: restore its newest version, or restart the server; nothing was changed";
+    a rotation: restore its newest version, or restart its server if it has one";
+const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
+    other lacks; nothing was changed. Move away `bucket-volume` in the data directory or both \
+    `dfs-volume` keys, and keep them: data with that key becomes unreadable";
 const OBJECTS: &str = "objects/";
 /// How long a command repeats a request.
 const COMMAND_RETRY_TIME: Duration = Duration::from_secs(120);
@@ -55,6 +58,14 @@ impl Descriptor {
     /// Whether it has all data keys of `other`. Only then may it replace that.
     fn extends(&self, other: &Descriptor) -> bool {
         self.rotations.starts_with(&other.rotations)
+    }
+
+    /// Fails with `Invalid` if each has a data key that the other lacks.
+    fn require_same_line(&self, other: &Descriptor, bucket: &Bucket) -> Result<()> {
+        match self.extends(other) || other.extends(self) {
+            true => Ok(()),
+            false => Err(invalid(bucket, FORKED)),
+        }
     }
 
     /// Authenticates the other fields along with the keys.
@@ -148,7 +159,7 @@ impl Volume {
         };
         let descriptor = match Descriptor::read(bucket).await {
             Ok(Some(found)) if found.id != copy.id || found.extends(&copy) => found,
-            Ok(Some(_)) => copy,
+            Ok(Some(found)) => found.require_same_line(&copy, bucket).map(|()| copy)?,
             Err(error) if error.code != Code::BadChecksum => return Err(error),
             _ if may_be_empty || has_volume(bucket, &format!("{:016x}", copy.id)).await? => copy,
             lost => return lost.map(|_| None),
@@ -220,6 +231,9 @@ impl Volume {
         let found = Descriptor::read_both(&self.bucket).await?.map(|it| it?.ok());
         if found.iter().flatten().any(|descriptor| descriptor.id != self.id()) {
             return Err(invalid(&self.bucket, "now holds another volume"));
+        }
+        for descriptor in found.iter().flatten() {
+            descriptor.require_same_line(&self.descriptor, &self.bucket)?;
         }
         let newer = found.iter().flatten().filter(|it| it.extends(&self.descriptor));
         let newest = newer.max_by_key(|it| it.rotations.len()).unwrap_or(&self.descriptor);
