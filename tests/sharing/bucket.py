@@ -64,8 +64,8 @@ class Bucket(System):
         for leaves in (self.directory / "data/objects").glob("??"):
             shutil.rmtree(leaves)
         bucket = ("--bucket=s3://bench/dfs", "--key-file=key", f"--cache-size={cache_bytes}")
-        command = [dfs_program("dfs-server"), "--data=data", "--metrics-listen=127.0.0.1:9440"]
-        self.spawn("server", [*command, *bucket], self.is_current)
+        options = ("--data=data", "--metrics-listen=127.0.0.1:9440", *bucket)
+        self.spawn("server", [dfs_program("dfs-server"), *options], self.is_current)
         self.mount("a")
 
     def mount_command(self, point: Path, cache: str) -> list[str | Path]:
