@@ -187,7 +187,9 @@ fn direct_transfer_keeps_holes_and_follows_the_width_of_the_file() {
 
 #[test]
 fn download_outlasts_the_removal_of_its_file_and_the_route_to_the_stores() {
-    let (cluster, bytes) = (Cluster::start(3, true), pattern(72 * MIB, 4));
+    // Longer than what is read before the cut, together with the largest window.
+    let len = 56 * MIB + dfs_core::window::WINDOW_MAX;
+    let (cluster, bytes) = (Cluster::start(3, true), pattern(len, 4));
     cluster.write("file", &bytes);
     cluster.ok("put file /");
     let mut command = cluster.dfs("cat /file");
@@ -197,15 +199,15 @@ fn download_outlasts_the_removal_of_its_file_and_the_route_to_the_stores() {
     cluster.ok("rm /file");
     cluster.ok("trash purge /file");
     cluster.names.ok("gc");
-    assert_eq!(cluster.stripes().iter().sum::<usize>(), 18);
-    // Past the eight objects that were in flight.
+    assert_eq!(cluster.stripes().iter().sum::<usize>(), 46);
+    // Past the objects that were in flight.
     output.by_ref().take(33 * MIB).read_to_end(&mut read).unwrap();
     cluster.assert_nothing_relayed();
     cluster.filter_clients(Rule::CutAfter(0));
     output.read_to_end(&mut read).unwrap();
     assert_eq!(end_of(cat).code, 0);
     assert!(read == bytes);
-    assert!((4 * MIB..40 * MIB).contains(&cluster.relayed()[0]), "{:?}", cluster.relayed());
+    assert!((4 * MIB..len - 32 * MIB).contains(&cluster.relayed()[0]), "{:?}", cluster.relayed());
     until("the objects are collected", || {
         cluster.names.ok("gc");
         cluster.stripes() == [0, 0, 0]
