@@ -110,6 +110,8 @@ async fn older_descriptor_never_wins_and_a_lost_one_is_not_replaced_by_a_new_vol
     let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
     memory.values.lock().extend(earlier.clone());
     assert!(open(&old).await.is_err());
+    let corrupt = Volume::open_with(&bucket, Some(&old), &copy[..20], false).await;
+    assert!(corrupt.err().unwrap().message.contains("corrupt `bucket-volume`"));
     let volume = open(&new).await.unwrap().unwrap();
     assert!(*memory.values.lock() == earlier, "only an owner writes");
     // This creates another second data key.

@@ -25,6 +25,8 @@ const OUTDATED: &str = "has metadata that this key cannot read, so `dfs-volume` 
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
     other lacks; nothing was changed. Move away `bucket-volume` in the data directory or both \
     `dfs-volume` keys, and keep them: data with that key becomes unreadable";
+const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
+    directory: move that file away, and keep it";
 const OBJECTS: &str = "objects/";
 /// How long a command repeats a request.
 const COMMAND_RETRY_TIME: Duration = Duration::from_secs(120);
@@ -154,9 +156,11 @@ impl Volume {
         copy: &[u8],
         may_be_empty: bool,
     ) -> Result<Option<Volume>> {
-        let Some(copy) = Descriptor::decode(copy).ok().filter(|copy| copy.id != 0) else {
+        if copy.is_empty() {
             return Volume::open(bucket, key_file).await;
-        };
+        }
+        let copy = Descriptor::decode(copy).ok().filter(|copy| copy.id != 0);
+        let copy = copy.ok_or_else(|| invalid(bucket, CORRUPT_COPY))?;
         let descriptor = match Descriptor::read(bucket).await {
             Ok(Some(found)) if found.id != copy.id || found.extends(&copy) => found,
             Ok(Some(found)) => found.require_same_line(&copy, bucket).map(|()| copy)?,

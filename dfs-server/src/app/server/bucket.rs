@@ -5,6 +5,7 @@ use crate::app::cli::{BucketOptions, Options, Role};
 use crate::bucket::{Mirror, binding};
 use crate::nameserver::NameServer;
 use crate::storage::datadir::{self, DataDir};
+use crate::storage::disk;
 use crate::storage::metadata::MetaStore;
 use crate::storage::objects::{BucketObjects, ObjectStore};
 use dfs_bucket::{Bucket, Contents, KeyFile, Volume};
@@ -35,8 +36,10 @@ impl Connection {
     pub(super) async fn open(options: &Options) -> Result<Option<Connection>> {
         let Some(settings) = &options.bucket else { return Ok(None) };
         let bucket = Bucket::connect(&settings.location)?;
-        let descriptor =
-            std::fs::read(options.data.join(datadir::BUCKET_VOLUME)).unwrap_or_default();
+        let descriptor = match std::fs::read(options.data.join(datadir::BUCKET_VOLUME)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| disk::failed("read bucket-volume", &error))?,
+        };
         let mut this = Connection { options: settings.clone(), bucket, volume: None, descriptor };
         this.volume = match datadir::uses_bucket(&options.data) {
             true => patiently(|| this.read()).await?,
