@@ -100,18 +100,41 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
 }
 
 #[tokio::test]
+async fn regression_rotation_keeps_a_descriptor_that_was_rotated_separately() {
+    let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
+    let bucket = bucket(&memory);
+    create(&bucket, Some(&old)).await;
+    let earlier = memory.values.lock().clone();
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    let first = memory.values.lock()["p/dfs-volume"].clone();
+    memory.values.lock().extend(earlier);
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    memory.values.lock().insert("p/dfs-volume".into(), first);
+    let forked = memory.values.lock().clone();
+    for (from, to) in [(&old, &new), (&new, &old)] {
+        let refusal = Volume::rotate_key(&bucket, from, to).await.unwrap_err();
+        assert!(refusal.message.contains("rotated separately"), "{refusal}");
+        assert!(*memory.values.lock() == forked);
+    }
+}
+
+#[tokio::test]
 async fn older_descriptor_never_wins_and_a_lost_one_is_not_replaced_by_a_new_volume() {
     let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
     let bucket = bucket(&memory);
     create(&bucket, Some(&old)).await.put("a", "first".into()).await.unwrap();
     let earlier = memory.values.lock().clone();
     Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    let copy = Volume::open_existing(&bucket, Some(&new)).await.unwrap().descriptor();
+    let copy = Volume::open_existing(&bucket, Some(&new)).await.unwrap().descriptor().unwrap();
     let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
     memory.values.lock().extend(earlier.clone());
     assert!(open(&old).await.is_err());
-    let corrupt = Volume::open_with(&bucket, Some(&old), &copy[..20], false).await;
-    assert!(corrupt.err().unwrap().message.contains("corrupt `bucket-volume`"));
+    for at in 0..copy.len() {
+        let mut corrupt = copy.to_vec();
+        corrupt[at] ^= 1;
+        let refusal = Volume::open_with(&bucket, Some(&new), &corrupt, false).await.err().unwrap();
+        assert!(refusal.message.contains("corrupt `bucket-volume`"), "at {at}: {refusal}");
+    }
     let volume = open(&new).await.unwrap().unwrap();
     assert!(*memory.values.lock() == earlier, "only an owner writes");
     // This creates another second data key.

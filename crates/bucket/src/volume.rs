@@ -27,6 +27,8 @@ const FORKED: &str = "was rotated separately from this server, so each has a dat
     `dfs-volume` keys, and keep them: data with that key becomes unreadable";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
+/// The name under which a copy of the descriptor is checksummed.
+const COPY: &str = "bucket-volume";
 const OBJECTS: &str = "objects/";
 /// How long a command repeats a request.
 const COMMAND_RETRY_TIME: Duration = Duration::from_secs(120);
@@ -143,9 +145,10 @@ impl Volume {
         Ok(Volume { bucket: bucket.clone(), descriptor, keys, threads: Threads::Many })
     }
 
-    /// A copy of the descriptor, for [`open_with`](Volume::open_with). Its keys are encrypted.
-    pub fn descriptor(&self) -> Vec<u8> {
-        self.descriptor.encode_to_vec()
+    /// A copy of the descriptor, for [`open_with`](Volume::open_with). It has a checksum and a
+    /// random salt, and its keys are encrypted.
+    pub fn descriptor(&self) -> Result<Bytes> {
+        stored::seal(&Keys::default(), COPY, &self.descriptor.encode_to_vec())
     }
 
     /// Like [`open`](Volume::open), but uses a `copy` of the descriptor if the bucket lacks any of
@@ -159,7 +162,8 @@ impl Volume {
         if copy.is_empty() {
             return Volume::open(bucket, key_file).await;
         }
-        let copy = Descriptor::decode(copy).ok().filter(|copy| copy.id != 0);
+        let copy = stored::open(&Keys::default(), COPY, Bytes::copy_from_slice(copy));
+        let copy = copy.ok().and_then(|copy| Descriptor::decode(copy).ok());
         let copy = copy.ok_or_else(|| invalid(bucket, CORRUPT_COPY))?;
         let descriptor = match Descriptor::read(bucket).await {
             Ok(Some(found)) if found.id != copy.id || found.extends(&copy) => found,
@@ -209,10 +213,11 @@ impl Volume {
             return Err(FsError::new(Code::Invalid, "both key files hold the same key"));
         }
         let volume = match Volume::open_existing(bucket, Some(new)).await {
-            Ok(rotated) => return rotated.descriptor.write(bucket).await,
+            Ok(rotated) => return rotated.repair_descriptors().await.map(drop),
             Err(error) if error.code != Code::Invalid => return Err(error),
             Err(_) => Volume::open_existing(bucket, Some(old)).await?,
         };
+        volume.repair_descriptors().await?;
         let keys = Keys::clone(&volume.keys).extended()?;
         if let Some(newest) = Catalog::read(&volume).await?.generations.last() {
             match Generation::read(&volume, *newest).await {

@@ -11,6 +11,8 @@ use dfs_core::bucket::{Candidate, LastOwner, Ownership, ownership};
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
 
+pub(crate) const WRONG_PLACE: &str = "does not hold the file data of this file system: check the \
+    name, the prefix and AWS_ENDPOINT_URL";
 const IS_BACKUP: &str = "holds a backup: `dfs restore` reads it, and a server needs its own prefix";
 
 /// Fails with `Invalid` unless `store` may be served with this bucket, or without one. `volume` is
@@ -40,11 +42,7 @@ pub(crate) fn check(
                 volume.file_system()
             )
         }
-        (volume, _) if bound.is_some() && bound != volume.map(Volume::id) => {
-            "does not hold the file data of this file system: check the name, the prefix and \
-             AWS_ENDPOINT_URL, or pass `--adopt 0` if it was emptied"
-                .into()
-        }
+        (volume, _) if bound.is_some() && bound != volume.map(Volume::id) => WRONG_PLACE.into(),
         _ => return Ok(()),
     };
     fail!(Invalid, "{location} {why}; nothing was changed")

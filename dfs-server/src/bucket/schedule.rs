@@ -14,8 +14,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// The pauses after a failure. A failed base has cost a scan of the metadata, so its pause grows.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
-/// A stopping server waits this long for its last changes to be sent.
+/// A stopping server waits this long for its last changes to be sent, and again for objects that
+/// the bucket lacks.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
+/// It waits this long for a listing of the objects. All waits fit into the service's timeout.
+const LISTING_WAIT: Duration = Duration::from_secs(25);
 
 impl Mirror {
     /// Runs until the process ends or another server owns the bucket.
@@ -43,31 +46,33 @@ impl Mirror {
         tokio::join!(Box::pin(listings), Box::pin(bases), Box::pin(segments));
     }
 
-    /// Sends the last changes of a server that stops. Fails with `Unavailable` if the bucket lacks
-    /// any.
+    /// Sends the last changes of a server that stops, and the objects that only its disk has. Fails
+    /// with `Unavailable` if the bucket may lack any.
     pub(crate) async fn finish(&self) -> Result<()> {
         if self.claim.is_none() {
             return Ok(());
         }
         let send = async {
-            self.claim()?;
-            self.check_base().await?;
-            if !self.is_filled()? {
-                self.objects.list(false).await?;
-            }
-            match self.require_base() {
-                Err(_) => self.send_base(false).await.map(drop),
-                Ok(()) if self.age().is_zero() => Ok(()),
-                Ok(()) => self.send_changes().await.map(drop),
-            }
+            within(FINISH_WAIT, "copying the metadata", self.send_last_changes()).await?;
+            within(LISTING_WAIT, "listing the objects", self.objects.list(true)).await?;
+            within(FINISH_WAIT, "uploading objects", self.upload_missing()).await
         };
-        let cause = match timeout(FINISH_WAIT, Box::pin(send)).await {
-            Ok(Err(error)) => error.message,
-            Err(timeout) => timeout.to_string(),
-            Ok(Ok(())) if self.objects.local_only().objects == 0 => return Ok(()),
-            Ok(Ok(())) => "the upload of existing data has not ended".into(),
+        let cause = match Box::pin(send).await {
+            Err(error) => error.message,
+            Ok(()) if self.objects.local_only().objects == 0 => return Ok(()),
+            Ok(()) => "some objects could not be uploaded".into(),
         };
         fail!(Unavailable, "keep the data directory, because the bucket may lack changes: {cause}")
+    }
+
+    async fn send_last_changes(&self) -> Result<()> {
+        self.claim()?;
+        self.check_base().await?;
+        match self.require_base() {
+            Err(_) => self.send_base(false).await.map(drop),
+            Ok(()) if self.age().is_zero() => Ok(()),
+            Ok(()) => self.send_changes().await.map(drop),
+        }
     }
 
     /// Repeats a task until it succeeds, or this server has lost the bucket.
@@ -121,6 +126,17 @@ impl Mirror {
     /// Lists the bucket, and uploads what it lacks.
     async fn reconcile(&self) -> Result<()> {
         self.objects.list(true).await?;
+        self.upload_missing().await?;
+        if !self.is_filled()? {
+            let numbers = [(BUCKET_FILLED.into(), 1)].into();
+            Box::pin(self.server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
+            tracing::info!("all file data is in the bucket");
+        }
+        Ok(())
+    }
+
+    /// Uploads the objects that the last listing found only on the disk.
+    async fn upload_missing(&self) -> Result<()> {
         self.claim()?;
         let is_filled = self.is_filled()?;
         let mut after = None;
@@ -142,16 +158,18 @@ impl Mirror {
             }
             self.objects.upload_local(names).await?;
         }
-        if !is_filled {
-            let numbers = [(BUCKET_FILLED.into(), 1)].into();
-            Box::pin(self.server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
-            tracing::info!("all file data is in the bucket");
-        }
         Ok(())
     }
 
     /// Has the bucket listed again, because the directory may have objects that it lacks.
     pub(crate) fn request_listing(&self) {
         self.listing_wanted.notify_one();
+    }
+}
+
+async fn within(limit: Duration, what: &str, step: impl Future<Output = Result<()>>) -> Result<()> {
+    match timeout(limit, Box::pin(step)).await {
+        Ok(done) => done,
+        Err(_) => fail!(Unavailable, "{what} took more than {} s", limit.as_secs()),
     }
 }

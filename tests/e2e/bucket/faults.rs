@@ -193,6 +193,7 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         until_copied(&server);
         assert_bucket_has_everything(&site, &server);
         lose_metadata();
+        delete("/objects/");
         assert!(server.stop().success());
         site.sh(&server, &format!("dfs backup --verify {URL} --key-file key"));
         delete("/dfs-volume");
@@ -201,12 +202,18 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         assert_bucket_has_everything(&site, &server);
         assert!(server.stop().success());
         delete("fs/");
-        let server = site.server("disk/data").arg("--adopt=0").start();
+        let start = format!("--data=disk/data --bucket={URL} --key-file=key");
+        let refusal = site.refused(&start, "if it was emptied");
+        let adopt = refusal.split('`').find(|text| text.starts_with("--adopt")).unwrap();
+        let adopt = adopt.replace(' ', "=");
+        let server = site.server("disk/data").arg(&adopt).start();
         wait::until_true(STEP, "the object returns", || !site.s3.keys("/objects/").is_empty());
         until_copied(&server);
         assert_bucket_has_everything(&site, &server);
         site.gateway.set(Mode::Refuse(503, "ServiceUnavailable"));
         site.sh(&server, "dfs mkdir /unsent");
         assert_eq!(server.stop().code(), Some(1));
+        site.gateway.set(Mode::Forward);
+        site.refused(&format!("{} {adopt}", start.replace(URL, "s3://test/typo")), "emptied");
     });
 }

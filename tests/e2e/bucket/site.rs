@@ -102,8 +102,8 @@ impl<'w> Site<'w> {
         require_failure(script, &self.run(&server.source(), script), cause);
     }
 
-    /// Requires that `dfs-server` with these arguments fails with `cause`.
-    pub fn refused(&self, arguments: &str, cause: &str) {
+    /// Requires that `dfs-server` with these arguments fails with `cause`. Returns its output.
+    pub fn refused(&self, arguments: &str, cause: &str) -> String {
         let words =
             arguments.split(" --").enumerate().map(|(index, word)| match word.split_once('=') {
                 Some((name, value)) if index > 0 => format!("{name}='{value}'"),
@@ -111,12 +111,13 @@ impl<'w> Site<'w> {
             });
         let line =
             format!("dfs-server {} --listen {}", Vec::from_iter(words).join(" --"), free_address());
-        require_failure(&line, &self.run("", &line), cause);
+        require_failure(&line, &self.run("", &line), cause)
     }
 }
 
-fn require_failure(script: &str, output: &Output, cause: &str) {
+fn require_failure(script: &str, output: &Output, cause: &str) -> String {
     let text = shell::describe(output);
     assert!(!output.status.success() && text.contains(cause), "{script}: expected {cause}: {text}");
     assert!(!text.contains(s3::SECRET_KEY) && !text.contains("0123456789abcdef"), "{text}");
+    text
 }

@@ -59,8 +59,25 @@ impl Connection {
     }
 
     async fn read(&self) -> Result<Option<Volume>> {
-        let (key_file, may_be_empty) = (self.key_file()?, self.options.adopt == Some(0));
-        Volume::open_with(&self.bucket, key_file.as_ref(), &self.descriptor, may_be_empty).await
+        let (key_file, number) = (self.key_file()?, self.number_for_empty_bucket());
+        let may_be_empty = self.options.adopt == Some(number);
+        match Volume::open_with(&self.bucket, key_file.as_ref(), &self.descriptor, may_be_empty)
+            .await?
+        {
+            None if !self.descriptor.is_empty() => fail!(
+                Invalid,
+                "{} {}, or pass `--adopt {number}` if it was emptied; nothing was changed",
+                self.bucket.location(),
+                binding::WRONG_PLACE
+            ),
+            found => Ok(found),
+        }
+    }
+
+    /// What `--adopt` must name to fill an empty prefix. Each start replaces the copy's salt, so a
+    /// forgotten option cannot accept a wrong prefix later.
+    fn number_for_empty_bucket(&self) -> u64 {
+        self.descriptor.last_chunk().map_or(0, |checksum| u32::from_le_bytes(*checksum).into())
     }
 
     /// Reads the volume again, which another name server may have created or rotated.
@@ -102,9 +119,7 @@ impl Connection {
         };
         let volume = patiently(|| self.open_or_create(server)).await?;
         data.set_uses_bucket()?;
-        if self.descriptor != volume.descriptor() {
-            datadir::replace(data.path(), datadir::BUCKET_VOLUME, &volume.descriptor())?;
-        }
+        datadir::replace(data.path(), datadir::BUCKET_VOLUME, &volume.descriptor()?)?;
         let adopt = self.options.adopt;
         patiently(|| binding::attach(server, volume.clone(), home, adopt)).await
     }
