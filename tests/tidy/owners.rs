@@ -110,6 +110,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "prost",
         &[
+            "crates/bucket/src/descriptor.rs",
             "crates/bucket/src/generation.rs",
             "crates/bucket/src/volume.rs",
             "proto/src/bulk/mod.rs",

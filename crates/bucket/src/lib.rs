@@ -10,6 +10,7 @@
 
 mod bucket;
 mod catalog;
+mod descriptor;
 mod generation;
 mod keys;
 mod location;

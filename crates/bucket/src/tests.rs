@@ -100,22 +100,48 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
 }
 
 #[tokio::test]
-async fn regression_rotation_keeps_a_descriptor_that_was_rotated_separately() {
+async fn regression_descriptor_that_arrives_after_its_repetition_is_set_aside() {
     let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
     let bucket = bucket(&memory);
+    let first = || memory.values.lock()["p/dfs-volume"].clone();
+    let arrive = |late| memory.values.lock().insert("p/dfs-volume".into(), late);
     create(&bucket, Some(&old)).await;
+    let late = first();
+    memory.values.lock().clear();
+    let volume = create(&bucket, Some(&old)).await;
+    arrive(late);
+    assert_eq!(volume.repair_descriptors().await, Ok(true));
     let earlier = memory.values.lock().clone();
     Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    let first = memory.values.lock()["p/dfs-volume"].clone();
+    let late = first();
     memory.values.lock().extend(earlier);
     Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    memory.values.lock().insert("p/dfs-volume".into(), first);
-    let forked = memory.values.lock().clone();
-    for (from, to) in [(&old, &new), (&new, &old)] {
-        let refusal = Volume::rotate_key(&bucket, from, to).await.unwrap_err();
-        assert!(refusal.message.contains("rotated separately"), "{refusal}");
-        assert!(*memory.values.lock() == forked);
-    }
+    let open = || Volume::open_existing(&bucket, Some(&new));
+    open().await.unwrap().put("a", "first".into()).await.unwrap();
+    arrive(late);
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    memory.values.lock().remove("p/dfs-volume.copy");
+    assert_eq!(open().await.unwrap().get("a").await.unwrap(), "first");
+    assert_eq!(memory.values.lock().keys().filter(|key| key.contains("/late/")).count(), 2);
+}
+
+#[tokio::test]
+async fn regression_server_that_restores_lost_descriptors_keeps_a_rotation() {
+    let (memory, file) = (Memory::new(|| ANSWERED), tempfile::NamedTempFile::new().unwrap());
+    let install = |digit: &str| {
+        std::fs::write(file.path(), digit.repeat(64)).unwrap();
+        KeyFile::read(file.path()).unwrap()
+    };
+    let (bucket, old) = (bucket(&memory), install("1"));
+    let running = create(&bucket, Some(&old)).await;
+    running.put("a", "first".into()).await.unwrap();
+    let new = install("2");
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
+    assert_eq!(running.repair_descriptors().await, Ok(true));
+    let copy = running.descriptor().unwrap();
+    let next = Volume::open_with(&bucket, Some(&new), &copy, false).await.unwrap().unwrap();
+    assert_eq!(next.get("a").await.unwrap(), "first");
 }
 
 #[tokio::test]

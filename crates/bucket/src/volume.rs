@@ -3,6 +3,7 @@
 //! A descriptor below the prefix names a random ID and holds the encrypted data keys. All other
 //! keys are below that ID, so no key of another program can be mistaken for one of them.
 
+use crate::descriptor::{DESCRIPTORS, Descriptor, corrupt_value, invalid};
 use crate::keys::{KeyFile, Keys, random};
 use crate::{Bucket, Catalog, Generation, stored};
 use bytes::Bytes;
@@ -12,19 +13,15 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::object_file::name;
 use dfs_threads::Threads;
 use prost::Message;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// The descriptor is stored twice, because nothing can be decrypted without it.
-const DESCRIPTORS: [&str; 2] = ["dfs-volume", "dfs-volume.copy"];
 const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its key `dfs-volume`: restore that, \
     start its server if it has one, or use a new prefix";
 const OUTDATED: &str = "has metadata that this key cannot read, so `dfs-volume` may be from before \
     a rotation: restore its newest version, or restart its server if it has one";
-const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
-    other lacks; nothing was changed. Move away `bucket-volume` in the data directory or both \
-    `dfs-volume` keys, and keep them: data with that key becomes unreadable";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
 /// The name under which a copy of the descriptor is checksummed.
@@ -42,87 +39,6 @@ pub enum Contents {
     Backup,
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct Descriptor {
-    #[prost(fixed64, tag = "1")]
-    id: u64,
-    #[prost(fixed64, tag = "2")]
-    file_system: u64,
-    #[prost(bool, tag = "3")]
-    is_backup: bool,
-    /// The data keys as a stored value under the key file; empty without encryption.
-    #[prost(bytes = "bytes", tag = "4")]
-    keys: Bytes,
-    /// A random number for each rotation.
-    #[prost(fixed64, repeated, tag = "5")]
-    rotations: Vec<u64>,
-}
-
-impl Descriptor {
-    /// Whether it has all data keys of `other`. Only then may it replace that.
-    fn extends(&self, other: &Descriptor) -> bool {
-        self.rotations.starts_with(&other.rotations)
-    }
-
-    /// Fails with `Invalid` if each has a data key that the other lacks.
-    fn require_same_line(&self, other: &Descriptor, bucket: &Bucket) -> Result<()> {
-        match self.extends(other) || other.extends(self) {
-            true => Ok(()),
-            false => Err(invalid(bucket, FORKED)),
-        }
-    }
-
-    /// Authenticates the other fields along with the keys.
-    fn context(&self) -> String {
-        format!("{:016x} {:016x} {}", self.id, self.file_system, self.is_backup)
-    }
-
-    fn with_keys(self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
-        let keys = stored::seal(&key_file.keys(), &self.context(), &keys.encode())?;
-        Ok(Descriptor { keys, ..self })
-    }
-
-    /// The error completes a sentence about the bucket.
-    fn keys(&self, key_file: Option<&KeyFile>) -> Result<Keys, String> {
-        match (self.keys.is_empty(), key_file) {
-            (true, None) => Ok(Keys::default()),
-            (true, Some(_)) => Err("is not encrypted: omit --key-file, or use a new prefix".into()),
-            (false, None) => Err("is encrypted: pass --key-file".into()),
-            (false, Some(file)) => stored::open(&file.keys(), &self.context(), self.keys.clone())
-                .map(|bytes| Keys::decode(&bytes))
-                .map_err(|_| format!("is encrypted with another key than {}", file.path.display())),
-        }
-    }
-
-    /// The newest intact descriptor. Fails if there are only corrupt ones.
-    async fn read(bucket: &Bucket) -> Result<Option<Descriptor>> {
-        let found = Descriptor::read_both(bucket).await?;
-        match found.iter().flatten().flatten().max_by_key(|it| it.rotations.len()) {
-            Some(newest) => Ok(Some(newest.clone())),
-            None => found.into_iter().flatten().next().transpose(),
-        }
-    }
-
-    async fn read_both(bucket: &Bucket) -> Result<[Option<Result<Descriptor>>; 2]> {
-        let read = |key: &'static str| async move {
-            let value = match bucket.get(key, None).await {
-                Err(error) if error.code == Code::NotFound => return Ok(None),
-                value => stored::open(&Keys::default(), key, value?),
-            };
-            let found = value.and_then(|it| Descriptor::decode(it).map_err(|_| "is malformed"));
-            Result::<_>::Ok(Some(found.map_err(|why| corrupt_value(bucket, key, why))))
-        };
-        Ok([read(DESCRIPTORS[0]).await?, read(DESCRIPTORS[1]).await?])
-    }
-
-    async fn write(&self, bucket: &Bucket) -> Result<()> {
-        for key in DESCRIPTORS {
-            bucket.put(key, stored::seal(&Keys::default(), key, &self.encode_to_vec())?).await?;
-        }
-        Ok(())
-    }
-}
-
 /// A volume with its keys. Its methods fail as [`Backend`](crate::Backend), and with `BadChecksum`
 /// for a corrupt value.
 #[derive(Clone)]
@@ -130,6 +46,7 @@ pub struct Volume {
     bucket: Bucket,
     descriptor: Descriptor,
     keys: Arc<Keys>,
+    key_path: Option<PathBuf>,
     pub(crate) threads: Threads,
 }
 
@@ -142,7 +59,8 @@ impl Volume {
 
     fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
         let keys = descriptor.keys(key_file).map_err(|why| invalid(bucket, &why))?.into();
-        Ok(Volume { bucket: bucket.clone(), descriptor, keys, threads: Threads::Many })
+        let key_path = key_file.map(|file| file.path.clone());
+        Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_path, threads: Threads::Many })
     }
 
     /// A copy of the descriptor, for [`open_with`](Volume::open_with). It has a checksum and a
@@ -218,7 +136,6 @@ impl Volume {
             Err(_) => Volume::open_existing(bucket, Some(old)).await?,
         };
         volume.repair_descriptors().await?;
-        let keys = Keys::clone(&volume.keys).extended()?;
         if let Some(newest) = Catalog::read(&volume).await?.generations.last() {
             match Generation::read(&volume, *newest).await {
                 Err(error) if error.code == Code::BadChecksum => {
@@ -229,15 +146,23 @@ impl Volume {
                 _ => {}
             }
         }
-        let mut descriptor = volume.descriptor;
-        descriptor.rotations.push(u64::from_le_bytes(random()?));
-        descriptor.with_keys(&keys, new)?.write(bucket).await
+        volume.descriptor.rotated(&volume.keys, new)?.write(bucket).await
     }
 
     /// Makes both descriptors the newest one, from the bucket or from memory, and returns whether
     /// they were not. Fails with `Invalid` if the prefix now holds another volume.
     pub async fn repair_descriptors(&self) -> Result<bool> {
-        let found = Descriptor::read_both(&self.bucket).await?.map(|it| it?.ok());
+        let mut found = Descriptor::read_both(&self.bucket).await?.map(|it| it?.ok());
+        if let [Some(first), Some(second)] = &found
+            && self.set_aside_if_late(first, second).await?
+        {
+            found[0] = None;
+        }
+        if let ([None, None], Some(key_file)) = (&found, self.replaced_key_file()) {
+            // The lost descriptors were rotated, and the old key may be gone.
+            let rotated = self.descriptor.clone().rotated(&self.keys, &key_file)?;
+            return rotated.write(&self.bucket).await.map(|()| true);
+        }
         if found.iter().flatten().any(|descriptor| descriptor.id != self.id()) {
             return Err(invalid(&self.bucket, "now holds another volume"));
         }
@@ -250,6 +175,27 @@ impl Volume {
             return Ok(false);
         }
         newest.write(&self.bucket).await.map(|()| true)
+    }
+
+    /// Whether `first` is from a write that timed out and arrived after its repetition. It is kept
+    /// under another key in case its data key was used.
+    async fn set_aside_if_late(&self, first: &Descriptor, second: &Descriptor) -> Result<bool> {
+        if first.is_same_line(second)
+            || !second.is_same_line(&self.descriptor)
+            || first.id != self.id()
+                && has_volume(&self.bucket, &format!("{:016x}", first.id)).await?
+        {
+            return Ok(false);
+        }
+        let key = format!("late/{:016x}", first.rotations.last().unwrap_or(&first.id));
+        let value = stored::seal(&Keys::default(), DESCRIPTORS[0], &first.encode_to_vec())?;
+        self.bucket.put(&self.full(&key), value).await.map(|()| true)
+    }
+
+    /// The key file, if it has another key than when the volume was opened.
+    fn replaced_key_file(&self) -> Option<KeyFile> {
+        let now = KeyFile::read(self.key_path.as_ref()?).ok()?;
+        self.descriptor.keys(Some(&now)).is_err().then_some(now)
     }
 
     /// Makes requests outlast an outage, because no client repeats them.
@@ -328,13 +274,15 @@ impl Volume {
         }
     }
 
-    /// Like [`list`](Volume::list), for the objects. Keys with other names are left out.
+    /// Like [`list`](Volume::list), for the objects. Keys with other names are left out, and so are
+    /// values without content.
     pub async fn list_objects<Done: Future<Output = Result<()>>>(
         &self,
         mut each: impl FnMut(Vec<(ObjectName, u64)>) -> Done,
     ) -> Result<()> {
         let parse = |(key, bytes): (String, u64)| {
-            Some((name::parse(&key).filter(|object| name::text(*object) == key)?, bytes))
+            let object = name::parse(&key).filter(|object| name::text(*object) == key)?;
+            (bytes > stored::HEADER as u64).then_some((object, bytes))
         };
         self.list(OBJECTS, |page| each(page.into_iter().filter_map(parse).collect())).await
     }
@@ -366,12 +314,4 @@ async fn has_volume(bucket: &Bucket, id: &str) -> Result<bool> {
         })
     };
     Ok(bucket.list(&format!("dfs-{id}"), None).await?.keys.iter().any(is_of_volume))
-}
-
-fn invalid(bucket: &Bucket, why: &str) -> FsError {
-    FsError::new(Code::Invalid, format!("{} {why}", bucket.location()))
-}
-
-fn corrupt_value(bucket: &Bucket, key: &str, why: &str) -> FsError {
-    FsError::new(Code::BadChecksum, format!("{}/{key} {why}", bucket.location()))
 }

@@ -124,8 +124,8 @@ pub async fn attach(
     Box::pin(server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
     let position = server.history.identity().position;
     let claim = Claim { owner: catalog.next_owner(position.start), seq: position.seq };
-    claim.write(&volume).await?;
     volume.repair_descriptors().await?;
+    claim.write(&volume).await?;
     objects.attach(volume, false);
     server.activity.changes.start();
     Mirror::new(server.clone(), objects, Some(claim)).map(Arc::new)

@@ -73,7 +73,9 @@ pub fn run(source: &Source, action: &Action) -> Result<bool> {
             runtime.block_on(Volume::rotate_key(&bucket, old, &KeyFile::read(new)?))?;
             let (location, new) = (&source.location, new.display());
             println!("{location} now needs {new}: give it to every server, and restart them");
-            println!("keep the old key for other prefixes that use it, such as backups");
+            println!(
+                "keep the old key until then, and for other prefixes that use it, such as backups"
+            );
             Ok(true)
         }
     }
