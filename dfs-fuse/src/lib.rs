@@ -6,7 +6,8 @@
 //! * cache ownership ([`registry`], [`holder`], [`caches`]),
 //! * request handling ([`driver`], [`attr`], [`busy_poll`]) and interruption ([`waitlist`]),
 //! * invalidation of the kernel's caches ([`notifier`]),
-//! * the control socket ([`control`]).
+//! * the control socket ([`control`]),
+//! * mounts that outlive their daemon ([`restart`]).
 
 #[macro_use]
 mod compat;
@@ -26,6 +27,7 @@ pub mod notifier;
 pub mod options;
 mod process;
 mod requests;
+pub mod restart;
 
 pub use cache::{caches, holder, location, registry};
 pub use command::{cli, help, source};

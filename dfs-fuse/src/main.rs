@@ -2,29 +2,30 @@
 //! is what mount(8) and umount(8) call.
 
 use dfs_fuse::cli::{self, Invocation};
-use dfs_fuse::{caches, daemon, help, helpers, remount, unmount};
+use dfs_fuse::{caches, daemon, help, helpers, remount, restart, unmount};
 use std::process::ExitCode;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let result: Result<(), dfs_fuse::exit::Failure> =
-        cli::parse(std::env::args_os()).and_then(|invocation| match invocation {
-            Invocation::Help => {
-                print!("{}", help::text());
-                Ok(())
-            }
-            Invocation::Version => {
-                println!("dfs-fuse {}", *dfs_core::VERSION);
-                Ok(())
-            }
-            Invocation::Mount(args) if args.options.remount => remount::run(&args),
-            Invocation::Mount(args) => daemon::mount(*args),
-            Invocation::Unmount(args) => unmount::run(&args),
-            Invocation::Caches(remove_after) => caches::run(remove_after),
-            Invocation::InstallHelpers => helpers::install(),
-        });
+    let arguments = Vec::from_iter(std::env::args_os());
+    let result = restart::command(&arguments).unwrap_or_else(|| match cli::parse(arguments)? {
+        Invocation::Help => {
+            print!("{}", help::text());
+            Ok(())
+        }
+        Invocation::Version => {
+            println!("dfs-fuse {}", *dfs_core::VERSION);
+            Ok(())
+        }
+        Invocation::Mount(args) if args.options.remount => remount::run(&args),
+        Invocation::Mount(args) if args.options.restart => restart::mount(*args),
+        Invocation::Mount(args) => daemon::mount(*args),
+        Invocation::Unmount(args) => unmount::run(&args),
+        Invocation::Caches(remove_after) => caches::run(remove_after),
+        Invocation::InstallHelpers => helpers::install(),
+    });
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

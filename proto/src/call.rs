@@ -47,11 +47,13 @@ pub async fn answer<R: Reply>(
     answered.map_err(|status| status::to_error(&status))?.into_inner().into_result()
 }
 
-/// The session of a change that a client can acknowledge before the reply; `None` for other calls.
+/// The session of a change that a client can journal; `None` for other calls.
 pub fn session_of_change(request: &one_call::Request) -> Option<u64> {
     use one_call::Request as Call;
     let (session, _) = match request {
         Call::SetAttr(request) => request.identity(),
+        Call::Create(request) => request.identity(),
+        Call::Mknod(request) => request.identity(),
         Call::Mkdir(request) => request.identity(),
         Call::Symlink(request) => request.identity(),
         Call::Link(request) => request.identity(),
@@ -61,6 +63,7 @@ pub fn session_of_change(request: &one_call::Request) -> Option<u64> {
         Call::SetXattr(request) => request.identity(),
         Call::RemoveXattr(request) => request.identity(),
         Call::Commit(request) => request.identity(),
+        Call::CommitRanges(request) => request.identity(),
         _ => return None,
     };
     Some(session)
@@ -76,7 +79,9 @@ pub fn refusal_of_change(reply: &one_answer::Reply) -> Option<FsError> {
         Answer::Mkdir(reply) | Answer::Symlink(reply) | Answer::Link(reply) => reply.refusal(),
         Answer::Unlink(reply) | Answer::Rmdir(reply) => reply.refusal(),
         Answer::Rename(reply) => reply.refusal(),
-        Answer::Commit(reply) => reply.refusal(),
+        Answer::Create(reply) => reply.refusal(),
+        Answer::Mknod(reply) => reply.refusal(),
+        Answer::Commit(reply) | Answer::CommitRanges(reply) => reply.refusal(),
         Answer::Unread(unread) => {
             return Some(status::to_error(&status::from_unread(unread.clone())));
         }

@@ -1,6 +1,7 @@
 //! `-o events`: inotify events for the changes of other mounts.
 
 use dfs_tests::mount::Mount;
+use dfs_tests::restarts::Killer;
 use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::shell::Running;
@@ -142,39 +143,59 @@ fn directory_that_the_mount_may_not_list_raises_nothing() {
     });
 }
 
+/// Runs `disturb` while `b` changes the directory `w`, and requires that `a` sends no change.
+fn during_burst(w: &World, server: &Server, a: &mut Mount, disturb: impl FnOnce(&mut Mount)) {
+    let b = w.mount(server, "b");
+    fs::create_dir(b.at("w")).unwrap();
+    let mut command = Command::new("sh");
+    // No mknod, mkdir, rmdir or setattr, so the server's counts of those are the watcher's.
+    let burst = "n=0; until [ -e ../../stop ]; do n=$((n+1)); echo $n >$n; ln $n kept$n
+        echo $n >tmp; sync tmp; mv tmp $n; rm $n; sync .; done; echo $n >../count";
+    command.args(["-ec", burst]).current_dir(b.at("w"));
+    let (before, mut writer) = (budget::calls(server), Running::start(command));
+    disturb(a);
+    fs::write(w.dir().join("stop"), "").unwrap();
+    assert!(writer.end_within(STEP).success());
+    let count: u64 = fs::read_to_string(b.at("count")).unwrap().trim().parse().unwrap();
+    let after = budget::calls(server);
+    let added = |op: &str| after.get(op).unwrap_or(&0) - before.get(op).unwrap_or(&0);
+    assert_eq!(["mknod", "mkdir", "rmdir", "setattr"].map(added), [0; 4]);
+    assert_eq!(["rename", "unlink"].map(added), [count; 2]);
+    assert_eq!(fs::read_dir(b.at("w")).unwrap().count() as u64, count);
+    assert_eq!(tree::describe(a.path()), tree::describe(b.path()));
+}
+
+#[test]
+fn watcher_keeps_its_watches_and_sends_no_change_across_restarts() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let mut a = w.mount_builder(&server, "watcher").option("events,restart").start();
+        during_burst(w, &server, &mut a, |a| {
+            let (watch, killer) = (Watch::new(&[&a.at("w")]), Killer::start(w, a));
+            killer.finish(w, a.cache(), "events");
+            watch.until(". ATTRIB+ISDIR");
+            watch.until("tmp MOVED_FROM");
+        });
+    });
+}
+
 #[test]
 fn watcher_that_is_killed_and_unmounted_during_a_burst_sends_no_change() {
     world::run(LIMIT, |w| {
-        let server = w.server();
-        let (mut a, b) = (watcher(w, &server), w.mount(&server, "b"));
-        fs::create_dir(b.at("w")).unwrap();
-        let mut command = Command::new("sh");
-        // No mknod, mkdir, rmdir or setattr, so the server's counts of those are the watcher's.
-        let burst = "n=0; until [ -e ../../stop ]; do n=$((n+1)); echo $n >$n; ln $n kept$n
-            echo $n >tmp; sync tmp; mv tmp $n; rm $n; sync .; done; echo $n >../count";
-        command.args(["-ec", burst]).current_dir(b.at("w"));
-        let (before, mut random) = (budget::calls(&server), w.random(1));
-        let mut writer = Running::start(command);
-        for round in 0..8 {
-            Watch::new(&[&a.at("w")]).until("tmp MOVED_FROM");
-            fs::read_dir(a.at("w")).unwrap().for_each(|entry| _ = entry.unwrap().metadata());
-            wait::pause(Duration::from_millis(random.random_range(0..200)));
-            if round % 2 == 0 {
-                a.kill_and_detach()
-            } else {
-                a.unmount()
+        let (server, mut random) = (w.server(), w.random(1));
+        during_burst(w, &server, &mut watcher(w, &server), |a| {
+            for round in 0..8 {
+                Watch::new(&[&a.at("w")]).until("tmp MOVED_FROM");
+                fs::read_dir(a.at("w")).unwrap().for_each(|entry| _ = entry.unwrap().metadata());
+                wait::pause(Duration::from_millis(random.random_range(0..200)));
+                if round % 2 == 0 {
+                    a.kill_and_detach()
+                } else {
+                    a.unmount()
+                }
+                assert_eq!(fs::read_dir(a.path()).unwrap().count(), 0);
+                a.again();
             }
-            assert_eq!(fs::read_dir(a.path()).unwrap().count(), 0);
-            a.again();
-        }
-        fs::write(w.dir().join("stop"), "").unwrap();
-        assert!(writer.end_within(STEP).success());
-        let count: u64 = fs::read_to_string(b.at("count")).unwrap().trim().parse().unwrap();
-        let after = budget::calls(&server);
-        let added = |op: &str| after.get(op).unwrap_or(&0) - before.get(op).unwrap_or(&0);
-        assert_eq!(["mknod", "mkdir", "rmdir", "setattr"].map(added), [0; 4]);
-        assert_eq!(["rename", "unlink"].map(added), [count; 2]);
-        assert_eq!(fs::read_dir(b.at("w")).unwrap().count() as u64, count);
-        assert_eq!(tree::describe(a.path()), tree::describe(b.path()));
+        });
     });
 }

@@ -4,6 +4,7 @@
 mod check;
 mod player;
 
+use dfs_tests::restarts::{self, Killer};
 use dfs_tests::{sizes, world};
 use player::{Exerciser, Handover, Shape};
 use std::path::Path;
@@ -73,5 +74,24 @@ fn exercise_of_three_mounts_that_pass_a_lock_around() {
         let operations = sizes::exercised();
         play(&[a.path(), b.path(), c.path()], shape, w.random(1), operations);
         w.say(format!("{operations} operations, all match the image"));
+    });
+}
+
+#[test]
+fn exercise_holds_across_restarts_of_the_daemon() {
+    restarts::as_root_and_as_user(|w, _server, [a, b]| {
+        let shapes = [("close", SMALL), ("lock", Shape { passing: Handover::Lock, ..SMALL })];
+        let mut players = [shapes[0], shapes[1], ("large", LARGE)].map(|(name, shape)| {
+            std::fs::create_dir(a.at(name)).unwrap();
+            Exerciser::new(&[&a.at(name), &b.at(name)], shape, w.random(name.len() as u64))
+        });
+        let (killer, mut count) = (Killer::start(w, &a), 0);
+        while killer.is_running() {
+            let player = &mut players[if count % 9 == 8 { 2 } else { count % 2 }];
+            player.step().unwrap_or_else(|wrong| panic!("operation {count}: {wrong}"));
+            count += 1;
+        }
+        players.into_iter().for_each(|mut player| player.finish().unwrap());
+        killer.finish(w, a.cache(), format!("{count} operations, all match the image"));
     });
 }

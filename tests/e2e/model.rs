@@ -6,6 +6,7 @@ mod calls;
 
 use calls::{Call, FILES, SLOTS, Side};
 use dfs_tests::mount::Mount;
+use dfs_tests::restarts::{self, Killer};
 use dfs_tests::server::Server;
 use dfs_tests::{sizes, sys, wait, world};
 use rand::RngExt;
@@ -34,6 +35,43 @@ struct Run {
 }
 
 impl Run {
+    fn new(w: &world::World, server: Server, mounts: [Mount; 2], stream: u64) -> Run {
+        let (local, random) = (w.subdirectory("model"), w.random(stream));
+        let sides = [0, 1].map(|mount| Side::new(mounts[mount].path(), false));
+        Run {
+            server,
+            mounts,
+            model: Side::new(&local, true),
+            local,
+            sides,
+            random,
+            log: Vec::new(),
+        }
+    }
+
+    fn step(&mut self, number: usize) {
+        let call = match number % 1_000 {
+            500 => Call::large(&mut self.random),
+            _ => std::iter::repeat_with(|| Call::any(&mut self.random))
+                .find(|call| self.model.has_slot_of(*call))
+                .expect("there is no last one"),
+        };
+        self.call(0, call);
+        if self.random.random_bool(0.05) {
+            self.call_remotely();
+        }
+    }
+
+    fn finish(&mut self) {
+        (self.model, self.sides[0]) =
+            (Side::new(&self.local, true), Side::new(self.mounts[0].path(), false));
+        self.compare(0);
+        self.mounts[0].unmount();
+        self.compare(1);
+        let recovered = sys::names(&self.mounts[0].cache().join("recovered")).unwrap();
+        assert_eq!(recovered, [""; 0], "there was no conflict");
+    }
+
     fn fail(&self, what: String) -> ! {
         let last = self.log[self.log.len().saturating_sub(SHOWN)..].join("\n");
         panic!("{what}\nafter {} calls, the last of them:\n{last}", self.log.len());
@@ -149,36 +187,27 @@ impl Run {
 
 fn compare_with_model(stream: u64) {
     world::run(Duration::from_secs(600), move |w| {
-        let (server, local) = (w.server(), w.subdirectory("model"));
-        let cache = format!("cache_size={}m", sizes::CACHE_MIB);
+        let (server, cache) = (w.server(), format!("cache_size={}m", sizes::CACHE_MIB));
         let mounts = ["a", "b"].map(|name| w.mount_builder(&server, name).option(&cache).start());
-        let sides = [0, 1].map(|mount| Side::new(mounts[mount].path(), false));
-        let (model, random) = (Side::new(&local, true), w.random(stream));
-        let mut run = Run { server, mounts, local, model, sides, random, log: Vec::new() };
-        let count = sizes::model_calls();
+        let (mut run, count) = (Run::new(w, server, mounts, stream), sizes::model_calls());
         for number in 1..=count {
-            let call = match number % 1_000 {
-                500 => Call::large(&mut run.random),
-                _ => std::iter::repeat_with(|| Call::any(&mut run.random))
-                    .find(|call| run.model.has_slot_of(*call))
-                    .expect("there is no last one"),
-            };
-            run.call(0, call);
-            if run.random.random_bool(0.05) {
-                run.call_remotely();
-            }
+            run.step(number);
             if number % (count / FAULTS) == 0 {
                 run.inject_fault();
             }
         }
-        (run.model, run.sides[0]) =
-            (Side::new(&run.local, true), Side::new(run.mounts[0].path(), false));
-        run.compare(0);
-        run.mounts[0].unmount();
-        run.compare(1);
-        let recovered = sys::names(&run.mounts[0].cache().join("recovered")).unwrap();
-        assert_eq!(recovered, [""; 0], "there was no conflict");
+        run.finish();
         w.say(format!("{} calls match the model", run.log.len()));
+    });
+}
+
+#[test]
+fn random_program_matches_the_model_across_restarts_of_the_daemon() {
+    restarts::as_root_and_as_user(|w, server, mounts| {
+        let (killer, mut run) = (Killer::start(w, &mounts[0]), Run::new(w, server, mounts, 4));
+        (1..).take_while(|_| killer.is_running()).for_each(|number| run.step(number));
+        killer.finish(w, run.mounts[0].cache(), format!("{} calls match", run.log.len()));
+        run.finish();
     });
 }
 

@@ -21,6 +21,7 @@ pub mod raw_calls;
 pub mod realtime;
 pub mod register;
 pub mod relay;
+pub mod restarts;
 pub mod secured;
 pub mod seed;
 pub mod server;

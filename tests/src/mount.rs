@@ -33,14 +33,14 @@ struct Spec {
     cache: PathBuf,
     log: PathBuf,
     options: Vec<String>,
-    /// The daemon's open file limit, in prlimit(1) syntax.
-    descriptors: Option<String>,
     /// The daemon's network namespace, if it has its own.
     net: Option<String>,
     /// The directory that stores its credentials.
     identities: PathBuf,
     /// The invitation code with which it enrolls.
     invitation: Option<String>,
+    /// The command and arguments that start the program, if any.
+    wrapper: Vec<String>,
 }
 
 impl<'w> MountBuilder<'w> {
@@ -60,7 +60,7 @@ impl<'w> MountBuilder<'w> {
             cache: dir.join(format!("cache-{name}")),
             log: dir.join(format!("fuse-{name}.log")),
             options: Vec::new(),
-            descriptors: None,
+            wrapper: Vec::new(),
             net: None,
             identities: dir.join(format!("identities-{name}")),
         };
@@ -75,8 +75,32 @@ impl<'w> MountBuilder<'w> {
 
     /// Sets the daemon's open file limit, in prlimit(1) syntax: `SOFT:` or `SOFT:HARD`.
     pub fn descriptors(mut self, limit: &str) -> Self {
-        self.spec.descriptors = Some(limit.to_owned());
+        self.spec.wrapper.extend(["prlimit".to_owned(), format!("--nofile={limit}")]);
         self
+    }
+
+    /// Sets an environment variable of the daemon, as `NAME=VALUE`.
+    pub fn env(mut self, setting: &str) -> Self {
+        self.spec.wrapper.extend(["env", setting].map(String::from));
+        self
+    }
+
+    /// Mounts as the user `nobody`, with access for all users. This changes `/dev/fuse` and
+    /// `/etc/fuse.conf` in the test's own mount namespace.
+    pub fn by_user(mut self) -> Self {
+        let Spec { name, program, path, cache, log, identities, .. } = &self.spec;
+        let home = self.world.subdirectory(&format!("home-{name}"));
+        let script = format!(
+            "chmod 755 ..; mknod -m 666 fuse c 10 229; echo user_allow_other >fuse.conf; : >dfs-fuse
+             mount --bind fuse /dev/fuse; mount --bind fuse.conf /etc/fuse.conf
+             mount --bind {program:?} dfs-fuse; : >{log:?}; mkdir {path:?} {cache:?} {identities:?}
+             chown 65534:65534 . {path:?} {cache:?} {identities:?} {log:?}"
+        );
+        shell::script(MOUNT_WITHIN, &home, &script);
+        self.spec.program = home.join("dfs-fuse");
+        let user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
+        self.spec.wrapper.extend(user.map(String::from));
+        self.env(&format!("HOME={}", home.display())).option("allow_other")
     }
 
     /// Runs the daemon in the network namespace of `host`.
@@ -144,6 +168,11 @@ impl Mount {
         self.spec.path.join(path)
     }
 
+    /// Returns the program that has mounted.
+    pub fn program(&self) -> &Path {
+        &self.spec.program
+    }
+
     /// Returns the cache directory.
     pub fn cache(&self) -> &Path {
         &self.spec.cache
@@ -154,7 +183,7 @@ impl Mount {
         String::from_utf8_lossy(&std::fs::read(&self.spec.log).unwrap_or_default()).into_owned()
     }
 
-    /// Returns the daemon process. Panics if nothing is mounted.
+    /// Returns the daemon process, or with `restart` its keeper. Panics if nothing is mounted.
     pub fn daemon(&self) -> Process {
         self.daemon.expect("nothing is mounted")
     }
@@ -171,19 +200,15 @@ impl Mount {
     /// Tries to mount again and returns what the command printed.
     pub fn run_command(&mut self) -> Output {
         let (program, net) = (self.spec.program.clone(), self.spec.net.as_deref());
-        let mut command = match &self.spec.descriptors {
-            None => inside(net, &program, &[]),
-            Some(limit) => {
-                let mut limited =
-                    inside(net, Path::new("prlimit"), &[&format!("--nofile={limit}")]);
-                limited.arg(program);
-                limited
-            }
-        };
+        let mut words = self.spec.wrapper.iter().map(PathBuf::from).chain([program]);
+        let mut command = inside(net, &words.next().expect("there is a program"), &[]);
+        command.args(words);
         command.arg(&self.spec.source).arg(&self.spec.path).args(["-o", &self.options()]);
         command.env("DFS_IDENTITIES", &self.spec.identities);
         let output = shell::output_within(MOUNT_WITHIN, command);
-        self.daemon = Process::find("dfs-fuse", &self.spec.path);
+        let all = Process::find_all("dfs-fuse", &self.spec.path);
+        let keeper = all.into_iter().find(|process| process.name() == "dfs-keeper");
+        self.daemon = keeper.or_else(|| Process::find("dfs-fuse", &self.spec.path));
         self.daemon.into_iter().for_each(|daemon| self.left.process(daemon));
         output
     }

@@ -62,6 +62,12 @@ impl Process {
             .collect()
     }
 
+    /// Returns its name in the process table; empty if it is gone.
+    pub fn name(self) -> String {
+        let name = std::fs::read_to_string(format!("/proc/{}/comm", self.pid));
+        name.unwrap_or_default().trim_end().to_owned()
+    }
+
     /// Returns the PID.
     pub fn pid(self) -> i32 {
         self.pid

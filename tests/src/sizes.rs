@@ -74,6 +74,11 @@ pub fn client_kills() -> usize {
     pick(3, 20)
 }
 
+/// Kills of a daemon with `-o restart` under one workload. Every tenth is followed by an upgrade.
+pub fn restarts() -> usize {
+    pick(10, 200)
+}
+
 /// Cache limit of the cache tests in MiB: the smallest the mount accepts.
 pub const CACHE_MIB: u64 = 64;
 

@@ -2,6 +2,7 @@
 //!
 //! The server grants the locks; this module only tracks them, split and merged as in fcntl(2).
 
+use crate::handover::{self, Key, Loss, Table};
 use crate::types::RecordLock;
 use dfs_core::Ino;
 use dfs_core::lock::Kind;
@@ -28,6 +29,7 @@ pub struct HeldLocks {
     pub(crate) unsent: parking_lot::Mutex<Vec<v1::UnlockReq>>,
     /// Held while those are sent again.
     pub(crate) resending: tokio::sync::Mutex<()>,
+    table: Table,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +49,34 @@ pub(crate) fn range_of(lock: &RecordLock) -> Range {
 }
 
 impl HeldLocks {
+    /// The locks that `table` lists.
+    pub(crate) fn new(table: Table) -> HeldLocks {
+        let locks = HeldLocks::default();
+        let all = table.all::<v1::ReclaimReq>(handover::Kind::Locks);
+        for lock in all.into_iter().flat_map(|(_, entry)| entry.locks) {
+            let v1::ReclaimLock { ino, owner, pid, exclusive, start, end, one_client, .. } = lock;
+            let kind = convert::lock_kind_from(lock.kind());
+            locks.add(
+                Ino(ino),
+                &RecordLock { owner, kind, pid, exclusive, start, end },
+                one_client,
+            );
+        }
+        HeldLocks { table, ..locks }
+    }
+
+    /// Updates the entry of an owner's locks in the table.
+    fn save(&self, (ino, owner): (Ino, u64), held: &[HeldRange]) {
+        let key = Key(handover::Kind::Locks, ino.0, owner);
+        let locks = || held.iter().map(|held| held.claim(ino, owner)).collect();
+        match held.is_empty() {
+            true => self.table.remove(key),
+            false => {
+                self.table.put(key, || v1::ReclaimReq { locks: locks(), ..Default::default() })
+            }
+        }
+    }
+
     fn all(&self) -> MutexGuard<'_, Locks> {
         self.locks.lock().expect("a panic under this lock is a bug already reported")
     }
@@ -59,6 +89,7 @@ impl HeldLocks {
         let held = all.held.entry((ino, lock.owner)).or_default();
         cut(held, range, lock.kind);
         held.push(HeldRange { range, kind: lock.kind, exclusive, one_client, pid });
+        self.save((ino, lock.owner), held);
     }
 
     /// Records that the owner unlocked a range.
@@ -70,6 +101,7 @@ impl HeldLocks {
         }
         if let Some(held) = all.held.get_mut(&(ino, lock.owner)) {
             cut(held, range_of(lock), lock.kind);
+            self.save((ino, lock.owner), held);
             if held.is_empty() {
                 all.held.remove(&(ino, lock.owner));
             }
@@ -117,35 +149,45 @@ impl HeldLocks {
     pub fn reclaim_state(&self) -> Vec<v1::ReclaimLock> {
         let all = self.all();
         let each = all.held.iter().flat_map(|(key, held)| held.iter().map(move |h| (*key, *h)));
-        each.map(|((ino, owner), held)| v1::ReclaimLock {
-            ino: ino.0,
-            owner,
-            pid: held.pid,
-            exclusive: held.exclusive,
-            one_client: held.one_client,
-            start: held.range.start,
-            end: match held.range.end {
-                u64::MAX => u64::MAX,
-                end => end - 1,
-            },
-            kind: convert::lock_kind_to(held.kind).into(),
-        })
-        .collect()
+        each.map(|((ino, owner), held)| held.claim(ino, owner)).collect()
     }
 
     /// All locks of an inode were lost.
     pub fn forget(&self, ino: Ino) {
+        self.table.record_loss(Some(ino), Loss::Everything);
         let mut all = self.all();
-        all.held.retain(|(of, _), _| *of != ino);
+        for (key, _) in all.held.extract_if((ino, 0)..=(ino, u64::MAX), |_, _| true) {
+            self.save(key, &[]);
+        }
         all.doubtful.retain(|(of, ..)| *of != ino);
     }
 
     /// All locks were lost. Returns the inodes concerned.
     pub fn forget_all(&self) -> Vec<Ino> {
         let all = std::mem::take(&mut *self.all());
-        let mut inos: Vec<Ino> = all.held.into_keys().map(|(ino, _)| ino).collect();
+        let mut inos: Vec<Ino> = all.held.keys().map(|(ino, _)| *ino).collect();
         inos.dedup();
+        inos.iter().for_each(|ino| self.table.record_loss(Some(*ino), Loss::Everything));
+        all.held.into_keys().for_each(|key| self.save(key, &[]));
         inos
+    }
+}
+
+impl HeldRange {
+    fn claim(&self, ino: Ino, owner: u64) -> v1::ReclaimLock {
+        v1::ReclaimLock {
+            ino: ino.0,
+            owner,
+            pid: self.pid,
+            exclusive: self.exclusive,
+            one_client: self.one_client,
+            start: self.range.start,
+            end: match self.range.end {
+                u64::MAX => u64::MAX,
+                end => end - 1,
+            },
+            kind: convert::lock_kind_to(self.kind).into(),
+        }
     }
 }
 

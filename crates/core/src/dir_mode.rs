@@ -47,6 +47,12 @@ impl DirMode {
         DirOpen::Fill
     }
 
+    /// Counts a caching handle that an earlier daemon has opened on an unknown listing.
+    pub fn inherit(&mut self) {
+        self.handles += 1;
+        self.restarted();
+    }
+
     /// Records a rewinddir(3) on a caching handle. The handle now shows the current listing, while
     /// the kernel may hold part of an older one.
     pub fn restarted(&mut self) {

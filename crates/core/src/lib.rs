@@ -48,6 +48,7 @@ pub mod range;
 pub mod read_ahead;
 pub mod refcount;
 pub mod refusals;
+pub mod restart;
 pub mod seq;
 pub mod session;
 pub mod size;

@@ -43,6 +43,18 @@ impl CacheLock {
         Ok(CacheLock { file, cache: cache.to_owned(), record: None, holder: Holder::default() })
     }
 
+    /// The lock that another process has taken and passed on.
+    pub(crate) fn shared(cache: &Path, file: File) -> CacheLock {
+        let mut lock =
+            CacheLock { file, cache: cache.to_owned(), record: None, holder: Holder::default() };
+        lock.restore();
+        lock
+    }
+
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
     /// Updates the holder's status in the lock file. If the write fails, umount and the next mount
     /// of this cache may wait too long or not at all.
     pub fn announce(&mut self, change: impl FnOnce(&mut Holder)) {

@@ -1,12 +1,14 @@
 //! Serving one request without blocking the thread that read it.
 
 use super::Driver;
+use super::resent::Tracked;
 use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
 use crate::events::Events;
 use crate::requests::busy_poll::RequestGuard;
 use crate::requests::waitlist::WaitingRequest;
 use dfs_client::direct_send;
+use dfs_client::handover::Outcome;
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::vfs::{CallStart, Vfs};
 use dfs_core::{Code, FsError, Ino};
@@ -35,6 +37,8 @@ pub struct Call<'a> {
     pub ino: Ino,
     /// Dropped when the request completes or is handed to the runtime.
     pub poll_guard: RequestGuard<'a>,
+    /// Set if the mount outlives its daemon.
+    pub(super) tracked: Option<Tracked>,
 }
 
 impl<'a> Call<'a> {
@@ -59,12 +63,30 @@ impl<'a> Call<'a> {
         self.driver.events.as_deref().filter(|events| events.script.is_caller(self.tid))
     }
 
-    /// Refuses a request of that thread that could change something, and returns any other reply.
-    fn admit<R: Fail>(&self, reply: R) -> Option<R> {
-        if self.replay().is_none() || REPLAY_ALLOWED.contains(&self.op) {
-            return Some(reply);
+    /// The inode of the change, if an earlier daemon has made it and died before its reply.
+    pub(super) fn done_earlier(&self) -> Option<Ino> {
+        match self.tracked?.earlier? {
+            Outcome::Done(ino) => Some(ino),
+            Outcome::Unknown => None,
         }
-        reply.fail(Errno::EPERM);
+    }
+
+    /// Refuses a request of a replay thread that could change something, and a change that may have
+    /// happened already. Returns any other reply.
+    fn admit<R: Fail>(&self, reply: R) -> Option<R> {
+        match self.tracked {
+            // Another error would detach the name of a lookup.
+            Some(it) if it.is_stale_replay && self.op != "write" => reply.fail(Errno::EINTR),
+            Some(it) if it.earlier == Some(Outcome::Unknown) => {
+                let text = "the daemon was restarted, and the outcome of the call is unknown";
+                fail(self.op, self.ino, reply, &FsError::new(Code::Io, text));
+                it.answered(&self.driver.vfs, self.op);
+            }
+            _ if self.replay().is_none() || REPLAY_ALLOWED.contains(&self.op) => {
+                return Some(reply);
+            }
+            _ => reply.fail(Errno::EPERM),
+        }
         None
     }
 
@@ -89,6 +111,7 @@ impl<'a> Call<'a> {
             Ok(Some(Err(error))) => fail(self.op, self.ino, reply, &error),
             Err(panic) => report(self.op, &*panic),
         }
+        self.tracked.inspect(|tracked| tracked.answered(&self.driver.vfs, self.op));
         None
     }
 
@@ -117,13 +140,25 @@ impl<'a> Call<'a> {
         self.prepared(reply, work, send_reply).run();
     }
 
+    /// Like [`serve`](Call::serve), for a change without a result that must not be made twice.
+    pub(super) fn serve_once(
+        self,
+        reply: fuser::ReplyEmpty,
+        work: impl Future<Output = dfs_core::Result<()>> + Send + 'static,
+    ) {
+        match self.done_earlier() {
+            Some(_) => self.serve(reply, async { Ok(()) }, |reply, ()| reply.ok()),
+            None => self.serve(reply, work, |reply, ()| reply.ok()),
+        }
+    }
+
     fn prepared<R: Fail, T: Send + 'static>(
         self,
         reply: R,
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
     ) -> PreparedCall<'a> {
-        let Call { driver, op, request, tid, start, ino, poll_guard } = self;
+        let Call { driver, op, request, tid, start, ino, poll_guard, tracked } = self;
         let interrupt = Interrupt::default();
         let work = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
         let (vfs, system_calls) = (driver.vfs.clone(), driver.system_calls.clone());
@@ -136,10 +171,11 @@ impl<'a> Call<'a> {
                 Ok(value) => send_reply(reply, value),
                 Err(error) => fail(op, ino, reply, &error),
             }
+            tracked.inspect(|tracked| tracked.answered(&vfs, op));
         };
         let task = Box::pin(catch_panics(op, work, send_reply));
         let waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);
-        PreparedCall { driver, task, waiting, poll_guard }
+        PreparedCall { driver, task, waiting, poll_guard, tracked }
     }
 }
 
@@ -149,6 +185,7 @@ struct PreparedCall<'a> {
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
     waiting: WaitingRequest,
     poll_guard: RequestGuard<'a>,
+    tracked: Option<Tracked>,
 }
 
 impl PreparedCall<'_> {
@@ -165,8 +202,9 @@ impl PreparedCall<'_> {
 
     /// Runs the task in the client's runtime and keeps it on the wait list meanwhile.
     fn run(self) {
-        let PreparedCall { driver, task, waiting, poll_guard } = self;
+        let PreparedCall { driver, task, waiting, poll_guard, tracked } = self;
         poll_guard.leave();
+        driver.resends.as_ref().zip(tracked).inspect(|(resends, it)| resends.waits(it.id));
         let registration = driver.waits.add(waiting);
         driver.runtime.spawn(async move {
             task.await;

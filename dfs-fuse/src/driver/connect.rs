@@ -3,7 +3,7 @@
 use fuser::{InitFlags, KernelConfig};
 
 /// Maximum size of a read or write request; the largest that Linux allows.
-const MAX_WRITE: u32 = 1 << 20;
+pub(super) const MAX_WRITE: u32 = 1 << 20;
 /// Maximum concurrent background requests (read-ahead, asynchronous direct I/O).
 const MAX_BACKGROUND: u16 = 128;
 

@@ -3,6 +3,7 @@
 use super::call::Call;
 use super::flags;
 use crate::requests::callers;
+use dfs_client::vfs::Resent;
 use dfs_core::Code;
 use dfs_core::access::Privilege;
 use fuser::{OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
@@ -38,7 +39,8 @@ pub fn write(
     let now = || vfs.write_now(fh, off, data, strips);
     // A write is at most `connect::MAX_WRITE` long.
     let send_reply = |reply: ReplyWrite, written| reply.written(written as u32);
-    let reply = match mapped || syncs {
+    let is_done = call.done_earlier().is_some();
+    let reply = match mapped || syncs || is_done {
         true => reply,
         false => match call.serve_now(reply, now, send_reply) {
             Some(reply) => reply,
@@ -51,6 +53,7 @@ pub fn write(
     let unprivileged = strips.then_some(creds);
     let work = async move {
         let written = match mapped {
+            _ if is_done => Resent(&vfs).append(fh).await.map(|()| data.len())?,
             true => vfs.write_pages(fh, off, &data, unprivileged).await?,
             false => vfs.write(fh, off, &data, unprivileged).await?,
         };

@@ -1,12 +1,14 @@
 //! Opening, flushing and closing files.
 
 use super::call::Call;
+use super::locks::Owners;
 use super::passthrough::{self, OpenReply};
 use super::{flags, replayed};
 use dfs_client::vfs::{Opened, Vfs};
 use dfs_core::access::Privilege;
 use dfs_core::{Code, Ino};
 use fuser::{BackingId, FileHandle, FopenFlags, ReplyEmpty, ReplyOpen};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -48,10 +50,11 @@ pub fn open(call: Call<'_>, bits: i32, reply: ReplyOpen) {
 /// under a lock is committed before the lock is released).
 pub fn flush(call: Call<'_>, fh: u64, owner: u64, reply: ReplyEmpty) {
     let (vfs, ino) = (call.vfs(), call.ino);
-    call.driver.lock_owners.closed(ino, fh, owner);
+    let all = call.driver.lock_owners.clone();
+    all.closed(ino, fh, owner);
     let work = async move {
         let flushed = vfs.flush(fh).await;
-        flushed.and(release_locks(&vfs, ino, owner).await)
+        flushed.and(release_locks(&vfs, ino, owner).await.map(|()| all.unlocked(ino, fh)))
     };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
@@ -71,13 +74,35 @@ pub fn release(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
         owners.is_empty().then(|| released.clone())
     };
     let Some(reply) = call.serve_now(reply, now, |reply, ()| reply.ok()) else { return };
-    let work = async move {
-        for owner in owners {
-            released = released.and(release_locks(&vfs, ino, owner).await);
-        }
-        released
-    };
+    let all = call.driver.lock_owners.clone();
+    let work = async move { released.and(release_owners(&vfs, &all, ino, fh, owners).await) };
     call.serve(reply, work, |reply, ()| reply.ok());
+}
+
+/// Releases the locks that end with a handle. Tries every owner, and returns the first error.
+async fn release_owners(
+    vfs: &Arc<Vfs>,
+    all: &Owners,
+    ino: Ino,
+    fh: u64,
+    owners: BTreeSet<u64>,
+) -> dfs_core::Result<()> {
+    let mut released = Ok(());
+    for owner in owners {
+        released = released.and(release_locks(vfs, ino, owner).await);
+    }
+    released.map(|()| all.unlocked(ino, fh))
+}
+
+/// Releases the locks of the handles that an earlier daemon has closed.
+pub(super) async fn release_inherited_locks(vfs: Arc<Vfs>, all: Arc<Owners>) {
+    for (ino, fh) in all.handles() {
+        if vfs.may_lock(fh).is_err_and(|error| error.code == Code::BadHandle)
+            && let Err(error) = release_owners(&vfs, &all, ino, fh, all.released(ino, fh)).await
+        {
+            tracing::warn!(inode = %ino, %error, "cannot release the locks of a closed file");
+        }
+    }
 }
 
 /// Releases the locks of an owner. A killed process closes its files with the signal pending, so an

@@ -13,7 +13,8 @@
 
 use super::call::Call;
 use super::lock_call;
-use dfs_client::vfs::RecordLock;
+use dfs_client::handover::{self, Key, Table};
+use dfs_client::vfs::{RecordLock, Vfs};
 use dfs_core::lock::Kind;
 use dfs_core::{Code, FsError, Ino};
 use fuser::{ReplyEmpty, ReplyLock};
@@ -27,9 +28,10 @@ pub const TO_THE_END: u64 = i64::MAX as u64;
 /// Minimum number of inodes remembered as locked; the maximum is twice that.
 const REMEMBERED: usize = 1 << 16;
 
-/// The lock owners of each handle.
+/// The lock owners of each handle. The handover table lists one from before its first request until
+/// its locks are released.
 #[derive(Debug, Default)]
-pub struct Owners(Mutex<OwnerTable>);
+pub struct Owners(Mutex<OwnerTable>, Table);
 
 #[derive(Debug, Default)]
 struct OwnerTable {
@@ -60,11 +62,41 @@ impl LockedInodes {
 }
 
 impl Owners {
+    /// The owners that the handover table lists. Their last requests may have been granted.
+    pub(super) fn inherited(vfs: &Vfs) -> Owners {
+        let owners = Owners(Mutex::default(), vfs.client().table().clone());
+        for (Key(_, fh, owner), ino) in owners.1.all::<u64>(handover::Kind::LockOwner) {
+            owners.record(Ino(ino), fh, owner);
+            for (owner, kind) in [(owner, Kind::Process), (fh, Kind::OpenFile), (fh, Kind::Flock)] {
+                let lock = RecordLock { owner, kind, pid: 0, exclusive: false, start: 0, end: 0 };
+                vfs.client().locks.doubt(Ino(ino), &lock);
+            }
+        }
+        owners
+    }
+
+    /// The inodes and handles through which locks were requested.
+    pub(super) fn handles(&self) -> Vec<(Ino, u64)> {
+        self.0.lock().through.keys().copied().collect()
+    }
+
+    /// Removes from the handover table those of a handle's owners that have released their locks.
+    pub(super) fn unlocked(&self, ino: Ino, fh: u64) {
+        if !self.1.is_enabled() {
+            return;
+        }
+        let all = self.0.lock();
+        let is_current = |owner| all.through.get(&(ino, fh)).is_some_and(|it| it.contains(&owner));
+        let listed = self.1.keys(handover::Kind::LockOwner, fh).into_iter();
+        listed.filter(|key| !is_current(key.2)).for_each(|key| self.1.remove(key));
+    }
+
     /// `owner` asks for a lock on `ino` through `fh`.
     fn record(&self, ino: Ino, fh: u64, owner: u64) {
         let mut all = self.0.lock();
         all.through.entry((ino, fh)).or_default().insert(owner);
         all.inodes.insert(ino);
+        self.1.put(Key(handover::Kind::LockOwner, fh, owner), || ino.0);
     }
 
     /// Whether the inode may have locks, so that every close must send FLUSH.

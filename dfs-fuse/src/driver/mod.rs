@@ -22,6 +22,7 @@ mod open_retries;
 mod passthrough;
 mod relative_times;
 mod replayed;
+mod resent;
 mod system_calls;
 mod xattr;
 
@@ -60,6 +61,7 @@ pub struct Driver {
     waits: Arc<WaitList>,
     busy_poll: Arc<BusyPoll>,
     events: Option<Arc<Events>>,
+    resends: Option<resent::Resends>,
 }
 
 /// The driver state that the control socket reports.
@@ -134,10 +136,12 @@ impl Driver {
         let numbers = IdMap::new(vfs.root(), owners);
         let waits = Arc::new(WaitList::start()?);
         let backings = Arc::new(passthrough::Backings::of(cache));
-        let (lock_owners, open_retries, busy_poll, recent_inodes) = Default::default();
+        let (open_retries, busy_poll, recent_inodes) = Default::default();
+        let lock_owners = Arc::new(locks::Owners::inherited(&vfs));
         let ended = Box::new(ended);
         Ok(Driver {
             created_names: Arc::new(created_names::CreatedNames::new(vfs.clone())),
+            resends: resent::Resends::of(vfs.client().table()),
             vfs,
             runtime,
             numbers,
@@ -157,6 +161,11 @@ impl Driver {
     /// Answers the requests that raise these events.
     pub(crate) fn with_events(self, events: Option<Arc<Events>>) -> Driver {
         Driver { events, ..self }
+    }
+
+    /// Releases the locks of files that an earlier daemon was closing. Poll it after the takeover.
+    pub(crate) fn release_inherited_locks(&self) -> impl Future<Output = ()> + use<> {
+        handles::release_inherited_locks(self.vfs.clone(), self.lock_owners.clone())
     }
 
     /// The busy poller, to which the caller attaches the session's descriptor.
@@ -183,6 +192,8 @@ impl Driver {
         let tid = request.pid();
         let start =
             self.system_calls.continued_by(tid, op).unwrap_or_else(|| self.vfs.call_start());
-        Call { driver: self, op, request, tid, start, ino, poll_guard }
+        let tracked = self.resends.as_ref().map(|resends| resends.begin(request));
+        let start = tracked.map_or(start, |tracked| start.of_request(tracked.id));
+        Call { driver: self, op, request, tid, start, ino, poll_guard, tracked }
     }
 }

@@ -6,7 +6,7 @@ use super::passthrough::{self, OpenReply};
 use super::{flags, replayed};
 use crate::attr::{self, NO_ATTR, NO_REUSE};
 use crate::events::Answer;
-use dfs_client::vfs::{Entry, Found, Opened};
+use dfs_client::vfs::{Entry, Found, Opened, Resent};
 use dfs_core::access::Privilege;
 use dfs_core::attr::NewMode;
 use dfs_core::{Code, FsError, Ino};
@@ -56,6 +56,9 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
 
 pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, reply: ReplyEntry) {
     let Some(reply) = replayed::create(&call, Answer::File, reply) else { return };
+    if let Some(ino) = call.done_earlier() {
+        return repeat_entry(call, name, ino, reply);
+    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
     let work = async move {
@@ -67,6 +70,9 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
     let Some(reply) = replayed::create(&call, Answer::Directory, reply) else { return };
+    if let Some(ino) = call.done_earlier() {
+        return repeat_entry(call, name, ino, reply);
+    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
     let work = async move { vfs.mkdir(&creds.for_inodes(&[dir]).await?, dir, &name, mode).await };
@@ -75,6 +81,9 @@ pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
 }
 
 pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    if let Some(ino) = call.done_earlier() {
+        return repeat_entry(call, name, ino, reply);
+    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (send_reply, target) =
         (reply_to_exclusive(&call, &name), target.as_os_str().as_bytes().to_vec());
@@ -85,6 +94,9 @@ pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
 }
 
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
+    if let Some(ino) = call.done_earlier() {
+        return repeat_entry(call, name, ino, reply);
+    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let send_reply = reply_to_exclusive(&call, &name);
     let work =
@@ -103,7 +115,7 @@ pub fn unlink(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
         vfs.unlink(&creds, dir, &name).await
     };
     // This thread may send the request and reply itself.
-    call.serve(reply, work, |reply, ()| reply.ok());
+    call.serve_once(reply, work);
 }
 
 pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
@@ -115,7 +127,7 @@ pub fn rmdir(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
         created.check(tid, &creds, dir, &name).await?;
         vfs.rmdir(&creds, dir, &name).await
     };
-    call.serve(reply, work, |reply, ()| reply.ok());
+    call.serve_once(reply, work);
 }
 
 pub fn rename(
@@ -130,12 +142,16 @@ pub fn rename(
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (to_name, events) = (to_name.as_bytes().to_vec(), call.driver.events.clone());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
+    let is_done = call.done_earlier().is_some();
     let work = async move {
-        let (creds, flags) = (creds.for_inodes(&[dir, to_dir]).await?, flags::rename(bits)?);
-        created.check(tid, &creds, dir, &name).await?;
-        created.check(tid, &creds, to_dir, &to_name).await?;
-        let moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
-        vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
+        let (flags, mut moved) = (flags::rename(bits)?, None);
+        if !is_done {
+            let creds = creds.for_inodes(&[dir, to_dir]).await?;
+            created.check(tid, &creds, dir, &name).await?;
+            created.check(tid, &creds, to_dir, &to_name).await?;
+            moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
+            vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
+        }
         if let Some(events) = events
             && let Some((from, to)) =
                 replayed::link(dir, &name).zip(replayed::link(to_dir, &to_name))
@@ -154,6 +170,9 @@ pub fn rename(
 
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
+    if let Some(ino) = call.done_earlier() {
+        return repeat_create(call, name, ino, bits, reply);
+    }
     let (flags, send_reply) = (flags::open(bits), reply_to_create(&call, name));
     let record = creation_recorder(&call, name);
     let send_reply = move |reply, created: (Entry, Opened)| {
@@ -183,11 +202,31 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
 
 /// open(2) with `O_TMPFILE`.
 pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
+    if let Some(ino) = call.done_earlier() {
+        return repeat_create(call, UNNAMED, ino, bits, reply);
+    }
     let (vfs, dir, flags, send_reply) =
         (call.vfs(), call.ino, flags::open(bits), reply_to_create(&call, UNNAMED));
     let creds = call.exact_creds(&[Privilege::SetId]);
     let work =
         async move { vfs.create_unnamed(&creds.for_inodes(&[dir]).await?, dir, mode, flags).await };
+    call.serve_remote(reply, work, send_reply);
+}
+
+/// Answers a request for a new name that an earlier daemon has given to `ino`.
+fn repeat_entry(call: Call<'_>, name: &OsStr, ino: Ino, reply: ReplyEntry) {
+    let (vfs, send_reply) = (call.vfs(), reply_to_exclusive(&call, name.as_bytes()));
+    call.serve_remote(reply, async move { Resent(&vfs).entry(ino).await }, send_reply);
+}
+
+/// The same for a file that it has created.
+fn repeat_create(call: Call<'_>, name: &[u8], ino: Ino, bits: i32, reply: ReplyCreate) {
+    let (vfs, send_reply, is_unnamed) = (call.vfs(), reply_to_create(&call, name), name == UNNAMED);
+    let creds = call.exact_creds(&[Privilege::SetId]);
+    let work = async move {
+        let creds = creds.without_path_check().await?;
+        Resent(&vfs).open(&creds, ino, flags::open(bits), is_unnamed).await
+    };
     call.serve_remote(reply, work, send_reply);
 }
 

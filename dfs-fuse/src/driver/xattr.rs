@@ -53,13 +53,13 @@ pub fn set(call: Call<'_>, name: &OsStr, value: &[u8], bits: i32, reply: ReplyEm
         vfs.setxattr(&creds.for_inodes(&[ino]).await?, ino, &name, &value, flags::setxattr(bits)?)
             .await
     };
-    call.serve(reply, work, |reply, ()| reply.ok());
+    call.serve_once(reply, work);
 }
 
 pub fn remove(call: Call<'_>, name: &OsStr, reply: ReplyEmpty) {
     let (vfs, creds, ino, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let work = async move { vfs.removexattr(&creds.for_inodes(&[ino]).await?, ino, &name).await };
-    call.serve(reply, work, |reply, ()| reply.ok());
+    call.serve_once(reply, work);
 }
 
 /// Size 0 queries the length; a buffer that is too small gets ERANGE (getxattr(2)).

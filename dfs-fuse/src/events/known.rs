@@ -3,15 +3,20 @@
 //! A name is recorded before the kernel gets it, and stays until the kernel forgets its inode or is
 //! found not to have it. So a name that is missing here is not in the kernel.
 
+use dfs_client::handover::{Kind, Table};
 use dfs_core::Ino;
 use dfs_core::event::Link;
 use dfs_core::limits::PATH_COMPONENTS;
+use dfs_core::name::Name;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// Nothing is assumed to be mounted on a file that the kernel has known for less than this.
+pub(super) const RECENT: Duration = Duration::from_secs(1);
 
 /// The inode that the kernel may have under a name.
 #[derive(Clone, Copy)]
@@ -35,6 +40,22 @@ struct Inode {
 struct Tables {
     inodes: HashMap<Ino, Inode>,
     names: HashMap<Link, Occupant>,
+    /// Has a superset of the names. The replay thread lacks its descriptor and must not change it.
+    shared: Table,
+}
+
+/// An inode in the handover table.
+#[derive(Clone, PartialEq, prost::Message)]
+struct InodeEntry {
+    #[prost(uint64, tag = "1")]
+    references: u64,
+    #[prost(bool, tag = "2")]
+    is_directory: bool,
+    /// The directories and the names. The latest comes last.
+    #[prost(uint64, repeated, tag = "3")]
+    dirs: Vec<u64>,
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    names: Vec<Vec<u8>>,
 }
 
 /// The tables of one mount.
@@ -44,6 +65,32 @@ pub(crate) struct KnownNames {
 }
 
 impl Tables {
+    fn share(&self, ino: Ino) {
+        let key = Kind::KnownInode.of(ino.0);
+        let Some(inode) = self.inodes.get(&ino) else { return self.shared.remove_later(key) };
+        self.shared.put(key, || {
+            let others = inode.names.iter().filter(|link| **link != inode.place);
+            let links = others.chain([&inode.place]);
+            let (dirs, names) = links.map(|it| (it.dir.0, it.name.as_bytes().to_vec())).unzip();
+            let Inode { references, is_directory, .. } = *inode;
+            InodeEntry { references, is_directory, dirs, names }
+        });
+    }
+
+    /// Adds an inode that an earlier daemon has given to the kernel at some time before `first`.
+    fn inherit(&mut self, ino: Ino, entry: InodeEntry, first: Instant) {
+        let InodeEntry { references, is_directory, dirs, names } = entry;
+        let link = |(dir, name): (u64, Vec<u8>)| {
+            Some(Link { dir: Ino(dir), name: Name::new(&name).ok()? })
+        };
+        let links = Vec::from_iter(dirs.into_iter().zip(names).filter_map(link));
+        let Some(place) = links.last().cloned() else { return };
+        let occupant = Occupant { ino, is_directory, first, last: first };
+        self.names.extend(links.iter().map(|link| (link.clone(), occupant)));
+        let names = links.into_iter().collect();
+        self.inodes.insert(ino, Inode { references, is_directory, place, names });
+    }
+
     fn remove_name(&mut self, link: &Link) -> Option<Occupant> {
         let occupant = self.names.remove(link)?;
         self.inodes.get_mut(&occupant.ino)?.names.remove(link);
@@ -58,12 +105,19 @@ impl Tables {
         inode.names.insert(link.clone());
         let is_directory = inode.is_directory;
         self.names.insert(link.clone(), Occupant { ino, is_directory, first, last });
+        self.share(ino);
     }
 }
 
 impl KnownNames {
-    pub(super) fn new(root: Ino) -> KnownNames {
-        KnownNames { root, tables: Mutex::default() }
+    /// The inodes that `shared` lists.
+    pub(super) fn new(root: Ino, shared: Table) -> KnownNames {
+        let (all, now) = (shared.all(Kind::KnownInode), Instant::now());
+        let (mut tables, first) = (Tables { shared, ..Tables::default() }, now.checked_sub(RECENT));
+        for (key, entry) in all {
+            tables.inherit(Ino(key.1), entry, first.unwrap_or(now));
+        }
+        KnownNames { root, tables: Mutex::new(tables) }
     }
 
     /// Records a reply that gives the kernel a reference to an inode.
@@ -76,13 +130,15 @@ impl KnownNames {
 
     /// Records that the kernel has dropped references.
     pub(crate) fn forget(&self, ino: Ino, count: u64) {
-        let Tables { inodes, names } = &mut *self.tables.lock();
+        let mut tables = self.tables.lock();
+        let Tables { inodes, names, .. } = &mut *tables;
         let Some(inode) = inodes.get_mut(&ino) else { return };
         inode.references = inode.references.saturating_sub(count);
         if inode.references == 0 {
             inode.names.iter().for_each(|link| _ = names.remove(link));
             inodes.remove(&ino);
         }
+        tables.share(ino);
     }
 
     /// Records a rename on this mount.
@@ -95,8 +151,10 @@ impl KnownNames {
 
     /// Records where another client has moved an inode.
     pub(super) fn set_place(&self, ino: Ino, place: &Link) {
-        if let Some(inode) = self.tables.lock().inodes.get_mut(&ino) {
+        let mut tables = self.tables.lock();
+        if let Some(inode) = tables.inodes.get_mut(&ino) {
             inode.place = place.clone();
+            tables.share(ino);
         }
     }
 
@@ -136,17 +194,16 @@ impl KnownNames {
 
 #[test]
 fn names_follow_renames_and_end_with_the_last_reference() {
-    let link = |dir, name: &str| Link {
-        dir: Ino(dir),
-        name: dfs_core::name::Name::new(name.as_bytes()).unwrap(),
-    };
-    let known = KnownNames::new(Ino(1));
+    let link = |dir, name: &str| Link { dir: Ino(dir), name: Name::new(name.as_bytes()).unwrap() };
+    let table = Table::open(tempfile::tempfile().unwrap()).unwrap();
+    let known = KnownNames::new(Ino(1), table.clone());
     let before = Instant::now();
     known.add(&link(1, "a"), Ino(2), true);
     known.add(&link(2, "b"), Ino(3), true);
     known.add(&link(2, "b"), Ino(3), true);
     known.rename(&link(1, "a"), &link(1, "c"), false);
     assert_eq!(known.path(Ino(3)), Some("./c/b".into()));
+    assert_eq!(KnownNames::new(Ino(1), table).path(Ino(3)), Some("./c/b".into()));
     assert!(known.occupant(&link(1, "a")).is_none());
     known.set_absent(&link(2, "b"), before);
     known.forget(Ino(3), 1);

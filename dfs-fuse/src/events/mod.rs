@@ -11,6 +11,7 @@ mod script;
 pub(crate) use known::KnownNames;
 pub(crate) use script::{Answer, Script, is_stand_in};
 
+use dfs_client::handover::Kind;
 use dfs_client::vfs::Vfs;
 use dfs_core::Result;
 use dfs_core::access::Credentials;
@@ -24,8 +25,6 @@ use std::time::Duration;
 
 /// The pause after the server has refused a request for changes.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Nothing is assumed to be mounted on a file that the kernel has known for less than this.
-const RECENT: Duration = Duration::from_secs(1);
 
 /// The events of one mount.
 pub(crate) struct Events {
@@ -44,10 +43,14 @@ struct Backlog {
 }
 
 impl Events {
-    /// Subscribes to the changes. Fails if the server does not offer them.
+    /// Subscribes to the changes. Fails if the server does not offer them. A successor does not wait
+    /// for the server, and reports a gap.
     pub(crate) async fn subscribe(vfs: Arc<Vfs>) -> Result<Arc<Events>> {
-        let first = request(&vfs, &GetEventsRep::default()).await?;
-        let (known, script) = (KnownNames::new(vfs.root()), Script::default());
+        let (table, mut first) = (vfs.client().table().clone(), GetEventsRep::default());
+        if table.get::<u64>(Kind::Successors.only()).is_none() {
+            first = request(&vfs, &first).await?;
+        }
+        let (known, script) = (KnownNames::new(vfs.root(), table), Script::default());
         let (backlog, added) = Default::default();
         let events = Arc::new(Events { vfs, known, script, backlog, added });
         tokio::spawn(events.clone().receive(first));
@@ -67,20 +70,26 @@ impl Events {
     /// a mount on the name, and the path of an open file.
     pub(crate) fn answer(&self, link: &Link) -> Option<Answer> {
         let is_harmless = self.known.occupant(link).is_none_or(|it| {
-            !it.is_directory && it.first.elapsed() < RECENT && !self.vfs.client().is_open(it.ino)
+            !it.is_directory
+                && it.first.elapsed() < known::RECENT
+                && !self.vfs.client().is_open(it.ino)
         });
         self.script.answer(link, is_harmless)
     }
 
     async fn receive(self: Arc<Self>, mut last: GetEventsRep) {
+        let mut is_failing = false;
         loop {
             match request(&self.vfs, &last).await {
-                Ok(reply) => {
+                Ok(mut reply) => {
+                    reply.missed += u64::from(last == GetEventsRep::default());
                     self.enqueue(&reply);
-                    last = reply;
+                    (last, is_failing) = (reply, false);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot get the changes of other clients");
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!(%error, "cannot get the changes of other clients");
+                    }
                     tokio::time::sleep(PAUSE).await;
                 }
             }

@@ -6,6 +6,7 @@
 
 use super::{Answer, Events};
 use crate::process::isolated;
+use dfs_client::handover::{Key, Kind};
 use dfs_core::Ino;
 use dfs_core::event::{Action, Event, Link};
 use dfs_core::name::Name;
@@ -24,7 +25,9 @@ const PATH_ONLY: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLO
 
 /// Raises events until the process ends.
 pub(super) fn run(events: &Events, mountpoint: &Path) {
-    events.script.enter();
+    // A successor must refuse this thread's requests, because they would be real.
+    let key = Key(Kind::ReplayThread, events.script.enter().into(), std::process::id().into());
+    events.vfs.client().table().put(key, || ());
     let is_isolated = isolated::keep_only(None).is_ok();
     // The directories that are still to be told of a gap.
     let mut behind = Vec::new();

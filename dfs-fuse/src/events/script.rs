@@ -42,9 +42,11 @@ pub(crate) fn is_stand_in(ino: Ino) -> Option<Answer> {
 }
 
 impl Script {
-    /// Makes the calling thread the replay thread.
-    pub(super) fn enter(&self) {
-        self.tid.store(nix::unistd::gettid().as_raw().unsigned_abs(), Ordering::SeqCst);
+    /// Makes the calling thread the replay thread, and returns its ID.
+    pub(super) fn enter(&self) -> u32 {
+        let tid = nix::unistd::gettid().as_raw().unsigned_abs();
+        self.tid.store(tid, Ordering::SeqCst);
+        tid
     }
 
     /// Whether a request is from the replay thread.

@@ -56,8 +56,14 @@ pub struct ListenerGuard {
 impl ControlServer {
     /// Starts listening. Fails if the mount is not in the mount table, or on a system error.
     pub fn listen(self) -> io::Result<ListenerGuard> {
-        let mounted = mountinfo::find(&self.mountpoint).ok_or(io::ErrorKind::NotFound)?;
-        let socket = Socket { device: mounted.device, pid: std::process::id() };
+        let device = mountinfo::find(&self.mountpoint).map(|mounted| mounted.device);
+        self.listen_for(device.as_deref())
+    }
+
+    /// Like [`listen`](Self::listen), for the mount with this device number.
+    pub(crate) fn listen_for(self, device: Option<&str>) -> io::Result<ListenerGuard> {
+        let device = device.ok_or(io::ErrorKind::NotFound)?.to_owned();
+        let socket = Socket { device, pid: std::process::id() };
         let listener =
             StdListener::bind_addr(&SocketAddr::from_abstract_name(socket.name().as_bytes())?)?;
         listener.set_nonblocking(true)?;

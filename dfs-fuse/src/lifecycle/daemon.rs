@@ -4,29 +4,26 @@
 //! two send notifications, one watches waiting requests, one waits for signals.
 
 use crate::cache::holder::Holder;
-use crate::cache::location::{self, CacheLocation};
-use crate::cache::registry::{CacheLock, TAKE_OVER};
+use crate::cache::location::CacheLocation;
+use crate::cache::registry::CacheLock;
 use crate::command::cli::MountArgs;
-use crate::driver::{Diagnostics, Driver};
-use crate::events::Events;
 use crate::exit::{Failure, Result};
-use crate::lifecycle::control::{ControlServer, ListenerGuard};
+use crate::lifecycle::connection::Connection;
 use crate::lifecycle::daemonize::{self, Reporter, Side};
+use crate::lifecycle::plan::Plan;
 use crate::lifecycle::shutdown::Shutdown;
 use crate::lifecycle::{reach, signals, watchdog};
 use crate::logs;
 use crate::metrics::Endpoint;
-use crate::mount::mounting::{self, OwnMount};
-use crate::mount::utab;
-use crate::notifier::{Device, Notifier};
+use crate::mount::mounting;
+use crate::notifier::Notifier;
 use dfs_client::config::{Address, Config};
+use dfs_client::handover::Table;
 use dfs_client::transport;
 use dfs_client::vfs::Vfs;
 use dfs_threads::Threads;
 use fuser::Session;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -36,117 +33,98 @@ const START_MAX: Duration = Duration::from_secs(60);
 
 /// Mounts. Without `-f` returns when the mount can be used, else when it has ended.
 pub fn mount(args: MountArgs) -> Result<()> {
-    if args.options.events && args.options.read_only {
-        return Err(Failure::usage(
-            "option 'events' needs a writable mount; a read-only bind mount of it gets them too",
-        ));
-    }
-    let mountpoint = mounting::prepare(&args.mountpoint)?;
-    mounting::refuse_twice(&args.source, &mountpoint)?;
-    if args.fake {
-        return Ok(());
-    }
-    let location = location::choose(&args, &mountpoint)?;
-    let lock = CacheLock::take(&location.cache, TAKE_OVER)?;
-    match daemonize::split(args.foreground)? {
+    let Some((plan, lock)) = Plan::check(args)? else { return Ok(()) };
+    match daemonize::split(plan.args.foreground)? {
         Side::Caller(result) => result,
         Side::Daemon(mut reporter) => {
-            let result = serve(&args, mountpoint, &location, lock, &mut reporter);
-            if let Err(failure) = &result {
-                tracing::error!(%failure, "mount failed");
-                if reporter.failed(failure) || dfs_logs::is_json_on_stderr() {
-                    std::process::exit(failure.status.into()); // The caller or the log has it.
-                }
-            }
-            result
+            let result = serve(&plan, lock, &mut reporter);
+            result.inspect_err(|failure| report_failure(failure, &mut reporter))
         }
     }
 }
 
+/// Exits if the caller or the log has received the failure.
+pub(crate) fn report_failure(failure: &Failure, reporter: &mut Reporter) {
+    tracing::error!(%failure, "mount failed");
+    if reporter.failed(failure) || dfs_logs::is_json_on_stderr() {
+        std::process::exit(failure.status.into());
+    }
+}
+
 /// Serves the mount until it ends.
-fn serve(
-    args: &MountArgs,
-    mountpoint: PathBuf,
-    location: &CacheLocation,
-    mut lock: CacheLock,
-    reporter: &mut Reporter,
-) -> Result<()> {
-    let (options, source) = (&args.options, args.source_text.as_str());
+fn serve(plan: &Plan, mut lock: CacheLock, reporter: &mut Reporter) -> Result<()> {
+    let endpoint = prepare_process(plan, &mut lock)?;
+    let shutdown = connect(plan, lock, Table::default(), reporter)?;
+    // The client must be dropped inside its runtime.
+    let _inside = shutdown.runtime.enter();
+    let mount = |driver| {
+        let session = Session::new(driver, &plan.mountpoint, &mounting::config(&plan.args))?;
+        if let Err(error) = watchdog::start(&plan.mountpoint) {
+            tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
+        }
+        Ok(session)
+    };
+    let connection = Connection::open(plan, &shutdown, mount).inspect_err(|_| shutdown.finish())?;
+    let own = connection.announce(plan)?;
+    connection.serve(plan, &shutdown, own, endpoint, || {
+        reporter.ready();
+        notify_service_manager();
+    })
+}
+
+/// Starts the log, binds the metrics port, and describes this daemon in the lock file.
+pub(crate) fn prepare_process(plan: &Plan, lock: &mut CacheLock) -> Result<Option<Endpoint>> {
+    let Plan { args, mountpoint, location } = plan;
     start_log(args, location)?;
-    let endpoint = options.metrics_listen.as_deref().map(Endpoint::bind).transpose()?;
+    let endpoint = args.options.metrics_listen.as_deref().map(Endpoint::bind).transpose()?;
     signals::block()?;
     configure_process();
     lock.announce(|holder| {
         *holder = Holder {
             pid: std::process::id(),
-            source: source.to_owned(),
-            read_only: options.read_only,
+            source: args.source_text.clone(),
+            read_only: args.options.read_only,
             options: Some(args.option_text.clone()),
             ..Holder::default()
         };
     });
-    if let Err(error) = lock.record(&mountpoint) {
+    if let Err(error) = lock.record(mountpoint) {
         tracing::warn!(%error, "umount will not wait for this mount");
     }
-    if options.background {
+    Ok(endpoint)
+}
+
+/// Opens a new session at the server.
+pub(crate) fn connect(
+    plan: &Plan,
+    lock: CacheLock,
+    table: Table,
+    reporter: &mut Reporter,
+) -> Result<Arc<Shutdown>> {
+    let args = &plan.args;
+    if args.options.background {
         wait_for_server(&args.source.server, reporter)?;
     }
-    let runtime =
-        start_runtime().map_err(|e| Failure::system(format!("cannot start the runtime: {e}")))?;
-    // The client must be dropped inside its runtime.
+    let runtime = start_runtime()?;
     let _inside = runtime.enter();
     let notifier = Notifier::new(Threads::Many);
     runtime.block_on(enroll(args))?;
-    if options.multiuser {
+    if args.options.multiuser {
         runtime.block_on(check_multiuser(&args.source.server))?;
     }
-    let vfs = start_client(&runtime, client_config(args, &mountpoint, location), notifier.clone())?;
-    let shutdown = Arc::new(Shutdown::for_mount(vfs, notifier, runtime, lock, mountpoint.clone()));
-
-    let (session, insight) = start_session(args, &mountpoint, &location.cache, &shutdown)
-        .inspect_err(|_| shutdown.finish())?;
-    let connection = session.as_fd().try_clone_to_owned();
-    let connection = connection
-        .map_err(|e| Failure::system(format!("cannot duplicate the FUSE descriptor: {e}")))?;
-    let own = Arc::new(OwnMount::at(&mountpoint, connection));
-    mounting::raise_read_ahead(&mountpoint);
-    shutdown.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
-    utab::add(source, &mountpoint);
-    let for_signals = shutdown.clone();
-    signals::watch(own.clone(), move || for_signals.finish())
-        .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
-    tracing::info!(source, mountpoint = %mountpoint.display(), cache = %location.cache.display(),
-        cache_bytes = location.cache_bytes, "mounted");
-    let control = ControlServer { vfs: shutdown.vfs.clone(), insight, mountpoint };
-    let _listening = listen(control, endpoint);
-    report_ready(reporter);
-
-    shutdown.serves(own);
-    // The process exits in `Shutdown::end`, unless the session fails to start.
-    let ended = session.run();
-    shutdown.finish();
-    ended.map_err(|e| Failure::system(format!("the kernel connection failed: {e}")))
+    let vfs = start_client(&runtime, client_config(plan), notifier.clone(), table)?;
+    Ok(Arc::new(Shutdown::for_mount(vfs, notifier, runtime.clone(), lock, plan.mountpoint.clone())))
 }
 
-fn start_log(args: &MountArgs, location: &CacheLocation) -> Result<()> {
+pub(crate) fn start_log(args: &MountArgs, location: &CacheLocation) -> Result<()> {
     let options = &args.options;
     let filter = logs::filter(&options.log)
         .map_err(|why| Failure::usage(format!("option 'log={}' {why}", options.log)))?;
     logs::start_as(options.log_format, filter, (!args.foreground).then_some(&location.log_file))
 }
 
-/// Serves the control socket and the metrics. The mount works without them.
-fn listen(control: ControlServer, endpoint: Option<Endpoint>) -> Option<ListenerGuard> {
-    if let Some(Err(error)) = endpoint.map(|endpoint| endpoint.start(control.vfs.clone())) {
-        tracing::error!(%error, "cannot serve metrics");
-    }
-    let listening = control.listen();
-    listening.inspect_err(|error| tracing::warn!(%error, "cannot open the control socket")).ok()
-}
-
-/// Tells the caller and the service manager that the mount is usable.
-fn report_ready(reporter: &mut Reporter) {
-    reporter.ready();
+/// Tells the service manager that the mount is usable.
+pub(crate) fn notify_service_manager() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::debug!(%error, "cannot notify the service manager");
     }
@@ -183,12 +161,13 @@ fn wait_for_server(server: &Address, reporter: &mut Reporter) -> Result<()> {
 }
 
 /// A thread that drives the client's tasks for the rest of the process.
-fn start_runtime() -> std::io::Result<Handle> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(crate) fn start_runtime() -> Result<Handle> {
+    let failed = |e| Failure::system(format!("cannot start the runtime: {e}"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(failed)?;
     let handle = runtime.handle().clone();
-    std::thread::Builder::new()
-        .name("dfs-client".to_owned())
-        .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    let thread = std::thread::Builder::new().name("dfs-client".to_owned());
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>())).map_err(failed)?;
     Ok(handle)
 }
 
@@ -221,11 +200,17 @@ async fn check_multiuser(server: &Address) -> Result<()> {
 }
 
 /// Connects to the server.
-fn start_client(runtime: &Handle, config: Config, notifier: Arc<Notifier>) -> Result<Arc<Vfs>> {
+fn start_client(
+    runtime: &Handle,
+    config: Config,
+    notifier: Arc<Notifier>,
+    table: Table,
+) -> Result<Arc<Vfs>> {
     let server = config.server.to_string();
     runtime.block_on(async {
         reach::server(&config.server).await?;
-        match tokio::time::timeout(START_MAX, Vfs::start(config, notifier, runtime.clone())).await {
+        let start = Vfs::start_sharing(config, notifier, runtime.clone(), table);
+        match tokio::time::timeout(START_MAX, start).await {
             Ok(Ok(vfs)) => {
                 vfs.refresh_root().await;
                 Ok(Arc::new(vfs))
@@ -239,71 +224,7 @@ fn start_client(runtime: &Handle, config: Config, notifier: Arc<Notifier>) -> Re
     })
 }
 
-/// Mounts; requests wait in the kernel until the session runs.
-fn start_session(
-    args: &MountArgs,
-    mountpoint: &Path,
-    cache: &Path,
-    shutdown: &Arc<Shutdown>,
-) -> Result<(Session<Driver>, Diagnostics)> {
-    let events = args.options.events.then(|| subscribe(shutdown)).transpose()?;
-    let start = || {
-        let passthrough = args.options.passthrough.then_some(cache);
-        let (vfs, runtime, served) =
-            (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
-        apply_options(args, &vfs);
-        let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?
-            .with_events(events.clone());
-        let (numbers, recent_inodes) = driver.entry_builder().parts();
-        let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
-        let session = Session::new(driver, mountpoint, &mounting::config(args))?;
-        if let Err(error) = watchdog::start(mountpoint) {
-            tracing::debug!(%error, "cannot start the watchdog for the FUSE connection");
-        }
-        shutdown.follow_cache();
-        let device = || session.as_fd().try_clone_to_owned();
-        busy_poll.attach(device()?);
-        let sink = Device::for_session(
-            session.notifier(),
-            device()?,
-            numbers,
-            recent_inodes,
-            mountpoint.to_owned(),
-        );
-        shutdown.notifier.attach(Box::new(sink))?;
-        events.iter().try_for_each(|events| events.raise_at(mountpoint.to_owned()))?;
-        Ok((session, diagnostics))
-    };
-    start().map_err(|e: std::io::Error| {
-        let why = mounting::explain(&e);
-        Failure::mount(format!("cannot mount on {}: {why}", mountpoint.display()))
-    })
-}
-
-fn subscribe(shutdown: &Shutdown) -> Result<Arc<Events>> {
-    shutdown.runtime.block_on(Events::subscribe(shutdown.vfs.clone())).map_err(|error| {
-        Failure::mount(format!("option 'events': the server may need an upgrade: {error}"))
-    })
-}
-
-/// Applies the options that are not part of the client's configuration.
-fn apply_options(args: &MountArgs, vfs: &Vfs) {
-    let options = &args.options;
-    vfs.set_write_back(options.write_back);
-    if options.flags.sync || options.flags.dirsync {
-        vfs.set_dirsync();
-    }
-    let is_given = args.option_text.split(',').any(|word| word.trim() == "passthrough=on");
-    if !(is_given && options.passthrough) {
-        vfs.limit_passthrough_to_history();
-    } else if !options.read_only {
-        tracing::info!(
-            "passthrough=on applies only to snapshots and old trees: the mount is writable"
-        );
-    }
-}
-
-fn client_config(args: &MountArgs, mountpoint: &Path, location: &CacheLocation) -> Config {
+pub(crate) fn client_config(Plan { args, mountpoint, location }: &Plan) -> Config {
     let options = &args.options;
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let description =
@@ -321,7 +242,7 @@ fn client_config(args: &MountArgs, mountpoint: &Path, location: &CacheLocation) 
         rdwr_lease: options.rdwr_lease,
         rwlock: options.rwlock,
         threads: Threads::Many,
-        passthrough: options.passthrough,
+        passthrough: options.passthrough && !options.restart,
         lease_wait: options.lease_wait,
         description,
     }

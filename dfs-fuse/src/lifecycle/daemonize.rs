@@ -4,6 +4,7 @@
 use crate::exit::{Failure, INTERNAL, Result};
 use std::fs::OpenOptions;
 use std::io::{PipeReader, PipeWriter, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// Which side of the fork we are.
 pub enum Side {
@@ -53,14 +54,23 @@ impl Reporter {
     /// the kernel blocks all access to the mount point from outside the automounter's group.
     pub fn ready(&mut self) {
         let Some(mut pipe) = self.0.take() else { return };
-        // Fails only for a process group leader, which a forked child is not.
-        let _ = nix::unistd::setsid();
+        detach();
         let _ = pipe.write_all(&[0]);
-        if let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") {
-            let _ = nix::unistd::dup2_stdin(&null);
-            let _ = nix::unistd::dup2_stdout(&null);
-            let _ = nix::unistd::dup2_stderr(&null);
-        }
+    }
+
+    /// A reporter for a pipe that another process has passed on.
+    pub(crate) fn to(pipe: Option<OwnedFd>) -> Reporter {
+        Reporter(pipe.map(PipeWriter::from))
+    }
+
+    /// The pipe to the caller, if there is one.
+    pub(crate) fn pipe(&self) -> Option<BorrowedFd<'_>> {
+        self.0.as_ref().map(AsFd::as_fd)
+    }
+
+    /// Detaches from the caller without a report, which another process will send.
+    pub(crate) fn leave(&mut self) {
+        self.0.take().inspect(|_| detach());
     }
 
     /// Prints that the mount is deferred, and lets the caller exit.
@@ -77,6 +87,16 @@ impl Reporter {
         let mut report = vec![failure.status];
         report.extend_from_slice(failure.message.as_bytes());
         pipe.write_all(&report).is_ok()
+    }
+}
+
+fn detach() {
+    // Fails only for a process group leader, which a forked child is not.
+    let _ = nix::unistd::setsid();
+    if let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") {
+        let _ = nix::unistd::dup2_stdin(&null);
+        let _ = nix::unistd::dup2_stdout(&null);
+        let _ = nix::unistd::dup2_stderr(&null);
     }
 }
 

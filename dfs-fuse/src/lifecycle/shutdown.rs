@@ -38,6 +38,7 @@ pub struct Shutdown {
     /// Held until everything is saved.
     lock: Mutex<Option<CacheLock>>,
     once: Once,
+    before_finish: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl Shutdown {
@@ -50,8 +51,13 @@ impl Shutdown {
         mountpoint: PathBuf,
     ) -> Shutdown {
         let lock = Mutex::new(Some(lock));
-        let own = OnceLock::new();
-        Shutdown { vfs, notifier, runtime, mountpoint, own, lock, once: Once::new() }
+        let (own, before_finish) = Default::default();
+        Shutdown { vfs, notifier, runtime, mountpoint, own, lock, once: Once::new(), before_finish }
+    }
+
+    /// Sets what [`finish`](Self::finish) does first.
+    pub(crate) fn before_finish(&self, notify: impl Fn() + Send + Sync + 'static) {
+        self.before_finish.get_or_init(|| Box::new(notify));
     }
 
     /// Records that the session now serves the kernel.
@@ -92,6 +98,7 @@ impl Shutdown {
     /// Saves all data and closes the session, once. A second caller waits for the first.
     pub fn finish(&self) {
         self.once.call_once(|| {
+            self.before_finish.get().inspect(|notify| notify());
             self.announce(|holder| holder.mountpoint = None);
             self.notifier.close();
             // Run it on the runtime's thread, so that a hung client cannot block this one.

@@ -29,26 +29,40 @@ pub fn may_end(yes: bool) -> nix::Result<()> {
 
 /// Waits for a termination signal.
 fn wait() -> nix::Result<Signal> {
-    let mut wanted = termination_signals();
-    wanted.add(Signal::SIGHUP);
     loop {
-        match wanted.wait()? {
+        match next()? {
             Signal::SIGHUP => dfs_logs::reopen(),
             signal => return Ok(signal),
         }
     }
 }
 
+/// Waits for a termination signal or SIGHUP.
+pub(crate) fn next() -> nix::Result<Signal> {
+    (termination_signals() | Signal::SIGHUP).wait()
+}
+
 /// Starts the signal thread. The first termination signal unmounts, which ends the session loop. A
 /// busy mount is detached instead, and `finish` saves its data after [`DETACHED_MAX`]. A second
 /// signal exits immediately.
 pub fn watch(own: Arc<OwnMount>, finish: impl Fn() + Send + 'static) -> std::io::Result<()> {
+    watch_with(own, true, finish)
+}
+
+/// Like [`watch`], but ignores later signals unless a second one `exits`.
+pub(crate) fn watch_with(
+    own: Arc<OwnMount>,
+    exits: bool,
+    finish: impl Fn() + Send + 'static,
+) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("dfs-signals".to_owned());
     thread.spawn(move || {
         let Ok(signal) = wait() else { return };
         tracing::info!(%signal, "unmounting");
-        std::thread::spawn(|| {
-            if let Ok(signal) = wait() {
+        std::thread::spawn(move || {
+            if let Ok(signal) = wait()
+                && exits
+            {
                 tracing::warn!(%signal, "second signal, exiting immediately");
                 std::process::exit(1);
             }

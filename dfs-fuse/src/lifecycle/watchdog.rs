@@ -15,11 +15,6 @@ use std::sync::mpsc;
 
 /// Starts the watchdog of the mount that was just made on `mountpoint`.
 pub fn start(mountpoint: &Path) -> io::Result<()> {
-    let mounted = mountinfo::find(mountpoint).ok_or(io::ErrorKind::NotFound)?;
-    let connection = mounted.device.strip_prefix("0:").ok_or(io::ErrorKind::InvalidData)?;
-    // Opened now, because another mount may get the same number later.
-    let path = format!("/sys/fs/fuse/connections/{connection}/abort");
-    let abort = File::options().write(true).open(path)?;
     let (reader, writer) = io::pipe()?;
     // Only a thread that a kill always ends may hold the writing end.
     let (kept, (report, isolated)) = (writer.as_raw_fd(), mpsc::channel());
@@ -35,8 +30,18 @@ pub fn start(mountpoint: &Path) -> io::Result<()> {
     })?;
     isolated.recv().map_err(io::Error::other)??;
     drop(writer);
+    watch(mountpoint, reader)
+}
+
+/// Aborts the connection of the mount on `mountpoint` when `pipe` ends.
+pub(crate) fn watch(mountpoint: &Path, pipe: io::PipeReader) -> io::Result<()> {
+    let mounted = mountinfo::find(mountpoint).ok_or(io::ErrorKind::NotFound)?;
+    let connection = mounted.device.strip_prefix("0:").ok_or(io::ErrorKind::InvalidData)?;
+    // Opened now, because another mount may get the same number later.
+    let path = format!("/sys/fs/fuse/connections/{connection}/abort");
+    let abort = File::options().write(true).open(path)?;
     let mut command = Command::new("/bin/sh");
     command.args(["-c", "read -r line; echo 1", "dfs-watchdog"]).current_dir("/").env_clear();
     // It outlives this process, so nothing waits for it.
-    command.stdin(reader).stdout(abort).stderr(Stdio::null()).spawn().map(drop)
+    command.stdin(pipe).stdout(abort).stderr(Stdio::null()).spawn().map(drop)
 }

@@ -8,7 +8,7 @@ use fuser::{Config, MountOption, SessionACL};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -105,11 +105,29 @@ impl OwnMount {
         OwnMount { mountpoint: mountpoint.to_owned(), device, connection }
     }
 
+    /// A mount whose device number another process has found.
+    pub(crate) fn known(mountpoint: &Path, device: String, connection: OwnedFd) -> OwnMount {
+        OwnMount { mountpoint: mountpoint.to_owned(), device: Some(device), connection }
+    }
+
+    pub(crate) fn device(&self) -> Option<&str> {
+        self.device.as_deref()
+    }
+
+    pub(crate) fn connection(&self) -> BorrowedFd<'_> {
+        self.connection.as_fd()
+    }
+
+    /// Whether the kernel has ended the connection.
+    pub(crate) fn has_ended(&self) -> std::io::Result<bool> {
+        let mut connection = [PollFd::new(self.connection.as_fd(), PollFlags::empty())];
+        Ok(poll(&mut connection, PollTimeout::ZERO)? > 0)
+    }
+
     /// Applies [`unmount`] or [`detach`] to it. Fails with `EINVAL` if it has ended or another
     /// mount is on top.
     pub fn end(&self, how: fn(&Path) -> std::io::Result<()>) -> std::io::Result<()> {
-        let mut connection = [PollFd::new(self.connection.as_fd(), PollFlags::empty())];
-        let has_ended = poll(&mut connection, PollTimeout::ZERO)? > 0;
+        let has_ended = self.has_ended()?;
         let found = mountinfo::find(&self.mountpoint).map(|mounted| mounted.device);
         match !has_ended && found.is_some() && found == self.device {
             true => how(&self.mountpoint),
@@ -181,7 +199,8 @@ pub fn config(args: &MountArgs) -> Config {
     config.acl =
         if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(threads());
-    config.clone_fd = true;
+    // The requests that a clone has read would fail when the daemon dies.
+    config.clone_fd = !options.restart;
     config
 }
 

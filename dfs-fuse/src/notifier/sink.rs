@@ -10,7 +10,7 @@ use dfs_core::range::Range;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,6 +67,8 @@ pub struct Device {
     recent_inodes: Arc<RecentInodes>,
     mountpoint: PathBuf,
     no_epoch: AtomicBool,
+    /// The threads for notifications that can block, if they must not hold descriptors.
+    isolated: Option<isolated::Pool>,
 }
 
 impl Device {
@@ -78,35 +80,49 @@ impl Device {
         recent_inodes: Arc<RecentInodes>,
         mountpoint: PathBuf,
     ) -> Device {
-        let no_epoch = AtomicBool::new(false);
-        Device { notifier, device: device.into(), numbers, recent_inodes, mountpoint, no_epoch }
+        let (device, no_epoch, isolated) = (device.into(), AtomicBool::new(false), None);
+        Device { notifier, device, numbers, recent_inodes, mountpoint, no_epoch, isolated }
     }
-}
 
-impl Device {
+    /// Sends what can block from threads that have only the session's descriptor. Such a thread
+    /// outlives a kill until a successor answers, and that needs the locks and ports of this process.
+    pub(crate) fn isolate(&mut self, session: RawFd) {
+        self.isolated = Some(isolated::Pool::keeping(session));
+    }
+
+    fn send_blocking(
+        &self,
+        send: impl FnOnce(&fuser::Notifier) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let Some(pool) = &self.isolated else { return send(&self.notifier) };
+        let notifier = self.notifier.clone();
+        pool.run(move || send(&notifier))
+    }
+
     fn forget_name(&self, entry: &StaleEntry) {
-        let dir = self.numbers.to_kernel(entry.dir);
-        let name = OsStr::from_bytes(entry.name.as_bytes());
-        let result = match entry.deleted {
-            Some(child) => {
-                let child = self.numbers.to_kernel(child);
-                self.notifier.delete(dir, child, name)
+        let (dir, name, lapsed) =
+            (self.numbers.to_kernel(entry.dir), entry.name.clone(), entry.lapsed);
+        let deleted = entry.deleted.map(|child| self.numbers.to_kernel(child));
+        let result = self.send_blocking(move |notifier| {
+            let name = OsStr::from_bytes(name.as_bytes());
+            match deleted {
+                Some(child) => notifier.delete(dir, child, name),
+                None if lapsed => match notifier.expire_entry(dir, name) {
+                    // Before Linux 6.2 a name can only be dropped.
+                    Err(e) if is_unsupported(&e) => notifier.inval_entry(dir, name),
+                    result => result,
+                },
+                None => notifier.inval_entry(dir, name),
             }
-            None if entry.lapsed => match self.notifier.expire_entry(dir, name) {
-                // Before Linux 6.2 a name can only be dropped.
-                Err(e) if is_unsupported(&e) => self.notifier.inval_entry(dir, name),
-                result => result,
-            },
-            None => self.notifier.inval_entry(dir, name),
-        };
+        });
         report("entry", result);
     }
 
     fn forget_pages(&self, ino: Ino, range: Range) {
         let off = i64::try_from(range.start).unwrap_or(i64::MAX);
         // Zero: to the end.
-        let len = i64::try_from(range.len()).unwrap_or(0);
-        report("pages", self.notifier.inval_inode(self.numbers.to_kernel(ino), off, len));
+        let (ino, len) = (self.numbers.to_kernel(ino), i64::try_from(range.len()).unwrap_or(0));
+        report("pages", self.send_blocking(move |notifier| notifier.inval_inode(ino, off, len)));
     }
 
     /// Looks up a moved directory. The kernel reparents it only if both parents' locks are free at

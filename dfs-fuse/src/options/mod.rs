@@ -46,6 +46,8 @@ pub struct Options {
     pub rwlock: bool,
     /// `events`: raise inotify events for the changes of other clients.
     pub events: bool,
+    /// `restart`: the mount outlives its daemon.
+    pub restart: bool,
     /// `passthrough=on|off`; also true by default, which limits it to snapshots and old trees.
     pub passthrough: bool,
     /// `lease_wait=SECONDS`.
@@ -100,6 +102,7 @@ impl Default for Options {
             rdwr_lease: RdwrLease::Try,
             rwlock: false,
             events: false,
+            restart: false,
             multiuser: false,
             passthrough: true,
             lease_wait: LEASE_WAIT_MAX,
@@ -130,6 +133,7 @@ impl Options {
             ("rdwr_lease", self.rdwr_lease == other.rdwr_lease),
             ("rwlock", self.rwlock == other.rwlock),
             ("events", self.events == other.events),
+            ("restart", self.restart == other.restart),
             ("passthrough", self.passthrough == other.passthrough),
             ("lease_wait", self.lease_wait == other.lease_wait),
             ("allow_other", others(self) == others(other)),

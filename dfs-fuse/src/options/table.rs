@@ -79,6 +79,9 @@ sections! { |o, text|
         /// If the server is unreachable at mount time, return and keep trying until the daemon is
         /// killed, or fail after 5 s. Default: `fg`
         "bg" => o.background = true, "fg" => o.background = false;
+        /// [Continue](../guide/mount.md#surviving-a-crash-or-an-upgrade) after a crash or an upgrade
+        /// of the daemon. Disables passthrough; not with `write_back=on`. Default: off
+        "restart" => o.restart = true;
         /// Maximum wait for another client's lease before `EBUSY`. Default: 60 s
         "lease_wait=TIME" => o.lease_wait = value::time(text)?;
     }

@@ -6,8 +6,10 @@
 //! nor has its own descriptors kept open by others.
 
 use nix::sched::{CloneFlags, unshare};
+use parking_lot::Mutex;
 use std::io;
 use std::os::fd::RawFd;
+use std::sync::mpsc;
 use std::thread;
 
 /// Runs `work` on a thread without descriptors and waits for it. `work` must not use a descriptor
@@ -32,6 +34,46 @@ pub fn keep_only(kept: Option<RawFd>) -> io::Result<()> {
         let _ = nix::unistd::close(fd);
     }
     Ok(())
+}
+
+/// Idle threads that a [`Pool`] keeps.
+const IDLE_MAX: usize = 4;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Reusable threads that have one descriptor. The rules of [`run`] apply to all others.
+pub(crate) struct Pool {
+    kept: RawFd,
+    idle: Mutex<Vec<mpsc::Sender<Job>>>,
+}
+
+impl Pool {
+    pub(crate) fn keeping(kept: RawFd) -> Pool {
+        Pool { kept, idle: Mutex::default() }
+    }
+
+    /// Runs `work` on one of the threads and waits for it.
+    pub(crate) fn run(
+        &self,
+        work: impl FnOnce() -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let idle = self.idle.lock().pop();
+        let (worker, (done, result)) = (idle.map_or_else(|| self.start(), Ok)?, mpsc::channel());
+        let failed = || io::Error::other("cannot isolate a thread");
+        worker.send(Box::new(move || drop(done.send(work())))).map_err(|_| failed())?;
+        let result = result.recv().map_err(|_| failed())?;
+        let mut idle = self.idle.lock();
+        if idle.len() < IDLE_MAX {
+            idle.push(worker);
+        }
+        result
+    }
+
+    fn start(&self) -> io::Result<mpsc::Sender<Job>> {
+        let (kept, (worker, jobs)) = (self.kept, mpsc::channel::<Job>());
+        let serve = move || keep_only(Some(kept)).map(|()| jobs.iter().for_each(|job| job()));
+        thread::Builder::new().name("dfs-isolated".to_owned()).spawn(serve).map(|_| worker)
+    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::{LIMIT, STEP};
 use dfs_tests::mount::Mount;
+use dfs_tests::restarts::{self, Killer};
 use dfs_tests::shell::Running;
 use dfs_tests::{shell, sizes, wait, world};
 use nix::sys::signal::Signal;
@@ -239,5 +240,25 @@ fn sqlite_in_wal_mode_is_usable_from_one_mount_at_a_time() {
         w.say(format!(
             "2 refusals, {handovers} handovers to the other mount, {noted} rows: none lost"
         ));
+    });
+}
+
+#[test]
+fn sqlite_keeps_every_row_across_restarts_of_the_daemon() {
+    restarts::as_root_and_as_user(|w, _server, [a, b]| {
+        let [shared, wal] = ["delete", "wal"].map(|mode| Database::make(w, &a, mode, mode));
+        let mut writers = [
+            shared.writer(&a, "delete", "a"),
+            shared.writer(&b, "delete", "b"),
+            wal.writer(&a, "wal", "first"),
+            wal.writer(&a, "wal", "second"),
+        ];
+        let killer = Killer::start(w, &a);
+        while killer.is_running() {
+            writers.iter_mut().for_each(Writer::write);
+        }
+        writers.iter_mut().for_each(Writer::write);
+        writers.into_iter().for_each(Writer::kill);
+        killer.finish(w, a.cache(), format!("{} and {} rows", shared.check(&b), wal.check(&b)));
     });
 }

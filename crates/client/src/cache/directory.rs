@@ -236,8 +236,7 @@ impl CacheDir {
             }
             Err(TryLockError::Error(e)) => return Err(io_error("lock", &path, &e)),
         }
-        let uuid = format!("{:032x}\n", u128::from_be_bytes(self.uuid()));
-        disk::replace(&self.root.join("uuid"), uuid.as_bytes())?;
+        write_uuid(&self.root.join("uuid"), self.uuid())?;
         *self.lock.lock() = lock;
         Ok(())
     }
@@ -269,6 +268,10 @@ pub fn make_dir(path: &Path) -> Result<()> {
         .map_err(|e| io_error("create directory", path, &e))
 }
 
+pub(super) fn write_uuid(path: &Path, uuid: [u8; 16]) -> Result<()> {
+    disk::replace(path, format!("{:032x}\n", u128::from_be_bytes(uuid)).as_bytes())
+}
+
 fn read_or_create_uuid(path: &Path) -> Result<[u8; 16]> {
     if let Ok(text) = std::fs::read_to_string(path)
         && let Some(uuid) = parse_id(text.trim())
@@ -276,7 +279,7 @@ fn read_or_create_uuid(path: &Path) -> Result<[u8; 16]> {
         return Ok(uuid);
     }
     let uuid = random_id()?;
-    disk::replace(path, format!("{:032x}\n", u128::from_be_bytes(uuid)).as_bytes())?;
+    write_uuid(path, uuid)?;
     // After a power loss, the next mount needs it to end this one's session without a wait.
     for path in [path, path.parent().unwrap_or(path)] {
         File::open(path)

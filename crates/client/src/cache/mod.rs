@@ -215,6 +215,11 @@ impl Cache {
         }
     }
 
+    /// Sets the ID that the cache has when it is opened next.
+    pub(crate) fn replace_uuid(self, uuid: [u8; 16]) -> Result<()> {
+        directory::write_uuid(&self.shared.directory.root().join("uuid"), uuid)
+    }
+
     /// This daemon's ID (`EstablishReq.verifier`), new at every start and recorded in journals.
     pub fn verifier(&self) -> [u8; 16] {
         self.shared.directory.verifier()

@@ -134,7 +134,7 @@ impl Client {
                 // A caller that still waits returns the error itself.
                 if is_answered.await == Ok(true) {
                     tracing::warn!(change = ?local, %error, "the server refused an acknowledged change: undoing it");
-                    client.pending.refusals.lock().add(&concerned, error);
+                    client.pending.refuse(&concerned, error);
                 }
             }
             if local.is_new_directory && !client.metadata.is_delegated(local.ino) {

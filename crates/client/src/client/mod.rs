@@ -9,12 +9,15 @@ pub(crate) mod early;
 mod hooks;
 mod open_dirs;
 mod replies;
+mod succession;
 
 pub use hooks::{BoxFuture, ContentHooks, ReclaimState};
 pub(crate) use open_dirs::OpenDirs;
+pub(crate) use succession::Succession;
 
 use crate::clock::{Clock, SystemClock};
 use crate::config::Config;
+use crate::handover::Table;
 use crate::interrupt;
 use crate::kernel::KernelCache;
 use crate::locks::HeldLocks;
@@ -66,6 +69,7 @@ pub struct Client {
     pub runtime: Handle,
     pub(crate) hooks: OnceLock<Weak<dyn ContentHooks>>,
     pub(crate) open_dirs: OpenDirs,
+    pub(crate) succession: Succession,
 }
 
 impl Client {
@@ -88,9 +92,23 @@ impl Client {
         runtime: Handle,
         clock: Arc<dyn Clock>,
     ) -> Result<Arc<Client>> {
+        Client::connect_sharing(config, mount, kernel, runtime, clock, Table::default()).await
+    }
+
+    /// As [`connect_with`](Self::connect_with), for a client that keeps `table` current.
+    pub(crate) async fn connect_sharing(
+        config: Config,
+        mount: MountId,
+        kernel: Arc<dyn KernelCache>,
+        runtime: Handle,
+        clock: Arc<dyn Clock>,
+        table: Table,
+    ) -> Result<Arc<Client>> {
         let metrics = Arc::new(Metrics::default());
-        let session =
-            Session::establish(&config, mount, Arc::clone(&clock), Arc::clone(&metrics)).await?;
+        let mut session =
+            Session::open(&config, mount, Arc::clone(&clock), Arc::clone(&metrics)).await?;
+        session.table = table.clone();
+        let session = Arc::new(session);
         let rpc = {
             let _inside = runtime.enter();
             Rpc::new(&config, Arc::clone(&session), Arc::clone(&metrics))?
@@ -103,13 +121,19 @@ impl Client {
             metrics,
             session,
             rpc,
-            locks: HeldLocks::default(),
+            locks: HeldLocks::new(table.clone()),
             kernel,
-            pending: Pending::default(),
+            pending: Pending::new(table),
+            succession: Succession::default(),
             following: Arc::default(),
             runtime,
             hooks: OnceLock::new(),
         }))
+    }
+
+    /// The state for a successor. It stores nothing unless the mount outlives its daemon.
+    pub fn table(&self) -> &Table {
+        &self.session.table
     }
 
     /// Starts the control thread, which renews the lease and receives invalidations. Call once.

@@ -8,7 +8,9 @@ use crate::client::Client;
 use crate::content::file::table::FileTable;
 use crate::content::file::{File, State};
 use crate::content::remote::Remote;
+use crate::handover::{Kind, Loss};
 use dfs_core::inode_state::{Effect, Event};
+use dfs_proto::convert;
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
@@ -81,8 +83,10 @@ impl Dispatcher {
             state.lock_lost_at = (!was_dirty).then(|| state.view.working.version());
         }
         if effect == Some(Effect::SaveAside) {
+            self.client.table().record_loss(Some(file.ino), Loss::Writes);
             state.lose();
         }
+        self.share_staged(file, state);
         if event == Event::Wrote {
             let earlier = was_dirty.then_some(state.origin);
             state.origin = self.client.pending.queue.origin(state.writer, earlier);
@@ -96,6 +100,18 @@ impl Dispatcher {
         file.changed.notify_waiters();
         if let Some(effect) = effect {
             self.dispatch(file, effect);
+        }
+    }
+
+    /// Keeps the staged attributes in the handover table. An event follows each of their changes.
+    fn share_staged(&self, file: &File, state: &mut State) {
+        let (table, key) = (self.client.table(), Kind::Staged.of(file.ino.0));
+        if table.is_enabled() && state.shared_staged != state.staged {
+            state.shared_staged = state.staged;
+            match state.staged.is_empty() {
+                true => table.remove(key),
+                false => table.put(key, || convert::set_attr_to(&state.staged)),
+            }
         }
     }
 

@@ -55,6 +55,7 @@ mod recovery;
 mod remote;
 mod services;
 mod space;
+pub(crate) mod takeover;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -150,6 +151,7 @@ impl EffectHandler for Content {
     fn spawn(self: Arc<Self>, file: Arc<File>, effect: Effect) {
         let content = Arc::clone(&self);
         self.services.client.runtime.spawn(async move {
+            content.services.client.succession.until_replayed().await;
             match effect {
                 Effect::Request => {}
                 Effect::Return => content.committer.return_lease(&file).await,

@@ -13,12 +13,14 @@
 //!
 //! Steps 1 and 2 need no server and are part of [`Cache::open`]. Step 3 is
 //! [`replay`](crate::pending::replay::replay), which runs before the client connects. No file is
-//! opened for a program before step 7 has begun.
+//! opened for a program before step 7 has begun. A successor that continues the session runs the
+//! steps in the order of [`takeover`](super::takeover).
 
 use super::Content;
 use super::background::run_background;
 use crate::cache::Cache;
 use crate::client::Client;
+use crate::handover::Loss;
 use crate::pending::replay::OwnCommits;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
 use dfs_core::Result;
@@ -40,30 +42,48 @@ impl Content {
         cache: Arc<Cache>,
         commits: &OwnCommits,
     ) -> Result<Arc<Content>> {
+        let content = Content::attach(client, cache)?;
+        content.open_journal()?;
+        content.services.cache.recover_mapped()?;
+        content.rescuer.recover(commits)?;
+        content.start_background();
+        Ok(content)
+    }
+
+    /// Creates the content layer and attaches it to the client. Runs step 4.
+    pub(super) fn attach(client: &Arc<Client>, cache: Arc<Cache>) -> Result<Arc<Content>> {
         let area = RecoveryArea::open(&cache.recovered_dir(), RECOVERED_LIMIT, RECOVERED_AGE_MIN)?;
         for work in cache.take_unusable() {
+            client.table().record_loss(Some(work.ino), Loss::Writes);
             area.quarantine(&work, client.clock.wall())?;
         }
         let known = area.list()?;
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
         known.into_iter().for_each(|entry| content.rescuer.add_conflict(entry.ino, entry.name));
         client.set_hooks(Arc::<Content>::clone(&content));
-        content.sender.open_journal(&content.services.cache)?;
-        let queue = Arc::clone(&client.pending.queue);
-        content.services.cache.on_recreated(move || {
+        Ok(content)
+    }
+
+    /// Runs step 5.
+    pub(super) fn open_journal(&self) -> Result<()> {
+        self.sender.open_journal(&self.services.cache)?;
+        let queue = Arc::clone(&self.services.client.pending.queue);
+        self.services.cache.on_recreated(move || {
             if let Err(error) = queue.journal.restore() {
                 tracing::warn!(%error, "cannot recreate the operation journal");
             }
         });
-        content.services.cache.recover_mapped()?;
-        content.rescuer.recover(commits)?;
-        client.runtime.spawn(run_background(
-            content.me.clone(),
-            content.services.cache.full(),
-            Arc::clone(&content.services.files.wakeups),
+        Ok(())
+    }
+
+    /// Starts the timers, and step 8.
+    pub(super) fn start_background(&self) {
+        self.services.client.runtime.spawn(run_background(
+            self.me.clone(),
+            self.services.cache.full(),
+            Arc::clone(&self.services.files.wakeups),
         ));
-        content.sweep();
-        Ok(content)
+        self.sweep();
     }
 
     /// Removes crash leftovers from the cache directory, on a background thread.

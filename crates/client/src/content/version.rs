@@ -86,7 +86,7 @@ impl VersionTracker {
         manifest: Manifest,
     ) -> Result<()> {
         let (ver, size) = (manifest.ver(), manifest.size());
-        let old_size = view.working.size();
+        let (old_size, mark) = (view.working.size(), self.page_cache.mark_stale(file));
         {
             let mut state = file.lock();
             state.shown_size = state.size_of_pages();
@@ -110,7 +110,7 @@ impl VersionTracker {
             Some(off) => {
                 state.pages = Pages::Mixed;
                 drop(state);
-                self.page_cache.invalidate(file, off);
+                self.page_cache.invalidate_marked(file, Range::new(off, u64::MAX), mark);
             }
             None if changed.is_empty() => state.pages = state.pages.move_to(ver),
             None => state.pages = Pages::Mixed,

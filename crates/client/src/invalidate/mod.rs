@@ -27,6 +27,10 @@ impl Events for Client {
         let (moved, names) = self.metadata.reported_directories(&push);
         let after_move = moved::follows_a_move(&push);
         let mut stale = self.metadata.push(&push);
+        if self.succession.add_inherited(&push, self.clock.now(), &mut stale) {
+            self.kernel.bump_epoch();
+            stale.attrs.push(self.metadata.root()); // Makes the acknowledgement wait for the epoch.
+        }
         let mut ack = v1::Ack { number, ..v1::Ack::default() };
         let mut deleted = Vec::new();
         let (mut unconfirmed, mut recalled) = (Vec::new(), Vec::new());
@@ -50,7 +54,9 @@ impl Events for Client {
             // inotify watchers see the deletion.
             entry.deleted = Some(ino);
         }
-        let ack = self.ack_when_sent(unconfirmed, |ino| recalled.contains(ino), ack);
+        let ack = if recalled.is_empty() { Some(ack) } else { self.succession.hold(ack) };
+        let is_recalled = |ino: &Ino| recalled.contains(ino);
+        let ack = ack.and_then(|ack| self.ack_when_sent(unconfirmed, is_recalled, ack));
         if after_move {
             return self.ack_when_followed(stale, ack);
         }
@@ -67,8 +73,9 @@ impl Events for Client {
         self.open_dirs.hold_all();
         // No promise covers the open files any more: the ack names them all (PROTOCOL 3.6).
         let open = self.hooks().map(|hooks| hooks.reclaim_state().open).unwrap_or_default();
-        let ack = v1::Ack { number, open, ..v1::Ack::default() };
-        self.forget_in_kernel(stale, self.ack_when_sent(self.pending.creates.all(), |_| true, ack));
+        let ack = self.succession.hold(v1::Ack { number, open, ..v1::Ack::default() });
+        let ack = ack.and_then(|ack| self.ack_when_sent(self.pending.creates.all(), |_| true, ack));
+        self.forget_in_kernel(stale, ack);
         // Open files would otherwise get no invalidations for newer versions.
         if let Some(hooks) = self.hooks() {
             hooks.resumed();
@@ -161,6 +168,14 @@ impl Events for Client {
 
     fn heard(&self, attrs: &[Ino], dirs: &[Ino]) {
         self.metadata.release_confirmed(attrs, dirs);
+    }
+
+    fn takeover(&self) -> Option<v1::Takeover> {
+        self.succession.kept()
+    }
+
+    fn attached(&self) {
+        self.succession.attached();
     }
 
     fn beat(&self) {

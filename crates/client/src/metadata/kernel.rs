@@ -169,7 +169,7 @@ impl Stale {
         }
     }
 
-    pub(super) fn changed(&mut self, dir: Ino, name: &Name) {
+    pub(crate) fn changed(&mut self, dir: Ino, name: &Name) {
         self.entries.push(StaleEntry { dir, name: name.clone(), deleted: None, lapsed: false });
     }
 }

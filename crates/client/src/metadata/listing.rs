@@ -36,6 +36,8 @@ pub struct Listing {
     pub items: Arc<Vec<Item>>,
     /// Unique ID, which differs even between listings of the same version.
     pub id: u64,
+    /// Cookies from this one on were chosen here, and mean nothing to the server.
+    pub(crate) local_from: u64,
 }
 
 /// The effect of a local change on a listing.
@@ -55,7 +57,8 @@ impl Listing {
     /// A listing with a new ID.
     pub fn new(dir_ver: u64, items: Arc<Vec<Item>>) -> Listing {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        Listing { dir_ver, items, id: LAST.fetch_add(1, Ordering::Relaxed) + 1 }
+        let id = LAST.fetch_add(1, Ordering::Relaxed) + 1;
+        Listing { dir_ver, items, id, local_from: COOKIE_END }
     }
 
     /// The listing after `edit`, which moved the directory to `dir_ver`. None if another change came
@@ -65,26 +68,32 @@ impl Listing {
             return None;
         }
         let items = Arc::make_mut(&mut self.items);
-        match edit {
+        let added = match edit {
             Edit::Added(name, ino, kind) => add(items, name, *ino, *kind)?,
-            Edit::Removed(name) => items.retain(|item| item.name != *name),
+            Edit::Removed(name) => {
+                items.retain(|item| item.name != *name);
+                COOKIE_END
+            }
             Edit::Moved(gone, name, ino, kind) => {
                 items.retain(|item| !gone.contains(&item.name));
-                add(items, name, *ino, *kind)?;
+                add(items, name, *ino, *kind)?
             }
             Edit::Unknown => return None,
-        }
-        Some(Listing::new(dir_ver, self.items))
+        };
+        Some(Listing {
+            local_from: self.local_from.min(added),
+            ..Listing::new(dir_ver, self.items)
+        })
     }
 }
 
-/// Appends an entry. Any unused cookie works, because a reader of a cached listing never continues
-/// it on the server.
-fn add(items: &mut Vec<Item>, name: &Name, ino: Ino, kind: Kind) -> Option<()> {
+/// Appends an entry and returns its cookie. Any unused one works, because a reader of a cached
+/// listing never continues it on the server.
+fn add(items: &mut Vec<Item>, name: &Name, ino: Ino, kind: Kind) -> Option<u64> {
     let last = items.last().map_or(FIRST_COOKIE - 1, |item| item.cookie);
     let cookie = last.checked_add(1).filter(|c| *c < COOKIE_END)?;
     items.push(Item { name: name.clone(), ino, kind, cookie });
-    Some(())
+    Some(cookie)
 }
 
 #[cfg(test)]

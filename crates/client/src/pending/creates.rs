@@ -10,8 +10,9 @@
 mod tests;
 
 use super::journal::{Record, Slot};
-use super::queue::fences::Origin;
+use super::queue::fences::{Origin, current_request};
 use super::queue::{Place, Queue, SendOptions};
+use crate::handover::Outcome;
 use dfs_core::access::Credentials;
 use dfs_core::attr::{NewMode, SetAttr};
 use dfs_core::change_queue::{Change, ChangeKind, Stage};
@@ -58,6 +59,8 @@ pub(crate) struct PendingCreate {
     pub(crate) is_exclusive: bool,
     /// The position of the queue at its creation.
     pub(crate) position: u64,
+    /// The kernel's request that has made it, or 0.
+    request: u64,
     /// A request has carried it.
     was_sent: AtomicBool,
     /// Its record in the journal.
@@ -89,6 +92,7 @@ impl PendingCreate {
             created,
             is_exclusive,
             position,
+            request: current_request(),
             was_sent,
             slot,
             changed,
@@ -262,6 +266,8 @@ impl Creates {
         if created.is_none() {
             self.end(guard);
             self.put_back(reserved);
+        } else {
+            self.queue.table.set_outcome(guard.file.request, Some(Outcome::Done(reserved.ino)));
         }
         created
     }
@@ -274,7 +280,7 @@ impl Creates {
 
     /// Journals a create for the next daemon. Returns whether it did.
     fn record(&self, file: &PendingCreate) -> bool {
-        let mut record = Record::of_create(file.create_request());
+        let mut record = Record::of_create(file.create_request()).for_kernel(file.request, false);
         record.position = file.position;
         let record = if file.is_exclusive { record.exclusive(file.creds.uid) } else { record };
         self.queue.journal.write(&mut file.slot.lock(), record)

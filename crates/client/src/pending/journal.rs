@@ -40,7 +40,7 @@ pub(crate) struct Record {
     /// Its number in the queue; 0 unless it is a request.
     #[prost(uint64, tag = "2")]
     pub(crate) number: u64,
-    /// The verifier of the daemon that wrote it.
+    /// The verifier of the session that it was sent in.
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) verifier: Vec<u8>,
     /// The boot ID and the inode number of the journal file at that time.
@@ -66,6 +66,12 @@ pub(crate) struct Record {
     /// The position of the queue at a deferred create.
     #[prost(uint64, tag = "12")]
     pub(crate) position: u64,
+    /// The kernel's request whose whole effect it is, on a mount that outlives its daemon; else 0.
+    #[prost(uint64, tag = "13")]
+    pub(crate) kernel_request: u64,
+    /// That request waits for the reply, so only a successor on the same mount repeats it.
+    #[prost(bool, tag = "14")]
+    pub(crate) is_awaited: bool,
 }
 
 impl Record {
@@ -93,6 +99,11 @@ impl Record {
     /// The record of a user who has lost an exclusive creation.
     pub(crate) fn of_fence(uid: u32) -> Record {
         Record { uid, ..Record::default() }
+    }
+
+    /// The same record, for a request of the kernel.
+    pub(crate) fn for_kernel(self, kernel_request: u64, is_awaited: bool) -> Record {
+        Record { kernel_request, is_awaited, ..self }
     }
 
     /// Whether its request comes from [`dfs_proto::call::probe_of_commit`].
@@ -179,9 +190,11 @@ impl Journal {
             && self.0.lock().as_ref().is_some_and(|open| open.origin == create.origin)
     }
 
-    /// Sets the file system of the records that follow.
-    pub(crate) fn set_file_system(&self, id: u64) {
-        self.0.lock().iter_mut().for_each(|open| open.file_system = id);
+    /// Sets the file system and the session's verifier for the records that follow.
+    pub(crate) fn set_session(&self, file_system: u64, verifier: [u8; 16]) {
+        if let Some(open) = &mut *self.0.lock() {
+            (open.file_system, open.verifier) = (file_system, verifier);
+        }
     }
 
     /// Writes the journal again after the cache directory was recreated.

@@ -23,7 +23,10 @@ pub(crate) mod queue;
 pub(crate) mod replay;
 pub(crate) mod unflushed;
 
+use crate::handover::{Key, Kind, Table};
 use dfs_core::refusals::Refusals;
+use dfs_core::{FsError, Ino, Result};
+use dfs_proto::{fail, v1};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,32 +36,59 @@ pub(crate) struct Pending {
     pub(crate) creates: creates::Creates,
     pub(crate) queue: Arc<queue::Queue>,
     /// The errors of undone changes, for the next `fsync`.
-    pub(crate) refusals: Mutex<Refusals>,
+    refusals: Mutex<Refusals>,
     pub(crate) unflushed: unflushed::Unflushed,
     /// The mount has the option `sync` or `dirsync`.
     is_synchronous: AtomicBool,
 }
 
-impl Default for Pending {
-    fn default() -> Pending {
-        let queue = Arc::new(queue::Queue::default());
+impl Pending {
+    /// The state that `table` lists.
+    pub(crate) fn new(table: Table) -> Pending {
+        let mut refusals = Refusals::default();
+        for (Key(_, ino, _), cause) in table.all::<v1::Fail>(Kind::Refusal) {
+            refusals.add(&[Ino(ino)], &fail::from_wire(&cause));
+        }
+        let is_synchronous = table.get::<()>(Kind::Dirsync.only()).is_some().into();
+        let queue = Arc::new(queue::Queue::new(table));
         Pending {
             creates: creates::Creates::new(&queue),
             queue,
-            refusals: Mutex::default(),
+            refusals: Mutex::new(refusals),
             unflushed: unflushed::Unflushed::default(),
-            is_synchronous: AtomicBool::new(false),
+            is_synchronous,
         }
     }
-}
 
-impl Pending {
+    /// Records that an acknowledged change of these inodes was undone.
+    pub(crate) fn refuse(&self, inos: &[Ino], cause: &FsError) {
+        for ino in inos {
+            self.queue.table.put(Kind::Refusal.of(ino.0), || fail::to_wire(cause));
+        }
+        self.refusals.lock().add(inos, cause);
+    }
+
+    /// See [`Refusals::report`].
+    pub(crate) fn report(&self, ino: Ino, handle: u64, newest: u64) -> Result<()> {
+        let reported = self.refusals.lock().report(ino, handle, newest);
+        // Later, because a kill may prevent this report.
+        reported.inspect_err(|_| self.queue.table.remove_later(Kind::Refusal.of(ino.0)))
+    }
+
+    /// See [`Refusals::report_all`].
+    pub(crate) fn report_all(&self) -> Result<()> {
+        let table = &self.queue.table;
+        table.all::<()>(Kind::Refusal).into_iter().for_each(|(key, ())| table.remove_later(key));
+        self.refusals.lock().report_all()
+    }
+
     /// Whether every change waits until the server has made it durable.
     pub(crate) fn is_synchronous(&self) -> bool {
         self.is_synchronous.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_synchronous(&self) {
+        self.queue.table.put(Kind::Dirsync.only(), || ());
         self.is_synchronous.store(true, Ordering::Relaxed);
     }
 }

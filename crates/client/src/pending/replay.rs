@@ -2,13 +2,16 @@
 //! (`docs/internals/design/delegated-directories.md`).
 //!
 //! They are sent in that daemon's session with their operation IDs, one at a time and before a new
-//! session replaces it. The server therefore executes each at most once, as for a live client.
+//! session replaces it. The server therefore executes each at most once, as for a live client. A
+//! successor that continues the session also records their outcomes for the kernel's requests.
 
+use super::Pending;
 use super::journal::{Journal, Record, Slot};
 use super::queue::cancellation;
 use crate::cache::Cache;
 use crate::config::Config;
-use crate::session::{MountId, ResumedSession, resume};
+use crate::handover::Outcome;
+use crate::session::{MountId, ResumedSession, Session, resume};
 use crate::transport::Channels;
 use dfs_core::change_queue::Change;
 use dfs_core::planted::{Fault, planted};
@@ -16,6 +19,7 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::call::{content_of_commit, refusal_of_change, session_of_change};
 use dfs_proto::v1::{CommitRep, one_answer, one_call};
 use dfs_proto::{convert, status};
+use std::any::Any;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -28,6 +32,8 @@ const RETRY: Duration = Duration::from_millis(50);
 /// A commit of the earlier daemon that the server has executed.
 pub(crate) struct OwnCommit {
     pub(crate) version: u64,
+    /// The grant under which it was made, or 0.
+    pub(crate) grant: u64,
     /// The whole content, if the request has it.
     pub(crate) content: Option<Vec<u8>>,
 }
@@ -39,16 +45,58 @@ pub(crate) type OwnCommits = HashMap<Ino, OwnCommit>;
 ///
 /// Errors: those of establishing a session, and `Unavailable` after a timeout. The records stay.
 pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<OwnCommits> {
-    let journal = Journal::default();
-    let (requests, creates): (Vec<_>, Vec<_>) =
-        journal.open(cache)?.into_iter().partition(|(_, record)| record.number != 0);
-    let first = requests.first().filter(|_| !planted(Fault::JournalNotReplayed));
-    let Some((_, first)) = first else { return Ok(OwnCommits::new()) };
-    let verifier = first.verifier[..].try_into().unwrap_or_default();
-    let mount = MountId { uuid: cache.uuid(), verifier };
     let text = "the server does not complete the changes of the previous mount";
-    let refusals = timeout(TIMEOUT, send_all(config, &mount, &requests)).await;
-    let (refusals, commits) = refusals.map_err(|_| FsError::new(Code::Unavailable, text))??;
+    let replayed = timeout(TIMEOUT, run(config, cache, None)).await;
+    Ok(replayed.map_err(|_| FsError::new(Code::Unavailable, text))??.commits)
+}
+
+/// The running client that continues the earlier daemon's session.
+#[derive(Clone, Copy)]
+pub(crate) struct Successor<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) pending: &'a Pending,
+}
+
+/// The result of a replay.
+#[derive(Default)]
+pub(crate) struct Replayed {
+    pub(crate) commits: OwnCommits,
+    /// The acknowledged changes that the server has refused.
+    pub(crate) undone: Vec<(Change, FsError)>,
+}
+
+/// As [`replay`], without a timeout.
+pub(crate) async fn run(
+    config: &Config,
+    cache: &Cache,
+    successor: Option<Successor<'_>>,
+) -> Result<Replayed> {
+    let journal = Journal::default();
+    let (mut requests, creates): (Vec<_>, Vec<_>) =
+        journal.open(cache)?.into_iter().partition(|(_, record)| record.number != 0);
+    match successor {
+        Some(Successor { session, .. }) => creates.iter().for_each(|(_, record)| {
+            let outcome = record.create().map(|commit| Outcome::Done(Ino(commit.ino)));
+            session.table.set_outcome(record.kernel_request, outcome);
+        }),
+        // Their callers got an error when the mount ended.
+        None => requests.retain(|(_, record)| !record.is_awaited),
+    }
+    let first = requests.first().filter(|_| !planted(Fault::JournalNotReplayed));
+    let Some((_, first)) = first else { return Ok(Replayed::default()) };
+    let mut sender = Sender {
+        config,
+        successor,
+        mount: MountId {
+            uuid: cache.uuid(),
+            verifier: first.verifier[..].try_into().unwrap_or_default(),
+        },
+        file_system: first.file_system,
+        channels: Channels::new(&config.server)?,
+        session: None,
+        replayed: Replayed::default(),
+    };
+    let refusals = sender.send_all(&requests).await?;
     for (change, refusal) in requests.iter().map(|(_, record)| record.change()).zip(&refusals) {
         if refusal.as_ref().is_some_and(|error| change.loses_lock(error.code))
             && !journal.write(&mut None, Record::of_fence(change.uid))
@@ -65,7 +113,7 @@ pub(crate) async fn replay(config: &Config, cache: &Cache) -> Result<OwnCommits>
     }
     // The last one first: after another crash, a refusal must still precede what it cancels.
     requests.into_iter().rev().for_each(|(slot, _)| journal.clear(Some(slot)));
-    Ok(commits)
+    Ok(sender.replayed)
 }
 
 /// Updates the record of a deferred create whose request was repeated.
@@ -84,88 +132,102 @@ fn settle_create(journal: &Journal, slot: Slot, mut create: Record, refusal: Opt
     }
 }
 
-/// Returns the refusal of each request, if any.
-async fn send_all(
-    config: &Config,
-    mount: &MountId,
-    requests: &[(Slot, Record)],
-) -> Result<(Vec<Option<FsError>>, OwnCommits)> {
-    let channels = Channels::new(&config.server)?;
-    let file_system = requests.first().map_or(0, |(_, record)| record.file_system);
-    let session = resume(config, mount, file_system).await?;
-    let commits = OwnCommits::new();
-    let mut sender = Sender { config, mount, file_system, channels, session, commits };
-    let (mut refused, mut refusals) = (Vec::<(Change, FsError)>::new(), Vec::new());
-    for (_, record) in requests {
-        let change = record.change();
-        let cause = refused.iter().find(|(other, error)| change.is_cancelled_by(other, error.code));
-        let refusal = match (cause, record.request()) {
-            (Some((_, cause)), _) => Some(cancellation(cause)),
-            (None, Some(request)) => sender.send(request.clone()).await?,
-            (None, None) => Some(FsError::new(Code::NotSupported, "unknown type of request")),
-        };
-        if let Some(error) = refusal.as_ref().filter(|_| !record.is_probe()) {
-            tracing::warn!(?change, %error, "a change of the previous daemon cannot be repeated");
-            refused.push((change, error.clone()));
-        }
-        refusals.push(refusal);
-    }
-    tracing::info!(
-        count = requests.len() - refused.len(),
-        "completed changes of the previous daemon"
-    );
-    Ok((refusals, sender.commits))
-}
-
 /// Sends requests in the earlier daemon's session.
 struct Sender<'a> {
     config: &'a Config,
-    mount: &'a MountId,
+    successor: Option<Successor<'a>>,
+    mount: MountId,
     file_system: u64,
     channels: Channels,
     /// `None` if that session has ended.
     session: Option<ResumedSession>,
-    commits: OwnCommits,
+    replayed: Replayed,
 }
 
 impl Sender<'_> {
-    /// Sends a request until there is a final reply. Returns its refusal, if any.
-    async fn send(&mut self, mut request: one_call::Request) -> Result<Option<FsError>> {
+    /// Returns the refusal of each request, if any.
+    async fn send_all(&mut self, requests: &[(Slot, Record)]) -> Result<Vec<Option<FsError>>> {
+        self.renew().await?;
+        let mut refusals = Vec::new();
+        for (_, record) in requests {
+            let (change, mut undone) = (record.change(), self.replayed.undone.iter());
+            let cause = undone.find(|(other, error)| change.is_cancelled_by(other, error.code));
+            let reply = match (cause, record.request()) {
+                (Some((_, cause)), _) => Err(cancellation(cause)),
+                (None, Some(request)) => self.send(request.clone()).await?,
+                (None, None) => Err(FsError::new(Code::NotSupported, "unknown type of request")),
+            };
+            if let Some(Successor { session, .. }) = self.successor {
+                let outcome = Outcome::of(reply.as_ref().map(with_inode));
+                session.table.set_outcome(record.kernel_request, outcome);
+            }
+            let refusal = reply.err();
+            if let Some(error) =
+                refusal.as_ref().filter(|_| !record.is_probe() && !record.is_awaited)
+            {
+                tracing::warn!(?change, %error, "a change of the previous daemon cannot be repeated");
+                let concerned = Vec::from_iter(change.dir.into_iter().chain(change.inode));
+                self.successor.inspect(|it| it.pending.refuse(&concerned, error));
+                self.replayed.undone.push((change, error.clone()));
+            }
+            refusals.push(refusal);
+        }
+        let count = requests.len() - self.replayed.undone.len();
+        tracing::info!(count, "completed changes of the previous daemon");
+        Ok(refusals)
+    }
+
+    async fn renew(&mut self) -> Result<()> {
+        self.session = match self.successor {
+            Some(Successor { session, .. }) => Some(session.when_live().await?),
+            None => resume(self.config, &self.mount, self.file_system).await?,
+        };
+        Ok(())
+    }
+
+    /// Sends a request until there is a final reply. The inner error is its refusal.
+    async fn send(&mut self, mut request: one_call::Request) -> Result<Result<one_answer::Reply>> {
         loop {
             let session = self.session.filter(|own| Some(own.sid) == session_of_change(&request));
             let Some(session) = session else {
-                let text = "its session has ended";
-                return Ok(Some(FsError::new(Code::SessionExpired, text)));
+                return Ok(Err(FsError::new(Code::SessionExpired, "its session has ended")));
             };
             if let one_call::Request::Commit(commit) = &mut request {
                 // An old value would look like a step of the server's clock.
                 commit.sent_at = commit.sent_at.map(|_| convert::time_to(session.server_time));
             }
-            let refusal = self.attempt(request.clone()).await;
-            match refusal.as_ref().map(|error| error.code) {
-                Some(Code::Grace(_) | Code::Retry(_) | Code::Unavailable | Code::StaleLeader) => {}
-                _ => return Ok(refusal),
+            let reply = timeout(TIMEOUT, self.attempt(request.clone())).await;
+            let reply = reply.unwrap_or_else(|_| Err(Code::Unavailable.into()));
+            match reply.as_ref().map_err(|error| error.code) {
+                Err(Code::Grace(_) | Code::Retry(_) | Code::Unavailable | Code::StaleLeader) => {}
+                _ => return Ok(reply),
             }
             sleep(RETRY).await;
-            self.session = resume(self.config, self.mount, self.file_system).await?;
+            self.renew().await?;
         }
     }
 
-    async fn attempt(&mut self, request: one_call::Request) -> Option<FsError> {
-        let unsupported = FsError::new(Code::NotSupported, "the server has no call stream");
-        let Some(stream) = self.channels.stream() else { return Some(unsupported) };
+    async fn attempt(&mut self, request: one_call::Request) -> Result<one_answer::Reply> {
+        let unsupported = || FsError::new(Code::NotSupported, "the server has no call stream");
+        let stream = self.channels.stream().ok_or_else(unsupported)?;
         let content = content_of_commit(&request);
-        match stream.call(request).await {
-            Ok(Some(one_answer::Reply::Commit(CommitRep {
-                attr: Some(attr), fail: None, ..
-            }))) => {
-                self.commits
-                    .insert(Ino(attr.ino), OwnCommit { version: attr.content_ver, content });
-                None
-            }
-            Ok(Some(reply)) => refusal_of_change(&reply),
-            Ok(None) => Some(unsupported),
-            Err(failure) => Some(status::to_error(&failure)),
+        let grant = if let one_call::Request::Commit(commit) = &request { commit.grant } else { 0 };
+        let reply = stream.call(request).await.map_err(|failure| status::to_error(&failure))?;
+        let reply = reply.ok_or_else(unsupported)?;
+        if let one_answer::Reply::Commit(CommitRep { attr: Some(attr), fail: None, .. }) = &reply {
+            let own = OwnCommit { version: attr.content_ver, grant, content };
+            self.replayed.commits.insert(Ino(attr.ino), own);
         }
+        refusal_of_change(&reply).map_or(Ok(reply), Err)
+    }
+}
+
+/// The content of a reply, if it names a new inode.
+fn with_inode(reply: &one_answer::Reply) -> &dyn Any {
+    use one_answer::Reply::{Create, Link, Mkdir, Mknod, Symlink};
+    match reply {
+        Create(reply) => reply,
+        Mkdir(reply) | Mknod(reply) | Symlink(reply) | Link(reply) => reply,
+        other => other,
     }
 }

@@ -3,6 +3,7 @@
 use super::Rpc;
 use super::attempts::Attempts;
 use crate::config::RetryPolicy;
+use crate::handover::Outcome;
 use crate::interrupt;
 use crate::pending::queue::Place;
 use crate::session::Identity;
@@ -60,7 +61,12 @@ impl Rpc {
     ) -> Pin<Box<impl Future<Output = Result<Q::Reply>> + use<'a, Q>>> {
         Box::pin(async move {
             let mut op = None;
+            let kernel_request = place.map_or(0, |it| it.kernel_request(Q::VERB.is_system_call()));
             let outcome = self.retry_until_reply(creds, request, place, &mut op).await;
+            if kernel_request != 0 {
+                let reply = outcome.as_ref().map(|reply| reply as &dyn Any);
+                self.session.table.update_outcome(kernel_request, Outcome::of(reply));
+            }
             place.inspect(|place| place.end(outcome.as_ref().err()));
             drop(op);
             outcome

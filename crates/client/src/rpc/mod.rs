@@ -67,7 +67,9 @@ impl Rpc {
             direct: Arc::new(Direct::new(&config.server, config.threads)),
             stores: Arc::new(stores::Stores::new(config.server.clone())),
             window: SharedWindow::default(),
-            users: config.multiuser.then(|| Arc::new(users::Users::new(&config.server))),
+            users: config
+                .multiuser
+                .then(|| Arc::new(users::Users::new(&config.server, session.table.clone()))),
             session,
             metrics,
             retry_policy: config.patience,

@@ -6,6 +6,7 @@
 use super::Rpc;
 use super::attempts::Attempts;
 use crate::config::Address;
+use crate::handover::{Key, Kind, Table};
 use crate::interrupt;
 use crate::transport::{TicketAuthenticator, on_blocking_thread};
 use dfs_core::access::Credentials;
@@ -15,6 +16,7 @@ use dfs_tls::TicketOwner;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Mutex as Queue;
@@ -37,6 +39,7 @@ pub struct Requester {
 pub(super) struct Users {
     authenticator: TicketAuthenticator,
     state: Mutex<State>,
+    table: Table,
 }
 
 #[derive(Default)]
@@ -50,8 +53,8 @@ struct State {
 }
 
 impl Users {
-    pub(super) fn new(server: &Address) -> Users {
-        Users { authenticator: TicketAuthenticator::new(server), state: Mutex::default() }
+    pub(super) fn new(server: &Address, table: Table) -> Users {
+        Users { authenticator: TicketAuthenticator::new(server), state: Mutex::default(), table }
     }
 
     fn known(&self, requester: &Requester) -> Option<Credentials> {
@@ -93,6 +96,8 @@ impl Users {
             Ok((user, lasts)) => {
                 tracing::info!(uid, acts_as = user.uid, "user authenticated by Kerberos");
                 self.state.lock().proven.insert(uid, user.clone());
+                let cache = || bearer.cache.clone().unwrap_or_default().into_vec();
+                self.table.put(Key(Kind::User, uid.into(), gid.into()), cache);
                 tokio::spawn(renew_periodically(Arc::downgrade(self), bearer, lasts));
                 Ok(user)
             }
@@ -120,6 +125,7 @@ async fn renew_periodically(users: Weak<Users>, bearer: TicketOwner, mut lasts: 
             Err(error) => {
                 tracing::info!(uid = bearer.uid, %error, "ticket no longer valid: user is nobody");
                 users.state.lock().proven.remove(&bearer.uid);
+                users.table.remove(Key(Kind::User, bearer.uid.into(), bearer.gid.into()));
                 return;
             }
         }
@@ -132,6 +138,16 @@ fn is_transient(error: &FsError) -> bool {
 }
 
 impl Rpc {
+    /// Keeps presenting the tickets that a killed daemon knew, because open files depend on them.
+    pub(crate) fn renew_inherited_tickets(&self) {
+        let Some(users) = &self.users else { return };
+        for (Key(_, uid, gid), cache) in users.table.all::<Vec<u8>>(Kind::User) {
+            let cache = (!cache.is_empty()).then(|| OsString::from_vec(cache));
+            let bearer = TicketOwner { uid: uid as u32, gid: gid as u32, cache };
+            tokio::spawn(renew_periodically(Arc::downgrade(users), bearer, Duration::ZERO));
+        }
+    }
+
     /// The caller's server credentials, if they are cached.
     pub(crate) fn user_now(&self, requester: &Requester) -> Option<Credentials> {
         self.users.as_ref()?.known(requester)

@@ -150,6 +150,7 @@ async fn renew_session(session: &Session, client: &mut SessionClient<Channel>) {
                 tracing::warn!(old = old.sid, new = granted.identity.sid, "new session");
                 session.replace(&granted);
                 report(session, granted.lost);
+                session.save();
                 return;
             }
             Err(e) => {
@@ -225,6 +226,7 @@ impl<'a> Stream<'a> {
             sid: identity.sid,
             epoch: identity.epoch,
             features: establish::features(),
+            takeover: self.session.events().and_then(|events| events.takeover()),
         };
         let first = v1::FromClient { kind: Some(Say::Attach(attach)) };
         sender.try_send(first).expect("the channel is empty");
@@ -280,6 +282,8 @@ impl<'a> Stream<'a> {
         // Only now, so that the next stream repeats an interrupted reclaim.
         self.session.state().leader_epoch = attached.leader_epoch;
         report(self.session, attached.lost);
+        self.session.save();
+        self.session.events().inspect(|events| events.attached());
         Ok(())
     }
 
@@ -297,6 +301,7 @@ impl<'a> Stream<'a> {
         // `ReclaimDone` can end the grace period, after which other clients may take these.
         report(self.session, lost);
         self.session.state().reclaimed_epoch = leader_epoch;
+        self.session.save();
         self.session.metrics.sent(Verb::ReclaimDone);
         let done = v1::ReclaimDoneReq { caller: Some(caller(self.session)), leader_epoch };
         let answer =

@@ -53,6 +53,11 @@ impl Session {
         self.state().attached.packs_commits
     }
 
+    /// Whether the server lets a new daemon continue a session.
+    pub(crate) fn allows_takeover(&self) -> bool {
+        self.state().attached.takeovers
+    }
+
     /// Whether the server grants byte-range tokens.
     pub fn has_tokens(&self) -> bool {
         self.state().attached.tokens

@@ -7,6 +7,7 @@
 mod callers;
 mod control;
 mod establish;
+mod events;
 mod features;
 mod mount_id;
 pub(crate) mod ops;
@@ -16,6 +17,7 @@ mod resume;
 
 use crate::clock::Clock;
 use crate::config::{Address, Config, RetryPolicy};
+use crate::handover::Table;
 use crate::interrupt;
 use crate::metrics::Metrics;
 pub use control::ObjectsAt;
@@ -27,10 +29,11 @@ use dfs_core::{BootTime, Code, FsError, Ino, Result};
 use dfs_proto::v1;
 use dfs_threads::Threads;
 use establish::SessionGrant;
+pub use events::Events;
 pub use mount_id::MountId;
 use ops::Ops;
 use outbox::Outbox;
-pub(crate) use resume::{ResumedSession, resume};
+pub(crate) use resume::{ResumedSession, SessionEntry, resume};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -42,40 +45,6 @@ use tokio::time::Instant;
 const BEAT: Duration = Duration::from_millis(1280);
 /// A longer gap between clock checks means that the process or machine was suspended.
 const STOPPED: Duration = Duration::from_secs(4);
-
-/// Handlers for session events. Called without locks, mostly on the control thread; they must not
-/// block.
-pub trait Events: Send + Sync {
-    /// Applies invalidation `number` and acknowledges it through the outbox.
-    fn inval(self: Arc<Self>, number: u64, push: v1::Inval);
-    /// Like `inval`, for all promises up to `seq`. `None` includes those in flight.
-    fn drop_all(&self, number: u64, seq: Option<u64>);
-    /// Like `inval`, for a request to release some promises.
-    fn trim(&self, number: u64, push: v1::Trim);
-    /// A grant is recalled.
-    fn recall(&self, recall: v1::Recall);
-    /// A grant is revoked.
-    fn revoked(&self, revoked: v1::Revoked);
-    /// A grant or lock was lost while the session was disconnected.
-    fn lost(&self, lost: v1::Lost);
-    /// The lease or the session has expired, so nothing cached may be used. The kernel's caches may
-    /// have been stale since `since`.
-    fn lapsed(&self, since: BootTime);
-    /// The process or machine was suspended since `since`, but the lease is still valid.
-    fn stopped(&self, since: BootTime);
-    /// The lease is live after `lapsed`.
-    fn resumed(&self);
-    /// The name server restarted, which voids all promises. Returns the state to reclaim.
-    fn restarted(&self) -> v1::ReclaimReq;
-    /// The session is a new one: nothing of the old one is held any more.
-    fn replaced(&self);
-    /// The server confirmed the release of these promises (inodes, directories).
-    fn heard(&self, attrs: &[Ino], dirs: &[Ino]);
-    /// The limits of a quota have changed.
-    fn quotas_changed(&self) {}
-    /// The control thread's periodic tick, for housekeeping.
-    fn beat(&self);
-}
 
 /// The identity of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +109,7 @@ pub struct Session {
     closed: watch::Sender<bool>,
     /// Beats are counted from here.
     began: OnceLock<Instant>,
+    pub(crate) table: Table,
 }
 
 impl Session {
@@ -152,6 +122,15 @@ impl Session {
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
     ) -> Result<Arc<Session>> {
+        Session::open(config, mount, clock, metrics).await.map(Arc::new)
+    }
+
+    pub(crate) async fn open(
+        config: &Config,
+        mount: MountId,
+        clock: Arc<dyn Clock>,
+        metrics: Arc<Metrics>,
+    ) -> Result<Session> {
         let granted =
             establish::first(&config.server, &mount, &config.description, &*clock).await?;
         metrics.sessions.inc();
@@ -159,7 +138,7 @@ impl Session {
             0 => REPLAY_SLOTS,
             n => n.min(REPLAY_SLOTS),
         };
-        let session = Session {
+        Ok(Session {
             ops: Ops::new(granted.identity.sid, granted.next_op, slots),
             state: Mutex::new(State::new(&granted, clock.now())),
             server: config.server.clone(),
@@ -178,8 +157,8 @@ impl Session {
             began: OnceLock::new(),
             clock,
             metrics,
-        };
-        Ok(Arc::new(session))
+            table: Table::default(),
+        })
     }
 
     /// Starts the control thread, which obtains and renews the lease. Call once.

@@ -46,6 +46,18 @@ impl Ops {
         *self.state() = State { sid, next: next.max(1), running: BTreeSet::new() };
     }
 
+    /// Continues with numbers from `first` on. The server keeps the replies to all earlier ones
+    /// until [`end_predecessor`](Ops::end_predecessor).
+    pub(crate) fn follow_predecessor(&self, first: u64) {
+        let mut state = self.state();
+        state.next = first;
+        state.running.insert(0);
+    }
+
+    pub(crate) fn end_predecessor(&self) {
+        self.state().running.remove(&0);
+    }
+
     /// A new operation; waits while too many run.
     pub(crate) async fn begin(&self) -> Op<'_> {
         let slot = Arc::clone(&self.slots).acquire_owned().await;

@@ -75,6 +75,16 @@ macro_rules! verbs {
                 matches!(self, Verb::Commit | Verb::Reserve)
             }
 
+            /// Whether it is the whole effect of a system call that must not take effect twice.
+            pub(crate) fn is_system_call(self) -> bool {
+                use Verb::*;
+                matches!(
+                    self,
+                    Create | Mkdir | Mknod | Symlink | Link | Unlink | Rmdir | Rename
+                        | SetXattr | RemoveXattr | CommitRanges
+                )
+            }
+
             /// The name in logs and metrics.
             pub fn name(self) -> &'static str {
                 match self { $(Verb::$verb => $text,)* $(Verb::$other => $other_text,)* }

@@ -4,9 +4,12 @@
 //! one stream from the server. The server sends pages ahead, up to the connection's window, while
 //! the caller reads the current one.
 
+use super::local_names::LocalNames;
 use super::walk::Walk;
-use super::{Listed, Positions, Vfs};
+use super::{Listed, OpenFlags, Positions, Vfs};
+use crate::handover::{self, HandleEntry};
 use crate::metadata::Item;
+use crate::pending::queue::fences::current_request;
 use dfs_core::access::{self, Credentials};
 use dfs_core::attr::Kind;
 use dfs_core::dir_mode::{DirMode, DirOpen};
@@ -111,7 +114,8 @@ impl Vfs {
         let kept = open != DirOpen::Plain;
         // Everything the kernel caches comes from one listing.
         let walk = listing.filter(|_| kept).map(|listing| Walk::of(&self.client, listing));
-        let walk = walk.unwrap_or_default();
+        let mut walk = walk.unwrap_or_default();
+        self.record_local_names(fh, &mut walk);
         let handle = Handle {
             dir: ino,
             creds: creds.clone(),
@@ -121,7 +125,31 @@ impl Vfs {
         };
         self.client.open_dirs.opened(ino, &self.client.metadata);
         self.dirs.open().insert(fh, Arc::new(handle));
+        self.client.table().put(handover::Kind::Directory.of(fh), || HandleEntry {
+            caches_listing: kept,
+            has_small_positions: small,
+            ..HandleEntry::new(ino, creds, OpenFlags::default(), current_request())
+        });
         Ok((fh, open))
+    }
+
+    /// Restores the open directories of an earlier daemon, and returns their inodes. New handles get
+    /// numbers above `last_handle`.
+    pub(super) fn restore_directories(&self, last_handle: u64) -> Vec<Ino> {
+        self.dirs.last.store(last_handle, Ordering::Relaxed);
+        let restore = |(key, entry): (handover::Key, HandleEntry)| {
+            let (dir, kept) = (Ino(entry.ino), entry.caches_listing);
+            if kept {
+                self.dirs.mode(dir, DirMode::inherit);
+            }
+            let (creds, cookies) = (entry.creds(), entry.has_small_positions.then(Mutex::default));
+            let walk = Walk::inherit(LocalNames::restore(self.client.table(), key.1)).into();
+            let handle = Handle { dir, creds, kept, cookies, walk };
+            self.client.open_dirs.opened(dir, &self.client.metadata);
+            self.dirs.open().insert(key.1, Arc::new(handle));
+            dir
+        };
+        self.client.table().all(handover::Kind::Directory).into_iter().map(restore).collect()
     }
 
     /// Up to `max` entries after cookie `after` (0: from the start, as of now). An empty result is
@@ -139,12 +167,20 @@ impl Vfs {
         self.client.session.gate().await?;
         let mut walk = handle.walk.lock().await;
         let Some(cookies) = &handle.cookies else {
-            return self.list(&handle, &mut walk, after, max, want_attrs).await;
+            let page = self.list(&handle, &mut walk, after, max, want_attrs).await;
+            self.record_local_names(fh, &mut walk);
+            return page;
         };
         let mut page =
             self.list(&handle, &mut walk, cookie_at(cookies, after)?, max, want_attrs).await?;
         assign_small_cookies(cookies, after, &mut page);
         Ok(page)
+    }
+
+    fn record_local_names(&self, fh: u64, walk: &mut Walk) {
+        if let Some(items) = walk.take_local_names() {
+            LocalNames::record(self.client.table(), fh, items);
+        }
     }
 
     async fn list(
@@ -222,6 +258,8 @@ impl Vfs {
     /// Closes a directory.
     pub fn releasedir(&self, fh: u64) {
         let Some(handle) = self.dirs.open().remove(&fh) else { return };
+        self.client.table().remove(handover::Kind::Directory.of(fh));
+        self.client.table().remove_later(handover::Kind::LocalNames.of(fh));
         self.client.open_dirs.closed(handle.dir);
         if handle.kept {
             self.dirs.mode(handle.dir, DirMode::close);

@@ -12,6 +12,7 @@ mod dir;
 mod early_attr;
 mod early_create;
 mod early_link;
+mod local_names;
 mod lock;
 mod mount_point;
 mod names;
@@ -24,6 +25,7 @@ mod report;
 mod statfs;
 mod strict;
 mod sync;
+mod takeover;
 mod unlocks;
 mod unnamed;
 mod users;
@@ -35,11 +37,14 @@ mod xattr_effect;
 pub use crate::pending::queue::fences::CallStart;
 pub use crate::rpc::Requester;
 pub use crate::types::*;
+pub use takeover::{Resent, Takeover};
 
 use crate::cache::Cache;
 use crate::client::Client;
+use crate::clock::SystemClock;
 use crate::config::Config;
 use crate::content::Content;
+use crate::handover::{self, Table};
 use crate::kernel::KernelCache;
 use crate::pending::replay::replay;
 use crate::session::MountId;
@@ -78,10 +83,23 @@ impl Vfs {
         kernel: Arc<dyn KernelCache>,
         runtime: Handle,
     ) -> Result<Vfs> {
+        Vfs::start_sharing(config, kernel, runtime, Table::default()).await
+    }
+
+    /// As [`start`](Vfs::start), and keeps the empty `table` current for a [`Takeover`]. Errors: also
+    /// `TooOld` if the server does not support that.
+    pub async fn start_sharing(
+        config: Config,
+        kernel: Arc<dyn KernelCache>,
+        runtime: Handle,
+        table: Table,
+    ) -> Result<Vfs> {
         let cache = Arc::new(Cache::open(&config.cache_dir, config.cache_bytes)?);
         let commits = Box::pin(replay(&config, &cache)).await?;
         let mount = MountId { uuid: cache.uuid(), verifier: cache.verifier() };
-        let client = Client::connect(config, mount, kernel, runtime).await?;
+        let client =
+            Client::connect_sharing(config, mount, kernel, runtime, Arc::new(SystemClock), table)
+                .await?;
         let content = Content::start_after_replay(&client, cache, &commits)?;
         client.run()?;
         let started = Vfs::from_parts(Arc::clone(&client), content).await;
@@ -98,11 +116,19 @@ impl Vfs {
         lease.map_err(|_| FsError::new(Code::Unavailable, "the server granted no lease"))??;
         let sent = timeout(FIRST_LEASE, content.sender.send_recovered_creates()).await;
         sent.map_err(|_| FsError::new(Code::Unavailable, "the server does not answer"))?;
+        if client.table().is_enabled() && !client.session.allows_takeover() {
+            return Err(FsError::new(Code::TooOld, "option 'restart' needs a newer server"));
+        }
         let root = subtree(&client).await?;
+        client.table().put(handover::Kind::Root.only(), || root.0);
+        Ok(Vfs::new(client, content, root))
+    }
+
+    fn new(client: Arc<Client>, content: Arc<Content>, root: Ino) -> Vfs {
         client.metadata.paths_begin_at(root);
         let (dirs, totals, root_cache, strict) = Default::default();
         let prefetcher = prefetch::ListingPrefetcher::new(&client);
-        Ok(Vfs { client, content, root, dirs, prefetcher, totals, root_cache, strict })
+        Vfs { client, content, root, dirs, prefetcher, totals, root_cache, strict }
     }
 
     /// The directory that is the root here.
@@ -122,12 +148,12 @@ impl Vfs {
 
     /// The start of a system call that begins now.
     pub fn call_start(&self) -> CallStart {
-        CallStart(self.client.pending.queue.position())
+        CallStart::at(self.client.pending.queue.position())
     }
 
     /// Whether a refusal can cancel the changes of a system call that began at `start`.
     pub fn may_cancel(&self, start: CallStart) -> bool {
-        self.client.pending.queue.may_be_refused_after(start.0)
+        self.client.pending.queue.may_be_refused_after(start.position)
     }
 
     /// Shows the inodes whose exclusive creation had returned when the server refused it.

@@ -140,6 +140,7 @@ impl Vfs {
         let reported = file.losses().into();
         let handle = Arc::new(Handle { ino, creds: creds.clone(), flags, options, file, reported });
         self.strict.open.write().insert(opened.fh, handle);
+        self.client.table().set_strict(opened.fh, flags);
         if flags.truncate
             && let Err(error) = self.truncate_strict(creds, ino, opened.fh, 0).await
         {
@@ -147,6 +148,14 @@ impl Vfs {
             return Err(error);
         }
         Ok(Opened { flush: opened.flush || options.write_back && flags.write, ..opened })
+    }
+
+    /// Restores a handle that an earlier daemon has opened in strict mode.
+    pub(super) fn restore_strict(&self, fh: u64, ino: Ino, creds: Credentials, flags: OpenFlags) {
+        let (file, options) = (self.content.tokens.open(ino, false), StrictOptions::default());
+        file.record_pages();
+        let handle = Handle { ino, creds, flags, options, reported: file.losses().into(), file };
+        self.strict.open.write().insert(fh, Arc::new(handle));
     }
 
     /// Removes a closed handle, if it is in strict mode.

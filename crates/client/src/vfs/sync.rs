@@ -37,13 +37,13 @@ impl Vfs {
     pub async fn fsync_directory(&self, dir: Ino, fh: u64) -> Result<()> {
         self.flush_names(self.client.pending.creates.within(dir)).await?;
         let newest = self.dirs.newest();
-        self.client.pending.refusals.lock().report(dir, fh, newest)
+        self.client.pending.report(dir, fh, newest)
     }
 
     /// As [`fsync_directory`](Vfs::fsync_directory), for all directories.
     pub async fn fsyncdir(&self) -> Result<()> {
         self.flush_names(self.client.pending.creates.all()).await?;
-        self.client.pending.refusals.lock().report_all()
+        self.client.pending.report_all()
     }
 
     /// syncfs(2): returns when all files and names are durable. Errors as [`fsync`](Vfs::fsync) and

@@ -1,5 +1,6 @@
 //! One pass over a directory.
 
+use super::local_names::LocalNames;
 use crate::client::Client;
 use crate::interrupt;
 use crate::metadata::{FIRST_COOKIE, Item, LISTING_MAX, Listing, RequestStamp, Target};
@@ -33,6 +34,11 @@ pub(super) struct Walk {
     fetched: bool,
     /// The pass has requested attributes from the server, which is not worth repeating.
     pub(super) requested_attrs: bool,
+    /// The first cookie that was chosen locally, until
+    /// [`take_local_names`](Walk::take_local_names) has returned those items.
+    local_from: Option<u64>,
+    /// The end of the listing that an earlier daemon has shown.
+    inherited: Option<LocalNames>,
 }
 
 /// Whether a program is waiting for a listing.
@@ -57,8 +63,20 @@ impl Walk {
     /// A pass over a complete listing of the cache.
     pub(super) fn of(client: &Client, listing: Listing) -> Walk {
         client.metrics.hits.inc();
-        let Listing { items, id, .. } = listing;
-        Walk { items, begun: true, unread: true, listing: Some(id), ..Walk::default() }
+        let (items, listing, local_from) =
+            (listing.items, Some(listing.id), Some(listing.local_from));
+        Walk { items, begun: true, unread: true, listing, local_from, ..Walk::default() }
+    }
+
+    /// A pass that an earlier daemon has begun. It continues on the server.
+    pub(super) fn inherit(inherited: Option<LocalNames>) -> Walk {
+        Walk { from: u64::MAX, inherited, ..Walk::default() }
+    }
+
+    /// Returns the items with local cookies, once after the pass has begun.
+    pub(super) fn take_local_names(&mut self) -> Option<&[Item]> {
+        let first = self.local_from.take()?;
+        Some(self.after(first - 1, usize::MAX))
     }
 
     /// Positions the pass after `cookie`. Restarts if that is the start or is no longer buffered
@@ -71,7 +89,9 @@ impl Walk {
         let back = cookie == 0 && !unread || cookie < self.from;
         let restarted = back && self.begun;
         if back {
-            *self = Walk { from: cookie, ..Walk::default() };
+            let inherited = self.inherited.take().filter(|_| cookie != 0);
+            let local_from = (cookie == 0).then_some(u64::MAX);
+            *self = Walk { from: cookie, inherited, local_from, ..Walk::default() };
         }
         restarted
     }
@@ -107,6 +127,7 @@ impl Walk {
             if let Some(listing) = client.metadata.listing(dir).filter(|_| whole) {
                 client.metrics.hits.inc();
                 (self.begun, self.listing, self.items) = (true, Some(listing.id), listing.items);
+                self.local_from = Some(listing.local_from);
                 return Ok(!self.items.is_empty());
             }
             client.metrics.misses.inc();
@@ -154,10 +175,15 @@ impl Walk {
                 pages.discard_received();
             }
             let stamp = *requested;
-            let Some(page) = pages.next().await? else { return Ok(false) };
+            let Some(mut page) = pages.next().await? else { return Ok(false) };
+            self.inherited.iter().for_each(|names| names.hide_in(&mut page));
             let end = page.end;
-            let added = self.take(client, stamp, dir, page)?;
+            let mut added = self.take(client, stamp, dir, page)?;
             if end {
+                for item in self.inherited.iter().flat_map(|names| names.after(self.from)) {
+                    Arc::make_mut(&mut self.items).push(item.clone());
+                    added = true;
+                }
                 self.pages = None;
                 self.keep(client, dir);
             }

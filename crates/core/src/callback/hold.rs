@@ -120,6 +120,11 @@ impl Holds {
         self.open.of(ino)
     }
 
+    /// The inodes that a session has open, excluding weak holds.
+    pub fn of_session(&self, session: SessionId) -> impl Iterator<Item = Ino> + '_ {
+        self.open.by_session.get(&session).into_iter().flatten().copied()
+    }
+
     /// H7: adds weak holds on inodes that a lapsed session may have open, up to a total of
     /// `promises_per_session`. Returns whether the session has any.
     pub fn weaken(

@@ -260,6 +260,11 @@ impl CallbackManager {
         self.holds.of(ino)
     }
 
+    /// The inodes that a session has reported as open.
+    pub fn open_holds(&self, session: SessionId) -> impl Iterator<Item = Ino> + '_ {
+        self.holds.of_session(session)
+    }
+
     /// Whether any session keeps a version of an inode.
     pub fn pinned(&self, ino: Ino, ver: u64) -> bool {
         self.pins.claimed((ino, ver))

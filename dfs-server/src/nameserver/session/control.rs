@@ -2,13 +2,17 @@
 
 use super::Sessions;
 use crate::nameserver::Caller;
+use crate::nameserver::state::machines::Machines;
 use crate::nameserver::state::outbox::Message;
 use crate::storage::metadata::Durability;
 use dfs_core::callback::{self, Key};
 use dfs_core::session::{Effect, Event, LostItem};
-use dfs_core::{Code, FsError, GrantId, Ino, Result, Seq, SessionId, grant, limits, negotiate};
+use dfs_core::{
+    BootTime, Code, FsError, GrantId, Ino, Result, Seq, SessionId, grant, limits, negotiate,
+};
 use dfs_proto::convert::{ino_from, time_to};
 use dfs_proto::v1::{self, from_client, from_server, lost};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
@@ -100,6 +104,9 @@ impl Sessions {
             Some(Effect::Refused(error)) => return Err(error),
             _ => fail!(Io, "the session table returned no result"),
         };
+        if let Some(kept) = &attach.takeover {
+            drop_leftovers(&mut machines, now, sid, kept);
+        }
         let features = negotiate::common(&attach.features);
         let delegates = features.contains(&negotiate::DELEGATION);
         let (stream, queue) = machines.outboxes.open(sid, features);
@@ -117,6 +124,7 @@ impl Sessions {
             delegates,
             prefetches: true,
             packs_commits: true,
+            takeovers: true,
             defers_squashed: true,
             batched_releases: true,
             calls_in_turn: true,
@@ -234,6 +242,19 @@ impl Sessions {
     pub fn close_streams(&self) {
         self.state.lock().outboxes.shutdown();
     }
+}
+
+/// Ends what a killed daemon held and its successor does not know.
+fn drop_leftovers(machines: &mut Machines, now: BootTime, session: SessionId, kept: &v1::Takeover) {
+    let (grants, open) = (BTreeSet::from_iter(&kept.grants), BTreeSet::from_iter(&kept.open));
+    let all = machines.grants.grants().map(|info| info.grant);
+    let left = Vec::from_iter(all.filter(|it| it.session == session && !grants.contains(&it.id.0)));
+    for grant::Grant { ino, id, fence, .. } in left {
+        machines.grant(now, grant::Event::Release { session, ino, id, fence });
+    }
+    let inos = machines.hub.open_holds(session).filter(|ino| !open.contains(&ino.0)).collect();
+    machines.hub(now, callback::Event::OrphanDone { session, inos });
+    machines.uploads.forget(session);
 }
 
 fn advertised_limits() -> v1::Limits {

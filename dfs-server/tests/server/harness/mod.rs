@@ -205,7 +205,7 @@ impl Client {
     pub async fn try_attach(&mut self) -> (Control, Attached) {
         let (tx, rx) = mpsc::channel(16);
         let features = self.rep.features.clone();
-        let attach = Attach { sid: self.rep.sid, epoch: self.rep.epoch, features };
+        let attach = Attach { sid: self.rep.sid, epoch: self.rep.epoch, features, takeover: None };
         tx.send(FromClient { kind: Some(from_client::Kind::Attach(attach)) }).await.unwrap();
         let stream = self.session.control(ReceiverStream::new(rx)).await.unwrap().into_inner();
         let mut control = Control { tx, stream };

@@ -26,10 +26,14 @@ impl Committer {
                 self.services.remote.release_grant(file.ino, held.grant, held.fence).await;
                 break;
             }
-            match self.commit_task(file, CommitPurpose::Return).await {
-                Ok(true) => break,
-                // Nothing was left to commit, so the lease is still held.
-                Ok(false) => {}
+            // A successor needs the lease to tell that a newer version is its own, as long as the
+            // cache lists the data as unsaved.
+            let releases = !self.services.client.table().is_enabled();
+            let purpose = if releases { CommitPurpose::Return } else { CommitPurpose::Show };
+            match self.commit_task(file, purpose).await {
+                Ok(true) if releases => break,
+                // The lease is still held.
+                Ok(_) => {}
                 Err(error) if error.code == Code::QuotaExceeded => {
                     // The data stays unsaved, and is rescued unless the next holder changes the file.
                     self.services.remote.release_grant(file.ino, held.grant, held.fence).await;

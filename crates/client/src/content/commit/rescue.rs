@@ -68,7 +68,8 @@ impl Rescuer {
         let mut found = Vec::new();
         for work in self.services.cache.unsaved()? {
             let Some(working) = self.services.cache.get(work.header.ino)? else { continue };
-            if let Some(OwnCommit { version, content: Some(data) }) = commits.get(&work.header.ino)
+            if let Some(OwnCommit { version, content: Some(data), .. }) =
+                commits.get(&work.header.ino)
                 && is_saved_as(&working, data)
             {
                 // Other clients may have changed or removed the file since.
@@ -90,7 +91,12 @@ impl Rescuer {
         Ok(())
     }
 
-    async fn recover_one(&self, file: &Arc<File>, work: &Unsaved, own_version: Option<u64>) {
+    pub(crate) async fn recover_one(
+        &self,
+        file: &Arc<File>,
+        work: &Unsaved,
+        own_version: Option<u64>,
+    ) {
         // The file itself may not be known to the server.
         self.sender.send_recovered_creates().await;
         if work.size == 0 && self.services.client.config.rdwr_lease == RdwrLease::UntilClose {

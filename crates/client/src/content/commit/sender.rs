@@ -141,7 +141,7 @@ impl CommitSender {
 
     /// The credentials for a commit. The lease authorizes the data, but only the owner may set the
     /// timestamps sent with it, so with root squashing the owner's IDs are used.
-    async fn commit_credentials(&self, ino: Ino) -> Result<Credentials> {
+    pub(crate) async fn commit_credentials(&self, ino: Ino) -> Result<Credentials> {
         if !self.services.client.session.root_squash() {
             return Ok(system());
         }
@@ -273,7 +273,8 @@ impl CommitSender {
                 _ => journal.clear(Some(slot)),
             }
         }
-        journal.set_file_system(self.services.client.session.file_system());
+        let session = &self.services.client.session;
+        journal.set_session(session.file_system(), session.verifier());
         for record in read_deferred(&cache.deferred_file())?.into_iter().map(Record::of_create) {
             let mut slot = None;
             journal.write(&mut slot, record.clone());
@@ -344,7 +345,10 @@ impl CommitSender {
         // Root squashing is known only once there is a lease.
         self.services.client.session.gate().await?;
         let (creds, unsent) = (self.create_credentials(request), request.clone());
-        let unsent = v1::CommitReq { release: true, ..unsent };
+        // A successor continues the unsaved work under this lease.
+        let file = self.services.files.find(Ino(request.ino));
+        let release = file.is_none_or(|file| file.lock().machine.committable().is_none());
+        let unsent = v1::CommitReq { release, ..unsent };
         let mut left_over = unsent.clone();
         left_over.create.iter_mut().for_each(|file| file.left_over = true);
         match self.services.client.call(&creds, left_over).await {
@@ -373,7 +377,7 @@ impl CommitSender {
         }
         let PendingCreate { reserved, dir, name, .. } = create;
         tracing::warn!(ino = %reserved.ino, %dir, %name, %error, "a new file was refused");
-        self.services.client.pending.refusals.lock().add(&[*dir], &error);
+        self.services.client.pending.refuse(&[*dir], &error);
         if let Some(file) = file {
             file.lock().loss_reason = refusal_reason(&error).into();
             let is_empty_and_closed = {

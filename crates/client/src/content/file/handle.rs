@@ -13,7 +13,7 @@ use dfs_core::read_ahead::Sequence;
 use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Distance behind a sequential reader at which pages are dropped.
@@ -36,6 +36,8 @@ pub(crate) struct Handle {
     pub(crate) snapshot: Option<Arc<View>>,
     /// Its share of the cache for read-ahead, from the first sequential read on.
     pub(crate) read_ahead: OnceLock<Reservation>,
+    /// It is from an earlier daemon, and its file, version or locks are gone.
+    pub(crate) is_stale: AtomicBool,
     /// The file's `losses`, `lock_losses` and `lock_breaks` at open. An increase fails the handle.
     born: (u64, u64, u64),
     recent: Mutex<RecentReads>,
@@ -68,7 +70,8 @@ impl Handle {
         let recent = RecentReads { reported: state.failures, ..RecentReads::default() };
         drop(state);
         let (read_ahead, recent) = (OnceLock::new(), Mutex::new(recent));
-        Handle { file, flags, creds, origin, snapshot, read_ahead, born, recent }
+        let is_stale = AtomicBool::new(false);
+        Handle { file, flags, creds, origin, snapshot, read_ahead, is_stale, born, recent }
     }
 
     /// The kind of access, which determines how the kernel opens the handle.
@@ -108,6 +111,10 @@ impl Handle {
     pub(crate) fn usable(&self, to_write: bool) -> Result<()> {
         let state = self.file.lock();
         let ino = self.file.ino;
+        if self.is_stale.load(Ordering::Relaxed) {
+            let text = format!("a handle of inode {ino} did not survive the restart of the daemon");
+            return Err(FsError::new(Code::Io, text));
+        }
         if state.lock_losses > self.born.1 {
             return Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost")));
         }
@@ -180,6 +187,16 @@ impl HandleTable {
         let handle = Arc::new(handle);
         self.open.lock().insert(fh, Arc::clone(&handle));
         (fh, handle)
+    }
+
+    /// Makes the numbers of new handles start above `last`.
+    pub(crate) fn continue_after(&self, last: u64) {
+        self.last.store(last, Ordering::Relaxed);
+    }
+
+    /// Adds or replaces a handle that an earlier daemon has opened.
+    pub(crate) fn restore(&self, fh: u64, handle: Handle) {
+        self.open.lock().insert(fh, Arc::new(handle));
     }
 
     /// The handle; `BadHandle` if there is none.

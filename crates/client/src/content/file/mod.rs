@@ -80,6 +80,8 @@ pub(crate) struct State {
     pub(crate) snapshots: u32,
     /// Attribute changes staged for the next commit.
     pub(crate) staged: SetAttr,
+    /// The value of `staged` in the handover table.
+    pub(crate) shared_staged: SetAttr,
     /// Time of the last write since the last commit, by the server's clock.
     pub(crate) written_at: Option<Timestamp>,
     /// The origin of the unsaved work.
@@ -183,6 +185,7 @@ impl File {
                 appends_under: None,
                 snapshots: 0,
                 staged: SetAttr::default(),
+                shared_staged: SetAttr::default(),
                 written_at: None,
                 origin: Origin::default(),
                 own_version: 0,

@@ -54,6 +54,11 @@ impl PageStates {
         PageStates { inodes: inodes.unwrap_or_else(LruCache::unbounded), lost: false }
     }
 
+    /// Records that the kernel may have any pages of any inode.
+    pub(crate) fn lose(&mut self) {
+        self.lost = true;
+    }
+
     pub(crate) fn put(&mut self, ino: Ino, pages: Pages) {
         let dropped = self.inodes.push(ino, pages);
         self.lost |= dropped.is_some_and(|(other, _)| other != ino);

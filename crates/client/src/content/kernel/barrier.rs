@@ -10,6 +10,7 @@
 
 use super::PageCache;
 use crate::content::file::{File, State};
+use crate::handover::{Kind, Mark};
 use dfs_core::attr::Attr;
 use dfs_core::range::Range;
 use std::sync::Arc;
@@ -22,10 +23,28 @@ impl PageCache {
 
     /// Like [`invalidate`](Self::invalidate), for the pages that overlap `range`.
     pub(crate) fn invalidate_range(&self, file: &Arc<File>, range: Range) {
+        self.invalidate_marked(file, range, ());
+    }
+
+    /// Tells a successor to invalidate the file, until the mark is dropped. It must leave other files
+    /// alone, because the kernel would ignore where a read in progress ends.
+    pub(crate) fn mark_stale(&self, file: &File) -> Option<Mark> {
+        self.client.table().mark(Kind::StalePages, file.ino.0)
+    }
+
+    /// Like [`invalidate_range`](Self::invalidate_range), and drops `marks` once the pages are gone.
+    pub(crate) fn invalidate_marked(
+        &self,
+        file: &Arc<File>,
+        range: Range,
+        marks: impl Send + Sync + 'static,
+    ) {
+        let marks = Arc::new(marks);
         file.lock().invalidations += 2;
         let done = || {
-            let file = Arc::clone(file);
+            let (file, marks) = (Arc::clone(file), Arc::clone(&marks));
             Box::new(move || {
+                drop(marks);
                 file.lock().invalidations -= 1;
                 file.changed.notify_waiters();
             })

@@ -7,6 +7,7 @@
 
 mod create;
 mod hit_rate;
+mod inherited;
 
 use super::commit::lacks_room;
 use crate::config::{RdwrLease, Reads};
@@ -20,8 +21,10 @@ use crate::content::read::prefetch::Prefetcher;
 use crate::content::read::revalidate::Revalidator;
 use crate::content::services::Services;
 use crate::content::write::Writer;
+use crate::handover::{self, HandleEntry};
 use crate::interrupt;
 use crate::pending::queue::Place;
+use crate::pending::queue::fences::current_request;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::{Credentials, Privilege};
 use dfs_core::attr::Kind;
@@ -197,6 +200,10 @@ impl Opener {
         let origin = self.services.client.pending.queue.origin(creds.uid, None);
         let handle = Handle::new(Arc::clone(&file), flags, creds.clone(), origin, snapshot);
         let (fh, handle) = self.services.files.handles.add(handle);
+        self.services.client.table().put(handover::Kind::File.of(fh), || HandleEntry {
+            snapshot: handle.snapshot.as_ref().map(|view| view.working.version()),
+            ..HandleEntry::new(file.ino, creds, flags, current_request())
+        });
         self.services.files.wakeups.opened.wake();
         self.services.passthrough.decide(fh, &handle)
     }
@@ -223,7 +230,7 @@ impl Opener {
         }
         let ino = self.services.files.handles.get(fh)?.file.ino;
         let newest = self.services.files.handles.newest();
-        self.services.client.pending.refusals.lock().report(ino, fh, newest)
+        self.services.client.pending.report(ino, fh, newest)
     }
 
     /// Commits for a close or fsync. Returns whether a commit was needed.
@@ -254,6 +261,7 @@ impl Opener {
     /// Implements [`Content::release`](crate::content::Content::release).
     pub(crate) fn release(&self, fh: u64) -> Result<()> {
         let handle = self.services.files.handles.remove(fh)?;
+        self.services.client.table().remove_file(fh);
         let file = Arc::clone(&handle.file);
         if let Some(view) = &handle.snapshot {
             self.revalidator.release_snapshot(&file, view);
@@ -279,6 +287,9 @@ impl Opener {
         state.set_pace();
         let last = state.open == 0;
         state.closed &= !last;
+        if last && state.linkable {
+            self.services.client.table().remove_later(handover::Kind::Linkable.of(file.ino.0));
+        }
         if flags.write {
             self.services.dispatcher.step_locked(file, &mut state, Event::WriterClosed);
         }

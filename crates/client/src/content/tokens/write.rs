@@ -5,6 +5,7 @@ use super::acquire::{Access, Permit};
 use super::file::{TokenFile, Unsaved};
 use super::read::CACHED_MAX;
 use crate::content::task::joined;
+use crate::pending::queue::fences::within_request;
 use bytes::Bytes;
 use dfs_core::access::Credentials;
 use dfs_core::grant::Mode;
@@ -114,7 +115,7 @@ impl Tokens {
     ) -> Result<()> {
         let (tokens, file, creds) = (Arc::clone(self), Arc::clone(file), write.creds.clone());
         let (data, durable) = (Bytes::copy_from_slice(write.data), write.durable);
-        let task = self.client.runtime.spawn(async move {
+        let task = self.client.runtime.spawn(within_request(async move {
             let required = token::required(Mode::Write, range, permit.size);
             let under = {
                 let state = file.state();
@@ -139,7 +140,7 @@ impl Tokens {
             drop(permit);
             tokens.retire_and_evict(&file);
             committed
-        });
+        }));
         joined(self.client.wait_for_save(task).await?)
     }
 

@@ -18,7 +18,9 @@ use crate::content::read::revalidate::Revalidator;
 use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::space::{CacheSpace, JOURNAL_ROOM};
+use crate::handover::Outcome;
 use crate::pending::queue::Place;
+use crate::pending::queue::fences::current_request;
 use dfs_core::inode_state::Effect;
 use dfs_core::limits::{CHECKSUM_BLOCK, FILE_SIZE_MAX};
 use dfs_core::open_mode::OpenKind;
@@ -233,7 +235,12 @@ impl Writer {
                 WritePosition::End => {
                     let _gate = file.gate.write().await;
                     let end = file.view().working.size();
-                    self.stage(file, end, data, WorkingFile::write, kill_suid)
+                    let (table, request) = (&queue.table, current_request());
+                    table.begin_append(request, file.ino, end.saturating_add(data.len() as u64));
+                    let staged = self.stage(file, end, data, WorkingFile::write, kill_suid);
+                    let is_done = matches!(staged, Ok(Some(_)));
+                    table.set_outcome(request, is_done.then_some(Outcome::Done(file.ino)));
+                    staged
                 }
                 WritePosition::Offset(off) | WritePosition::Pages(off) => {
                     let _gate = file.gate.read().await;

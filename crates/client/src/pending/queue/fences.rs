@@ -17,9 +17,22 @@ tokio::task_local! {
 /// The moment at which a program began a system call. If the server refuses an earlier change
 /// between that moment and a change of the call, that change can be cancelled.
 #[derive(Clone, Copy, Debug)]
-pub struct CallStart(pub(crate) u64);
+pub struct CallStart {
+    pub(crate) position: u64,
+    /// The kernel's ID of the request, if the kernel may send it again to a successor; else 0.
+    request: u64,
+}
 
 impl CallStart {
+    pub(crate) fn at(position: u64) -> CallStart {
+        CallStart { position, request: 0 }
+    }
+
+    /// The same moment, for the kernel's request with this ID. The handover table gets its outcome.
+    pub fn of_request(self, request: u64) -> CallStart {
+        CallStart { request, ..self }
+    }
+
     /// Runs a request of this system call.
     pub fn scope<F: Future>(self, request: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, request)
@@ -125,5 +138,21 @@ impl Queue {
 }
 
 fn call_position() -> Option<u64> {
-    CURRENT.try_with(|start| start.0).ok()
+    CURRENT.try_with(|start| start.position).ok()
+}
+
+/// The ID that [`CallStart::of_request`] has given to the current request, or 0.
+pub(crate) fn current_request() -> u64 {
+    CURRENT.try_with(|start| start.request).unwrap_or(0)
+}
+
+/// Makes `task` a part of the current request, if that has an ID.
+pub(crate) fn within_request<F: Future>(task: F) -> impl Future<Output = F::Output> {
+    let (start, task) = (CURRENT.try_with(|start| *start).ok(), Box::pin(task));
+    async move {
+        match start.filter(|start| start.request != 0) {
+            Some(start) => start.scope(task).await,
+            None => task.await,
+        }
+    }
 }

@@ -6,6 +6,7 @@
 pub(crate) mod fences;
 
 use super::journal::{self, Journal, Slot};
+use crate::handover::{Outcome, Table};
 use crate::transport::Sent;
 use crate::wait;
 use dfs_core::change_queue::{Change, ChangeKind, ChangeQueue, Order, Record, Stage};
@@ -30,6 +31,7 @@ pub(crate) struct Queue {
     /// Notified when an entry is answered or leaves.
     changed: Notify,
     pub(crate) journal: Journal,
+    pub(crate) table: Table,
 }
 
 /// How a change is sent.
@@ -56,6 +58,8 @@ pub(crate) struct SendOptions {
 struct Entry {
     sending: SendOptions,
     is_journaled: bool,
+    /// The kernel's request whose whole effect this change is, or 0.
+    request: u64,
     slot: Option<Slot>,
     cancelled: Option<FsError>,
 }
@@ -85,6 +89,10 @@ pub(crate) struct Barrier {
 }
 
 impl Queue {
+    pub(super) fn new(table: Table) -> Queue {
+        Queue { table, ..Queue::default() }
+    }
+
     /// The number of the latest change. Takes no lock.
     pub(crate) fn position(&self) -> u64 {
         self.last.load(Ordering::Relaxed)
@@ -141,8 +149,8 @@ impl Queue {
     ) -> Arc<Place> {
         let cancelled = self.admit(change.uid, change.kind, sending.made_at).err();
         let is_journaled = stage != Stage::Waiting;
-        let (number, value) =
-            (self.advance(), Entry { sending, is_journaled, slot: None, cancelled });
+        let (number, request) = (self.advance(), fences::current_request());
+        let value = Entry { sending, is_journaled, request, slot: None, cancelled };
         entries.push(number, Record { change, stage, value });
         Arc::new(Place { queue: Arc::clone(self), number })
     }
@@ -221,18 +229,38 @@ impl Place {
     pub(crate) fn record(&self, request: impl FnOnce() -> Option<one_call::Request>) -> bool {
         self.with(|Record { change, value: entry, .. }| {
             let (number, journal) = (self.number, &self.queue.journal);
+            let is_awaited = !entry.is_journaled && entry.request != 0;
+            let (kernel_request, is_first) = (entry.request, entry.slot.is_none());
             let mut write = |request| {
-                journal.write(&mut entry.slot, journal::Record::of_request(number, change, request))
+                let record = journal::Record::of_request(number, change, request);
+                journal.write(&mut entry.slot, record.for_kernel(kernel_request, is_awaited))
             };
-            match entry.cancelled {
-                Some(_) => false,
-                None if entry.is_journaled => request().is_some_and(write),
+            let is_recorded = match entry.cancelled {
+                Some(_) => return false,
+                None if entry.is_journaled || is_awaited => request().is_some_and(write),
                 None if entry.sending.is_probed => {
                     request().and_then(probe_of_commit).is_some_and(&mut write)
                 }
                 None => true,
+            };
+            if is_first {
+                // The replay decides it, unless the journal is lost.
+                self.queue.table.set_outcome(kernel_request, Some(Outcome::Unknown));
             }
+            is_recorded
         })
+    }
+
+    /// The kernel's request whose outcome this change decides, or 0. That is none unless the change
+    /// `is_whole`, as opposed to a commit or another side effect. Call it before `record`.
+    pub(crate) fn kernel_request(&self, is_whole: bool) -> u64 {
+        match self.queue.table.is_enabled() {
+            true => self.with(|own| {
+                own.value.request *= u64::from(is_whole);
+                own.value.request
+            }),
+            false => 0,
+        }
     }
 
     /// The direct calls after which the server must execute this one; `None` if it has to wait. A

@@ -16,6 +16,7 @@ use crate::content::file::File;
 use crate::content::file::handle::{Handle, HandleTable};
 use crate::content::file::pages::{PageStates, Pages};
 use crate::content::file::view::View;
+use crate::handover;
 use crate::pending::queue::lost_lock;
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
@@ -160,6 +161,11 @@ impl FileTable {
         self.files.lock().known.insert(file.ino, file);
     }
 
+    /// Records that the kernel has pages from an earlier daemon.
+    pub(crate) fn inherit_pages(&self) {
+        self.files.lock().pages.lose();
+    }
+
     /// Drops an unlinked file whose page cache state is `pages`.
     pub(crate) fn remove(&self, ino: Ino, pages: Pages) {
         let mut files = self.files.lock();
@@ -278,6 +284,10 @@ impl FileTable {
     pub(crate) fn set_linkable(&self, ino: Ino, linkable: bool) {
         if let Some(file) = self.find(ino) {
             file.lock().linkable = linkable;
+        }
+        match (linkable, handover::Kind::Linkable.of(ino.0)) {
+            (true, key) => self.client.table().put(key, || ()),
+            (false, key) => self.client.table().remove(key),
         }
     }
 

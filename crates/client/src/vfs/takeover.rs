@@ -1,0 +1,203 @@
+//! Continues the mount and the session of a killed daemon (`docs/internals/design/restart.md`).
+//!
+//! [`Takeover::begin`] restores the state in the handover table. The driver then attaches the kernel,
+//! because invalidations must be acknowledged while [`Takeover::complete`] repeats the journal. Only
+//! after that may it serve requests.
+
+use super::{Entry, OpenFlags, Opened, Vfs};
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::clock::SystemClock;
+use crate::config::Config;
+use crate::content::takeover::Inherited;
+use crate::handover::{HandleEntry, Key, Kind, Loss, Table};
+use crate::kernel::KernelCache;
+use crate::metadata;
+use crate::pending::replay::{self, Successor};
+use crate::session::{Events, SessionEntry};
+use dfs_core::access::Credentials;
+use dfs_core::range::Range;
+use dfs_core::{Code, FsError, Ino, Result};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+/// Each daemon has this many bits for the numbers of its handles and operations.
+const NUMBER_BITS: u32 = 40;
+/// The pause before the server is tried again.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// A client that continues from a handover table, and cannot serve requests yet.
+pub struct Takeover {
+    vfs: Arc<Vfs>,
+    files: Inherited,
+    directories: Vec<Ino>,
+}
+
+impl Takeover {
+    /// Restores the state of the last daemon. Waits for an unreachable server.
+    ///
+    /// Errors: `Invalid` for an incomplete table or another file system; those of the cache; a
+    /// refusal by the server.
+    pub async fn begin(
+        config: Config,
+        kernel: Arc<dyn KernelCache>,
+        runtime: Handle,
+        table: Table,
+    ) -> Result<Takeover> {
+        let incomplete = || FsError::new(Code::Invalid, "the handover table is incomplete");
+        let session = table.get::<SessionEntry>(Kind::Session.only()).ok_or_else(incomplete)?;
+        let root = Ino(table.get(Kind::Root.only()).ok_or_else(incomplete)?);
+        let successors = table.get::<u64>(Kind::Successors.only()).unwrap_or(0) + 1;
+        table.put(Kind::Successors.only(), || successors);
+        let first_number = successors << NUMBER_BITS;
+        let mut cache = Cache::open(&config.cache_dir, config.cache_bytes)?;
+        if cache.uuid() != session.mount().uuid {
+            tracing::error!("the cache directory was removed, and any unsaved data with it");
+            table.record_loss(None, Loss::Writes);
+            cache.replace_uuid(session.mount().uuid)?;
+            cache = Cache::open(&config.cache_dir, config.cache_bytes)?;
+        }
+        let client = connect(&config, &session, &kernel, &runtime, &table).await?;
+        let is_resumed = client.session.continue_from(&session, first_number);
+        let files = Inherited::restore(&client, Arc::new(cache), first_number)?;
+        let vfs = Arc::new(Vfs::new(Arc::clone(&client), Arc::clone(&files.content), root));
+        for (Key(_, fh, _), entry) in table.all::<HandleEntry>(Kind::File) {
+            if let Some(flags) = entry.strict_open_flags() {
+                vfs.restore_strict(fh, Ino(entry.ino), entry.creds(), flags);
+            }
+        }
+        let (directories, mut kept) = (vfs.restore_directories(first_number), files.kept());
+        kept.open.extend(directories.iter().map(|dir| dir.0));
+        client.succession.begin(client.clock.now() + Duration::from_millis(session.term_ms), kept);
+        if !is_resumed {
+            tracing::warn!("the session has ended, and its locks are lost");
+            client.replaced();
+            client.kernel.bump_epoch();
+        }
+        // The predecessor's last changes may not be durable.
+        client.pending.unflushed.add();
+        Ok(Takeover { vfs, files, directories })
+    }
+
+    /// The client. Its requests must wait for [`complete`](Takeover::complete).
+    pub fn vfs(&self) -> &Arc<Vfs> {
+        &self.vfs
+    }
+
+    /// Runs the session, completes the predecessor's changes, and revalidates its open files. Waits
+    /// for an unreachable server. Errors: those of the cache; a refusal by the server.
+    pub async fn complete(self) -> Result<()> {
+        let (client, cache) = (&self.vfs.client, self.files.cache());
+        client.run()?;
+        client.session.when_live().await?;
+        let successor = Successor { session: &client.session, pending: &client.pending };
+        let replayed = Box::pin(replay::run(&client.config, cache, Some(successor))).await?;
+        client.session.ops.end_predecessor();
+        Box::pin(self.files.send_changes(&replayed.commits)).await?;
+        if client.pending.is_synchronous() {
+            Box::pin(client.flush()).await?;
+        }
+        // The server sends no invalidations for the changes of this session.
+        client.metadata.drop_all(client.clock.now());
+        for (change, _) in &replayed.undone {
+            let names =
+                change.dir.iter().flat_map(|dir| change.names.iter().map(move |it| (dir, it)));
+            let keys = names.flat_map(|(dir, name)| metadata::Key::touched_by(*dir, name));
+            client.invalidate_kernel(&Vec::from_iter(
+                keys.chain(change.inode.map(metadata::Key::Attr)),
+            ));
+        }
+        for ack in client.succession.end_replay() {
+            let session = Arc::clone(&client.session);
+            client.kernel.forget_entries(vec![], vec![], Box::new(move || session.outbox.ack(ack)));
+        }
+        for dir in self.directories {
+            client.kernel.forget_pages(dir, Range::ALL, Box::new(|| {}));
+        }
+        client.rpc.renew_inherited_tickets();
+        tokio::join!(Box::pin(self.files.resume()), Box::pin(self.vfs.refresh_root()));
+        Ok(())
+    }
+}
+
+async fn connect(
+    config: &Config,
+    session: &SessionEntry,
+    kernel: &Arc<dyn KernelCache>,
+    runtime: &Handle,
+    table: &Table,
+) -> Result<Arc<Client>> {
+    let client = loop {
+        let (config, kernel, clock) = (config.clone(), Arc::clone(kernel), Arc::new(SystemClock));
+        let (mount, runtime) = (session.mount(), runtime.clone());
+        match Client::connect_sharing(config, mount, kernel, runtime, clock, table.clone()).await {
+            Err(error) if matches!(error.code, Code::Unavailable | Code::NotLeader) => {
+                tracing::warn!(%error, "waiting for the server to continue the mount");
+            }
+            connected => break connected?,
+        }
+        sleep(RETRY).await;
+    };
+    let (ours, found) = (session.file_system, client.session.file_system());
+    let text = || format!("the mount has file system {ours:016x}, but the server has {found:016x}");
+    (ours == found).then_some(client).ok_or_else(|| FsError::new(Code::Invalid, text()))
+}
+
+/// Answers the requests that a killed daemon has executed and not answered.
+pub struct Resent<'a>(pub &'a Vfs);
+
+impl Resent<'_> {
+    /// The entry of a name that was created for `ino`. The kernel must look the name up again.
+    pub async fn entry(&self, ino: Ino) -> Result<Entry> {
+        self.0.getattr(ino, None).await.map(Entry::uncached).map_err(without_retry)
+    }
+
+    /// Opens a file that was created as `ino`, with or without a name.
+    pub async fn open(
+        &self,
+        creds: &Credentials,
+        ino: Ino,
+        flags: OpenFlags,
+        is_unnamed: bool,
+    ) -> Result<(Entry, Opened)> {
+        let (vfs, entry) = (self.0, self.entry(ino).await?);
+        let opened = match vfs.client.config.strict {
+            true => vfs.open_strict(creds, ino, OpenFlags { truncate: false, ..flags }).await,
+            false => vfs.content.opener.reopen_created(creds, ino, flags).await,
+        };
+        let opened = opened.map_err(without_retry)?;
+        vfs.content.services.files.set_linkable(ino, is_unnamed && !flags.exclusive);
+        Ok((entry, opened))
+    }
+
+    /// Invalidates the pages that an append has outdated.
+    pub async fn append(&self, fh: u64) -> Result<()> {
+        let services = &self.0.content.services;
+        let file = Arc::clone(&services.files.handles.get(fh)?.file);
+        services.page_cache.invalidate(&file, 0);
+        file.wait_for_invalidations().await;
+        Ok(())
+    }
+
+    /// Closes what earlier daemons have opened for a request, once the kernel has its reply.
+    pub fn close_unused(&self, request: u64) {
+        let table = self.0.client.table();
+        let first_own = table.get::<u64>(Kind::Successors.only()).unwrap_or(0) << NUMBER_BITS;
+        for kind in [Kind::File, Kind::Directory] {
+            for (Key(_, fh, _), entry) in table.all::<HandleEntry>(kind) {
+                match kind {
+                    _ if entry.request != request || fh > first_own => {}
+                    Kind::Directory => self.0.releasedir(fh),
+                    _ => drop(self.0.release(fh)),
+                }
+            }
+        }
+    }
+}
+
+/// After `Stale`, the kernel would repeat the system call.
+fn without_retry(error: FsError) -> FsError {
+    FsError::new(Code::Io, format!("the new inode is gone after a restart of the daemon: {error}"))
+}

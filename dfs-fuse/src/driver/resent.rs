@@ -1,0 +1,120 @@
+//! The driver's part of a mount that outlives its daemon (`docs/internals/design/restart.md`).
+//!
+//! The kernel sends a successor all unanswered requests again. Each request tells the client its ID,
+//! under which the handover table gets its outcome, so that a successor does not repeat its effect.
+
+use dfs_client::handover::{Key, Kind, Outcome, Table};
+use dfs_client::vfs::{Resent, Vfs};
+use fuser::{KernelConfig, Request, Version};
+use nix::libc;
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Marks the ID of a request that is sent again (`FUSE_UNIQUE_RESEND`).
+const RESENT: u64 = 1 << 63;
+/// The protocol of Linux 6.9, which can send requests again.
+const RESENDS_FROM: Version = Version(7, 40);
+/// Makes the daemon behave as on an older kernel.
+const NO_RESEND: &str = "DFS_TEST_NO_RESEND";
+/// On an older kernel, the table's recent ID is at most this far behind.
+const RECENT_STEP: u64 = 4096;
+
+thread_local! {
+    static IS_BUFFER_MAPPED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The state of a driver with a handover table.
+pub(super) struct Resends {
+    table: Table,
+    /// A recent ID, if the kernel cannot send requests again. A successor must then fail them.
+    recent: Option<AtomicU64>,
+    /// The threads that have raised events for earlier daemons, with their processes.
+    replay_threads: Vec<Key>,
+}
+
+/// A request of such a driver.
+#[derive(Clone, Copy)]
+pub(super) struct Tracked {
+    pub(super) id: u64,
+    is_resent: bool,
+    /// What an earlier daemon has done for it.
+    pub(super) earlier: Option<Outcome>,
+    /// It is from a thread that has raised events for an earlier daemon.
+    pub(super) is_stale_replay: bool,
+}
+
+fn is_running(Key(_, tid, pid): &Key) -> bool {
+    Path::new(&format!("/proc/{pid}/task/{tid}")).exists()
+}
+
+impl Resends {
+    pub(super) fn of(table: &Table) -> Option<Resends> {
+        let threads = table.all::<()>(Kind::ReplayThread).into_iter().map(|(key, ())| key);
+        let (replay_threads, ended): (Vec<_>, Vec<_>) = threads.partition(is_running);
+        ended.into_iter().for_each(|key| table.remove(key));
+        table.is_enabled().then(|| Resends { table: table.clone(), recent: None, replay_threads })
+    }
+
+    /// Records what the kernel offers, because it does that only once.
+    pub(super) fn connected(&mut self, config: &KernelConfig) {
+        let version = config.kernel_abi();
+        let key = Key(Kind::Connection, version.0.into(), version.1.into());
+        self.table.put(key, || config.capabilities().bits());
+        if version < RESENDS_FROM || std::env::var_os(NO_RESEND).is_some() {
+            tracing::warn!("calls in progress will fail at a restart: Linux 6.9 would repeat them");
+            let recent = self.table.get(Kind::RecentRequest.only()).unwrap_or(0);
+            self.table.put(Kind::RecentRequest.only(), || recent);
+            self.recent = Some(AtomicU64::new(recent));
+        }
+    }
+
+    pub(super) fn begin(&self, request: &Request) -> Tracked {
+        if !IS_BUFFER_MAPPED.replace(true) {
+            map_buffer(request);
+        }
+        let (id, tid) = (request.request_id().0, u64::from(request.pid()));
+        let (id, is_resent) = (id & !RESENT, id & RESENT != 0);
+        if let Some(recent) = &self.recent
+            && id >= recent.load(Ordering::Relaxed) + RECENT_STEP
+        {
+            recent.store(id, Ordering::Relaxed);
+            self.table.put(Kind::RecentRequest.only(), || id);
+        }
+        let earlier = is_resent.then(|| self.table.outcome(id)).flatten();
+        let is_stale_replay = self.replay_threads.iter().any(|key| key.1 == tid && is_running(key));
+        Tracked { id, is_resent, earlier, is_stale_replay }
+    }
+
+    /// Records a request that may still be unanswered when its ID is no longer recent.
+    pub(super) fn waits(&self, id: u64) {
+        if self.recent.is_some() {
+            self.table.put(Kind::Waiting.of(id), || ());
+        }
+    }
+}
+
+impl Tracked {
+    /// Call it after the reply.
+    pub(super) fn answered(self, vfs: &Vfs, op: &str) {
+        let table = vfs.client().table();
+        table.request_answered(self.id);
+        table.remove_later(Kind::Waiting.of(self.id));
+        if self.is_resent && ["open", "opendir", "create"].contains(&op) {
+            Resent(vfs).close_unused(self.id);
+        }
+    }
+}
+
+/// Maps the pages of this thread's request buffer, which begins with `request`. A write fails if the
+/// daemon is killed while the kernel has to map them.
+#[allow(unsafe_code)]
+fn map_buffer(request: &Request) {
+    let page = rustix::param::page_size();
+    let start = std::ptr::from_ref(request).map_addr(|at| at / page * page);
+    let len = super::connect::MAX_WRITE as usize + 2 * page;
+    // SAFETY: this advice changes neither content nor protection, whatever the range is.
+    if unsafe { libc::madvise(start.cast_mut().cast(), len, libc::MADV_POPULATE_WRITE) } != 0 {
+        tracing::debug!(error = %std::io::Error::last_os_error(), "cannot map a request buffer");
+    }
+}

@@ -1,0 +1,141 @@
+//! The connection to the kernel: attaches the driver and the notifier, and serves requests.
+
+use crate::command::cli::MountArgs;
+use crate::driver::{Diagnostics, Driver};
+use crate::events::Events;
+use crate::exit::{Failure, Result};
+use crate::lifecycle::control::{ControlServer, ListenerGuard};
+use crate::lifecycle::plan::Plan;
+use crate::lifecycle::shutdown::Shutdown;
+use crate::lifecycle::signals;
+use crate::metrics::Endpoint;
+use crate::mount::mounting::{self, OwnMount};
+use crate::mount::utab;
+use crate::notifier::Device;
+use dfs_client::vfs::Vfs;
+use fuser::Session;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::sync::Arc;
+
+/// A connection whose requests wait in the kernel until it is served.
+pub(crate) struct Connection {
+    session: Session<Driver>,
+    diagnostics: Diagnostics,
+}
+
+impl Connection {
+    /// Builds the driver, and lets `open` give it a session.
+    pub(crate) fn open(
+        plan: &Plan,
+        shutdown: &Arc<Shutdown>,
+        open: impl FnOnce(Driver) -> io::Result<Session<Driver>>,
+    ) -> Result<Connection> {
+        let (Plan { args, mountpoint, location }, options) = (plan, &plan.args.options);
+        let events = options.events.then(|| subscribe(shutdown)).transpose()?;
+        let start = || {
+            let passthrough = (options.passthrough && !options.restart).then_some(&*location.cache);
+            let (vfs, runtime, served) =
+                (shutdown.vfs.clone(), shutdown.runtime.clone(), shutdown.clone());
+            apply_options(args, &vfs);
+            let driver = Driver::new(vfs, runtime, passthrough, move || served.end())?
+                .with_events(events.clone());
+            let (numbers, recent_inodes) = driver.entry_builder().parts();
+            let (busy_poll, diagnostics) = (driver.busy_poll(), driver.diagnostics());
+            let session = open(driver)?;
+            shutdown.follow_cache();
+            let device = || session.as_fd().try_clone_to_owned();
+            busy_poll.attach(device()?);
+            let (notifier, path) = (session.notifier(), mountpoint.clone());
+            let mut sink = Device::for_session(notifier, device()?, numbers, recent_inodes, path);
+            if options.restart {
+                sink.isolate(session.as_fd().as_raw_fd());
+            }
+            shutdown.notifier.attach(Box::new(sink))?;
+            events.iter().try_for_each(|events| events.raise_at(mountpoint.clone()))?;
+            Ok(Connection { session, diagnostics })
+        };
+        start().map_err(|e: io::Error| {
+            let why = mounting::explain(&e);
+            Failure::mount(format!("cannot mount on {}: {why}", mountpoint.display()))
+        })
+    }
+
+    /// A new descriptor of `/dev/fuse` for this connection.
+    pub(crate) fn device(&self) -> Result<OwnedFd> {
+        let device = self.session.as_fd().try_clone_to_owned();
+        device.map_err(|e| Failure::system(format!("cannot duplicate the FUSE descriptor: {e}")))
+    }
+
+    /// Identifies and registers a mount that was just made.
+    pub(crate) fn announce(&self, plan: &Plan) -> Result<OwnMount> {
+        let own = OwnMount::at(&plan.mountpoint, self.device()?);
+        mounting::raise_read_ahead(&plan.mountpoint);
+        utab::add(&plan.args.source_text, &plan.mountpoint);
+        Ok(own)
+    }
+
+    /// Calls `ready`, and serves the mount until it ends.
+    pub(crate) fn serve(
+        self,
+        plan: &Plan,
+        shutdown: &Arc<Shutdown>,
+        own: OwnMount,
+        endpoint: Option<Endpoint>,
+        ready: impl FnOnce(),
+    ) -> Result<()> {
+        let (Plan { args, mountpoint, location }, own) = (plan, Arc::new(own));
+        shutdown.announce(|holder| holder.mountpoint = Some(mountpoint.clone()));
+        let for_signals = shutdown.clone();
+        // A keeper passes its signals on, so one `killall` would count twice.
+        signals::watch_with(own.clone(), !args.options.restart, move || for_signals.finish())
+            .map_err(|e| Failure::system(format!("cannot start a thread: {e}")))?;
+        tracing::info!(source = args.source_text, mountpoint = %mountpoint.display(),
+            cache = %location.cache.display(), cache_bytes = location.cache_bytes, "mounted");
+        let (vfs, mountpoint) = (shutdown.vfs.clone(), mountpoint.clone());
+        let control = ControlServer { vfs, insight: self.diagnostics, mountpoint };
+        let _listening = listen(control, own.device(), endpoint);
+        ready();
+        shutdown.serves(own);
+        // The process exits in `Shutdown::end`, unless the session fails to start.
+        let ended = self.session.run();
+        shutdown.finish();
+        ended.map_err(|e| Failure::system(format!("the kernel connection failed: {e}")))
+    }
+}
+
+/// Serves the control socket and the metrics. The mount works without them.
+fn listen(
+    control: ControlServer,
+    device: Option<&str>,
+    endpoint: Option<Endpoint>,
+) -> Option<ListenerGuard> {
+    if let Some(Err(error)) = endpoint.map(|endpoint| endpoint.start(control.vfs.clone())) {
+        tracing::error!(%error, "cannot serve metrics");
+    }
+    let listening = control.listen_for(device);
+    listening.inspect_err(|error| tracing::warn!(%error, "cannot open the control socket")).ok()
+}
+
+fn subscribe(shutdown: &Shutdown) -> Result<Arc<Events>> {
+    shutdown.runtime.block_on(Events::subscribe(shutdown.vfs.clone())).map_err(|error| {
+        Failure::mount(format!("option 'events': the server may need an upgrade: {error}"))
+    })
+}
+
+/// Applies the options that are not part of the client's configuration.
+fn apply_options(args: &MountArgs, vfs: &Vfs) {
+    let options = &args.options;
+    vfs.set_write_back(options.write_back);
+    if options.flags.sync || options.flags.dirsync {
+        vfs.set_dirsync();
+    }
+    let is_given = args.option_text.split(',').any(|word| word.trim() == "passthrough=on");
+    if !(is_given && options.passthrough) {
+        vfs.limit_passthrough_to_history();
+    } else if !options.read_only {
+        tracing::info!(
+            "passthrough=on applies only to snapshots and old trees: the mount is writable"
+        );
+    }
+}

@@ -1,0 +1,35 @@
+//! The checked arguments of a mount.
+
+use crate::cache::location::{self, CacheLocation};
+use crate::cache::registry::{CacheLock, TAKE_OVER};
+use crate::command::cli::MountArgs;
+use crate::exit::{Failure, Result};
+use crate::mount::mounting;
+use std::path::PathBuf;
+
+/// What is mounted where, with which cache.
+pub(crate) struct Plan {
+    pub(crate) args: MountArgs,
+    /// The canonical path.
+    pub(crate) mountpoint: PathBuf,
+    pub(crate) location: CacheLocation,
+}
+
+impl Plan {
+    /// Checks the arguments and locks the cache. `None` if the mount is fake.
+    pub(crate) fn check(args: MountArgs) -> Result<Option<(Plan, CacheLock)>> {
+        if args.options.events && args.options.read_only {
+            return Err(Failure::usage(
+                "option 'events' needs a writable mount; a read-only bind mount of it gets them too",
+            ));
+        }
+        let mountpoint = mounting::prepare(&args.mountpoint)?;
+        mounting::refuse_twice(&args.source, &mountpoint)?;
+        if args.fake {
+            return Ok(None);
+        }
+        let location = location::choose(&args, &mountpoint)?;
+        let lock = CacheLock::take(&location.cache, TAKE_OVER)?;
+        Ok(Some((Plan { args, mountpoint, location }, lock)))
+    }
+}

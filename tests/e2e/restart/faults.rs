@@ -1,0 +1,153 @@
+//! A restart together with another fault.
+
+use super::{LIMIT, STEP, is_locked, mounts, open};
+use dfs_tests::restarts::Keeper;
+use dfs_tests::{shell, sys, wait, world};
+use nix::libc::{EIO, ENOTCONN};
+use nix::sys::signal::Signal;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+const WHILE: Duration = Duration::from_millis(700);
+
+#[test]
+fn locks_and_unsaved_data_survive_a_kill_while_the_server_is_down() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, ",soft=1");
+        let (mut file, unlinked) = (open(&a.at("f")), open(&a.at("unlinked")));
+        fs::remove_file(a.at("unlinked")).unwrap();
+        file.lock().unwrap();
+        [&file, &unlinked].iter().for_each(|file| file.write_all_at(b"ab", 0).unwrap());
+        server.kill();
+        keeper.kill();
+        assert_eq!(fs::create_dir(a.at("d")).map_err(sys::errno), Err(EIO));
+        server.start();
+        wait::until_true(STEP, "the mount works", || fs::create_dir(a.at("d")).is_ok());
+        file.write_all(b"c").unwrap();
+        file.sync_all().unwrap();
+        assert!(is_locked(&b.at("f")));
+        assert_eq!(fs::read(b.at("f")).unwrap(), b"cb");
+        assert_eq!(std::io::read_to_string(unlinked).unwrap(), "ab");
+    });
+}
+
+#[test]
+fn what_is_lost_in_a_lapse_fails_through_all_later_restarts() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let (a, keeper, b) = mounts(w, &server, "");
+        let [locked, conflict, kept] = ["locked", "conflict", "kept"].map(|name| open(&a.at(name)));
+        locked.lock().unwrap();
+        [&conflict, &kept].iter().for_each(|file| file.write_all_at(b"ours", 0).unwrap());
+        let daemon = keeper.daemon();
+        a.daemon().stop();
+        daemon.signal(Signal::SIGKILL);
+        // A child process would wait for the files of the other mount.
+        open(&b.at("locked")).lock().unwrap();
+        fs::write(b.at("conflict"), "theirs").unwrap();
+        a.daemon().resume();
+        for _ in 0..2 {
+            assert_eq!(locked.write_at(b"x", 0).map_err(sys::errno), Err(EIO));
+            assert_eq!(conflict.sync_all().map_err(sys::errno), Err(EIO));
+            kept.sync_all().unwrap();
+            keeper.kill();
+        }
+        assert_eq!(fs::read(b.at("conflict")).unwrap(), b"theirs");
+        assert_eq!(fs::read(b.at("kept")).unwrap(), b"ours");
+        assert!(!sys::names(&a.cache().join("recovered")).unwrap().is_empty());
+    });
+}
+
+#[test]
+fn snapshot_reader_keeps_its_version_or_fails() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, ",reads=snapshot");
+        shell::script(STEP, b.path(), "echo 1 >replaced; echo 1 >later");
+        let [replaced, later] = ["replaced", "later"].map(|name| File::open(a.at(name)).unwrap());
+        fs::write(b.at("replaced"), "2").unwrap();
+        keeper.kill();
+        assert_eq!(std::io::read_to_string(replaced).map_err(sys::errno), Err(EIO));
+        fs::write(b.at("later"), "2").unwrap();
+        assert_eq!(std::io::read_to_string(later).unwrap(), "1\n");
+    });
+}
+
+#[test]
+fn writer_fails_if_the_cache_was_removed_with_its_data() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, _b) = mounts(w, &server, "");
+        let file = open(&a.at("f"));
+        file.sync_all().unwrap();
+        file.write_all_at(b"unsaved", 0).unwrap();
+        keeper.daemon().stop();
+        fs::remove_dir_all(a.cache()).unwrap();
+        keeper.kill();
+        assert_eq!(file.sync_all().map_err(sys::errno), Err(EIO));
+        fs::write(a.at("f"), "again").unwrap();
+    });
+}
+
+#[test]
+fn crash_loop_ends_with_errors_and_the_next_mount_saves_the_data() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (mut a, keeper, b) = mounts(w, &server, "");
+        let (file, lock) = (open(&a.at("f")), a.cache().join("lock"));
+        file.write_all_at(b"unsaved", 0).unwrap();
+        keeper.daemon().stop();
+        fs::remove_file(&lock).unwrap();
+        fs::create_dir(&lock).unwrap();
+        keeper.kill();
+        assert!(file.sync_all().is_err());
+        assert_eq!(fs::create_dir(a.at("d")).map_err(sys::errno), Err(ENOTCONN));
+        drop(file);
+        fs::remove_dir(lock).unwrap();
+        a.again();
+        wait::until_true(STEP, "the data", || fs::read(b.at("f")).is_ok_and(|it| it == b"unsaved"));
+    });
+}
+
+#[test]
+fn kernel_that_cannot_resend_fails_only_the_calls_in_progress() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let a = w.mount_builder(&server, "a").option("restart").env("DFS_TEST_NO_RESEND=1").start();
+        let (b, file) = (w.mount(&server, "b"), open(&a.at("f")));
+        file.write_all_at(b"unsaved", 0).unwrap();
+        let (theirs, wanted) = (open(&b.at("wanted")), open(&a.at("wanted")));
+        theirs.lock().unwrap();
+        let waiter = wait::start("a lock", move || wanted.lock().map_err(sys::errno));
+        waiter.must_wait(WHILE);
+        // The ID of the waiting request is then no longer recent.
+        (0..40_000).for_each(|_| _ = file.metadata());
+        Keeper::of(&a).kill();
+        assert_eq!(waiter.within(STEP), Err(EIO));
+        file.sync_all().unwrap();
+        assert_eq!(fs::read(b.at("f")).unwrap(), b"unsaved");
+    });
+}
+
+#[test]
+fn signal_to_the_keeper_saves_and_unmounts_and_the_daemon_outlives_a_killed_keeper() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (mut a, keeper, b) = mounts(w, &server, "");
+        keeper.kill();
+        fs::write(a.at("f"), "first").unwrap();
+        a.daemon().signal(Signal::SIGTERM);
+        wait::until_true(STEP, "the keeper exits", || !a.daemon().is_alive());
+        assert_eq!(sys::names(a.path()).unwrap(), [""; 0]);
+        a.again();
+        let daemon = Keeper::of(&a).daemon();
+        a.kill();
+        fs::write(a.at("g"), fs::read(a.at("f")).unwrap()).unwrap();
+        assert_eq!(fs::read(b.at("g")).unwrap(), b"first");
+        daemon.kill();
+        assert!(sys::names(a.path()).is_err());
+    });
+}
