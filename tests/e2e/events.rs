@@ -1,5 +1,7 @@
 //! `-o events`: inotify events for the changes of other mounts.
 
+mod watchers;
+
 use dfs_tests::mount::Mount;
 use dfs_tests::restarts::Killer;
 use dfs_tests::secured::administer;
@@ -98,15 +100,35 @@ fn each_change_raises_its_events_once() {
             "new CREATE, new MOVED_FROM, g MOVED_TO",
         );
         expect(&watch, &b, "rm w/g", "g DELETE");
-        // The mount looks the new name up at the same time, so that working directories follow.
-        fs::rename(b.at("w/e"), b.at("w/h")).unwrap();
-        let moved = events_of(&watch, &b, "true");
-        let both = ["e MOVED_FROM+ISDIR, h MOVED_TO+ISDIR", "e DELETE+ISDIR, h ATTRIB+ISDIR"];
-        assert!(both.contains(&&*moved), "{moved}");
+        expect(&watch, &b, "mv w/e w/h", "e MOVED_FROM+ISDIR, h MOVED_TO+ISDIR");
         let link = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&cwd));
         assert_eq!(fs::read_link(link).unwrap(), a.at("w/h"));
         shell::script(STEP, a.path(), "mkdir w/own; sync w");
         expect(&watch, &b, "true", "own CREATE+ISDIR");
+    });
+}
+
+#[test]
+fn watched_directory_keeps_its_events_while_it_moves() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let b = w.mount(&server, "b");
+        shell::script(STEP, b.path(), "mkdir -p w/0 w/sub; sync . w");
+        let a = watcher(w, &server);
+        let watch = Watch::new(&[&a.at("w"), &a.at("w/sub"), &a.at("w/0")]);
+        let held = fs::File::open(a.at("w/0")).unwrap();
+        let mut expected = Vec::new();
+        let script = "at=0; for n in 1 2 3 4 5 6; do
+            to=$n; [ $((n % 3)) = 0 ] && to=sub/$n
+            mkdir w/$at/in$n; mv w/$at w/$to; at=$to; done";
+        for n in 1..=6 {
+            let moved = format!("{} MOVED_FROM+ISDIR, {n} MOVED_TO+ISDIR, . MOVE_SELF", n - 1);
+            expected.push(format!("in{n} CREATE+ISDIR, {moved}"));
+        }
+        expect(&watch, &b, script, &expected.join(", "));
+        let link = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&held));
+        assert_eq!(fs::read_link(link).unwrap(), a.at("w/sub/6"));
+        assert_eq!(tree::describe(a.path()), tree::describe(b.path()));
     });
 }
 

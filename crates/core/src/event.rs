@@ -84,6 +84,16 @@ impl Queue {
         true
     }
 
+    /// The number of events.
+    pub fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    /// Whether there is no event.
+    pub fn is_empty(&self) -> bool {
+        self.events.is_empty()
+    }
+
     /// Removes the oldest event.
     pub fn pop(&mut self) -> Option<Event> {
         self.events.pop_front().inspect(|event| _ = self.mergeable.remove(event))

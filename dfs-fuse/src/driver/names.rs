@@ -26,7 +26,9 @@ const CREATE_TRIES: usize = 64;
 const UNNAMED: &[u8] = b".dfs-unnamed";
 
 pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
-    let Some(reply) = replayed::lookup(&call, name.as_bytes(), reply) else { return };
+    if let Some(answer) = replayed::answer(&call, name.as_bytes()) {
+        return replayed::lookup(call, name.as_bytes(), answer, reply);
+    }
     let (vfs, creds, dir) = (call.vfs(), call.creds(), call.ino);
     let entry_builder = call.driver.entry_builder().at(dir, name.as_bytes());
     let send_reply = move |reply: ReplyEntry, found| match found {

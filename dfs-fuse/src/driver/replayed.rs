@@ -2,7 +2,7 @@
 //!
 //! [`call`](super::call) refuses all its requests except reads of names and
 //! attributes. The functions here answer before that, and send no change. Those that return the
-//! reply leave it to the normal handler.
+//! reply, or no answer, leave it to the normal handler.
 
 use super::call::{Call, Fail};
 use crate::attr::{NO_ATTR, NO_REUSE};
@@ -41,14 +41,29 @@ fn send_stand_in(call: &Call<'_>, events: &Events, kind: Answer, reply: ReplyEnt
     }
 }
 
-pub(super) fn lookup(call: &Call<'_>, name: &[u8], reply: ReplyEntry) -> Option<ReplyEntry> {
-    let Some(events) = call.replay() else { return Some(reply) };
-    match link(call.ino, name).and_then(|link| events.answer(&link)) {
-        None => return Some(reply),
-        Some(Answer::Absent) => reply.fail(Errno::ENOENT),
-        Some(kind) => send_stand_in(call, events, kind, reply),
+/// The false answer to a lookup, if there is one.
+pub(super) fn answer<'a>(call: &Call<'a>, name: &[u8]) -> Option<(&'a Events, Answer)> {
+    let events = call.replay()?;
+    Some((events, events.answer(&link(call.ino, name)?)?))
+}
+
+pub(super) fn lookup(call: Call<'_>, name: &[u8], answer: (&Events, Answer), reply: ReplyEntry) {
+    match answer {
+        (_, Answer::Absent) => reply.fail(Errno::ENOENT),
+        (_, Answer::Kept(ino)) => send_directory(call, name, ino, reply),
+        (events, kind) => send_stand_in(&call, events, kind, reply),
     }
-    None
+}
+
+/// Like a stand-in, the name has lifetime 0.
+fn send_directory(call: Call<'_>, name: &[u8], ino: Ino, reply: ReplyEntry) {
+    let (vfs, entry_builder) = (call.vfs(), call.driver.entry_builder().at(call.ino, name));
+    let work =
+        async move { Ok(vfs.getattr(ino, None).await.ok().filter(|entry| entry.attr.nlink > 0)) };
+    call.serve(reply, work, move |reply, entry| match entry {
+        Some(entry) => reply.entry(&Duration::ZERO, &entry_builder.attr(&entry), NO_REUSE),
+        None => reply.fail(Errno::ENOENT),
+    });
 }
 
 pub(super) fn create(call: &Call<'_>, kind: Answer, reply: ReplyEntry) -> Option<ReplyEntry> {
@@ -61,8 +76,11 @@ pub(super) fn create(call: &Call<'_>, kind: Answer, reply: ReplyEntry) -> Option
 
 /// For a removal or a rename.
 pub(super) fn change_name(call: &Call<'_>, reply: ReplyEmpty) -> Option<ReplyEmpty> {
-    if !call.replay().is_some_and(|events| events.script.is_followed()) {
+    let Some(events) = call.replay().filter(|events| events.script.is_followed()) else {
         return Some(reply);
+    };
+    if let Some((from, to)) = events.script.moved_directory() {
+        events.known.rename(&from, &to, false);
     }
     reply.ok();
     None

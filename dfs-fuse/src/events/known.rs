@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Nothing is assumed to be mounted on a file that the kernel has known for less than this.
@@ -149,15 +149,6 @@ impl KnownNames {
         replaced.filter(|_| is_exchange).inspect(|other| tables.add_name(from, other.ino));
     }
 
-    /// Records where another client has moved an inode.
-    pub(super) fn set_place(&self, ino: Ino, place: &Link) {
-        let mut tables = self.tables.lock();
-        if let Some(inode) = tables.inodes.get_mut(&ino) {
-            inode.place = place.clone();
-            tables.share(ino);
-        }
-    }
-
     /// Records that a lookup which began at `time` has not found a name.
     pub(super) fn set_absent(&self, link: &Link, time: Instant) {
         let mut tables = self.tables.lock();
@@ -180,15 +171,34 @@ impl KnownNames {
         known.map(|(ino, _)| *ino).chain([self.root]).collect()
     }
 
-    /// The latest path of a directory, relative to the root.
-    pub(super) fn path(&self, mut dir: Ino) -> Option<PathBuf> {
-        let (tables, mut names) = (self.tables.lock(), Vec::new());
+    /// Whether the kernel got this name last for `ino`, and for no other inode since.
+    pub(super) fn is_at(&self, ino: Ino, link: &Link) -> bool {
+        let tables = self.tables.lock();
+        tables.inodes.get(&ino).is_some_and(|inode| inode.place == *link)
+            && tables.names.get(link).is_none_or(|occupant| occupant.ino == ino)
+    }
+
+    /// The names and directories that lead the kernel from the root to a directory.
+    pub(super) fn path(&self, mut dir: Ino) -> Option<Vec<(Link, Ino)>> {
+        let (tables, mut steps) = (self.tables.lock(), Vec::new());
         while dir != self.root {
-            let place = &tables.inodes.get(&dir).filter(|_| names.len() < PATH_COMPONENTS)?.place;
-            names.push(OsStr::from_bytes(place.name.as_bytes()));
+            let place = &tables.inodes.get(&dir).filter(|_| steps.len() < PATH_COMPONENTS)?.place;
+            steps.push((place.clone(), dir));
             dir = place.dir;
         }
-        Some([OsStr::new(".")].into_iter().chain(names.into_iter().rev()).collect())
+        steps.reverse();
+        Some(steps)
+    }
+
+    /// Whether the kernel has all names of a path except the last.
+    pub(super) fn lacks_last_name(&self, path: &Path) -> bool {
+        let tables = self.tables.lock();
+        let step = |dir, name: &OsStr| {
+            let link = Link { dir, name: Name::new(name.as_bytes()).ok()? };
+            Some(tables.names.get(&link)?.ino)
+        };
+        let dir = path.parent().and_then(|parent| parent.iter().try_fold(self.root, step));
+        dir.zip(path.file_name()).is_some_and(|(dir, name)| step(dir, name).is_none())
     }
 }
 
@@ -202,8 +212,12 @@ fn names_follow_renames_and_end_with_the_last_reference() {
     known.add(&link(2, "b"), Ino(3), true);
     known.add(&link(2, "b"), Ino(3), true);
     known.rename(&link(1, "a"), &link(1, "c"), false);
-    assert_eq!(known.path(Ino(3)), Some("./c/b".into()));
-    assert_eq!(KnownNames::new(Ino(1), table).path(Ino(3)), Some("./c/b".into()));
+    let path = Some(vec![(link(1, "c"), Ino(2)), (link(2, "b"), Ino(3))]);
+    assert_eq!(known.path(Ino(3)), path);
+    assert_eq!(KnownNames::new(Ino(1), table).path(Ino(3)), path);
+    assert!(known.is_at(Ino(2), &link(1, "c")) && !known.is_at(Ino(2), &link(1, "a")));
+    let lacks = ["a", "c", "c/b", "c/d", "a/d"].map(|path| known.lacks_last_name(path.as_ref()));
+    assert_eq!(lacks, [true, false, false, true, false]);
     assert!(known.occupant(&link(1, "a")).is_none());
     known.set_absent(&link(2, "b"), before);
     known.forget(Ino(3), 1);

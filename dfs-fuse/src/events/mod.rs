@@ -15,16 +15,21 @@ use dfs_client::handover::Kind;
 use dfs_client::vfs::Vfs;
 use dfs_core::Result;
 use dfs_core::access::Credentials;
-use dfs_core::event::{Action, Link, Queue};
+use dfs_core::event::{Link, Queue};
 use dfs_proto::v1::{GetEventsRep, GetEventsReq};
 use parking_lot::{Condvar, Mutex};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The pause after the server has refused a request for changes.
 const PAUSE: Duration = Duration::from_secs(1);
+/// How long the lookup of a moved directory waits for its event, which may never come.
+const MOVE_WAIT: Duration = Duration::from_secs(2);
+const MOVE_POLL: Duration = Duration::from_micros(500);
+/// It does not wait for more events than this, because the moving client waits for the lookup.
+const SHORT_QUEUE: usize = 64;
 
 /// The events of one mount.
 pub(crate) struct Events {
@@ -69,12 +74,26 @@ impl Events {
     /// A false answer detaches the name that the kernel has. That would break a working directory,
     /// a mount on the name, and the path of an open file.
     pub(crate) fn answer(&self, link: &Link) -> Option<Answer> {
-        let is_harmless = self.known.occupant(link).is_none_or(|it| {
+        let is_unused = self.known.occupant(link).is_none_or(|it| {
             !it.is_directory
                 && it.first.elapsed() < known::RECENT
                 && !self.vfs.client().is_open(it.ino)
         });
-        self.script.answer(link, is_harmless)
+        self.script.answer(link, |answer| match answer {
+            Answer::Kept(ino) => self.known.is_at(ino, link),
+            _ => is_unused,
+        })
+    }
+
+    /// Lets the replay move a directory to `path`. After a lookup of that path, it no longer could.
+    pub(crate) fn wait_for_move(&self, path: &Path) {
+        let until = Instant::now() + MOVE_WAIT;
+        while self.known.lacks_last_name(path)
+            && self.backlog.lock().queue.len() < SHORT_QUEUE
+            && Instant::now() < until
+        {
+            std::thread::sleep(MOVE_POLL);
+        }
     }
 
     async fn receive(self: Arc<Self>, mut last: GetEventsRep) {
@@ -99,9 +118,6 @@ impl Events {
     fn enqueue(&self, reply: &GetEventsRep) {
         let (mut backlog, mut lost) = (self.backlog.lock(), reply.missed);
         for event in reply.events.iter().filter_map(dfs_proto::event::from_wire) {
-            if let Action::MovedTo(to) = &event.action {
-                self.known.set_place(event.ino, to);
-            }
             // A watch keeps its inode in the kernel, and a name keeps its directory.
             let event = event.within(|dir| self.known.has(dir));
             lost += u64::from(event.is_some_and(|event| !backlog.queue.push(event)));

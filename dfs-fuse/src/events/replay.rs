@@ -128,19 +128,35 @@ impl<'a> Replay<'a> {
             Action::Created => {
                 repeat(|| self.create(&self.at(link)?, kind)).or_else(|_| in_use(link))
             }
-            Action::MovedTo(to) => repeat(|| self.rename(&self.at(link)?, &self.at(to)?, kind))
-                .or_else(|_| {
+            Action::MovedTo(to) => {
+                let moved = repeat(|| self.rename(event, to, kind)).or_else(|_| {
                     let removed = repeat(|| self.remove(&self.at(link)?, kind));
                     let created = self.create(&self.at(to)?, kind).or_else(|_| in_use(to));
                     created.and(removed).and(Err(Errno::BUSY))
-                }),
+                });
+                if event.is_directory && self.events.known.has(event.ino) {
+                    // Working directories must follow, even if a stand-in has moved.
+                    let _ =
+                        self.directory(to.dir).and_then(|it| open_below(&it, to.name.as_bytes()));
+                }
+                moved
+            }
         }
     }
 
+    /// Opens a directory where the kernel has it. The event of its move may still be queued.
     fn directory(&self, dir: Ino) -> Result<OwnedFd> {
-        let opened = open_below(&self.root, self.events.known.path(dir).ok_or(Errno::NOENT)?)?;
-        let is_root = dir == self.events.vfs.root();
-        (is_root || fs::fstat(&opened)?.st_ino == dir.0).then_some(opened).ok_or(Errno::NOENT)
+        let path = self.events.known.path(dir).ok_or(Errno::NOENT)?;
+        path.iter().try_fold(open_below(&self.root, ".")?, |above, (link, ino)| {
+            let (at, kept) = (At(above, link), Answer::Kept(*ino));
+            let open =
+                || self.events.script.play(&[(link, kept)], || open_below(&at.0, at.name())).0;
+            let opened = open().or_else(|_| {
+                self.expose(&at, kept);
+                open()
+            })?;
+            (fs::fstat(&opened)?.st_ino == ino.0).then_some(opened).ok_or(Errno::BUSY)
+        })
     }
 
     /// Opens the directory of a name, and lets the kernel drop the name if it is outdated.
@@ -178,10 +194,21 @@ impl<'a> Replay<'a> {
         self.play(&[(at.1, kind)], || fs::unlinkat(&at.0, at.name(), flags))
     }
 
-    fn rename(&self, from: &At<'_>, to: &At<'_>, kind: Answer) -> Result<()> {
-        self.expose(from, kind);
-        let lines = [(from.1, kind), (to.1, Answer::Absent)];
-        self.play(&lines, || fs::renameat(&from.0, from.name(), &to.0, to.name()))
+    /// Moves a directory that the kernel has, with its watches, and otherwise a stand-in.
+    fn rename(&self, event: &Event, to: &Link, kind: Answer) -> Result<()> {
+        let (link, to) = (&event.link, self.at(to)?);
+        let (from, kind) = match event.is_directory && self.events.known.is_at(event.ino, link) {
+            true => (At(self.directory(link.dir)?, link), Answer::Kept(event.ino)),
+            false => (self.at(link)?, kind),
+        };
+        self.expose(&from, kind);
+        let lines = [(link, kind), (to.1, Answer::Absent)];
+        let rename = || fs::renameat(&from.0, from.name(), &to.0, to.name());
+        // If both names lead to the directory, the call succeeds without an event.
+        match self.events.script.play(&lines, rename) {
+            (Ok(()), true) => Ok(()),
+            _ => Err(Errno::BUSY),
+        }
     }
 
     /// Raises the events of an inode. If the kernel has the real one, that may be watched itself.

@@ -17,6 +17,8 @@ pub(crate) enum Answer {
     File,
     /// It is a new stand-in directory.
     Directory,
+    /// It is still this directory, as the kernel believes, even if that has moved since.
+    Kept(Ino),
 }
 
 struct Line {
@@ -68,14 +70,18 @@ impl Script {
     }
 
     /// The answer to a lookup; `None` for the truth, which it gets unless the answer `is_harmless`.
-    pub(crate) fn answer(&self, link: &Link, is_harmless: bool) -> Option<Answer> {
+    pub(super) fn answer(
+        &self,
+        link: &Link,
+        is_harmless: impl FnOnce(Answer) -> bool,
+    ) -> Option<Answer> {
         let mut lines = self.lines.lock();
         let line = lines.iter_mut().find(|line| line.link == *link)?;
-        line.is_given = is_harmless;
-        is_harmless.then_some(line.answer)
+        line.is_given = is_harmless(line.answer);
+        line.is_given.then_some(line.answer)
     }
 
-    /// Whether the current call acts only on stand-ins, so that the kernel may see it succeed.
+    /// Whether the current call got all its answers, so that the kernel may see it succeed.
     pub(crate) fn is_followed(&self) -> bool {
         let lines = self.lines.lock();
         !lines.is_empty() && lines.iter().all(|line| line.is_given)
@@ -84,6 +90,16 @@ impl Script {
     /// Whether the current call was told that its name is absent, and is meant to create it.
     pub(crate) fn expects_absent(&self) -> bool {
         matches!(self.lines.lock()[..], [Line { answer: Answer::Absent, is_given: true, .. }])
+    }
+
+    /// The old and the new name, if the current call renames a real directory.
+    pub(crate) fn moved_directory(&self) -> Option<(Link, Link)> {
+        match &self.lines.lock()[..] {
+            [Line { answer: Answer::Kept(_), link, .. }, to] => {
+                Some((link.clone(), to.link.clone()))
+            }
+            _ => None,
+        }
     }
 
     /// The number of a new stand-in.

@@ -47,7 +47,8 @@ impl Connection {
             let device = || session.as_fd().try_clone_to_owned();
             busy_poll.attach(device()?);
             let (notifier, path) = (session.notifier(), mountpoint.clone());
-            let mut sink = Device::for_session(notifier, device()?, numbers, recent_inodes, path);
+            let mut sink = Device::for_session(notifier, device()?, numbers, recent_inodes, path)
+                .with_events(events.clone());
             if options.restart {
                 sink.isolate(session.as_fd().as_raw_fd());
             }

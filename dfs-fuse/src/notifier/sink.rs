@@ -2,6 +2,7 @@
 
 use super::RecentInodes;
 use crate::attr::IdMap;
+use crate::events::Events;
 use crate::process::isolated;
 use dfs_client::client::BoxFuture;
 use dfs_client::kernel::StaleEntry;
@@ -69,6 +70,7 @@ pub struct Device {
     no_epoch: AtomicBool,
     /// The threads for notifications that can block, if they must not hold descriptors.
     isolated: Option<isolated::Pool>,
+    events: Option<Arc<Events>>,
 }
 
 impl Device {
@@ -81,7 +83,13 @@ impl Device {
         mountpoint: PathBuf,
     ) -> Device {
         let (device, no_epoch, isolated) = (device.into(), AtomicBool::new(false), None);
-        Device { notifier, device, numbers, recent_inodes, mountpoint, no_epoch, isolated }
+        let events = None;
+        Device { notifier, device, numbers, recent_inodes, mountpoint, no_epoch, isolated, events }
+    }
+
+    /// Looks up a moved directory only after `events` has had a chance to report the move.
+    pub(crate) fn with_events(self, events: Option<Arc<Events>>) -> Device {
+        Device { events, ..self }
     }
 
     /// Sends what can block from threads that have only the session's descriptor. Such a thread
@@ -128,6 +136,7 @@ impl Device {
     /// Looks up a moved directory. The kernel reparents it only if both parents' locks are free at
     /// that instant. Otherwise the lookup fails and must be retried.
     fn retry_lookup(&self, path: &Path) {
+        self.events.iter().for_each(|events| events.wait_for_move(path));
         let (path, until) = (self.mountpoint.join(path), Instant::now() + LOOK_UP);
         let look_up = || loop {
             match std::fs::symlink_metadata(&path) {
