@@ -101,7 +101,10 @@ impl Mirror {
     /// part of the last one or of its log.
     pub(crate) async fn check_base(&self) -> Result<()> {
         if self.claim().is_ok() && self.volume.repair_descriptors().await? {
-            tracing::error!("`dfs-volume` was missing or outdated, and was written again");
+            tracing::error!(
+                "`dfs-volume` was missing or outdated, and was written again; if you have rotated \
+                 the key since this server started, keep the old key and repeat the rotation"
+            );
         }
         // A base that is being sent is checked at its end.
         let Ok(base) = self.base.try_lock() else { return Ok(()) };

@@ -381,15 +381,20 @@ impl<'a> Update<'a> {
         let dated = self.catalog.generations.difference(&self.preserved).copied().map(time_of);
         let expired = rule.expired(&dated.collect(), time_of(newest.id()));
         let mut kept = vec![newest];
+        let unreadable = |error| {
+            let hint = "the new generation was written; nothing is deleted until the unreadable \
+                        one has expired, which a shorter retention speeds up";
+            failure(error).hint(hint)
+        };
         for id in &self.catalog.generations {
             if self.preserved.contains(id) || !expired.contains(&time_of(*id)) {
                 // Nothing is deleted while the needs of a generation are unknown.
-                kept.push(Generation::read(self.volume, *id).await.map_err(failure)?);
+                kept.push(Generation::read(self.volume, *id).await.map_err(unreadable)?);
             }
         }
         Generation::remove_referenced(&kept, self.volume, &mut self.existing)
             .await
-            .map_err(failure)?;
+            .map_err(unreadable)?;
         self.confirm_owner().await?;
         self.catalog.prune(self.volume, self.owner, &kept).await.map_err(failure)?;
         self.volume.delete(self.existing.iter().copied().map(object_key)).await.map_err(failure)
