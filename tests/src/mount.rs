@@ -275,6 +275,10 @@ impl Drop for Mount {
                 std::thread::park_timeout(Duration::from_millis(5));
             }
         }
+        // The daemon of a keeper would continue alone.
+        let is_daemon = |child: &Process| child.name() == "dfs-fuse";
+        let children = Vec::from_iter(daemon.children().into_iter().filter(is_daemon));
         daemon.signal(Signal::SIGKILL);
+        children.into_iter().for_each(|child| child.signal(Signal::SIGKILL));
     }
 }

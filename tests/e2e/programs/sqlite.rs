@@ -34,11 +34,12 @@ db.execute('pragma synchronous=full')
 with open(noted, 'a') as out:
     for n in range(1 << 40):
         db.execute('begin immediate')
+        began = time.monotonic()
         db.execute('insert into t values(?, ?, ?)', (who, n, 'x' * (n * 37 % 3000)))
         db.execute('commit')
         print(who, n, file=out, flush=True)
-        # A waiting writer polls every 100 ms. Without this pause it would starve.
-        time.sleep(0.01)
+        # A waiting writer polls, and starves unless the pause grows with the machine's load.
+        time.sleep(0.01 + time.monotonic() - began)
 ";
 
 /// Compares the rows of a database with the logged ones.
