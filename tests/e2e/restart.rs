@@ -130,6 +130,47 @@ fn interrupted_read_ends_where_another_mount_has_truncated_the_file() {
     });
 }
 
+/// An invalidation would make the kernel ignore where a read in progress ends.
+#[test]
+fn regression_successor_does_not_invalidate_a_file_that_is_current() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, "");
+        fs::write(b.at("f"), vec![1; 300_000]).unwrap();
+        let file = open(&a.at("f"));
+        for size in [200_001, 100_001] {
+            open(&b.at("f")).set_len(size).unwrap();
+            sys::wait_record_lock(&file).unwrap();
+            if size == 100_001 {
+                file.write_all_at(b"own", 0).unwrap();
+                file.sync_all().unwrap();
+            }
+            assert_eq!(file.metadata().unwrap().len(), size);
+            file.read_exact_at(&mut [0; 100], 65_536).unwrap();
+            keeper.kill();
+            keeper.until_served();
+            wait::pause(Duration::from_millis(200));
+            assert!(Mapping::new(&file, 70_000, Sharing::Shared, true).unwrap().is_cached(65_536));
+        }
+    });
+}
+
+#[test]
+fn regression_working_directory_follows_renames_after_a_restart() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().long_session().start();
+        let (a, keeper, b) = mounts(w, &server, "");
+        shell::script(STEP, b.path(), "mkdir -p p/d/sub q; sync . p p/d");
+        let held = File::open(a.at("p/d/sub")).unwrap();
+        let link = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&held));
+        for (from, to) in [("p/d", "p/e"), ("p/e", "q/f")] {
+            keeper.kill();
+            fs::rename(b.at(from), b.at(to)).unwrap();
+            wait::until_true(STEP, to, || fs::read_link(&link).unwrap() == a.at(to).join("sub"));
+        }
+    });
+}
+
 #[test]
 fn failed_upgrade_leaves_the_mount_with_the_previous_program() {
     world::run(LIMIT, |w| {

@@ -55,6 +55,15 @@ impl Mapping {
         };
     }
 
+    /// Whether the kernel has the page that starts at `at`.
+    pub fn is_cached(&self, at: usize) -> bool {
+        assert!(at < self.length, "beyond the end of the mapping");
+        let (page, mut state) = (self.address.as_ptr().wrapping_byte_add(at), 0);
+        // SAFETY: the call writes one byte for the one page.
+        assert_eq!(unsafe { libc::mincore(page, 1, &raw mut state) }, 0);
+        state & 1 == 1
+    }
+
     /// Loads `length` bytes from `at`.
     pub fn get(&self, at: usize, length: usize) -> Vec<u8> {
         assert!(at + length <= self.length, "beyond the end of the mapping");

@@ -35,7 +35,7 @@ impl Filesystem for Driver {
     fn forget(&self, _: &Request, ino: INodeNo, nlookup: u64) {
         let ino = self.numbers.from_kernel(ino);
         self.recent_inodes.left(ino);
-        self.events.iter().for_each(|events| events.known.forget(ino, nlookup));
+        self.known.iter().for_each(|known| known.forget(ino, nlookup));
         self.vfs.forget(ino, nlookup);
     }
 

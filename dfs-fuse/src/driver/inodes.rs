@@ -1,7 +1,7 @@
 //! Operations on the inode `call.ino`.
 
 use super::call::{Call, Fail};
-use super::replayed;
+use super::{mount_point, replayed};
 use dfs_client::vfs::Entry;
 use dfs_core::access::{self, Privilege};
 use dfs_core::attr::SetAttr;
@@ -35,8 +35,12 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
         return reply.send(Duration::ZERO, attr);
     }
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
-    let send_reply =
-        move |reply: R, entry: Entry| reply.send(entry.ttl, numbers.file_attr(&entry.attr));
+    let recorder = call.tracked.map(|_| call.vfs());
+    let send_reply = move |reply: R, entry: Entry| {
+        let attr = numbers.file_attr(&entry.attr);
+        recorder.iter().for_each(|vfs| mount_point::record_attr(vfs, &attr));
+        reply.send(entry.ttl, attr);
+    };
     let Some(reply) = call.serve_now(reply, || vfs.getattr_now(ino), send_reply.clone()) else {
         return;
     };
@@ -99,19 +103,19 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
 pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {
     let (vfs, ino) = (call.vfs(), call.ino);
     let work = async move { vfs.statfs_at(ino).await };
-    call.serve(reply, work, |reply, (total, free_inodes)| {
+    let recorder = Some(call.vfs()).filter(|vfs| ino == vfs.root());
+    call.serve(reply, work, move |reply, (total, free_inodes)| {
+        let [blocks, free, available] =
+            [total.total_bytes, total.free_bytes, total.available_bytes].map(|it| it / BLOCK);
         // Inode numbers have 64 bits, so without a quota report one free inode per free block.
-        let free_inodes = free_inodes.unwrap_or(total.free_bytes / BLOCK);
-        reply.statfs(
-            total.total_bytes / BLOCK,
-            total.free_bytes / BLOCK,
-            total.available_bytes / BLOCK,
-            total.inodes.saturating_add(free_inodes),
-            free_inodes,
-            BLOCK as u32,
-            dfs_core::limits::NAME_MAX as u32,
-            BLOCK as u32,
-        );
+        let free_inodes = free_inodes.unwrap_or(free);
+        let inodes = total.inodes.saturating_add(free_inodes);
+        let (block, name) = (BLOCK as u32, dfs_core::limits::NAME_MAX as u32);
+        if let Some(vfs) = recorder {
+            let counts = [blocks, free, available, inodes, free_inodes];
+            mount_point::record_statfs(&vfs, counts, [block, name, block]);
+        }
+        reply.statfs(blocks, free, available, inodes, free_inodes, block, name, block);
     });
 }
 

@@ -17,6 +17,7 @@ mod identity;
 mod inodes;
 mod lock_call;
 mod locks;
+pub(crate) mod mount_point;
 mod names;
 mod open_retries;
 mod passthrough;
@@ -27,7 +28,7 @@ mod system_calls;
 mod xattr;
 
 use crate::attr::IdMap;
-use crate::events::Events;
+use crate::events::{Events, KnownNames};
 use crate::notifier::RecentInodes;
 use crate::requests::busy_poll::BusyPoll;
 use crate::requests::callers;
@@ -61,6 +62,8 @@ pub struct Driver {
     waits: Arc<WaitList>,
     busy_poll: Arc<BusyPoll>,
     events: Option<Arc<Events>>,
+    /// Set with events or a handover table.
+    known: Option<Arc<KnownNames>>,
     resends: Option<resent::Resends>,
 }
 
@@ -87,8 +90,8 @@ impl Diagnostics {
 pub struct EntryBuilder {
     numbers: IdMap,
     recent_inodes: Arc<RecentInodes>,
-    events: Option<Arc<Events>>,
-    /// The name of the entries, if `events` needs it.
+    known: Option<Arc<KnownNames>>,
+    /// The name of the entries, if `known` needs it.
     link: Option<Link>,
 }
 
@@ -106,7 +109,7 @@ impl EntryBuilder {
     }
 
     fn link(&self, dir: Ino, name: &[u8]) -> Option<Link> {
-        self.events.as_ref().and_then(|_| replayed::link(dir, name))
+        self.known.as_ref().and_then(|_| replayed::link(dir, name))
     }
 
     /// The builder for the entry with this name.
@@ -115,8 +118,8 @@ impl EntryBuilder {
     }
 
     fn record_name(&self, link: Option<&Link>, entry: &Entry) {
-        if let (Some(events), Some(link)) = (&self.events, link) {
-            events.known.add(link, entry.attr.ino, entry.attr.kind == Kind::Directory);
+        if let (Some(known), Some(link)) = (&self.known, link) {
+            known.add(link, entry.attr.ino, entry.attr.kind == Kind::Directory);
         }
     }
 }
@@ -134,6 +137,11 @@ impl Driver {
         let owners =
             vfs.client().session.acts_as().map(|there| OwnerMap::new(callers::own(), there));
         let numbers = IdMap::new(vfs.root(), owners);
+        if let Some(Ok(root)) =
+            vfs.client().table().is_enabled().then(|| vfs.getattr_now(vfs.root())).flatten()
+        {
+            mount_point::record_attr(&vfs, &numbers.file_attr(&root.attr));
+        }
         let waits = Arc::new(WaitList::start()?);
         let backings = Arc::new(passthrough::Backings::of(cache));
         let (open_retries, busy_poll, recent_inodes) = Default::default();
@@ -155,12 +163,21 @@ impl Driver {
             waits,
             busy_poll,
             events: None,
+            known: None,
         })
     }
 
-    /// Answers the requests that raise these events.
+    /// Answers the requests that raise these events, and tracks names for them or for a successor.
     pub(crate) fn with_events(self, events: Option<Arc<Events>>) -> Driver {
-        Driver { events, ..self }
+        let table = self.vfs.client().table();
+        let for_successor = || Arc::new(KnownNames::new(self.vfs.root(), table.clone(), false));
+        let known = events.as_ref().map(|events| events.known.clone());
+        Driver { known: known.or_else(|| table.is_enabled().then(for_successor)), events, ..self }
+    }
+
+    /// The directories that the kernel has, if they are tracked.
+    pub(crate) fn known_directories(&self) -> Vec<(Link, Ino)> {
+        self.known.as_ref().map(|known| known.directories()).unwrap_or_default()
     }
 
     /// Releases the locks of files that an earlier daemon was closing. Poll it after the takeover.
@@ -181,7 +198,7 @@ impl Driver {
     /// The builder for replies that introduce inodes.
     pub fn entry_builder(&self) -> EntryBuilder {
         let (numbers, recent_inodes) = (self.numbers.clone(), self.recent_inodes.clone());
-        EntryBuilder { numbers, recent_inodes, events: self.events.clone(), link: None }
+        EntryBuilder { numbers, recent_inodes, known: self.known.clone(), link: None }
     }
 
     fn call<'a>(&'a self, op: &'static str, request: &'a Request, ino: INodeNo) -> Call<'a> {

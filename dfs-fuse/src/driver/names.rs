@@ -142,7 +142,7 @@ pub fn rename(
 ) {
     let Some(reply) = replayed::change_name(&call, reply) else { return };
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (to_name, events) = (to_name.as_bytes().to_vec(), call.driver.events.clone());
+    let (to_name, known) = (to_name.as_bytes().to_vec(), call.driver.known.clone());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
     let is_done = call.done_earlier().is_some();
     let work = async move {
@@ -154,11 +154,11 @@ pub fn rename(
             moved = flags.noreplace.then(|| vfs.lookup_now(&creds, dir, &name)).flatten();
             vfs.rename(&creds, dir, &name, to_dir, &to_name, flags).await?;
         }
-        if let Some(events) = events
+        if let Some(known) = known
             && let Some((from, to)) =
                 replayed::link(dir, &name).zip(replayed::link(to_dir, &to_name))
         {
-            events.known.rename(&from, &to, flags.exchange);
+            known.rename(&from, &to, flags.exchange);
         }
         // Only the rename of a cached name returns early.
         if let Some(Ok(Found::Entry(entry))) = moved {

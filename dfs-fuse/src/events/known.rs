@@ -61,6 +61,8 @@ struct InodeEntry {
 /// The tables of one mount.
 pub(crate) struct KnownNames {
     root: Ino,
+    /// Without events, only a successor needs the tables, and only the directories.
+    has_files: bool,
     tables: Mutex<Tables>,
 }
 
@@ -111,17 +113,20 @@ impl Tables {
 
 impl KnownNames {
     /// The inodes that `shared` lists.
-    pub(super) fn new(root: Ino, shared: Table) -> KnownNames {
+    pub(crate) fn new(root: Ino, shared: Table, has_files: bool) -> KnownNames {
         let (all, now) = (shared.all(Kind::KnownInode), Instant::now());
         let (mut tables, first) = (Tables { shared, ..Tables::default() }, now.checked_sub(RECENT));
         for (key, entry) in all {
             tables.inherit(Ino(key.1), entry, first.unwrap_or(now));
         }
-        KnownNames { root, tables: Mutex::new(tables) }
+        KnownNames { root, has_files, tables: Mutex::new(tables) }
     }
 
     /// Records a reply that gives the kernel a reference to an inode.
     pub(crate) fn add(&self, link: &Link, ino: Ino, is_directory: bool) {
+        if !is_directory && !self.has_files {
+            return;
+        }
         let mut tables = self.tables.lock();
         let new = || Inode { references: 0, is_directory, place: link.clone(), names: [].into() };
         tables.inodes.entry(ino).or_insert_with(new).references += 1;
@@ -165,10 +170,11 @@ impl KnownNames {
         self.tables.lock().names.get(link).copied()
     }
 
-    pub(super) fn directories(&self) -> Vec<Ino> {
+    /// The directories below the root, with their latest names.
+    pub(crate) fn directories(&self) -> Vec<(Link, Ino)> {
         let tables = self.tables.lock();
         let known = tables.inodes.iter().filter(|(_, inode)| inode.is_directory);
-        known.map(|(ino, _)| *ino).chain([self.root]).collect()
+        known.map(|(ino, inode)| (inode.place.clone(), *ino)).collect()
     }
 
     /// Whether the kernel got this name last for `ino`, and for no other inode since.
@@ -206,7 +212,7 @@ impl KnownNames {
 fn names_follow_renames_and_end_with_the_last_reference() {
     let link = |dir, name: &str| Link { dir: Ino(dir), name: Name::new(name.as_bytes()).unwrap() };
     let table = Table::open(tempfile::tempfile().unwrap()).unwrap();
-    let known = KnownNames::new(Ino(1), table.clone());
+    let known = KnownNames::new(Ino(1), table.clone(), true);
     let before = Instant::now();
     known.add(&link(1, "a"), Ino(2), true);
     known.add(&link(2, "b"), Ino(3), true);
@@ -214,7 +220,7 @@ fn names_follow_renames_and_end_with_the_last_reference() {
     known.rename(&link(1, "a"), &link(1, "c"), false);
     let path = Some(vec![(link(1, "c"), Ino(2)), (link(2, "b"), Ino(3))]);
     assert_eq!(known.path(Ino(3)), path);
-    assert_eq!(KnownNames::new(Ino(1), table).path(Ino(3)), path);
+    assert_eq!(KnownNames::new(Ino(1), table, true).path(Ino(3)), path);
     assert!(known.is_at(Ino(2), &link(1, "c")) && !known.is_at(Ino(2), &link(1, "a")));
     let lacks = ["a", "c", "c/b", "c/d", "a/d"].map(|path| known.lacks_last_name(path.as_ref()));
     assert_eq!(lacks, [true, false, false, true, false]);

@@ -34,7 +34,7 @@ const SHORT_QUEUE: usize = 64;
 /// The events of one mount.
 pub(crate) struct Events {
     vfs: Arc<Vfs>,
-    pub(crate) known: KnownNames,
+    pub(crate) known: Arc<KnownNames>,
     pub(crate) script: Script,
     backlog: Mutex<Backlog>,
     added: Condvar,
@@ -55,7 +55,8 @@ impl Events {
         if table.get::<u64>(Kind::Successors.only()).is_none() {
             first = request(&vfs, &first).await?;
         }
-        let (known, script) = (KnownNames::new(vfs.root(), table), Script::default());
+        let (known, script) =
+            (Arc::new(KnownNames::new(vfs.root(), table, true)), Script::default());
         let (backlog, added) = Default::default();
         let events = Arc::new(Events { vfs, known, script, backlog, added });
         tokio::spawn(events.clone().receive(first));

@@ -56,7 +56,8 @@ fn next_work(events: &Events, behind: &mut Vec<Ino>, waits: bool) -> Option<Work
     let mut backlog = events.backlog.lock();
     loop {
         if behind.is_empty() && std::mem::take(&mut backlog.has_gap) {
-            *behind = events.known.directories();
+            behind.extend(events.known.directories().into_iter().map(|(_, dir)| dir));
+            behind.push(events.vfs.root());
         }
         let work = behind.pop().map(Work::Gap).or_else(|| backlog.queue.pop().map(Work::Event));
         if work.is_some() || !waits {

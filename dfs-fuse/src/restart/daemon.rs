@@ -3,6 +3,7 @@
 use super::kernel::Kernel;
 use super::link::{self, Link, Message, tag};
 use super::upgrade;
+use crate::cache::holder::Holder;
 use crate::cache::registry::CacheLock;
 use crate::exit::{Failure, Result};
 use crate::lifecycle::connection::Connection;
@@ -26,8 +27,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// How often a waiting successor checks whether its mount still exists.
+/// How often a waiting successor checks whether its mount still exists, and answers for it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A server that has not accepted the successor within this time counts as unreachable.
+const CONNECT_WAIT: Duration = Duration::from_secs(2);
 
 fn failed(what: &str) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure::system(format!("cannot {what}: {error}"))
@@ -125,27 +128,35 @@ fn mount(
 /// Continues the mount of a dead daemon. After a failure, the next one can try again.
 fn take_over(
     plan: &Plan,
-    lock: CacheLock,
+    mut lock: CacheLock,
     table: &Table,
     own: &OwnMount,
 ) -> Result<(Arc<Shutdown>, Connection)> {
     let (runtime, notifier) = (daemon::start_runtime()?, Notifier::new(Threads::Many));
     let _inside = runtime.enter();
     let kernel = Kernel { device: own.connection(), table };
-    // Their callers can then be killed while they wait.
-    kernel.resend().map_err(failed("have the requests sent again"))?;
     let waiting = Waiting { plan, own, kernel, runtime: &runtime, since: Instant::now() };
     let config = daemon::client_config(plan);
-    let takeover =
-        waiting.until(Takeover::begin(config, notifier.clone(), runtime.clone(), table.clone()))?;
+    let begin = Takeover::begin(config, notifier.clone(), runtime.clone(), table.clone());
+    // Their callers can then be killed while they wait.
+    let resent = kernel.resend().map_err(failed("have the requests sent again"));
+    let takeover = resent
+        .and_then(|()| waiting.until(begin, || waiting.since.elapsed() >= CONNECT_WAIT))
+        .inspect_err(|_| lock.announce(|it| waiting.report(it)))?;
     let (vfs, mountpoint) = (takeover.vfs().clone(), plan.mountpoint.clone());
     let shutdown = Arc::new(Shutdown::for_mount(vfs, notifier, runtime.clone(), lock, mountpoint));
     let mut release_locks = None;
     let connection = Connection::open(plan, &shutdown, |driver| {
         release_locks = Some(driver.release_inherited_locks());
+        for (place, ino) in driver.known_directories() {
+            takeover.add_directory(place, ino);
+        }
         kernel.session(driver, mounting::config(&plan.args))
-    })?;
-    waiting.until(takeover.complete())?;
+    });
+    let complete = || waiting.until(takeover.complete(), || shutdown.vfs.is_unreachable());
+    let connection = connection
+        .and_then(|connection| complete().map(|()| connection))
+        .inspect_err(|_| shutdown.announce(|it| waiting.report(it)))?;
     release_locks.map(|task| runtime.spawn(task));
     tracing::info!(ms = waiting.since.elapsed().as_millis() as u64, "took over the mount");
     Ok((shutdown, connection))
@@ -161,11 +172,19 @@ struct Waiting<'a> {
 }
 
 impl Waiting<'_> {
+    /// Tells `umount` that this daemon has not saved anything.
+    fn report(&self, holder: &mut Holder) {
+        let text = "a new daemon had not reached the server yet; any unsaved data stays \
+                    in the cache directory, and the next mount saves it";
+        holder.left = self.own.has_ended().unwrap_or(false).then(|| text.into());
+    }
+
     /// Runs a step that may wait for the server. Meanwhile, an unmount or a termination signal ends
     /// the process, and the requests of a soft mount fail after its timeout.
     fn until<T: Send + 'static>(
         &self,
         step: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
+        is_unreachable: impl Fn() -> bool,
     ) -> Result<T> {
         let (sender, receiver) = mpsc::channel();
         let task = self.runtime.spawn(async move { drop(sender.send(step.await)) });
@@ -186,6 +205,8 @@ impl Waiting<'_> {
                 (pause, has_failed_requests) = (Duration::ZERO, true);
                 // A failure shows in the next round.
                 let _ = self.kernel.fail_next(|| task.is_finished());
+            } else if self.plan.args.options.patience == RetryPolicy::Hard && is_unreachable() {
+                let _ = self.kernel.answer_for_mount_point();
             }
         };
         let _ = signals::may_end(false);

@@ -7,7 +7,7 @@ use nix::libc::{EIO, ENOTCONN};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::Duration;
 
 const WHILE: Duration = Duration::from_millis(700);
@@ -31,6 +31,48 @@ fn locks_and_unsaved_data_survive_a_kill_while_the_server_is_down() {
         assert!(is_locked(&b.at("f")));
         assert_eq!(fs::read(b.at("f")).unwrap(), b"cb");
         assert_eq!(std::io::read_to_string(unlinked).unwrap(), "ab");
+    });
+}
+
+#[test]
+fn regression_successor_without_a_server_answers_df_and_tells_umount_what_is_left() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (mut a, keeper, b) = mounts(w, &server, "");
+        let about = || {
+            let path = a.path().to_owned();
+            wait::within(STEP, "the mount point", move || {
+                let (attr, totals) = (path.metadata().unwrap(), rustix::fs::statfs(&path).unwrap());
+                // Unlike `metadata`, this does not ask for the birth time.
+                let plain = rustix::fs::stat(&path).unwrap();
+                assert_eq!((plain.st_mode, plain.st_mtime), (attr.mode(), attr.mtime()));
+                (attr.mode(), attr.uid(), attr.created().unwrap(), totals.f_blocks)
+            })
+        };
+        let file = open(&a.at("f"));
+        let before = about();
+        file.write_all_at(b"ab", 0).unwrap();
+        server.kill();
+        keeper.kill();
+        assert_eq!(about(), before);
+        let path = a.at("d");
+        let mkdir = wait::start("a call", move || fs::create_dir(path));
+        assert_eq!(about(), before);
+        server.start();
+        mkdir.within(STEP).unwrap();
+        drop(file);
+        assert_eq!(fs::read(b.at("f")).unwrap(), b"ab");
+        server.kill();
+        keeper.kill();
+        assert_eq!(about(), before);
+        let helper = w.dir().join("umount.fuse.dfs");
+        std::os::unix::fs::symlink(a.program(), &helper).unwrap();
+        let output = shell::try_script(STEP, w.dir(), &format!("./umount.fuse.dfs {:?}", a.path()));
+        assert!(shell::describe(&output).contains("the next mount saves it"), "{output:?}");
+        assert!(!output.status.success());
+        server.start();
+        a.again();
+        assert!(a.at("d").is_dir());
     });
 }
 

@@ -71,7 +71,8 @@ impl Inherited {
             }
             open.entry(file.ino).or_default().push((fh, entry));
         }
-        let marks = table.all::<()>(Kind::StalePages).into_iter().map(|(key, ())| key);
+        let keys = |kind| table.all::<()>(kind).into_iter().map(|(key, ())| key);
+        let marks = keys(Kind::StalePages).chain(keys(Kind::Version));
         // The kernel drops the pages of the other files at their next open.
         marks.filter(|key| !open.contains_key(&Ino(key.1))).for_each(|key| table.remove(key));
         Ok(Inherited { content, unsaved, open })

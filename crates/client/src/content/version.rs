@@ -105,6 +105,9 @@ impl VersionTracker {
             advance_in_place(view, &same, manifest, &changed)?;
         }
         let mut state = file.lock();
+        if state.open > 0 {
+            self.page_cache.record_version(file, ver, size);
+        }
         let drop_from = changed.first().map(|r| r.start).filter(|_| state.open > 0);
         match drop_from {
             Some(off) => {

@@ -7,6 +7,15 @@ use dfs_core::access::Credentials;
 use dfs_proto::{convert, v1};
 use prost::Message;
 
+/// The version of an open file.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct VersionEntry {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ver: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) size: u64,
+}
+
 /// An open file or directory.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct HandleEntry {

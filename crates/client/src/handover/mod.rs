@@ -8,7 +8,7 @@ mod handles;
 mod log;
 mod requests;
 
-pub(crate) use handles::{HandleEntry, Loss};
+pub(crate) use handles::{HandleEntry, Loss, VersionEntry};
 pub use requests::Outcome;
 
 use log::Log;
@@ -64,6 +64,10 @@ pub enum Kind {
     StalePages = 20,
     /// By handle: the names in a listing whose positions the client has chosen.
     LocalNames = 21,
+    /// By inode: the version and size of an open file that another client has changed.
+    Version = 22,
+    /// The driver's, by the kernel's opcode: its last reply about the mount point.
+    MountPoint = 23,
 }
 
 /// Identifies an entry. Unused numbers are 0.

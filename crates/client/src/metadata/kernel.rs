@@ -129,6 +129,12 @@ impl Metadata {
         is_known
     }
 
+    /// Records that an earlier daemon has reported `ino` under this name.
+    pub(crate) fn inherit_directory(&self, dir: Ino, name: Name, ino: Ino) {
+        self.record_location(dir, &name, Target::Present(ino));
+        self.cache().evicted.put((dir, name), Reported { directory: Some(ino), attr: None });
+    }
+
     /// The target of a name as last reported to the kernel.
     pub fn reported_name(&self, dir: Ino, name: &Name) -> Option<Attr> {
         self.cache().last_reported(dir, name).find_map(|target| target.attr)

@@ -16,6 +16,7 @@ use crate::metadata;
 use crate::pending::replay::{self, Successor};
 use crate::session::{Events, SessionEntry};
 use dfs_core::access::Credentials;
+use dfs_core::event::Link;
 use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
@@ -84,6 +85,11 @@ impl Takeover {
     /// The client. Its requests must wait for [`complete`](Takeover::complete).
     pub fn vfs(&self) -> &Arc<Vfs> {
         &self.vfs
+    }
+
+    /// Adds a directory that the kernel has, so that working directories follow its moves.
+    pub fn add_directory(&self, place: Link, ino: Ino) {
+        self.vfs.client.metadata.inherit_directory(place.dir, place.name, ino);
     }
 
     /// Runs the session, completes the predecessor's changes, and revalidates its open files. Waits

@@ -383,6 +383,7 @@ impl Committer {
         (state.unsure, state.logged_no_space, state.own_version) = (false, false, 0);
         if job.content {
             state.pages = state.pages.move_to(ver);
+            self.services.page_cache.record_commit(file, attr);
         }
         if has_truncated {
             // Above a limit, the freed bytes cannot be used again.

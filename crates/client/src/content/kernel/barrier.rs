@@ -10,7 +10,7 @@
 
 use super::PageCache;
 use crate::content::file::{File, State};
-use crate::handover::{Kind, Mark};
+use crate::handover::{Kind, Mark, VersionEntry};
 use dfs_core::attr::Attr;
 use dfs_core::range::Range;
 use std::sync::Arc;
@@ -23,13 +23,26 @@ impl PageCache {
 
     /// Like [`invalidate`](Self::invalidate), for the pages that overlap `range`.
     pub(crate) fn invalidate_range(&self, file: &Arc<File>, range: Range) {
-        self.invalidate_marked(file, range, ());
+        self.invalidate_marked(file, range, self.mark_stale(file));
     }
 
     /// Tells a successor to invalidate the file, until the mark is dropped. It must leave other files
     /// alone, because the kernel would ignore where a read in progress ends.
     pub(crate) fn mark_stale(&self, file: &File) -> Option<Mark> {
         self.client.table().mark(Kind::StalePages, file.ino.0)
+    }
+
+    /// Tells a successor the version of an open file. The cache's index can have an older one, from
+    /// which it would move the file again, and so invalidate it.
+    pub(crate) fn record_version(&self, file: &File, ver: u64, size: u64) {
+        self.client.table().put(Kind::Version.of(file.ino.0), || VersionEntry { ver, size });
+    }
+
+    /// Follows a commit, if the version was recorded. Otherwise the kernel has the right size.
+    pub(crate) fn record_commit(&self, file: &File, attr: &Attr) {
+        if self.client.table().get::<VersionEntry>(Kind::Version.of(file.ino.0)).is_some() {
+            self.record_version(file, attr.content_ver, attr.size);
+        }
     }
 
     /// Like [`invalidate_range`](Self::invalidate_range), and drops `marks` once the pages are gone.

@@ -5,7 +5,7 @@ use crate::content::file::File;
 use crate::content::file::handle::Handle;
 use crate::content::lease::LeaseRequest;
 use crate::content::remote::system;
-use crate::handover::{HandleEntry, Loss};
+use crate::handover::{HandleEntry, Kind, Loss, VersionEntry};
 use crate::pending::queue::fences::Origin;
 use crate::types::{OpenFlags, Opened};
 use dfs_core::access::Credentials;
@@ -15,11 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Opener {
-    /// Restores a handle without a request. Its file stays on the cached version, if any.
+    /// Restores a handle without a request. Its file stays on the version that it had.
     pub(crate) fn restore(&self, fh: u64, entry: &HandleEntry) -> Result<Arc<File>> {
         let (ino, table) = (Ino(entry.ino), self.services.client.table());
-        let cached = self.services.cache.get(ino)?;
-        let (ver, size) = cached.map_or((0, 0), |working| (working.version(), working.size()));
+        let cached = self.services.cache.get(ino)?.map(|it| (it.version(), it.size()));
+        let recorded = table.get(Kind::Version.of(ino.0)).map(|it: VersionEntry| (it.ver, it.size));
+        let (ver, size) = recorded.or(cached).unwrap_or_default();
         let file = self.services.files.file(ino, ver, size)?;
         let mut flags = entry.open_flags();
         flags.direct |= entry.snapshot.is_some();

@@ -287,8 +287,10 @@ impl Opener {
         state.set_pace();
         let last = state.open == 0;
         state.closed &= !last;
-        if last && state.linkable {
-            self.services.client.table().remove_later(handover::Kind::Linkable.of(file.ino.0));
+        if last {
+            for kind in [handover::Kind::Linkable, handover::Kind::Version] {
+                self.services.client.table().remove_later(kind.of(file.ino.0));
+            }
         }
         if flags.write {
             self.services.dispatcher.step_locked(file, &mut state, Event::WriterClosed);
