@@ -38,7 +38,8 @@ fn generations_in_a_bucket_are_restored_verified_repaired_and_expired() {
         );
         let kept = site.s3.keys("/objects/");
         assert_eq!((kept.len(), site.s3.keys("/generations/").len()), (objects.len() - 6, 1));
-        site.s3.put(&kept[0], b"junk");
+        // A key that is shorter than a header counts as missing, which needs no `--repair`.
+        site.s3.put(&kept[0], &[7; 1000]);
         site.fails(&names, &format!("dfs backup --verify {BACKUP}"), "/tree/");
         let repaired =
             site.sh(&names, &format!("dfs backup --repair {BACKUP}; dfs backup --verify {BACKUP}"));
