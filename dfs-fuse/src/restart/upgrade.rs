@@ -4,8 +4,12 @@
 use super::link::{FORMAT, PRINT_FORMAT};
 use crate::exit::{Failure, MOUNT, Result};
 use crate::process::mountinfo;
+use dfs_client::clock::{Clock, SystemClock};
+use dfs_core::mountinfo::Mounted;
+use dfs_proto::mount::SOCKETS;
 use nix::unistd::geteuid;
 use rustix::net::sockopt::socket_peercred;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -78,13 +82,31 @@ impl Requester {
     }
 }
 
-fn address(device: &str) -> io::Result<SocketAddr> {
-    SocketAddr::from_abstract_name(format!("dfs-keeper {device}"))
+fn prefix(device: &str) -> String {
+    format!("dfs-keeper/{device}/")
 }
 
-/// The socket of the mount with this device number.
+/// The socket of the mount with this device number. Its name ends with the time, because the keeper
+/// of an earlier mount with that number may still run.
 pub(super) fn bind(device: &str) -> io::Result<UnixListener> {
-    UnixListener::bind_addr(&address(device)?)
+    let name = format!("{}{:024}", prefix(device), SystemClock.now().0.as_nanos());
+    UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)
+}
+
+/// Connects to the latest keeper for the device number that belongs to the mount's user.
+fn connect(mounted: &Mounted) -> io::Result<UnixStream> {
+    let (table, prefix) = (std::fs::read(SOCKETS)?, prefix(&mounted.device));
+    let table = String::from_utf8_lossy(&table);
+    let names = table.lines().filter_map(|line| line.rsplit_once(" @")).map(|(_, name)| name);
+    let names = BTreeSet::from_iter(names.filter(|name| name.starts_with(&prefix)));
+    let connect = |name: &str| {
+        let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()?;
+        // Any user can take the name of an abstract socket.
+        let owner = format!("user_id={}", socket_peercred(&stream).ok()?.uid.as_raw());
+        mounted.super_options.split(',').any(|option| option == owner).then_some(stream)
+    };
+    let found = names.into_iter().rev().find_map(connect);
+    found.ok_or(io::Error::other("it has no keeper: mount it with -o restart"))
 }
 
 /// Calls `accepted` for each request of root or of this user with a suitable program. Never returns.
@@ -133,14 +155,7 @@ fn exchange(mountpoint: &Path, program: Option<&Path>) -> io::Result<Vec<u8>> {
     let mounted = mountinfo::find(&mountpoint.canonicalize()?);
     let mounted = mounted.filter(|mounted| mounted.fstype == mountinfo::FSTYPE);
     let mounted = mounted.ok_or(io::Error::other("no dfs is mounted there"))?;
-    let no_keeper = || io::Error::other("it has no keeper: mount it with -o restart");
-    let mut stream =
-        UnixStream::connect_addr(&address(&mounted.device)?).map_err(|_| no_keeper())?;
-    // Any user can take the name of an abstract socket.
-    let owner = format!("user_id={}", socket_peercred(&stream)?.uid.as_raw());
-    if !mounted.super_options.split(',').any(|option| option == owner) {
-        return Err(no_keeper());
-    }
+    let mut stream = connect(&mounted)?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     // A keeper that refuses this user does not read the request.
     let _ = stream.write_all(program.as_os_str().as_bytes());
@@ -150,4 +165,15 @@ fn exchange(mountpoint: &Path, program: Option<&Path>) -> io::Result<Vec<u8>> {
         Err(error) if reply.is_empty() => Err(error),
         _ => Ok(reply),
     }
+}
+
+#[test]
+fn regression_later_mount_with_the_same_device_number_gets_the_requests() {
+    let device = format!("test:{}", std::process::id());
+    let [_earlier, later] = [(); 2].map(|()| bind(&device).unwrap());
+    let line = format!("1 1 {device} / /mnt rw - fuse.dfs host rw,user_id={}", geteuid());
+    let mounted = dfs_core::mountinfo::parse(line.as_bytes()).next().unwrap();
+    let _stream = connect(&mounted).unwrap();
+    later.set_nonblocking(true).unwrap();
+    later.accept().unwrap();
 }
