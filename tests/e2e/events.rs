@@ -133,6 +133,26 @@ fn watched_directory_keeps_its_events_while_it_moves() {
 }
 
 #[test]
+fn regression_name_that_is_removed_and_created_again_raises_both_events() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let b = w.mount(&server, "b");
+        shell::script(STEP, b.path(), "mkdir w; cd w; seq 20 | xargs mkdir; sync . *");
+        let a = watcher(w, &server);
+        let watch = Watch::new(&[&a.at("w")]);
+        let _held =
+            Vec::from_iter((1..=20).map(|n| fs::File::open(a.at(format!("w/{n}"))).unwrap()));
+        for n in 1..=20 {
+            fs::remove_dir(b.at(format!("w/{n}"))).unwrap();
+            fs::create_dir(b.at(format!("w/{n}"))).unwrap();
+        }
+        let events =
+            Vec::from_iter((1..=20).map(|n| format!("{n} DELETE+ISDIR, {n} CREATE+ISDIR")));
+        expect(&watch, &b, "true", &events.join(", "));
+    });
+}
+
+#[test]
 fn restart_of_the_server_is_announced_as_a_gap() {
     world::run(LIMIT, |w| {
         let server = w.server_builder().short_session().start();

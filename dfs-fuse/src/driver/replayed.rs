@@ -7,6 +7,7 @@
 use super::call::{Call, Fail};
 use crate::attr::{NO_ATTR, NO_REUSE};
 use crate::events::{Answer, Events, is_stand_in};
+use dfs_client::vfs::Found;
 use dfs_core::Ino;
 use dfs_core::event::Link;
 use dfs_core::name::Name;
@@ -51,8 +52,21 @@ pub(super) fn lookup(call: Call<'_>, name: &[u8], answer: (&Events, Answer), rep
     match answer {
         (_, Answer::Absent) => reply.fail(Errno::ENOENT),
         (_, Answer::Kept(ino)) => send_directory(call, name, ino, reply),
+        (_, Answer::AbsentUnless(ino)) => send_if_unchanged(call, name, ino, reply),
         (events, kind) => send_stand_in(&call, events, kind, reply),
     }
+}
+
+fn send_if_unchanged(call: Call<'_>, name: &[u8], ino: Ino, reply: ReplyEntry) {
+    let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.to_vec());
+    let entry_builder = call.driver.entry_builder().at(dir, &name);
+    let work = async move { vfs.lookup(&creds.without_path_check().await?, dir, &name).await };
+    call.serve(reply, work, move |reply, found| match found {
+        Found::Entry(entry) if entry.attr.ino == ino => {
+            reply.entry(&entry.ttl, &entry_builder.attr(&entry), NO_REUSE);
+        }
+        _ => reply.fail(Errno::ENOENT),
+    });
 }
 
 /// Like a stand-in, the name has lifetime 0.

@@ -82,6 +82,7 @@ impl Events {
         });
         self.script.answer(link, |answer| match answer {
             Answer::Kept(ino) => self.known.is_at(ino, link),
+            Answer::AbsentUnless(_) => true,
             _ => is_unused,
         })
     }

@@ -160,14 +160,17 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Opens the directory of a name, and lets the kernel drop the name if it is outdated.
+    /// Opens the directory of a name, and lets the kernel drop the name if it is outdated. The kernel
+    /// must not get a newer inode for it, which would then be in use.
     fn at<'l>(&self, link: &'l Link) -> Result<At<'l>> {
         let (at, known) = (At(self.directory(link.dir)?, link), &self.events.known);
         let began = Instant::now();
-        if known.occupant(link).is_some()
-            && open_below(&at.0, at.name()).is_err_and(|errno| errno == Errno::NOENT)
-        {
-            known.set_absent(link, began);
+        if let Some(occupant) = known.occupant(link) {
+            let lines = [(link, Answer::AbsentUnless(occupant.ino))];
+            let (found, _) = self.events.script.play(&lines, || open_below(&at.0, at.name()));
+            if found.is_err_and(|errno| errno == Errno::NOENT) {
+                known.set_absent(link, began);
+            }
         }
         Ok(at)
     }

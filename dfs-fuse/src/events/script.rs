@@ -19,6 +19,8 @@ pub(crate) enum Answer {
     Directory,
     /// It is still this directory, as the kernel believes, even if that has moved since.
     Kept(Ino),
+    /// It does not exist, unless it still leads to this inode.
+    AbsentUnless(Ino),
 }
 
 struct Line {
