@@ -1,6 +1,7 @@
 //! Operations on the inode `call.ino`.
 
 use super::call::{Call, Fail};
+use super::totals::{SIZES, counts};
 use super::{mount_point, replayed};
 use dfs_client::vfs::Entry;
 use dfs_core::access::{self, Privilege};
@@ -9,9 +10,6 @@ use fuser::{
     AccessFlags, FileAttr, ReplyAttr, ReplyData, ReplyEmpty, ReplyStatfs, ReplyStatx, StatxAttr,
 };
 use std::time::Duration;
-
-/// Unit of statfs answers in bytes.
-const BLOCK: u64 = 4096;
 
 /// A reply that carries attributes.
 pub trait AttrReply: Fail {
@@ -104,18 +102,10 @@ pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {
     let (vfs, ino) = (call.vfs(), call.ino);
     let work = async move { vfs.statfs_at(ino).await };
     let recorder = Some(call.vfs()).filter(|vfs| ino == vfs.root());
-    call.serve(reply, work, move |reply, (total, free_inodes)| {
-        let [blocks, free, available] =
-            [total.total_bytes, total.free_bytes, total.available_bytes].map(|it| it / BLOCK);
-        // Inode numbers have 64 bits, so without a quota report one free inode per free block.
-        let free_inodes = free_inodes.unwrap_or(free);
-        let inodes = total.inodes.saturating_add(free_inodes);
-        let (block, name) = (BLOCK as u32, dfs_core::limits::NAME_MAX as u32);
-        if let Some(vfs) = recorder {
-            let counts = [blocks, free, available, inodes, free_inodes];
-            mount_point::record_statfs(&vfs, counts, [block, name, block]);
-        }
-        reply.statfs(blocks, free, available, inodes, free_inodes, block, name, block);
+    call.serve(reply, work, move |reply, totals| {
+        recorder.iter().for_each(|vfs| mount_point::record_statfs(vfs, &totals));
+        let [blocks, free, available, inodes, free_inodes] = counts(&totals);
+        reply.statfs(blocks, free, available, inodes, free_inodes, SIZES[0], SIZES[1], SIZES[2]);
     });
 }
 

@@ -25,6 +25,7 @@ mod relative_times;
 mod replayed;
 mod resent;
 mod system_calls;
+mod totals;
 mod xattr;
 
 use crate::attr::IdMap;
@@ -137,11 +138,7 @@ impl Driver {
         let owners =
             vfs.client().session.acts_as().map(|there| OwnerMap::new(callers::own(), there));
         let numbers = IdMap::new(vfs.root(), owners);
-        if let Some(Ok(root)) =
-            vfs.client().table().is_enabled().then(|| vfs.getattr_now(vfs.root())).flatten()
-        {
-            mount_point::record_attr(&vfs, &numbers.file_attr(&root.attr));
-        }
+        mount_point::record_first(&vfs, &numbers, &runtime);
         let waits = Arc::new(WaitList::start()?);
         let backings = Arc::new(passthrough::Backings::of(cache));
         let (open_retries, busy_poll, recent_inodes) = Default::default();

@@ -1,11 +1,15 @@
 //! Keeps the last replies about the mount point in the handover table, in the layout of `fuse.h`.
 //! A successor sends them while it waits for the server, so that `umount` and `df` do not hang.
 
+use super::totals::{SIZES, Totals, counts};
+use crate::attr::IdMap;
 use dfs_client::handover::Kind;
 use dfs_client::vfs::Vfs;
 use fuser::{FileAttr, INodeNo};
 use nix::libc::{S_IFDIR, STATX_BASIC_STATS, STATX_BTIME};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
+use tokio::runtime::Handle;
 
 const GETATTR: u64 = 3;
 pub(crate) const STATFS: u64 = 17;
@@ -48,8 +52,24 @@ pub(super) fn record_attr(vfs: &Vfs, attr: &FileAttr) {
     table.put(Kind::MountPoint.of(STATX), || extended.concat());
 }
 
-/// Records a `fuse_statfs_out` from its five counts and three sizes.
-pub(super) fn record_statfs(vfs: &Vfs, counts: [u64; 5], [block, name, fragment]: [u32; 3]) {
-    let reply = || [wide(&counts), narrow(&[block, name, fragment]), narrow(&[0; 7])].concat();
+/// Records a `fuse_statfs_out`.
+pub(super) fn record_statfs(vfs: &Vfs, totals: &Totals) {
+    let reply = || [wide(&counts(totals)), narrow(&SIZES), narrow(&[0; 7])].concat();
     vfs.client().table().put(Kind::MountPoint.of(STATFS), reply);
+}
+
+/// Records the replies before the kernel has asked, if this is the first daemon of a keeper.
+pub(super) fn record_first(vfs: &Arc<Vfs>, numbers: &IdMap, runtime: &Handle) {
+    let (vfs, table) = (vfs.clone(), vfs.client().table());
+    if !table.is_enabled() || table.get::<u64>(Kind::Successors.only()).is_some() {
+        return;
+    }
+    if let Some(Ok(root)) = vfs.getattr_now(vfs.root()) {
+        record_attr(&vfs, &numbers.file_attr(&root.attr));
+    }
+    runtime.spawn(async move {
+        if let Ok(totals) = vfs.statfs_at(vfs.root()).await {
+            record_statfs(&vfs, &totals);
+        }
+    });
 }

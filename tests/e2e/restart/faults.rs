@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 use std::time::Duration;
 
 const WHILE: Duration = Duration::from_millis(700);
@@ -35,12 +36,13 @@ fn locks_and_unsaved_data_survive_a_kill_while_the_server_is_down() {
 }
 
 #[test]
-fn regression_successor_without_a_server_answers_df_and_tells_umount_what_is_left() {
+fn regression_successor_without_a_server_answers_for_the_mount_point_and_tells_umount_what_is_left()
+{
     world::run(LIMIT, |w| {
         let server = w.server();
         let (mut a, keeper, b) = mounts(w, &server, "");
-        let about = || {
-            let path = a.path().to_owned();
+        let about = |path: &Path| {
+            let path = path.to_owned();
             wait::within(STEP, "the mount point", move || {
                 let (attr, totals) = (path.metadata().unwrap(), rustix::fs::statfs(&path).unwrap());
                 // Unlike `metadata`, this does not ask for the birth time.
@@ -49,22 +51,21 @@ fn regression_successor_without_a_server_answers_df_and_tells_umount_what_is_lef
                 (attr.mode(), attr.uid(), attr.created().unwrap(), totals.f_blocks)
             })
         };
-        let file = open(&a.at("f"));
-        let before = about();
+        let (file, before) = (open(&a.at("f")), about(b.path()));
         file.write_all_at(b"ab", 0).unwrap();
         server.kill();
         keeper.kill();
-        assert_eq!(about(), before);
+        assert_eq!(about(a.path()), before);
         let path = a.at("d");
         let mkdir = wait::start("a call", move || fs::create_dir(path));
-        assert_eq!(about(), before);
+        assert_eq!(about(a.path()), before);
         server.start();
         mkdir.within(STEP).unwrap();
         drop(file);
         assert_eq!(fs::read(b.at("f")).unwrap(), b"ab");
         server.kill();
         keeper.kill();
-        assert_eq!(about(), before);
+        assert_eq!(about(a.path()), before);
         let helper = w.dir().join("umount.fuse.dfs");
         std::os::unix::fs::symlink(a.program(), &helper).unwrap();
         let output = shell::try_script(STEP, w.dir(), &format!("./umount.fuse.dfs {:?}", a.path()));
