@@ -82,6 +82,9 @@ fn journal_with_payloads_torn_at_every_byte_keeps_earlier_records() {
     let torn_path = model.dir.path().join("torn");
     for cut in 0..=whole.len() {
         let torn = [&whole[..cut], left.get(cut..).unwrap_or_default()].concat();
+        // By chance, the tail can have the byte of a checksum that completes a record.
+        let intact =
+            torn.iter().zip(&whole).take_while(|(found, written)| found == written).count();
         std::fs::write(&torn_path, torn).unwrap();
         let Some(found) = StoredJournal::read(&torn_path).unwrap() else { continue };
         if found.header != header {
@@ -90,7 +93,7 @@ fn journal_with_payloads_torn_at_every_byte_keeps_earlier_records() {
         let working = tempfile::tempfile_in(model.dir.path()).unwrap();
         let mut map = FileMap::new(1, 0);
         found.resume(&mut map, &working).unwrap();
-        let (_, want, bytes) = states.iter().rev().find(|s| s.0 <= cut as u64).unwrap();
+        let (_, want, bytes) = states.iter().rev().find(|s| s.0 <= intact as u64).unwrap();
         assert_eq!((want.size, want.min_size, &want.dirty), (map.size, map.min_size, &map.dirty));
         for part in map.dirty.iter().flat_map(|r| map.holes.gaps(r)) {
             let mut got = Vec::new();
