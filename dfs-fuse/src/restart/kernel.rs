@@ -7,6 +7,7 @@ use dfs_client::handover::{Key, Kind, Table};
 use dfs_core::{Code, errno};
 use fuser::{Config, INodeNo, Session};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::unistd::geteuid;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::{DupFlags, dup3, read, write};
 use std::io;
@@ -44,8 +45,8 @@ impl Kernel<'_> {
         Ok(write(self.device, &message).map(drop)?)
     }
 
-    /// Waits `ms` for a request, and returns its opcode, its ID and its inode.
-    fn receive(self, ms: u8) -> io::Result<Option<(u32, u64, u64)>> {
+    /// Waits `ms` for a request, and returns its opcode, its ID, its inode and its user.
+    fn receive(self, ms: u8) -> io::Result<Option<(u32, u64, u64, u32)>> {
         if poll(&mut [PollFd::new(self.device, PollFlags::POLLIN)], PollTimeout::from(ms))? == 0 {
             return Ok(None);
         }
@@ -56,10 +57,11 @@ impl Kernel<'_> {
         let received = read(self.device, &mut request);
         fcntl_setfl(self.device, flags - OFlags::NONBLOCK)?;
         received?;
-        let opcode = u32::from_ne_bytes(std::array::from_fn(|n| request[4 + n]));
+        let [opcode, uid] =
+            [4, 24].map(|at| u32::from_ne_bytes(std::array::from_fn(|n| request[at + n])));
         let [id, ino] =
             [8, 16].map(|at| u64::from_ne_bytes(std::array::from_fn(|n| request[at + n])));
-        Ok(Some((opcode, id, ino)))
+        Ok(Some((opcode, id, ino, uid)))
     }
 
     /// The kernel ignores this for an ID that it is not waiting for.
@@ -87,7 +89,7 @@ impl Kernel<'_> {
     /// Waits briefly for a request and fails it, unless it is a release or `is_over` holds by then.
     /// Those are left to [`resend`](Self::resend).
     pub(super) fn fail_next(self, is_over: impl FnOnce() -> bool) -> io::Result<()> {
-        let Some((opcode, id, _)) = self.receive(100)? else { return Ok(()) };
+        let Some((opcode, id, ..)) = self.receive(100)? else { return Ok(()) };
         let is_left = self.recent_request().is_none() && (RELEASES.contains(&opcode) || is_over());
         if !is_left && !WITHOUT_REPLY.contains(&opcode) {
             self.fail(id);
@@ -100,9 +102,11 @@ impl Kernel<'_> {
         if self.recent_request().is_some() {
             return Ok(());
         }
-        while let Ok(Some((opcode, id, ino))) = self.receive(0) {
+        while let Ok(Some((opcode, id, ino, uid))) = self.receive(0) {
             match self.table.get::<Vec<u8>>(Kind::MountPoint.of(opcode.into())) {
                 _ if ino != INodeNo::ROOT.0 => {}
+                // The kernel would grant access by attributes that may be outdated.
+                _ if u64::from(opcode) != STATFS && ![0, geteuid().as_raw()].contains(&uid) => {}
                 Some(body) => drop(self.send(id, 0, &body)),
                 None if u64::from(opcode) == STATFS => self.fail(id),
                 None => {}

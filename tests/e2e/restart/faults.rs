@@ -66,6 +66,9 @@ fn regression_successor_without_a_server_answers_for_the_mount_point_and_tells_u
         server.kill();
         keeper.kill();
         assert_eq!(about(a.path()), before);
+        let other = "timeout -s KILL 2 setpriv --reuid=4321 stat mnt-a || echo status $?";
+        let printed = shell::script(STEP, w.dir(), other);
+        assert_eq!(printed, "status 137\n", "another user must wait for the real permissions");
         let helper = w.dir().join("umount.fuse.dfs");
         std::os::unix::fs::symlink(a.program(), &helper).unwrap();
         let output = shell::try_script(STEP, w.dir(), &format!("./umount.fuse.dfs {:?}", a.path()));
