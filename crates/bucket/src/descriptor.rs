@@ -26,6 +26,9 @@ pub(crate) struct Descriptor {
     /// A random number for each rotation.
     #[prost(fixed64, repeated, tag = "5")]
     pub(crate) rotations: Vec<u64>,
+    /// The data keys under a second key file, while it is unknown which one is right.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub(crate) second_keys: Bytes,
 }
 
 impl Descriptor {
@@ -54,7 +57,7 @@ impl Descriptor {
 
     pub(crate) fn with_keys(self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
         let keys = stored::seal(&key_file.keys(), &self.context(), &keys.encode())?;
-        Ok(Descriptor { keys, ..self })
+        Ok(Descriptor { keys, second_keys: Bytes::new(), ..self })
     }
 
     /// The next descriptor, which has `keys` and a new data key under `key_file`.
@@ -63,15 +66,26 @@ impl Descriptor {
         self.with_keys(&keys.clone().extended()?, key_file)
     }
 
+    /// Like [`rotated`](Descriptor::rotated), but `old` still opens it until the next rotation.
+    pub(crate) fn with_both(self, keys: &Keys, old: &KeyFile, new: &KeyFile) -> Result<Descriptor> {
+        let next = self.rotated(keys, new)?;
+        let keys = next.keys(Some(new)).map_err(|why| FsError::new(Code::Io, why))?;
+        Ok(Descriptor { second_keys: next.clone().with_keys(&keys, old)?.keys, ..next })
+    }
+
     /// The error completes a sentence about the bucket.
     pub(crate) fn keys(&self, key_file: Option<&KeyFile>) -> Result<Keys, String> {
         match (self.keys.is_empty(), key_file) {
             (true, None) => Ok(Keys::default()),
             (true, Some(_)) => Err("is not encrypted: omit --key-file, or use a new prefix".into()),
             (false, None) => Err("is encrypted: pass --key-file".into()),
-            (false, Some(file)) => stored::open(&file.keys(), &self.context(), self.keys.clone())
+            (false, Some(file)) => [&self.keys, &self.second_keys]
+                .into_iter()
+                .find_map(|keys| stored::open(&file.keys(), &self.context(), keys.clone()).ok())
                 .map(|bytes| Keys::decode(&bytes))
-                .map_err(|_| format!("is encrypted with another key than {}", file.path.display())),
+                .ok_or_else(|| {
+                    format!("is encrypted with another key than {}", file.path.display())
+                }),
         }
     }
 

@@ -11,6 +11,7 @@ const KEY_BYTES: usize = 32;
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// The secret in a key file. It has no `Debug`, so that it cannot be printed.
+#[derive(Clone)]
 pub struct KeyFile {
     pub(crate) path: PathBuf,
     secret: Vec<u8>,

@@ -126,7 +126,7 @@ async fn regression_descriptor_that_arrives_after_its_repetition_is_set_aside() 
 }
 
 #[tokio::test]
-async fn regression_server_that_restores_lost_descriptors_keeps_a_rotation() {
+async fn regression_server_that_restores_lost_descriptors_locks_neither_key_out() {
     let (memory, file) = (Memory::new(|| ANSWERED), tempfile::NamedTempFile::new().unwrap());
     let install = |digit: &str| {
         std::fs::write(file.path(), digit.repeat(64)).unwrap();
@@ -140,8 +140,16 @@ async fn regression_server_that_restores_lost_descriptors_keeps_a_rotation() {
     memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
     assert_eq!(running.repair_descriptors().await, Ok(true));
     let copy = running.descriptor().unwrap();
-    let next = Volume::open_with(&bucket, Some(&new), &copy, false).await.unwrap().unwrap();
-    assert_eq!(next.get("a").await.unwrap(), "first");
+    let open = async |key| Volume::open_with(&bucket, Some(key), &copy, false).await;
+    open(&new).await.unwrap().unwrap().put("b", "second".into()).await.unwrap();
+    for key in [&old, &new] {
+        let next = open(key).await.unwrap().unwrap();
+        assert_eq!(next.get("a").await.unwrap(), "first");
+        assert_eq!(next.get("b").await.unwrap(), "second");
+    }
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    assert!(open(&old).await.is_err());
+    assert_eq!(open(&new).await.unwrap().unwrap().get("b").await.unwrap(), "second");
 }
 
 #[tokio::test]

@@ -13,7 +13,6 @@ use dfs_core::{Code, FsError, Result};
 use dfs_proto::object_file::name;
 use dfs_threads::Threads;
 use prost::Message;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -46,7 +45,7 @@ pub struct Volume {
     bucket: Bucket,
     descriptor: Descriptor,
     keys: Arc<Keys>,
-    key_path: Option<PathBuf>,
+    key_file: Option<KeyFile>,
     pub(crate) threads: Threads,
 }
 
@@ -59,8 +58,8 @@ impl Volume {
 
     fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
         let keys = descriptor.keys(key_file).map_err(|why| invalid(bucket, &why))?.into();
-        let key_path = key_file.map(|file| file.path.clone());
-        Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_path, threads: Threads::Many })
+        let key_file = key_file.cloned();
+        Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_file, threads: Threads::Many })
     }
 
     /// A copy of the descriptor, for [`open_with`](Volume::open_with). It has a checksum and a
@@ -131,6 +130,7 @@ impl Volume {
             return Err(FsError::new(Code::Invalid, "both key files hold the same key"));
         }
         let volume = match Volume::open_existing(bucket, Some(new)).await {
+            Ok(undecided) if !undecided.descriptor.second_keys.is_empty() => undecided,
             Ok(rotated) => return rotated.repair_descriptors().await.map(drop),
             Err(error) if error.code != Code::Invalid => return Err(error),
             Err(_) => Volume::open_existing(bucket, Some(old)).await?,
@@ -158,10 +158,11 @@ impl Volume {
         {
             found[0] = None;
         }
-        if let ([None, None], Some(key_file)) = (&found, self.replaced_key_file()) {
-            // The lost descriptors were rotated, and the old key may be gone.
-            let rotated = self.descriptor.clone().rotated(&self.keys, &key_file)?;
-            return rotated.write(&self.bucket).await.map(|()| true);
+        if let ([None, None], Some((old, new))) = (&found, self.replaced_key_file()) {
+            // The lost descriptors were rotated, or the file was overwritten by mistake. Either key
+            // may be the only one that is left.
+            let undecided = self.descriptor.clone().with_both(&self.keys, old, &new)?;
+            return undecided.write(&self.bucket).await.map(|()| true);
         }
         if found.iter().flatten().any(|descriptor| descriptor.id != self.id()) {
             return Err(invalid(&self.bucket, "now holds another volume"));
@@ -192,10 +193,10 @@ impl Volume {
         self.bucket.put(&self.full(&key), value).await.map(|()| true)
     }
 
-    /// The key file, if it has another key than when the volume was opened.
-    fn replaced_key_file(&self) -> Option<KeyFile> {
-        let now = KeyFile::read(self.key_path.as_ref()?).ok()?;
-        self.descriptor.keys(Some(&now)).is_err().then_some(now)
+    /// The key file when the volume was opened and now, if its key has changed.
+    fn replaced_key_file(&self) -> Option<(&KeyFile, KeyFile)> {
+        let old = self.key_file.as_ref()?;
+        KeyFile::read(&old.path).ok().filter(|new| new.keys() != old.keys()).map(|new| (old, new))
     }
 
     /// Makes requests outlast an outage, because no client repeats them.
