@@ -8,9 +8,9 @@ use super::call::{Call, Fail};
 use crate::attr::{NO_ATTR, NO_REUSE};
 use crate::events::{Answer, Events, is_stand_in};
 use dfs_client::vfs::Found;
-use dfs_core::Ino;
 use dfs_core::event::Link;
 use dfs_core::name::Name;
+use dfs_core::{Code, Ino};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry,
     ReplyOpen,
@@ -72,8 +72,12 @@ fn send_if_unchanged(call: Call<'_>, name: &[u8], ino: Ino, reply: ReplyEntry) {
 /// Like a stand-in, the name has lifetime 0.
 fn send_directory(call: Call<'_>, name: &[u8], ino: Ino, reply: ReplyEntry) {
     let (vfs, entry_builder) = (call.vfs(), call.driver.entry_builder().at(call.ino, name));
-    let work =
-        async move { Ok(vfs.getattr(ino, None).await.ok().filter(|entry| entry.attr.nlink > 0)) };
+    let work = async move {
+        match vfs.getattr(ino, None).await {
+            Err(error) if matches!(error.code, Code::Stale | Code::NotFound) => Ok(None),
+            entry => Ok(Some(entry?).filter(|entry| entry.attr.nlink > 0)),
+        }
+    };
     call.serve(reply, work, move |reply, entry| match entry {
         Some(entry) => reply.entry(&Duration::ZERO, &entry_builder.attr(&entry), NO_REUSE),
         None => reply.fail(Errno::ENOENT),

@@ -8,7 +8,7 @@ use dfs_core::Ino;
 use dfs_core::event::Link;
 use dfs_core::limits::PATH_COMPONENTS;
 use dfs_core::name::Name;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -64,6 +64,8 @@ pub(crate) struct KnownNames {
     /// Without events, only a successor needs the tables, and only the directories.
     has_files: bool,
     tables: Mutex<Tables>,
+    /// Announces a new or moved name.
+    changed: Condvar,
 }
 
 impl Tables {
@@ -119,7 +121,7 @@ impl KnownNames {
         for (key, entry) in all {
             tables.inherit(Ino(key.1), entry, first.unwrap_or(now));
         }
-        KnownNames { root, has_files, tables: Mutex::new(tables) }
+        KnownNames { root, has_files, tables: Mutex::new(tables), changed: Condvar::new() }
     }
 
     /// Records a reply that gives the kernel a reference to an inode.
@@ -131,6 +133,7 @@ impl KnownNames {
         let new = || Inode { references: 0, is_directory, place: link.clone(), names: [].into() };
         tables.inodes.entry(ino).or_insert_with(new).references += 1;
         tables.add_name(link, ino);
+        self.changed.notify_all();
     }
 
     /// Records that the kernel has dropped references.
@@ -152,6 +155,7 @@ impl KnownNames {
         let (moved, replaced) = (tables.remove_name(from), tables.remove_name(to));
         moved.inspect(|moved| tables.add_name(to, moved.ino));
         replaced.filter(|_| is_exchange).inspect(|other| tables.add_name(from, other.ino));
+        self.changed.notify_all();
     }
 
     /// Records that a lookup which began at `time` has not found a name.
@@ -196,9 +200,13 @@ impl KnownNames {
         Some(steps)
     }
 
-    /// Whether the kernel has all names of a path except the last.
-    pub(super) fn lacks_last_name(&self, path: &Path) -> bool {
-        let tables = self.tables.lock();
+    /// Waits while the kernel has all names of a path except the last. Returns false on timeout.
+    pub(super) fn wait_for_last_name(&self, path: &Path, limit: Duration) -> bool {
+        let lacks = |tables: &mut Tables| self.lacks_last_name(tables, path);
+        !self.changed.wait_while_for(&mut self.tables.lock(), lacks, limit).timed_out()
+    }
+
+    fn lacks_last_name(&self, tables: &Tables, path: &Path) -> bool {
         let step = |dir, name: &OsStr| {
             let link = Link { dir, name: Name::new(name.as_bytes()).ok()? };
             Some(tables.names.get(&link)?.ino)
@@ -222,7 +230,8 @@ fn names_follow_renames_and_end_with_the_last_reference() {
     assert_eq!(known.path(Ino(3)), path);
     assert_eq!(KnownNames::new(Ino(1), table, true).path(Ino(3)), path);
     assert!(known.is_at(Ino(2), &link(1, "c")) && !known.is_at(Ino(2), &link(1, "a")));
-    let lacks = ["a", "c", "c/b", "c/d", "a/d"].map(|path| known.lacks_last_name(path.as_ref()));
+    let lacks = ["a", "c", "c/b", "c/d", "a/d"]
+        .map(|path| !known.wait_for_last_name(path.as_ref(), Duration::ZERO));
     assert_eq!(lacks, [true, false, false, true, false]);
     assert!(known.occupant(&link(1, "a")).is_none());
     known.set_absent(&link(2, "b"), before);

@@ -27,7 +27,8 @@ use std::time::{Duration, Instant};
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long the lookup of a moved directory waits for its event, which may never come.
 const MOVE_WAIT: Duration = Duration::from_secs(2);
-const MOVE_POLL: Duration = Duration::from_micros(500);
+/// The interval at which it checks the length of the queue.
+const QUEUE_CHECK: Duration = Duration::from_millis(10);
 /// It does not wait for more events than this, because the moving client waits for the lookup.
 const SHORT_QUEUE: usize = 64;
 
@@ -90,12 +91,8 @@ impl Events {
     /// Lets the replay move a directory to `path`. After a lookup of that path, it no longer could.
     pub(crate) fn wait_for_move(&self, path: &Path) {
         let until = Instant::now() + MOVE_WAIT;
-        while self.known.lacks_last_name(path)
-            && self.backlog.lock().queue.len() < SHORT_QUEUE
-            && Instant::now() < until
-        {
-            std::thread::sleep(MOVE_POLL);
-        }
+        let may_wait = || self.backlog.lock().queue.len() < SHORT_QUEUE && Instant::now() < until;
+        while may_wait() && !self.known.wait_for_last_name(path, QUEUE_CHECK) {}
     }
 
     async fn receive(self: Arc<Self>, mut last: GetEventsRep) {

@@ -37,8 +37,7 @@ pub(super) fn run(events: &Events, mountpoint: &Path) {
         let replay = is_isolated.then(|| Replay::open(events, mountpoint).ok()).flatten();
         while let Some(work) = next {
             let done = replay.as_ref().ok_or(Errno::NODEV).and_then(|it| it.raise(&work));
-            // Programs cannot watch a directory that is gone.
-            let is_lost = done.is_err_and(|errno| errno != Errno::NOENT);
+            let is_lost = done.is_err() && matches!(work, Work::Event(_));
             crate::metrics::count_events(done.is_ok().into(), is_lost.into());
             next =
                 (Instant::now() < until).then(|| next_work(events, &mut behind, false)).flatten();
