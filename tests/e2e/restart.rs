@@ -3,6 +3,7 @@
 
 mod faults;
 mod once;
+mod outage;
 
 use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
@@ -179,7 +180,7 @@ fn failed_upgrade_leaves_the_mount_with_the_previous_program() {
         let (mut file, program) = (open(&a.at("f")), w.dir().join("program"));
         for (script, cause) in [
             ("echo dfs handover 0", "cannot continue this mount"),
-            (r#"test "$1" = --handover-format && echo dfs handover 1"#, "previous one continues"),
+            (r#"test "$1" = --handover-format && echo dfs handover 2"#, "previous one continues"),
         ] {
             fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();

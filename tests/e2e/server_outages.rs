@@ -323,6 +323,35 @@ fn gone_server_does_not_block_stat_of_the_mount_point() {
     });
 }
 
+#[test]
+fn regression_outdated_attributes_of_the_mount_point_grant_no_access() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let (a, b) = (w.mount(&server, "a"), w.mount(&server, "b"));
+        let as_user = |script: &str| {
+            let (dir, script) = (w.dir().to_owned(), format!("setpriv --reuid=4321 {script} 2>&1"));
+            wait::start("a user", move || shell::describe(&shell::try_script(LIMIT, &dir, &script)))
+        };
+        shell::script(LIMIT, b.path(), "echo secret >f; setfattr -n user.a -v secret .; sync . f");
+        let scripts = ["cat mnt-a/f", "ls mnt-a", "getfattr -n user.a mnt-a"];
+        for script in scripts {
+            assert!(!as_user(script).within(LIMIT).contains("denied"), "{script}");
+        }
+        shell::script(LIMIT, b.path(), "chmod 700 .; sync .");
+        server.kill();
+        let waiting = scripts.map(as_user);
+        let (dir, script) = (w.dir().to_owned(), "cat mnt-a/f; ls mnt-a");
+        let root = wait::start("root", move || shell::script(LIMIT, &dir, script));
+        assert!(as_user("df mnt-a").within(LIMIT).contains("Mounted on"));
+        server.start();
+        assert_eq!(root.within(LIMIT), "secret\nf\n");
+        for printed in waiting.map(|it| it.within(LIMIT)) {
+            assert!(printed.contains("Permission denied"), "{printed}");
+        }
+        drop(a);
+    });
+}
+
 /// A revalidation that fails because the server is down must not invalidate kernel dentries.
 #[test]
 fn regression_gone_server_leaves_working_directories_on_soft_mounts() {

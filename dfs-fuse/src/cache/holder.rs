@@ -21,12 +21,15 @@ pub fn is_serving(holder: &Holder) -> bool {
 }
 
 /// Reads a lock file. Unreadable fields keep their defaults.
-pub fn read(mut file: &File) -> Holder {
+pub fn read(file: &File) -> Holder {
+    Holder::from_bytes(&read_bytes(file))
+}
+
+/// The text of a lock file; empty if it is unreadable.
+pub(super) fn read_bytes(mut file: &File) -> Vec<u8> {
     let mut text = Vec::new();
-    match file.seek(SeekFrom::Start(0)).and_then(|_| file.read_to_end(&mut text)) {
-        Ok(_) => Holder::from_bytes(&text),
-        Err(_) => Holder::default(),
-    }
+    let read = file.seek(SeekFrom::Start(0)).and_then(|_| file.read_to_end(&mut text));
+    read.map_or(Vec::new(), |_| text)
 }
 
 fn is_dying(pid: u32) -> bool {

@@ -16,12 +16,18 @@ pub const TAKE_OVER: Duration = Duration::from_secs(10);
 /// How often a lock that another process holds is tried again.
 const AGAIN: Duration = Duration::from_millis(20);
 
+/// The first line of the lock file, until its holder has saved everything or named what is left.
+const UNFINISHED: &[u8] = b"finished=no\n";
+const DIED: &str = "its daemon has ended unexpectedly; any unsaved data stays in the cache \
+                    directory, and the next mount saves it";
+
 /// The lock on a cache, released on drop or process exit.
 pub struct CacheLock {
     file: File,
     cache: PathBuf,
     record: Option<PathBuf>,
     holder: Holder,
+    is_finished: bool,
 }
 
 impl CacheLock {
@@ -40,13 +46,17 @@ impl CacheLock {
             let holder = holder::read(&file);
             return Err(Failure::mount(in_use(cache, &holder, holder::is_serving(&holder))));
         }
-        Ok(CacheLock { file, cache: cache.to_owned(), record: None, holder: Holder::default() })
+        Ok(CacheLock::of(cache, file))
+    }
+
+    fn of(cache: &Path, file: File) -> CacheLock {
+        let (cache, holder) = (cache.to_owned(), Holder::default());
+        CacheLock { file, cache, record: None, holder, is_finished: false }
     }
 
     /// The lock that another process has taken and passed on.
     pub(crate) fn shared(cache: &Path, file: File) -> CacheLock {
-        let mut lock =
-            CacheLock { file, cache: cache.to_owned(), record: None, holder: Holder::default() };
+        let mut lock = CacheLock::of(cache, file);
         lock.restore();
         lock
     }
@@ -59,11 +69,18 @@ impl CacheLock {
     /// of this cache may wait too long or not at all.
     pub fn announce(&mut self, change: impl FnOnce(&mut Holder)) {
         change(&mut self.holder);
-        let text = self.holder.to_bytes();
+        let text =
+            [if self.is_finished { &[] } else { UNFINISHED }, &self.holder.to_bytes()].concat();
         let emptied = self.file.set_len(0).and_then(|()| self.file.seek(SeekFrom::Start(0)));
         if let Err(error) = emptied.and_then(|_| self.file.write_all(&text)) {
             tracing::warn!(%error, "cannot write the cache lock file");
         }
+    }
+
+    /// Records that everything is saved except what is `left`, and releases the lock.
+    pub(crate) fn finish(mut self, left: Option<String>) {
+        self.is_finished = true;
+        self.announce(|holder| holder.left = left);
     }
 
     /// Creates and locks the file again after the cache directory was recreated.
@@ -174,13 +191,16 @@ impl Found {
         let now = || holder::read(&self.lock);
         // A different PID means that the daemon has exited and the next mount has the cache. The
         // PID is 0 while the file is being rewritten.
-        let is_next = |now: &Holder| ![0, self.holder.pid].contains(&now.pid);
+        let is_next =
+            |now: &Holder| now.pid != self.holder.pid && now.pid.min(self.holder.pid) != 0;
         let is_over = || {
             let now = now();
             is_next(&now) || now.left.is_some()
         };
         let gone = lock_within(&self.lock, wait, is_over).unwrap_or(true);
-        let now = now();
+        let text = holder::read_bytes(&self.lock);
+        let (now, has_died) =
+            (Holder::from_bytes(&text), text.is_empty() || text.starts_with(UNFINISHED));
         if gone {
             // If unlocking fails, closing the file releases the lock shortly after.
             let _ = self.lock.unlock();
@@ -188,6 +208,7 @@ impl Found {
         match now.left {
             Some(left) if !is_next(&now) => End::Left(left),
             None if !gone && !is_next(&now) => End::Saving,
+            None if has_died && !is_next(&now) => End::Left(DIED.to_owned()),
             _ => End::Saved,
         }
     }
@@ -241,6 +262,24 @@ mod tests {
         drop(next);
         assert_eq!(found.wait(LONG), End::Saved);
         assert!(find(&mountpoint).is_none());
+    }
+
+    #[test]
+    fn regression_daemon_that_dies_has_not_saved_everything() {
+        let dir = tempfile::tempdir().unwrap();
+        let mountpoint = dir.path().join("mnt");
+        for (dies, end) in [(true, End::Left(DIED.into())), (false, End::Saved)] {
+            let mut lock = CacheLock::take(dir.path(), LONG).unwrap();
+            lock.announce(|holder| holder.pid = 77);
+            lock.record(&mountpoint).unwrap();
+            let found = find(&mountpoint).unwrap();
+            if dies {
+                drop(lock)
+            } else {
+                lock.finish(None)
+            }
+            assert_eq!(found.wait(LONG), end);
+        }
     }
 
     #[test]

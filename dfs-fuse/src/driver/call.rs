@@ -1,14 +1,13 @@
 //! Serving one request without blocking the thread that read it.
 
 use super::Driver;
-use super::resent::Tracked;
+use super::resent::{Admission, Earlier, Tracked, Work};
 use super::system_calls::resolves_path;
 use crate::attr::{self, IdMap};
 use crate::events::Events;
 use crate::requests::busy_poll::RequestGuard;
 use crate::requests::waitlist::WaitingRequest;
 use dfs_client::direct_send;
-use dfs_client::handover::Outcome;
 use dfs_client::interrupt::{self, Interrupt};
 use dfs_client::vfs::{CallStart, Vfs};
 use dfs_core::{Code, FsError, Ino};
@@ -39,6 +38,7 @@ pub struct Call<'a> {
     pub poll_guard: RequestGuard<'a>,
     /// Set if the mount outlives its daemon.
     pub(super) tracked: Option<Tracked>,
+    pub(super) admission: Admission,
 }
 
 impl<'a> Call<'a> {
@@ -63,25 +63,31 @@ impl<'a> Call<'a> {
         self.driver.events.as_deref().filter(|events| events.script.is_caller(self.tid))
     }
 
-    /// The inode of the change, if an earlier daemon has made it and died before its reply.
-    pub(super) fn done_earlier(&self) -> Option<Ino> {
-        match self.tracked?.earlier? {
-            Outcome::Done(ino) => Some(ino),
-            Outcome::Unknown => None,
-        }
+    /// What earlier daemons have done for this request.
+    pub(super) fn earlier(&self) -> Earlier {
+        Earlier::of(self.tracked, self.driver.vfs.client().table())
     }
 
-    /// Refuses a request of a replay thread that could change something, and a change that may have
-    /// happened already. Returns any other reply.
-    fn admit<R: Fail>(&self, reply: R) -> Option<R> {
+    /// Whether the request must wait for a takeover, or check what an earlier daemon has done.
+    fn is_held(&self) -> bool {
+        self.tracked.is_some_and(|tracked| tracked.is_resent || !self.driver.vfs.is_serving())
+    }
+
+    /// Sets how it waits for a takeover.
+    pub(super) fn admitted(self, admission: Admission) -> Self {
+        Call { admission, ..self }
+    }
+
+    /// Marks an operation that the client answers for the mount point even without a server.
+    pub(super) fn for_mount_point(self) -> Self {
+        if self.ino == self.driver.vfs.root() { self.admitted(Admission::ByClient) } else { self }
+    }
+
+    /// Refuses a request of a replay thread that could change something. Returns any other reply.
+    fn screen<R: Fail>(&self, reply: R) -> Option<R> {
         match self.tracked {
             // Another error would detach the name of a lookup.
             Some(it) if it.is_stale_replay && self.op != "write" => reply.fail(Errno::EINTR),
-            Some(it) if it.earlier == Some(Outcome::Unknown) => {
-                let text = "the daemon was restarted, and the outcome of the call is unknown";
-                fail(self.op, self.ino, reply, &FsError::new(Code::Io, text));
-                it.answered(&self.driver.vfs, self.op);
-            }
             _ if self.replay().is_none() || REPLAY_ALLOWED.contains(&self.op) => {
                 return Some(reply);
             }
@@ -93,7 +99,7 @@ impl<'a> Call<'a> {
     /// Marks a request that no thread waits for, so that no signal interrupts it. The thread that
     /// it names may have exited.
     pub fn without_caller(self) -> Self {
-        Call { tid: 0, ..self }
+        Call { tid: 0, admission: Admission::Unconditional, ..self }
     }
 
     /// Replies with the result of `work` if it is available immediately; otherwise returns the
@@ -104,7 +110,10 @@ impl<'a> Call<'a> {
         work: impl FnOnce() -> Option<dfs_core::Result<T>>,
         send_reply: impl FnOnce(R, T),
     ) -> Option<R> {
-        let reply = self.admit(reply)?;
+        let reply = self.screen(reply)?;
+        if self.is_held() {
+            return Some(reply);
+        }
         match catch_unwind(AssertUnwindSafe(|| self.start.enter(work))) {
             Ok(None) => return Some(reply),
             Ok(Some(Ok(value))) => send_reply(reply, value),
@@ -124,7 +133,7 @@ impl<'a> Call<'a> {
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
     ) {
-        let Some(reply) = self.admit(reply) else { return };
+        let Some(reply) = self.screen(reply) else { return };
         self.prepared(reply, work, send_reply).begin();
     }
 
@@ -136,7 +145,7 @@ impl<'a> Call<'a> {
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
     ) {
-        let Some(reply) = self.admit(reply) else { return };
+        let Some(reply) = self.screen(reply) else { return };
         self.prepared(reply, work, send_reply).run();
     }
 
@@ -146,10 +155,9 @@ impl<'a> Call<'a> {
         reply: fuser::ReplyEmpty,
         work: impl Future<Output = dfs_core::Result<()>> + Send + 'static,
     ) {
-        match self.done_earlier() {
-            Some(_) => self.serve(reply, async { Ok(()) }, |reply, ()| reply.ok()),
-            None => self.serve(reply, work, |reply, ()| reply.ok()),
-        }
+        let (earlier, work) = (self.earlier(), Box::pin(work));
+        let once = async move { if earlier.done().is_some() { Ok(()) } else { work.await } };
+        self.serve(reply, once, |reply, ()| reply.ok());
     }
 
     fn prepared<R: Fail, T: Send + 'static>(
@@ -158,9 +166,14 @@ impl<'a> Call<'a> {
         work: impl Future<Output = dfs_core::Result<T>> + Send + 'static,
         send_reply: impl FnOnce(R, T) + Send + 'static,
     ) -> PreparedCall<'a> {
-        let Call { driver, op, request, tid, start, ino, poll_guard, tracked } = self;
+        let held = self.is_held().then(|| self.earlier());
+        let Call { driver, op, request, tid, start, ino, poll_guard, tracked, admission } = self;
         let interrupt = Interrupt::default();
-        let work = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
+        let mut work: Work<T> = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
+        if let Some(earlier) = held {
+            let admitted = admission.run(driver.vfs.clone(), (op, earlier), work);
+            work = Box::pin(interrupt::scope(interrupt.clone(), admitted));
+        }
         let (vfs, system_calls) = (driver.vfs.clone(), driver.system_calls.clone());
         let send_reply = move |result: dfs_core::Result<T>| {
             let is_stale = result.as_ref().is_err_and(|error| error.code == Code::Stale);
@@ -219,8 +232,8 @@ impl PreparedCall<'_> {
 /// Not an `async` block, which would store a captured and awaited future twice; some are 4 KiB.
 fn catch_panics<T>(
     op: &'static str,
-    mut work: Pin<Box<impl Future<Output = T>>>,
-    then: impl FnOnce(T),
+    mut work: Work<T>,
+    then: impl FnOnce(dfs_core::Result<T>),
 ) -> impl Future<Output = ()> {
     let mut then = Some(then);
     poll_fn(move |cx| {

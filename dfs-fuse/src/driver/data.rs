@@ -2,6 +2,7 @@
 
 use super::call::Call;
 use super::flags;
+use super::resent::Admission;
 use crate::requests::callers;
 use dfs_client::vfs::Resent;
 use dfs_core::Code;
@@ -39,8 +40,8 @@ pub fn write(
     let now = || vfs.write_now(fh, off, data, strips);
     // A write is at most `connect::MAX_WRITE` long.
     let send_reply = |reply: ReplyWrite, written| reply.written(written as u32);
-    let is_done = call.done_earlier().is_some();
-    let reply = match mapped || syncs || is_done {
+    let earlier = call.earlier();
+    let reply = match mapped || syncs {
         true => reply,
         false => match call.serve_now(reply, now, send_reply) {
             Some(reply) => reply,
@@ -53,7 +54,7 @@ pub fn write(
     let unprivileged = strips.then_some(creds);
     let work = async move {
         let written = match mapped {
-            _ if is_done => Resent(&vfs).append(fh).await.map(|()| data.len())?,
+            _ if earlier.done().is_some() => Resent(&vfs).append(fh).await.map(|()| data.len())?,
             true => vfs.write_pages(fh, off, &data, unprivileged).await?,
             false => vfs.write(fh, off, &data, unprivileged).await?,
         };
@@ -62,7 +63,9 @@ pub fn write(
         }
         Ok(written)
     };
-    call.serve(reply, work, send_reply);
+    // The kernel drops a page that it has failed to write back.
+    call.admitted(if mapped { Admission::Unconditional } else { Admission::Normal })
+        .serve(reply, work, send_reply);
 }
 
 pub fn fallocate(call: Call<'_>, fh: u64, off: u64, len: u64, bits: i32, reply: ReplyEmpty) {

@@ -27,7 +27,7 @@ pub fn opendir(call: Call<'_>, reply: ReplyOpen) {
         if task_status::is_32_bit(call.tid) { Positions::Small } else { Positions::Lasting };
     let work = async move { vfs.opendir(&creds.for_mount_point(ino).await?, ino, positions).await };
     let times = call.driver.relative_times.clone();
-    call.serve(reply, work, move |reply, (fh, open)| {
+    call.for_mount_point().serve(reply, work, move |reply, (fh, open)| {
         times.opened(ino);
         let flags = match open {
             DirOpen::Plain => FopenFlags::empty(),

@@ -3,6 +3,7 @@
 use super::call::Call;
 use super::locks::Owners;
 use super::passthrough::{self, OpenReply};
+use super::resent::Admission;
 use super::{flags, replayed};
 use dfs_client::vfs::{Opened, Vfs};
 use dfs_core::access::Privilege;
@@ -56,7 +57,7 @@ pub fn flush(call: Call<'_>, fh: u64, owner: u64, reply: ReplyEmpty) {
         let flushed = vfs.flush(fh).await;
         flushed.and(release_locks(&vfs, ino, owner).await.map(|()| all.unlocked(ino, fh)))
     };
-    call.serve(reply, work, |reply, ()| reply.ok());
+    call.admitted(Admission::Detached).serve(reply, work, |reply, ()| reply.ok());
 }
 
 /// The last descriptor and mapping are gone, and with them the locks of the open file.
@@ -68,14 +69,14 @@ pub fn release(call: Call<'_>, fh: u64, reply: ReplyEmpty) {
     let owners = call.driver.lock_owners.released(ino, fh);
     call.driver.backings.released(fh);
     call.driver.relative_times.released(ino);
-    let mut released = Ok(());
-    let now = || {
-        released = vfs.release(fh);
-        owners.is_empty().then(|| released.clone())
-    };
+    let mut released = None;
+    let now = || Some(released.insert(vfs.release(fh)).clone()).filter(|_| owners.is_empty());
     let Some(reply) = call.serve_now(reply, now, |reply, ()| reply.ok()) else { return };
     let all = call.driver.lock_owners.clone();
-    let work = async move { released.and(release_owners(&vfs, &all, ino, fh, owners).await) };
+    let work = async move {
+        let released = released.unwrap_or_else(|| vfs.release(fh));
+        released.and(release_owners(&vfs, &all, ino, fh, owners).await)
+    };
     call.serve(reply, work, |reply, ()| reply.ok());
 }
 

@@ -68,6 +68,11 @@ impl Call<'_> {
         self.creds_from(|tid, uid, gid| callers::exactly(tid, uid, gid, decisive))
     }
 
+    /// Whether the caller is root or the user who has mounted. Both can read the cache directory.
+    pub(super) fn is_mounter(&self) -> bool {
+        [0, nix::unistd::geteuid().as_raw()].contains(&self.ids().0)
+    }
+
     /// Whether each user is authenticated by an individual ticket.
     pub fn is_multiuser(&self) -> bool {
         self.driver.vfs.client().config.multiuser

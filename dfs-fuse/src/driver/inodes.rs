@@ -1,15 +1,19 @@
 //! Operations on the inode `call.ino`.
 
 use super::call::{Call, Fail};
-use super::totals::{SIZES, counts};
-use super::{mount_point, replayed};
+use super::replayed;
+use super::resent::Admission;
 use dfs_client::vfs::Entry;
 use dfs_core::access::{self, Privilege};
 use dfs_core::attr::SetAttr;
+use dfs_core::limits::NAME_MAX;
 use fuser::{
     AccessFlags, FileAttr, ReplyAttr, ReplyData, ReplyEmpty, ReplyStatfs, ReplyStatx, StatxAttr,
 };
 use std::time::Duration;
+
+/// Unit of statfs answers in bytes.
+const BLOCK: u32 = 4096;
 
 /// A reply that carries attributes.
 pub trait AttrReply: Fail {
@@ -33,22 +37,20 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
         return reply.send(Duration::ZERO, attr);
     }
     let (vfs, ino, numbers) = (call.vfs(), call.ino, call.numbers());
-    let recorder = call.tracked.map(|_| call.vfs());
-    let send_reply = move |reply: R, entry: Entry| {
-        let attr = numbers.file_attr(&entry.attr);
-        recorder.iter().for_each(|vfs| mount_point::record_attr(vfs, &attr));
-        reply.send(entry.ttl, attr);
-    };
+    let send_reply =
+        move |reply: R, entry: Entry| reply.send(entry.ttl, numbers.file_attr(&entry.attr));
     let Some(reply) = call.serve_now(reply, || vfs.getattr_now(ino), send_reply.clone()) else {
         return;
     };
+    let is_mounter = call.is_mounter();
     let work = async move {
         match ino == vfs.root() {
-            true => vfs.getattr_outside().await,
+            true if is_mounter => vfs.getattr_outside().await,
+            true => vfs.getattr_outside_for_others().await,
             false => vfs.getattr(ino, fh).await,
         }
     };
-    call.serve_remote(reply, work, send_reply);
+    call.for_mount_point().serve_remote(reply, work, send_reply);
 }
 
 pub fn setattr(call: Call<'_>, fh: Option<u64>, mut set: SetAttr, reply: ReplyAttr) {
@@ -101,11 +103,14 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
 pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {
     let (vfs, ino) = (call.vfs(), call.ino);
     let work = async move { vfs.statfs_at(ino).await };
-    let recorder = Some(call.vfs()).filter(|vfs| ino == vfs.root());
-    call.serve(reply, work, move |reply, totals| {
-        recorder.iter().for_each(|vfs| mount_point::record_statfs(vfs, &totals));
-        let [blocks, free, available, inodes, free_inodes] = counts(&totals);
-        reply.statfs(blocks, free, available, inodes, free_inodes, SIZES[0], SIZES[1], SIZES[2]);
+    call.admitted(Admission::ByClient).serve(reply, work, |reply, (total, free_inodes)| {
+        let [blocks, free, available] =
+            [total.total_bytes, total.free_bytes, total.available_bytes]
+                .map(|bytes| bytes / u64::from(BLOCK));
+        // Inode numbers have 64 bits, so without a quota report one free inode per free block.
+        let free_inodes = free_inodes.unwrap_or(free);
+        let inodes = total.inodes.saturating_add(free_inodes);
+        reply.statfs(blocks, free, available, inodes, free_inodes, BLOCK, NAME_MAX as u32, BLOCK);
     });
 }
 

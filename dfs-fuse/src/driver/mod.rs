@@ -17,7 +17,6 @@ mod identity;
 mod inodes;
 mod lock_call;
 mod locks;
-pub(crate) mod mount_point;
 mod names;
 mod open_retries;
 mod passthrough;
@@ -25,7 +24,6 @@ mod relative_times;
 mod replayed;
 mod resent;
 mod system_calls;
-mod totals;
 mod xattr;
 
 use crate::attr::IdMap;
@@ -33,14 +31,15 @@ use crate::events::{Events, KnownNames};
 use crate::notifier::RecentInodes;
 use crate::requests::busy_poll::BusyPoll;
 use crate::requests::callers;
-use crate::requests::waitlist::{WaitList, WaitingRequest};
+use crate::requests::waitlist::{CHECK_AFTER, WaitList, WaitingRequest};
 use call::Call;
-use dfs_client::vfs::{Entry, Vfs};
+use dfs_client::vfs::{Entry, Takeover, Vfs};
 use dfs_core::Ino;
 use dfs_core::access::OwnerMap;
 use dfs_core::attr::Kind;
 use dfs_core::event::Link;
 use fuser::{FileAttr, INodeNo, Request};
+use resent::Admission;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -138,8 +137,11 @@ impl Driver {
         let owners =
             vfs.client().session.acts_as().map(|there| OwnerMap::new(callers::own(), there));
         let numbers = IdMap::new(vfs.root(), owners);
-        mount_point::record_first(&vfs, &numbers, &runtime);
         let waits = Arc::new(WaitList::start()?);
+        if !vfs.is_serving() {
+            // A signal must not fail the calls that wait for a normal takeover.
+            waits.ignore_signals_for(Takeover::CONNECT_WAIT);
+        }
         let backings = Arc::new(passthrough::Backings::of(cache));
         let (open_retries, busy_poll, recent_inodes) = Default::default();
         let lock_owners = Arc::new(locks::Owners::inherited(&vfs));
@@ -177,9 +179,14 @@ impl Driver {
         self.known.as_ref().map(|known| known.directories()).unwrap_or_default()
     }
 
-    /// Releases the locks of files that an earlier daemon was closing. Poll it after the takeover.
-    pub(crate) fn release_inherited_locks(&self) -> impl Future<Output = ()> + use<> {
-        handles::release_inherited_locks(self.vfs.clone(), self.lock_owners.clone())
+    /// Waits for the takeover, and then releases the locks of files that an earlier daemon was closing.
+    pub(crate) fn after_takeover(&self) -> impl Future<Output = ()> + use<> {
+        let (vfs, waits, owners) = (self.vfs.clone(), self.waits.clone(), self.lock_owners.clone());
+        async move {
+            vfs.until_serving().await;
+            waits.ignore_signals_for(CHECK_AFTER);
+            handles::release_inherited_locks(vfs, owners).await;
+        }
     }
 
     /// The busy poller, to which the caller attaches the session's descriptor.
@@ -208,6 +215,16 @@ impl Driver {
             self.system_calls.continued_by(tid, op).unwrap_or_else(|| self.vfs.call_start());
         let tracked = self.resends.as_ref().map(|resends| resends.begin(request));
         let start = tracked.map_or(start, |tracked| start.of_request(tracked.id));
-        Call { driver: self, op, request, tid, start, ino, poll_guard, tracked }
+        Call {
+            driver: self,
+            op,
+            request,
+            tid,
+            start,
+            ino,
+            poll_guard,
+            tracked,
+            admission: Admission::Normal,
+        }
     }
 }

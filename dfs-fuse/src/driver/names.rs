@@ -58,12 +58,12 @@ pub fn lookup(call: Call<'_>, name: &OsStr, reply: ReplyEntry) {
 
 pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, reply: ReplyEntry) {
     let Some(reply) = replayed::create(&call, Answer::File, reply) else { return };
-    if let Some(ino) = call.done_earlier() {
-        return repeat_entry(call, name, ino, reply);
-    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let send_reply = reply_to_exclusive(&call, &name);
+    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
     let work = async move {
+        if let Some(ino) = earlier.done() {
+            return Resent(&vfs).entry(ino).await;
+        }
         let kind = attr::kind_of_mode(kind).ok_or(Code::Invalid)?;
         vfs.mknod(&creds.for_inodes(&[dir]).await?, dir, &name, kind, mode, rdev).await
     };
@@ -72,37 +72,41 @@ pub fn mknod(call: Call<'_>, name: &OsStr, kind: u32, mode: NewMode, rdev: u32, 
 
 pub fn mkdir(call: Call<'_>, name: &OsStr, mode: NewMode, reply: ReplyEntry) {
     let Some(reply) = replayed::create(&call, Answer::Directory, reply) else { return };
-    if let Some(ino) = call.done_earlier() {
-        return repeat_entry(call, name, ino, reply);
-    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let send_reply = reply_to_exclusive(&call, &name);
-    let work = async move { vfs.mkdir(&creds.for_inodes(&[dir]).await?, dir, &name, mode).await };
+    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
+    let work = async move {
+        match earlier.done() {
+            Some(ino) => Resent(&vfs).entry(ino).await,
+            None => vfs.mkdir(&creds.for_inodes(&[dir]).await?, dir, &name, mode).await,
+        }
+    };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
 
 pub fn symlink(call: Call<'_>, name: &OsStr, target: &Path, reply: ReplyEntry) {
-    if let Some(ino) = call.done_earlier() {
-        return repeat_entry(call, name, ino, reply);
-    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let (send_reply, target) =
-        (reply_to_exclusive(&call, &name), target.as_os_str().as_bytes().to_vec());
-    let work =
-        async move { vfs.symlink(&creds.for_inodes(&[dir]).await?, dir, &name, &target).await };
+    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
+    let target = target.as_os_str().as_bytes().to_vec();
+    let work = async move {
+        match earlier.done() {
+            Some(ino) => Resent(&vfs).entry(ino).await,
+            None => vfs.symlink(&creds.for_inodes(&[dir]).await?, dir, &name, &target).await,
+        }
+    };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
 
 pub fn link(call: Call<'_>, ino: Ino, name: &OsStr, reply: ReplyEntry) {
-    if let Some(ino) = call.done_earlier() {
-        return repeat_entry(call, name, ino, reply);
-    }
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
-    let send_reply = reply_to_exclusive(&call, &name);
-    let work =
-        async move { vfs.link(&creds.for_inodes(&[ino, dir]).await?, ino, dir, &name).await };
+    let (send_reply, earlier) = (reply_to_exclusive(&call, &name), call.earlier());
+    let work = async move {
+        match earlier.done() {
+            Some(ino) => Resent(&vfs).entry(ino).await,
+            None => vfs.link(&creds.for_inodes(&[ino, dir]).await?, ino, dir, &name).await,
+        }
+    };
     // As `unlink`.
     call.serve(reply, work, send_reply);
 }
@@ -144,10 +148,10 @@ pub fn rename(
     let (vfs, creds, dir, name) = (call.vfs(), call.creds(), call.ino, name.as_bytes().to_vec());
     let (to_name, known) = (to_name.as_bytes().to_vec(), call.driver.known.clone());
     let (created, tid) = (call.driver.created_names.clone(), call.tid);
-    let is_done = call.done_earlier().is_some();
+    let earlier = call.earlier();
     let work = async move {
         let (flags, mut moved) = (flags::rename(bits)?, None);
-        if !is_done {
+        if earlier.done().is_none() {
             let creds = creds.for_inodes(&[dir, to_dir]).await?;
             created.check(tid, &creds, dir, &name).await?;
             created.check(tid, &creds, to_dir, &to_name).await?;
@@ -172,9 +176,6 @@ pub fn rename(
 
 pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: ReplyCreate) {
     let (vfs, dir, name) = (call.vfs(), call.ino, name.as_bytes());
-    if let Some(ino) = call.done_earlier() {
-        return repeat_create(call, name, ino, bits, reply);
-    }
     let (flags, send_reply) = (flags::open(bits), reply_to_create(&call, name));
     let record = creation_recorder(&call, name);
     let send_reply = move |reply, created: (Entry, Opened)| {
@@ -185,7 +186,12 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
     let now = || vfs.create_now(creds.now()?, dir, name, mode, flags);
     let Some(reply) = call.serve_now(reply, now, send_reply.clone()) else { return };
     let (name, tid, retries) = (name.to_vec(), call.tid, call.driver.open_retries.clone());
+    let earlier = call.earlier();
     let work = async move {
+        if let Some(ino) = earlier.done() {
+            let creds = creds.without_path_check().await?;
+            return Box::pin(Resent(&vfs).open(&creds, ino, flags, false)).await;
+        }
         let creds = creds.for_inodes(&[dir]).await?;
         for _ in 0..CREATE_TRIES {
             match vfs.create(&creds, dir, &name, mode, flags).await {
@@ -204,30 +210,16 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
 
 /// open(2) with `O_TMPFILE`.
 pub fn tmpfile(call: Call<'_>, mode: NewMode, bits: i32, reply: ReplyCreate) {
-    if let Some(ino) = call.done_earlier() {
-        return repeat_create(call, UNNAMED, ino, bits, reply);
-    }
     let (vfs, dir, flags, send_reply) =
         (call.vfs(), call.ino, flags::open(bits), reply_to_create(&call, UNNAMED));
-    let creds = call.exact_creds(&[Privilege::SetId]);
-    let work =
-        async move { vfs.create_unnamed(&creds.for_inodes(&[dir]).await?, dir, mode, flags).await };
-    call.serve_remote(reply, work, send_reply);
-}
-
-/// Answers a request for a new name that an earlier daemon has given to `ino`.
-fn repeat_entry(call: Call<'_>, name: &OsStr, ino: Ino, reply: ReplyEntry) {
-    let (vfs, send_reply) = (call.vfs(), reply_to_exclusive(&call, name.as_bytes()));
-    call.serve_remote(reply, async move { Resent(&vfs).entry(ino).await }, send_reply);
-}
-
-/// The same for a file that it has created.
-fn repeat_create(call: Call<'_>, name: &[u8], ino: Ino, bits: i32, reply: ReplyCreate) {
-    let (vfs, send_reply, is_unnamed) = (call.vfs(), reply_to_create(&call, name), name == UNNAMED);
-    let creds = call.exact_creds(&[Privilege::SetId]);
+    let (creds, earlier) = (call.exact_creds(&[Privilege::SetId]), call.earlier());
     let work = async move {
-        let creds = creds.without_path_check().await?;
-        Resent(&vfs).open(&creds, ino, flags::open(bits), is_unnamed).await
+        match earlier.done() {
+            Some(ino) => {
+                Resent(&vfs).open(&creds.without_path_check().await?, ino, flags, true).await
+            }
+            None => vfs.create_unnamed(&creds.for_inodes(&[dir]).await?, dir, mode, flags).await,
+        }
     };
     call.serve_remote(reply, work, send_reply);
 }

@@ -2,13 +2,17 @@
 //!
 //! The kernel sends a successor all unanswered requests again. Each request tells the client its ID,
 //! under which the handover table gets its outcome, so that a successor does not repeat its effect.
+//! That outcome is known only after the takeover, so each request waits for that before its work.
 
 use dfs_client::handover::{Key, Kind, Outcome, Table};
 use dfs_client::vfs::{Resent, Vfs};
+use dfs_core::{Code, FsError, Ino, Result};
 use fuser::{KernelConfig, Request, Version};
 use nix::libc;
 use std::cell::Cell;
 use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Marks the ID of a request that is sent again (`FUSE_UNIQUE_RESEND`).
@@ -37,11 +41,84 @@ pub(super) struct Resends {
 #[derive(Clone, Copy)]
 pub(super) struct Tracked {
     pub(super) id: u64,
-    is_resent: bool,
-    /// What an earlier daemon has done for it.
-    pub(super) earlier: Option<Outcome>,
+    pub(super) is_resent: bool,
     /// It is from a thread that has raised events for an earlier daemon.
     pub(super) is_stale_replay: bool,
+}
+
+/// How a request waits for a takeover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// A signal or the timeout of a soft mount fails it.
+    Normal,
+    /// They fail it too, but its work still runs after the takeover.
+    Detached,
+    /// Nothing ends the wait.
+    Unconditional,
+    /// The client waits, and has an answer for an unreachable server.
+    ByClient,
+}
+
+/// The work of a request.
+pub(super) type Work<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
+
+/// What earlier daemons have done for a request. Read it only in the request's work.
+#[derive(Clone)]
+pub(super) struct Earlier(Option<(Table, u64)>);
+
+impl Earlier {
+    pub(super) fn of(tracked: Option<Tracked>, table: &Table) -> Earlier {
+        Earlier(tracked.filter(|it| it.is_resent).map(|it| (table.clone(), it.id)))
+    }
+
+    fn outcome(&self) -> Option<Outcome> {
+        self.0.as_ref().and_then(|(table, id)| table.outcome(*id))
+    }
+
+    /// The inode of the change, if one has made it and died before its reply.
+    pub(super) fn done(&self) -> Option<Ino> {
+        match self.outcome()? {
+            Outcome::Done(ino) => Some(ino),
+            Outcome::Unknown => None,
+        }
+    }
+}
+
+impl Admission {
+    /// Runs `work` after the takeover, unless its change may have happened already.
+    pub(super) async fn run<T: Send + 'static>(
+        self,
+        vfs: Arc<Vfs>,
+        (op, earlier): (&str, Earlier),
+        work: Work<T>,
+    ) -> Result<T> {
+        let text = "the daemon was restarted, and the outcome of the call is unknown";
+        let admitted = match self {
+            Admission::Normal | Admission::Detached => vfs.admit().await,
+            Admission::Unconditional => {
+                vfs.until_serving().await;
+                Ok(())
+            }
+            Admission::ByClient => Ok(()),
+        };
+        match admitted {
+            Ok(()) if earlier.outcome() == Some(Outcome::Unknown) => {
+                Err(FsError::new(Code::Io, text))
+            }
+            Ok(()) => work.await,
+            // After `EINTR`, the program would take the file for that of another one.
+            Err(_) if op == "create" && earlier.0.is_some() => Err(FsError::new(Code::Io, text)),
+            Err(error) => {
+                if self == Admission::Detached {
+                    tokio::spawn(async move {
+                        vfs.until_serving().await;
+                        work.await
+                    });
+                }
+                Err(error)
+            }
+        }
+    }
 }
 
 fn is_running(Key(_, tid, pid): &Key) -> bool {
@@ -81,9 +158,8 @@ impl Resends {
             recent.store(id, Ordering::Relaxed);
             self.table.put(Kind::RecentRequest.only(), || id);
         }
-        let earlier = is_resent.then(|| self.table.outcome(id)).flatten();
         let is_stale_replay = self.replay_threads.iter().any(|key| key.1 == tid && is_running(key));
-        Tracked { id, is_resent, earlier, is_stale_replay }
+        Tracked { id, is_resent, is_stale_replay }
     }
 
     /// Records a request that may still be unanswered when its ID is no longer recent.

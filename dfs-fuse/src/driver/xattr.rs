@@ -13,8 +13,10 @@ pub fn get(call: Call<'_>, name: &OsStr, size: u32, reply: ReplyXattr) {
     let Some(reply) = call.serve_now(reply, || vfs.getxattr_now(ino, &name), send_reply) else {
         return;
     };
-    // The kernel has checked read permission, but knows nothing about tickets.
-    let reader = (call.is_multiuser() && name.starts_with(b"user.")).then(|| call.creds());
+    // The kernel's check knows nothing about tickets, and may have used outdated attributes.
+    let is_unchecked = call.is_multiuser() || ino == vfs.root() && !call.is_mounter();
+    let reader = (is_unchecked && name.starts_with(b"user.")).then(|| call.creds());
+    let call = if reader.is_none() { call.for_mount_point() } else { call };
     let work = async move {
         if let Some(creds) = reader {
             vfs.access(&creds.for_inodes(&[ino]).await?, ino, READ).await?;
@@ -37,7 +39,7 @@ pub fn list(call: Call<'_>, size: u32, reply: ReplyXattr) {
             false => vfs.listxattr(&creds, ino).await,
         }
     };
-    call.serve(reply, work, move |reply, names| {
+    call.for_mount_point().serve(reply, work, move |reply, names| {
         let list: Vec<u8> = names.iter().flat_map(|name| name.iter().copied().chain([0])).collect();
         reply_within_size(reply, size, &list);
     });

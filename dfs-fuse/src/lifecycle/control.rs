@@ -141,7 +141,13 @@ impl ControlServer {
         let unknown =
             || FsError::new(Code::NotSupported, "this dfs-fuse does not support the request");
         let vfs = self.vfs.clone();
-        Ok(match from_bytes::<MountReq>(request)?.ask.ok_or_else(unknown)? {
+        let ask = from_bytes::<MountReq>(request)?.ask.ok_or_else(unknown)?;
+        if !matches!(ask, Ask::Status(_) | Ask::Dirsync(_) | Ask::Waiting(_) | Ask::CacheList(_)) {
+            let text = "a new daemon is waiting for the server: try again later";
+            let serving = timeout(IO_TIMEOUT, vfs.until_serving()).await;
+            serving.map_err(|_| FsError::new(Code::Unavailable, text))?;
+        }
+        Ok(match ask {
             Ask::Status(_) => Answer::Status(self.status()),
             Ask::Dirsync(_) => {
                 vfs.set_dirsync();

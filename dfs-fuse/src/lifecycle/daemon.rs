@@ -53,7 +53,7 @@ pub(crate) fn report_failure(failure: &Failure, reporter: &mut Reporter) {
 
 /// Serves the mount until it ends.
 fn serve(plan: &Plan, mut lock: CacheLock, reporter: &mut Reporter) -> Result<()> {
-    let endpoint = prepare_process(plan, &mut lock)?;
+    let endpoint = prepare_process(plan, &mut lock, std::process::id())?;
     let shutdown = connect(plan, lock, Table::default(), reporter)?;
     // The client must be dropped inside its runtime.
     let _inside = shutdown.runtime.enter();
@@ -72,8 +72,12 @@ fn serve(plan: &Plan, mut lock: CacheLock, reporter: &mut Reporter) -> Result<()
     })
 }
 
-/// Starts the log, binds the metrics port, and describes this daemon in the lock file.
-pub(crate) fn prepare_process(plan: &Plan, lock: &mut CacheLock) -> Result<Option<Endpoint>> {
+/// Starts the log, binds the metrics port, and names `pid` as the holder of the cache.
+pub(crate) fn prepare_process(
+    plan: &Plan,
+    lock: &mut CacheLock,
+    pid: u32,
+) -> Result<Option<Endpoint>> {
     let Plan { args, mountpoint, location } = plan;
     start_log(args, location)?;
     let endpoint = args.options.metrics_listen.as_deref().map(Endpoint::bind).transpose()?;
@@ -81,7 +85,7 @@ pub(crate) fn prepare_process(plan: &Plan, lock: &mut CacheLock) -> Result<Optio
     configure_process();
     lock.announce(|holder| {
         *holder = Holder {
-            pid: std::process::id(),
+            pid,
             source: args.source_text.clone(),
             read_only: args.options.read_only,
             options: Some(args.option_text.clone()),

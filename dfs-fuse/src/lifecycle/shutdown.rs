@@ -109,18 +109,13 @@ impl Shutdown {
                 let _ = sender.send(());
             });
             let saved = self.wait_for(&receiver);
-            match self.describe_unsaved(saved) {
-                None => {
-                    self.announce(|holder| holder.left = None);
-                    tracing::info!("unmounted");
-                }
-                Some(left) => {
-                    tracing::error!("not everything is saved: {left}");
-                    self.announce(|holder| holder.left = Some(left));
-                }
+            let left = self.describe_unsaved(saved);
+            match &left {
+                None => tracing::info!("unmounted"),
+                Some(left) => tracing::error!("not everything is saved: {left}"),
             }
             utab::remove(&self.mountpoint);
-            drop(self.lock.lock().take());
+            self.lock.lock().take().into_iter().for_each(|lock| lock.finish(left.clone()));
         });
     }
 

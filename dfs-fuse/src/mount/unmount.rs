@@ -151,7 +151,7 @@ mod tests {
         lock.announce(|holder| holder.pid = daemon.id());
         lock.record(&mountpoint).unwrap();
         let found = registry::find(&mountpoint).unwrap();
-        drop(lock);
+        lock.finish(None);
         wait(&found, &mountpoint).unwrap();
         assert!(std::fs::read_link(format!("/proc/{}/exe", daemon.id())).is_err());
         daemon.wait().unwrap();

@@ -74,12 +74,14 @@ pub(super) fn run(plan: &Plan, lock: &CacheLock, reporter: &mut Reporter) -> Res
     let mut keeper = Keeper::new(plan, lock).map_err(failed)?;
     let mut daemon = keeper.start(reporter.pipe()).map_err(failed)?;
     reporter.leave();
+    // After the end of the mount, one more daemon saves what a dead one has left.
+    let mut is_last = false;
     loop {
         keeper.watch(&mut daemon);
-        let has_ended = keeper.own.as_ref().is_none_or(|own| own.has_ended().unwrap_or(true));
-        if daemon.is_stopping || has_ended || !keeper.has_served {
+        if daemon.is_stopping || is_last || !keeper.has_served {
             std::process::exit(keeper.end(daemon));
         }
+        is_last = keeper.own.as_ref().is_none_or(|own| own.has_ended().unwrap_or(true));
         daemon = keeper.replace(daemon)?;
     }
 }

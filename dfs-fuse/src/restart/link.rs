@@ -19,7 +19,7 @@ use std::path::Path;
 
 /// The format of these messages, of the handover table and of the cache. A daemon can succeed only
 /// one with the same number.
-pub(super) const FORMAT: &str = "dfs handover 1";
+pub(super) const FORMAT: &str = "dfs handover 2";
 /// The argument with which a program prints that.
 pub(super) const PRINT_FORMAT: &str = "--handover-format";
 /// The argument with which a keeper starts a daemon.

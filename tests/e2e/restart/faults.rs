@@ -7,8 +7,7 @@ use nix::libc::{EIO, ENOTCONN};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 const WHILE: Duration = Duration::from_millis(700);
@@ -17,7 +16,9 @@ const WHILE: Duration = Duration::from_millis(700);
 fn locks_and_unsaved_data_survive_a_kill_while_the_server_is_down() {
     world::run(LIMIT, |w| {
         let server = w.server();
-        let (a, keeper, b) = mounts(w, &server, ",soft=1");
+        let (a, keeper, mut b) = mounts(w, &server, ",soft=1");
+        // It would prolong the server's grace period beyond the timeout.
+        b.unmount();
         let (mut file, unlinked) = (open(&a.at("f")), open(&a.at("unlinked")));
         fs::remove_file(a.at("unlinked")).unwrap();
         file.lock().unwrap();
@@ -29,54 +30,10 @@ fn locks_and_unsaved_data_survive_a_kill_while_the_server_is_down() {
         wait::until_true(STEP, "the mount works", || fs::create_dir(a.at("d")).is_ok());
         file.write_all(b"c").unwrap();
         file.sync_all().unwrap();
+        b.again();
         assert!(is_locked(&b.at("f")));
         assert_eq!(fs::read(b.at("f")).unwrap(), b"cb");
         assert_eq!(std::io::read_to_string(unlinked).unwrap(), "ab");
-    });
-}
-
-#[test]
-fn regression_successor_without_a_server_answers_for_the_mount_point_and_tells_umount_what_is_left()
-{
-    world::run(LIMIT, |w| {
-        let server = w.server();
-        let (mut a, keeper, b) = mounts(w, &server, "");
-        let about = |path: &Path| {
-            let path = path.to_owned();
-            wait::within(STEP, "the mount point", move || {
-                let (attr, totals) = (path.metadata().unwrap(), rustix::fs::statfs(&path).unwrap());
-                // Unlike `metadata`, this does not ask for the birth time.
-                let plain = rustix::fs::stat(&path).unwrap();
-                assert_eq!((plain.st_mode, plain.st_mtime), (attr.mode(), attr.mtime()));
-                (attr.mode(), attr.uid(), attr.created().unwrap(), totals.f_blocks)
-            })
-        };
-        let (file, before) = (open(&a.at("f")), about(b.path()));
-        file.write_all_at(b"ab", 0).unwrap();
-        server.kill();
-        keeper.kill();
-        assert_eq!(about(a.path()), before);
-        let path = a.at("d");
-        let mkdir = wait::start("a call", move || fs::create_dir(path));
-        assert_eq!(about(a.path()), before);
-        server.start();
-        mkdir.within(STEP).unwrap();
-        drop(file);
-        assert_eq!(fs::read(b.at("f")).unwrap(), b"ab");
-        server.kill();
-        keeper.kill();
-        assert_eq!(about(a.path()), before);
-        let other = "timeout -s KILL 2 setpriv --reuid=4321 stat mnt-a || echo status $?";
-        let printed = shell::script(STEP, w.dir(), other);
-        assert_eq!(printed, "status 137\n", "another user must wait for the real permissions");
-        let helper = w.dir().join("umount.fuse.dfs");
-        std::os::unix::fs::symlink(a.program(), &helper).unwrap();
-        let output = shell::try_script(STEP, w.dir(), &format!("./umount.fuse.dfs {:?}", a.path()));
-        assert!(shell::describe(&output).contains("the next mount saves it"), "{output:?}");
-        assert!(!output.status.success());
-        server.start();
-        a.again();
-        assert!(a.at("d").is_dir());
     });
 }
 

@@ -104,9 +104,19 @@ impl Client {
         clock: Arc<dyn Clock>,
         table: Table,
     ) -> Result<Arc<Client>> {
-        let metrics = Arc::new(Metrics::default());
-        let mut session =
-            Session::open(&config, mount, Arc::clone(&clock), Arc::clone(&metrics)).await?;
+        let session = Session::open(&config, mount, clock, Arc::default()).await?;
+        Client::of(config, session, kernel, runtime, table)
+    }
+
+    /// The client of a session that does not run yet.
+    pub(crate) fn of(
+        config: Config,
+        mut session: Session,
+        kernel: Arc<dyn KernelCache>,
+        runtime: Handle,
+        table: Table,
+    ) -> Result<Arc<Client>> {
+        let (clock, metrics) = (Arc::clone(&session.clock), Arc::clone(&session.metrics));
         session.table = table.clone();
         let session = Arc::new(session);
         let rpc = {

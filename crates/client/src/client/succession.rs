@@ -1,6 +1,7 @@
 //! The precautions of a daemon that has taken over the mount and the session of a killed one.
 //!
 //! Until it has repeated the predecessor's changes, it keeps their delegations and saves no file.
+//! Requests wait until the takeover is complete.
 //! It also does not know what the kernel has cached, so it passes on every invalidation.
 
 use crate::metadata::Stale;
@@ -12,6 +13,7 @@ use dfs_proto::v1::inval_item::What;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 /// The default is that of a mount's first daemon.
@@ -26,14 +28,48 @@ struct State {
     kept: Mutex<Option<v1::Takeover>>,
     /// The acknowledgements that wait for the replay; `None` after it.
     held_acks: Mutex<Option<Vec<v1::Ack>>>,
-    replayed: Notify,
+    /// Whether the predecessor has left anything to save.
+    has_work: bool,
+    is_complete: AtomicBool,
+    /// Announces the end of the replay and that of the takeover.
+    changed: Notify,
 }
 
 impl Succession {
     /// Makes this client a successor. Call it before the session runs.
-    pub(crate) fn begin(&self, names_until: BootTime, kept: v1::Takeover) {
+    pub(crate) fn begin(&self, names_until: BootTime, kept: v1::Takeover, has_work: bool) {
         let (kept, held_acks) = (Mutex::new(Some(kept)), Mutex::new(Some(Vec::new())));
-        self.0.get_or_init(|| State { names_until, kept, held_acks, replayed: Notify::new() });
+        let (is_complete, changed) = Default::default();
+        self.0.get_or_init(|| State {
+            names_until,
+            kept,
+            held_acks,
+            has_work,
+            is_complete,
+            changed,
+        });
+    }
+
+    /// Lets requests begin.
+    pub(crate) fn complete(&self) {
+        if let Some(state) = self.0.get() {
+            state.is_complete.store(true, Ordering::SeqCst);
+            state.changed.notify_waiters();
+        }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.0.get().is_none_or(|state| state.is_complete.load(Ordering::SeqCst))
+    }
+
+    pub(crate) async fn until_complete(&self) {
+        if let Some(state) = self.0.get().filter(|_| !self.is_complete()) {
+            Box::pin(wait::until(&state.changed, || self.is_complete().then_some(()))).await;
+        }
+    }
+
+    pub(crate) fn has_inherited_work(&self) -> bool {
+        self.0.get().is_some_and(|state| state.has_work)
     }
 
     pub(crate) fn kept(&self) -> Option<v1::Takeover> {
@@ -58,14 +94,14 @@ impl Succession {
     pub(crate) fn end_replay(&self) -> Vec<v1::Ack> {
         let Some(state) = self.0.get() else { return Vec::new() };
         let held = state.held_acks.lock().take();
-        state.replayed.notify_waiters();
+        state.changed.notify_waiters();
         held.unwrap_or_default()
     }
 
     pub(crate) async fn until_replayed(&self) {
         if let Some(state) = self.0.get() {
             let is_over = || state.held_acks.lock().is_none().then_some(());
-            Box::pin(wait::until(&state.replayed, is_over)).await;
+            Box::pin(wait::until(&state.changed, is_over)).await;
         }
     }
 

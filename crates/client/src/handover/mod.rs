@@ -66,8 +66,10 @@ pub enum Kind {
     LocalNames = 21,
     /// By inode: the version and size of an open file that another client has changed.
     Version = 22,
-    /// The driver's, by the kernel's opcode: its last reply about the mount point.
+    /// The last known attributes and extended attributes of the mount's root.
     MountPoint = 23,
+    /// The last known totals of that.
+    Totals = 24,
 }
 
 /// Identifies an entry. Unused numbers are 0.

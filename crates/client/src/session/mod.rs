@@ -87,8 +87,8 @@ struct State {
 
 /// A client's session with the name server.
 pub struct Session {
-    clock: Arc<dyn Clock>,
-    metrics: Arc<Metrics>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) metrics: Arc<Metrics>,
     server: Address,
     retry_policy: RetryPolicy,
     multiuser: bool,
@@ -133,14 +133,24 @@ impl Session {
     ) -> Result<Session> {
         let granted =
             establish::first(&config.server, &mount, &config.description, &*clock).await?;
+        Ok(Session::of(config, mount, &granted, clock, metrics))
+    }
+
+    fn of(
+        config: &Config,
+        mount: MountId,
+        granted: &SessionGrant,
+        clock: Arc<dyn Clock>,
+        metrics: Arc<Metrics>,
+    ) -> Session {
         metrics.sessions.inc();
         let slots = match granted.limits.replay_slots as usize {
             0 => REPLAY_SLOTS,
             n => n.min(REPLAY_SLOTS),
         };
-        Ok(Session {
+        Session {
             ops: Ops::new(granted.identity.sid, granted.next_op, slots),
-            state: Mutex::new(State::new(&granted, clock.now())),
+            state: Mutex::new(State::new(granted, clock.now())),
             server: config.server.clone(),
             retry_policy: config.patience,
             multiuser: config.multiuser,
@@ -158,7 +168,7 @@ impl Session {
             clock,
             metrics,
             table: Table::default(),
-        })
+        }
     }
 
     /// Starts the control thread, which obtains and renews the lease. Call once.
@@ -262,6 +272,12 @@ impl Session {
     /// For how long the server has not renewed the lease.
     pub fn silent_for(&self) -> Duration {
         self.clock.now().since(self.state().heard)
+    }
+
+    /// Whether every lease has run out, including one of an earlier daemon.
+    pub(crate) fn is_silent_for_a_term(&self) -> bool {
+        let term = self.state().term;
+        self.silent_for() >= term
     }
 
     /// How long the reply to the next renewal, sent after a third of the term, is overdue.
@@ -381,7 +397,7 @@ impl Session {
             return;
         }
         self.metrics.sessions.inc();
-        *self.state() = State::new(granted, self.clock.now());
+        self.state().restart(granted, self.clock.now());
         self.ops.reset(granted.identity.sid, granted.next_op);
         self.outbox.reset();
         if let Some(events) = self.events() {
@@ -447,6 +463,13 @@ impl State {
             beat: now,
             wall_offset_nanos: granted.wall_offset_nanos,
         }
+    }
+
+    /// Starts over with `granted`. The callers of waiting requests are still mapped as before.
+    fn restart(&mut self, granted: &SessionGrant, now: BootTime) {
+        let root_squash = self.attached.root_squash;
+        *self = State::new(granted, now);
+        self.attached.root_squash = root_squash;
     }
 
     /// Returns the start of a suspension, if any; the time since which the kernel may be stale, if

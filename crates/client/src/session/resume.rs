@@ -1,15 +1,20 @@
 //! Resumes the session of a killed daemon: briefly and without a control stream, or for good on a
 //! mount that outlives its daemon.
 
-use super::{MountId, establish};
+use super::establish::{self, SessionGrant};
+use super::{Identity, MountId, Session};
 use crate::clock::{Clock, SystemClock};
 use crate::config::Config;
 use crate::handover::Kind;
 use crate::transport::session_client;
 use dfs_core::time::Timestamp;
-use dfs_core::{Code, FsError, Result};
-use dfs_proto::v1;
+use dfs_core::{Code, FsError, Ino, Result};
+use dfs_proto::{convert, v1};
+use std::sync::Arc;
 use std::time::Duration;
+
+/// The pause before the server is tried again.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// A session that the server still has.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +23,7 @@ pub(crate) struct ResumedSession {
     pub(crate) server_time: Timestamp,
 }
 
-impl super::Session {
+impl Session {
     /// The ID of the file system when the session was first opened; 0 if unknown.
     pub(crate) fn file_system(&self) -> u64 {
         self.file_system
@@ -34,17 +39,58 @@ impl super::Session {
         Ok(ResumedSession { sid: self.identity().sid, server_time: self.server_time() })
     }
 
-    /// Continues where a killed daemon has stopped. Returns false if its session has ended.
-    pub(crate) fn continue_from(&self, entry: &SessionEntry, first_op: u64) -> bool {
+    /// The session of a killed daemon, without a request. It needs
+    /// [`reestablish`](Self::reestablish) before it runs.
+    pub(crate) fn inherit(config: &Config, entry: &SessionEntry) -> Session {
+        let granted = SessionGrant {
+            identity: Identity { sid: entry.sid, epoch: 0 },
+            is_resumed: true,
+            file_system: entry.file_system,
+            root: Ino::ROOT,
+            acts_as: entry.acts_as.as_ref().map(convert::credentials_from),
+            term: Duration::from_millis(entry.term_ms),
+            leader_epoch: entry.leader_epoch,
+            limits: entry.limits.unwrap_or_default(),
+            next_op: 0,
+            wall_offset_nanos: 0,
+            lost: Vec::new(),
+        };
+        let session =
+            Session::of(config, entry.mount(), &granted, Arc::new(SystemClock), Arc::default());
+        session.state().attached.root_squash = entry.root_squash;
+        session
+    }
+
+    /// Waits for the server, and continues where the killed daemon has stopped. Returns false if its
+    /// session has ended. Errors: a refusal; `Invalid` for another file system.
+    pub(crate) async fn reestablish(&self, entry: &SessionEntry, first_op: u64) -> Result<bool> {
+        let granted = loop {
+            match establish::first(&self.server, &self.mount, &self.description, &*self.clock).await
+            {
+                Err(error) if matches!(error.code, Code::Unavailable | Code::NotLeader) => {
+                    tracing::warn!(%error, "waiting for the server to continue the mount");
+                }
+                granted => break granted?,
+            }
+            tokio::time::sleep(RETRY).await;
+        };
+        let (ours, found) = (self.file_system, granted.file_system);
+        if ours != found {
+            let text =
+                format!("the mount has file system {ours:016x}, but the server has {found:016x}");
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        self.ops.reset(granted.identity.sid, granted.next_op);
         let mut state = self.state();
-        if state.identity.sid != entry.sid {
-            return false;
+        state.restart(&granted, self.clock.now());
+        if granted.identity.sid != entry.sid {
+            return Ok(false);
         }
         (state.leader_epoch, state.reclaimed_epoch) = (entry.leader_epoch, entry.reclaimed_epoch);
         // A server in its grace period names no term.
         state.term = state.term.max(Duration::from_millis(entry.term_ms));
         self.ops.follow_predecessor(first_op);
-        true
+        Ok(true)
     }
 
     /// Updates the entry for a successor. Call it after the losses of a change were reported.
@@ -59,6 +105,9 @@ impl super::Session {
                 leader_epoch: state.leader_epoch,
                 reclaimed_epoch: state.reclaimed_epoch,
                 term_ms: state.term.as_millis() as u64,
+                acts_as: state.acts_as.as_ref().map(convert::credentials_to),
+                root_squash: state.attached.root_squash,
+                limits: Some(state.limits),
             }
         });
     }
@@ -81,6 +130,12 @@ pub(crate) struct SessionEntry {
     reclaimed_epoch: u32,
     #[prost(uint64, tag = "7")]
     pub(crate) term_ms: u64,
+    #[prost(message, optional, tag = "8")]
+    acts_as: Option<v1::Caller>,
+    #[prost(bool, tag = "9")]
+    root_squash: bool,
+    #[prost(message, optional, tag = "10")]
+    limits: Option<v1::Limits>,
 }
 
 impl SessionEntry {
@@ -91,7 +146,7 @@ impl SessionEntry {
 }
 
 /// Renews the session of the daemon `mount`; `None` if it has ended. Errors: as for
-/// [`Session::establish`](super::Session::establish); `Busy` unless the server has `file_system`.
+/// [`Session::establish`]; `Busy` unless the server has `file_system`.
 pub(crate) async fn resume(
     config: &Config,
     mount: &MountId,
@@ -108,7 +163,7 @@ pub(crate) async fn resume(
         );
         return Err(FsError::new(Code::Busy, text));
     }
-    let super::Identity { sid, epoch } = granted.identity;
+    let Identity { sid, epoch } = granted.identity;
     if granted.term.is_zero() {
         // The server has restarted, and a killed daemon has nothing to reclaim.
         let caller = Some(v1::Caller { sid, epoch, ..v1::Caller::default() });

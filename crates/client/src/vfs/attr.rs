@@ -41,6 +41,7 @@ impl Vfs {
             return None;
         }
         self.client.metrics.hits.inc();
+        self.record_if_root(&attr);
         Some(Ok(self.client.entry(attr)))
     }
 
@@ -91,6 +92,7 @@ impl Vfs {
             self.content.services.files.forget_quotas(Some(ino));
         }
         self.changed_attr_synchronously(creds, ino).await;
+        self.record_if_root(&attr);
         Ok(self.client.entry(attr))
     }
 

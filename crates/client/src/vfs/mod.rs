@@ -163,6 +163,10 @@ impl Vfs {
 
     /// Saves everything and ends the session.
     pub async fn shutdown(&self) {
+        if !self.client.succession.has_inherited_work() && !self.serves_soon().await {
+            return;
+        }
+        self.until_serving().await;
         self.client.shutdown().await;
         if !self.is_unreachable() && self.content.unsaved().is_empty() {
             self.content.services.cache.retire_uuid();

@@ -1,12 +1,18 @@
 //! Operations on the mount point itself, such as `df` or `ls -l` of its parent. While the server of
 //! a hard mount is unreachable they get the last known state, so that they do not hang.
+//!
+//! The kernel also checks permissions against that state. So a user who cannot read the cache anyway
+//! gets it only once the kernel's names have expired, and the lookups that follow check again.
 
 use super::{Entry, Vfs};
 use crate::config::RetryPolicy;
+use crate::handover::Kind;
 use crate::metadata::Xattrs;
 use dfs_core::access::Credentials;
+use dfs_core::attr::Attr;
 use dfs_core::xattr::{Namespace, namespace};
-use dfs_core::{Code, FsError, Ino, Result};
+use dfs_core::{BootTime, Code, FsError, Ino, Result};
+use dfs_proto::{convert, v1};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +20,8 @@ use tokio::time::{sleep, timeout};
 
 /// Wait after which the server may be considered unreachable.
 const STALE_AFTER: Duration = Duration::from_millis(250);
+/// The time in which the calls that have waited through an outage get past the root.
+const RECHECK_TIME: Duration = Duration::from_secs(10);
 /// Timeout for the initial fetch, after which the mount starts anyway.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -23,8 +31,12 @@ pub(super) struct RootCache(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    entry: Option<Entry>,
+    attr: Option<Attr>,
     xattrs: Option<Arc<Xattrs>>,
+    /// The possibly outdated attributes that another user got, until a lookup has compared them.
+    shown: Option<Attr>,
+    /// Set when those turn out to have had other permissions.
+    recheck_until: BootTime,
 }
 
 impl Vfs {
@@ -34,7 +46,7 @@ impl Vfs {
             self.statfs().await?;
             self.getattr_outside().await?;
             let xattrs = self.client.xattrs(self.root).await?;
-            self.root_cache.0.lock().xattrs = Some(xattrs);
+            self.record_root_xattrs(xattrs);
             Ok::<_, FsError>(())
         };
         match timeout(FIRST_FETCH_TIMEOUT, look).await {
@@ -44,15 +56,91 @@ impl Vfs {
         }
     }
 
-    /// Attributes of the root.
+    /// Attributes of the root, for root or the user who has mounted.
     pub async fn getattr_outside(&self) -> Result<Entry> {
-        let known = || {
-            let entry = self.root_cache.0.lock().entry.clone();
-            entry.map(|entry| Entry { ttl: Duration::ZERO, ..entry })
+        self.root_attr_or(|state| state.attr.clone()).await
+    }
+
+    /// Attributes of the root, for any other user.
+    pub async fn getattr_outside_for_others(&self) -> Result<Entry> {
+        let known = |state: &mut State| {
+            let attr = state.attr.clone().filter(|_| self.client.session.is_silent_for_a_term())?;
+            Some(state.shown.insert(attr).clone())
         };
-        let entry = self.or_known(self.getattr(self.root, None), known).await?;
-        self.root_cache.0.lock().entry = Some(entry.clone());
-        Ok(entry)
+        self.root_attr_or(known).await
+    }
+
+    async fn root_attr_or(&self, known: impl Fn(&mut State) -> Option<Attr>) -> Result<Entry> {
+        let fresh = async {
+            let entry = self.getattr(self.root, None).await?;
+            self.record_if_root(&entry.attr);
+            Ok(entry)
+        };
+        let known = || known(&mut self.root_cache.0.lock());
+        self.or_known(fresh, || known().map(|attr| Entry { attr, ttl: Duration::ZERO })).await
+    }
+
+    /// Keeps current attributes for an outage, if they are those of the root.
+    pub(super) fn record_if_root(&self, attr: &Attr) {
+        if attr.ino == self.root {
+            let mut state = self.root_cache.0.lock();
+            if state.attr.replace(attr.clone()).as_ref() != Some(attr) {
+                self.share(&state);
+            }
+        }
+    }
+
+    fn record_root_xattrs(&self, xattrs: Arc<Xattrs>) {
+        let mut state = self.root_cache.0.lock();
+        if state.xattrs.replace(Arc::clone(&xattrs)) != Some(xattrs) {
+            self.share(&state);
+        }
+    }
+
+    fn share(&self, state: &State) {
+        self.client.table().put(Kind::MountPoint.only(), || {
+            let xattr = |(name, value): &(Vec<u8>, Vec<u8>)| v1::Xattr {
+                name: name.clone().into(),
+                value: value.clone().into(),
+            };
+            let xattrs = state.xattrs.iter().flat_map(|all| all.iter().map(xattr)).collect();
+            let attr = state.attr.as_ref().map(convert::attr_to);
+            v1::XattrsRep { attr, xattrs, ..Default::default() }
+        });
+    }
+
+    /// Restores the state of an earlier daemon, which may have shown it to anyone.
+    pub(super) fn restore_mount_point(&self) {
+        let Some(entry) = self.client.table().get::<v1::XattrsRep>(Kind::MountPoint.only()) else {
+            return;
+        };
+        let xattrs = entry.xattrs.iter().map(|it| (it.name.to_vec(), it.value.to_vec())).collect();
+        let mut state = self.root_cache.0.lock();
+        state.attr = convert::need_attr(entry.attr).ok();
+        (state.shown, state.xattrs) = (state.attr.clone(), Some(Arc::new(xattrs)));
+    }
+
+    /// Whether the kernel may have let a caller into `dir` by outdated permissions.
+    pub(super) fn needs_recheck(&self, dir: Ino) -> bool {
+        dir == self.root && {
+            let state = self.root_cache.0.lock();
+            state.shown.is_some() || self.client.clock.now() < state.recheck_until
+        }
+    }
+
+    /// Ends the rechecks, immediately unless the permissions have changed during the outage.
+    pub(super) async fn compare_root(&self) -> Result<()> {
+        self.client.session.gate().await?;
+        let Some(shown) = self.root_cache.0.lock().shown.clone() else { return Ok(()) };
+        // Only the change time shows a new ACL.
+        let permissions = |it: &Attr| (it.mode, it.uid, it.gid, it.has_xattrs.then_some(it.ctime));
+        let is_changed = permissions(&self.client.attr(self.root).await?) != permissions(&shown);
+        let mut state = self.root_cache.0.lock();
+        state.shown = None;
+        if is_changed {
+            state.recheck_until = self.client.clock.now() + RECHECK_TIME;
+        }
+        Ok(())
     }
 
     /// The value of one extended attribute of the root. Errors: those of
@@ -60,7 +148,7 @@ impl Vfs {
     pub async fn getxattr_outside(&self, name: &[u8]) -> Result<Vec<u8>> {
         let fresh = async {
             let value = self.getxattr(self.root, name).await;
-            self.root_cache.0.lock().xattrs = Some(self.client.xattrs(self.root).await?);
+            self.record_root_xattrs(self.client.xattrs(self.root).await?);
             match value {
                 Err(error) if error.code != Code::NoData => Err(error),
                 value => Ok(value.ok()),
@@ -95,6 +183,7 @@ impl Vfs {
     }
 
     /// The server's result, or `known` if the server is unreachable. Soft mounts time out instead.
+    /// It needs no [`admit`](Vfs::admit).
     pub(super) async fn or_known<T>(
         &self,
         fresh: impl Future<Output = Result<T>>,
@@ -104,16 +193,21 @@ impl Vfs {
             loop {
                 sleep(STALE_AFTER).await;
                 if self.client.config.patience == RetryPolicy::Hard
-                    && self.client.is_unreachable()
+                    && self.is_outage()
                     && let Some(known) = known()
                 {
                     return known;
                 }
             }
         };
+        let mut fresh = Box::pin(fresh);
+        let admitted = async {
+            self.admit().await?;
+            fresh.as_mut().await
+        };
         tokio::select! {
             biased;
-            answer = fresh => answer,
+            answer = admitted => answer,
             known = given_up => Ok(known),
         }
     }

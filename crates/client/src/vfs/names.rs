@@ -23,7 +23,16 @@ impl Vfs {
             _ => {}
         }
         let name = Name::new(name)?;
-        self.find(creds, dir, &name).await.or_else(|error| self.entry_or_error(dir, &name, error))
+        let found = self.find(creds, dir, &name).await;
+        if self.needs_recheck(dir) {
+            match found {
+                Ok(_) | Err(FsError { code: Code::AccessDenied, .. }) => {
+                    Box::pin(self.compare_root()).await?;
+                }
+                Err(_) => {}
+            }
+        }
+        found.or_else(|error| self.entry_or_error(dir, &name, error))
     }
 
     async fn find(&self, creds: &Credentials, dir: Ino, name: &Name) -> Result<Found> {
@@ -66,7 +75,12 @@ impl Vfs {
     fn entry_or_error(&self, dir: Ino, name: &Name, error: FsError) -> Result<Found> {
         let says_nothing = matches!(error.code, Code::AccessDenied | Code::NotPermitted | Code::Io);
         // In an old tree, the kernel's own check knows only the permissions of that time.
-        match self.client.metadata.reported_name(dir, name).filter(|_| says_nothing && !is_old(dir))
+        let is_unchecked = is_old(dir) || error.code != Code::Io && self.needs_recheck(dir);
+        match self
+            .client
+            .metadata
+            .reported_name(dir, name)
+            .filter(|_| says_nothing && !is_unchecked)
         {
             Some(attr) => Ok(Found::Entry(Entry { attr, ttl: Duration::ZERO })),
             None => Err(error),
@@ -75,7 +89,7 @@ impl Vfs {
 
     /// Like [`lookup`](Vfs::lookup), if that needs no request.
     pub fn lookup_now(&self, creds: &Credentials, dir: Ino, name: &[u8]) -> Option<Result<Found>> {
-        if matches!(name, b"." | b"..") {
+        if matches!(name, b"." | b"..") || self.needs_recheck(dir) {
             return None;
         }
         let name = Name::new(name).ok()?;
@@ -177,7 +191,8 @@ impl Vfs {
 
     /// How long the kernel may cache the target of a name, at most `ttl`.
     fn name_ttl(&self, dir: Ino, name: &Name, target: Target, ttl: Duration) -> Duration {
-        let ttl = if self.client.kernel.is_busy(dir) { Duration::ZERO } else { ttl };
+        let is_uncached = self.client.kernel.is_busy(dir) || self.needs_recheck(dir);
+        let ttl = if is_uncached { Duration::ZERO } else { ttl };
         // Recorded even with a zero TTL, because the kernel knows directories by such names.
         let shared = self.client.metadata.share_name(dir, name, target, ttl);
         if shared { ttl } else { Duration::ZERO }

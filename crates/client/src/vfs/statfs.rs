@@ -1,8 +1,9 @@
 //! Totals of the file system.
 
 use super::{StatFs, Vfs};
+use crate::handover;
 use dfs_core::access::Credentials;
-use dfs_core::{BootTime, Ino, Result};
+use dfs_core::{BootTime, Code, Ino, Result};
 use dfs_proto::v1;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -55,13 +56,18 @@ impl Vfs {
     /// umount(8) calls this before it detaches the mount, so it first sends the pending changes of
     /// all closed files to a reachable server.
     pub async fn statfs_at(&self, ino: Ino) -> Result<(StatFs, Option<u64>)> {
+        if !self.serves_soon().await {
+            let known = self.client.table().get(handover::Kind::Totals.only());
+            return known.as_ref().map(totals_of).ok_or(Code::Io.into());
+        }
         let now = self.client.clock.now();
         if !self.client.is_unreachable() {
             // Returning cached totals would not send the pending changes.
             let _ = timeout(STALE_AFTER, self.client.send_pending_changes()).await;
         }
         let Some((of, at, old)) = self.totals.last(ino) else {
-            return self.fetch_totals(ino).await;
+            let known = || self.client.table().get(handover::Kind::Totals.only());
+            return self.or_known(self.fetch_totals(ino), || known().as_ref().map(totals_of)).await;
         };
         if of == ino && now.since(at) < FRESH || self.client.session.lease_left().is_none() {
             return Ok(old);
@@ -75,13 +81,16 @@ impl Vfs {
     async fn fetch_totals(&self, ino: Ino) -> Result<CachedTotals> {
         let request = v1::StatFsReq { ino: ino.0, ..v1::StatFsReq::default() };
         let reply = self.client.call(&Credentials::root(), request).await?;
-        let totals = StatFs {
-            total_bytes: reply.total_bytes,
-            free_bytes: reply.free_bytes,
-            available_bytes: reply.available_bytes,
-            inodes: reply.inodes,
-        };
-        self.totals.put(ino, self.client.clock.now(), (totals, reply.free_inodes));
-        Ok((totals, reply.free_inodes))
+        let totals = totals_of(&reply);
+        self.totals.put(ino, self.client.clock.now(), totals);
+        if ino == self.root() {
+            self.client.table().put(handover::Kind::Totals.only(), || reply);
+        }
+        Ok(totals)
     }
+}
+
+fn totals_of(reply: &v1::StatFsRep) -> CachedTotals {
+    let v1::StatFsRep { total_bytes, free_bytes, available_bytes, inodes, .. } = *reply;
+    (StatFs { total_bytes, free_bytes, available_bytes, inodes }, reply.free_inodes)
 }

@@ -1,20 +1,19 @@
 //! Continues the mount and the session of a killed daemon (`docs/internals/design/restart.md`).
 //!
-//! [`Takeover::begin`] restores the state in the handover table. The driver then attaches the kernel,
-//! because invalidations must be acknowledged while [`Takeover::complete`] repeats the journal. Only
-//! after that may it serve requests.
+//! [`Takeover::begin`] restores the state in the handover table, without the server. The driver then
+//! serves the kernel, and holds requests at [`Vfs::admit`] until [`Takeover::complete`] is done.
 
 use super::{Entry, OpenFlags, Opened, Vfs};
 use crate::cache::Cache;
 use crate::client::Client;
-use crate::clock::SystemClock;
-use crate::config::Config;
+use crate::config::{Config, RetryPolicy};
 use crate::content::takeover::Inherited;
 use crate::handover::{HandleEntry, Key, Kind, Loss, Table};
 use crate::kernel::KernelCache;
-use crate::metadata;
+use crate::pending::journal::Journal;
 use crate::pending::replay::{self, Successor};
-use crate::session::{Events, SessionEntry};
+use crate::session::{Events, Session, SessionEntry};
+use crate::{interrupt, metadata};
 use dfs_core::access::Credentials;
 use dfs_core::event::Link;
 use dfs_core::range::Range;
@@ -22,26 +21,29 @@ use dfs_core::{Code, FsError, Ino, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 /// Each daemon has this many bits for the numbers of its handles and operations.
 const NUMBER_BITS: u32 = 40;
-/// The pause before the server is tried again.
-const RETRY: Duration = Duration::from_millis(100);
+/// The interval between checks for an unreachable server.
+const OUTAGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A client that continues from a handover table, and cannot serve requests yet.
 pub struct Takeover {
     vfs: Arc<Vfs>,
     files: Inherited,
     directories: Vec<Ino>,
+    session: SessionEntry,
+    first_number: u64,
 }
 
 impl Takeover {
-    /// Restores the state of the last daemon. Waits for an unreachable server.
-    ///
-    /// Errors: `Invalid` for an incomplete table or another file system; those of the cache; a
-    /// refusal by the server.
-    pub async fn begin(
+    /// A server that has not accepted a successor within this time counts as unreachable.
+    pub const CONNECT_WAIT: Duration = Duration::from_secs(2);
+
+    /// Restores the state of the last daemon. Errors: `Invalid` for an incomplete table; those of
+    /// the cache.
+    pub fn begin(
         config: Config,
         kernel: Arc<dyn KernelCache>,
         runtime: Handle,
@@ -60,8 +62,10 @@ impl Takeover {
             cache.replace_uuid(session.mount().uuid)?;
             cache = Cache::open(&config.cache_dir, config.cache_bytes)?;
         }
-        let client = connect(&config, &session, &kernel, &runtime, &table).await?;
-        let is_resumed = client.session.continue_from(&session, first_number);
+        let has_changes = !Journal::default().open(&cache)?.is_empty()
+            || !table.all::<()>(Kind::Staged).is_empty();
+        let inherited = Session::inherit(&config, &session);
+        let client = Client::of(config, inherited, kernel, runtime, table.clone())?;
         let files = Inherited::restore(&client, Arc::new(cache), first_number)?;
         let vfs = Arc::new(Vfs::new(Arc::clone(&client), Arc::clone(&files.content), root));
         for (Key(_, fh, _), entry) in table.all::<HandleEntry>(Kind::File) {
@@ -71,18 +75,16 @@ impl Takeover {
         }
         let (directories, mut kept) = (vfs.restore_directories(first_number), files.kept());
         kept.open.extend(directories.iter().map(|dir| dir.0));
-        client.succession.begin(client.clock.now() + Duration::from_millis(session.term_ms), kept);
-        if !is_resumed {
-            tracing::warn!("the session has ended, and its locks are lost");
-            client.replaced();
-            client.kernel.bump_epoch();
-        }
+        let names_until = client.clock.now() + Duration::from_millis(session.term_ms);
+        let has_work = has_changes || !kept.grants.is_empty();
+        client.succession.begin(names_until, kept, has_work);
+        vfs.restore_mount_point();
         // The predecessor's last changes may not be durable.
         client.pending.unflushed.add();
-        Ok(Takeover { vfs, files, directories })
+        Ok(Takeover { vfs, files, directories, session, first_number })
     }
 
-    /// The client. Its requests must wait for [`complete`](Takeover::complete).
+    /// The client. Its requests must wait for [`Vfs::admit`].
     pub fn vfs(&self) -> &Arc<Vfs> {
         &self.vfs
     }
@@ -92,10 +94,17 @@ impl Takeover {
         self.vfs.client.metadata.inherit_directory(place.dir, place.name, ino);
     }
 
-    /// Runs the session, completes the predecessor's changes, and revalidates its open files. Waits
-    /// for an unreachable server. Errors: those of the cache; a refusal by the server.
-    pub async fn complete(self) -> Result<()> {
+    /// Runs the session, completes the predecessor's changes, revalidates its open files, calls
+    /// `ready`, and admits requests. Waits for an unreachable server.
+    ///
+    /// Errors: those of the cache; a refusal by the server; `Invalid` for another file system.
+    pub async fn complete(self, ready: impl FnOnce()) -> Result<()> {
         let (client, cache) = (&self.vfs.client, self.files.cache());
+        if !client.session.reestablish(&self.session, self.first_number).await? {
+            tracing::warn!("the session has ended, and its locks are lost");
+            client.replaced();
+            client.kernel.bump_epoch();
+        }
         client.run()?;
         client.session.when_live().await?;
         let successor = Successor { session: &client.session, pending: &client.pending };
@@ -123,32 +132,52 @@ impl Takeover {
             client.kernel.forget_pages(dir, Range::ALL, Box::new(|| {}));
         }
         client.rpc.renew_inherited_tickets();
-        tokio::join!(Box::pin(self.files.resume()), Box::pin(self.vfs.refresh_root()));
+        Box::pin(self.files.resume()).await;
+        ready();
+        client.succession.complete();
         Ok(())
     }
 }
 
-async fn connect(
-    config: &Config,
-    session: &SessionEntry,
-    kernel: &Arc<dyn KernelCache>,
-    runtime: &Handle,
-    table: &Table,
-) -> Result<Arc<Client>> {
-    let client = loop {
-        let (config, kernel, clock) = (config.clone(), Arc::clone(kernel), Arc::new(SystemClock));
-        let (mount, runtime) = (session.mount(), runtime.clone());
-        match Client::connect_sharing(config, mount, kernel, runtime, clock, table.clone()).await {
-            Err(error) if matches!(error.code, Code::Unavailable | Code::NotLeader) => {
-                tracing::warn!(%error, "waiting for the server to continue the mount");
-            }
-            connected => break connected?,
+impl Vfs {
+    /// False until a [`Takeover`] is complete.
+    pub fn is_serving(&self) -> bool {
+        self.client.succession.is_complete()
+    }
+
+    /// Waits until [`is_serving`](Vfs::is_serving) holds.
+    pub async fn until_serving(&self) {
+        self.client.succession.until_complete().await;
+    }
+
+    /// The same for a request. Errors: `Interrupted`; `Io` when a soft mount times out.
+    pub async fn admit(&self) -> Result<()> {
+        let serving = interrupt::wait(self.until_serving());
+        match self.client.config.patience {
+            RetryPolicy::Soft(limit) if !self.is_serving() => timeout(limit, serving)
+                .await
+                .map_err(|_| FsError::new(Code::Io, "the server does not answer"))?,
+            _ => serving.await,
         }
-        sleep(RETRY).await;
-    };
-    let (ours, found) = (session.file_system, client.session.file_system());
-    let text = || format!("the mount has file system {ours:016x}, but the server has {found:016x}");
-    (ours == found).then_some(client).ok_or_else(|| FsError::new(Code::Invalid, text()))
+    }
+
+    /// Returns false, instead of waiting for it, if the server is unreachable during a takeover.
+    pub(super) async fn serves_soon(&self) -> bool {
+        while !self.is_serving() {
+            if self.is_outage() {
+                return false;
+            }
+            // The next round checks both conditions.
+            let _ = timeout(OUTAGE_INTERVAL, self.until_serving()).await;
+        }
+        true
+    }
+
+    /// Whether the server is unreachable, and a successor has had time to connect.
+    pub(super) fn is_outage(&self) -> bool {
+        self.is_unreachable()
+            && (self.is_serving() || self.client.session.silent_for() >= Takeover::CONNECT_WAIT)
+    }
 }
 
 /// Answers the requests that a killed daemon has executed and not answered.

@@ -113,6 +113,8 @@ struct State {
     /// The watcher must be woken for the next request.
     asleep: bool,
     closed: bool,
+    /// No request is interrupted before this time.
+    ignores_until: Option<Instant>,
 }
 
 /// An entry on the list; dropping it removes the request.
@@ -149,6 +151,11 @@ impl WaitList {
         let mut state = self.shared.state.lock();
         let found = state.waiting.values_mut().find(|waiting| waiting.request == request);
         found.map(|waiting| waiting.signalled = true).is_some()
+    }
+
+    /// Interrupts no request for this long from now.
+    pub(crate) fn ignore_signals_for(&self, time: Duration) {
+        self.shared.state.lock().ignores_until = Some(Instant::now() + time);
     }
 
     /// The waiting requests, oldest first.
@@ -214,6 +221,9 @@ impl State {
 /// The next requests to check, starting at number `behind`, and the start of the following round.
 fn due(state: &mut State, behind: u64, now: Instant) -> (Vec<Candidate>, u64) {
     let mut round = Vec::new();
+    if state.ignores_until.is_some_and(|until| now < until) {
+        return (round, behind);
+    }
     for (&number, waiting) in state.waiting.range_mut((Bound::Included(behind), Bound::Unbounded)) {
         let age = now.duration_since(waiting.since);
         if age < CHECK_AFTER {
