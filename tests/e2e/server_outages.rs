@@ -333,7 +333,7 @@ fn regression_outdated_attributes_of_the_mount_point_grant_no_access() {
             wait::start("a user", move || shell::describe(&shell::try_script(LIMIT, &dir, &script)))
         };
         shell::script(LIMIT, b.path(), "echo secret >f; setfattr -n user.a -v secret .; sync . f");
-        let scripts = ["cat mnt-a/f", "ls mnt-a", "getfattr -n user.a mnt-a"];
+        let scripts = ["cat mnt-a/f", "ls mnt-a", "getfattr -n user.a mnt-a", "env -C mnt-a true"];
         for script in scripts {
             assert!(!as_user(script).within(LIMIT).contains("denied"), "{script}");
         }
@@ -349,6 +349,26 @@ fn regression_outdated_attributes_of_the_mount_point_grant_no_access() {
             assert!(printed.contains("Permission denied"), "{printed}");
         }
         drop(a);
+    });
+}
+
+#[test]
+fn regression_handled_signal_does_not_fail_an_exclusive_creation() {
+    const SCRIPT: &str = "import os, signal, sys; signal.signal(signal.SIGALRM, lambda *_: None)
+signal.setitimer(signal.ITIMER_REAL, 0.1, 0.1); os.open(sys.argv[1], os.O_CREAT | os.O_EXCL)
+signal.setitimer(signal.ITIMER_REAL, 0)";
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts();
+        let mut command = Command::new(dfs_fixtures::require_program("python3"));
+        command.args(["-Ic", SCRIPT]).arg(a.at("f"));
+        assert!(a.path().is_dir() && !a.at("f").exists() && !b.at("f").exists());
+        server.process().stop();
+        let creator = wait::start("the program", move || shell::output_within(LIMIT, command));
+        creator.must_wait(NOTICED_WITHIN * 2);
+        server.process().resume();
+        let output = creator.within(LIMIT);
+        assert!(output.status.success(), "{}", shell::describe(&output));
+        assert!(b.at("f").exists());
     });
 }
 

@@ -39,6 +39,8 @@ pub struct Call<'a> {
     /// Set if the mount outlives its daemon.
     pub(super) tracked: Option<Tracked>,
     pub(super) admission: Admission,
+    /// Only a fatal signal interrupts it, because the program could not repeat it.
+    pub(super) must_finish: bool,
 }
 
 impl<'a> Call<'a> {
@@ -80,7 +82,7 @@ impl<'a> Call<'a> {
 
     /// Marks an operation that the client answers for the mount point even without a server.
     pub(super) fn for_mount_point(self) -> Self {
-        if self.ino == self.driver.vfs.root() { self.admitted(Admission::ByClient) } else { self }
+        if self.ino == self.driver.vfs.root() { self.admitted(Admission::ByWork) } else { self }
     }
 
     /// Refuses a request of a replay thread that could change something. Returns any other reply.
@@ -167,11 +169,22 @@ impl<'a> Call<'a> {
         send_reply: impl FnOnce(R, T) + Send + 'static,
     ) -> PreparedCall<'a> {
         let held = self.is_held().then(|| self.earlier());
-        let Call { driver, op, request, tid, start, ino, poll_guard, tracked, admission } = self;
+        let Call {
+            driver,
+            op,
+            request,
+            tid,
+            start,
+            ino,
+            poll_guard,
+            tracked,
+            admission,
+            must_finish,
+        } = self;
         let interrupt = Interrupt::default();
         let mut work: Work<T> = Box::pin(interrupt::scope(interrupt.clone(), start.scope(work)));
         if let Some(earlier) = held {
-            let admitted = admission.run(driver.vfs.clone(), (op, earlier), work);
+            let admitted = admission.run(driver.vfs.clone(), earlier, work);
             work = Box::pin(interrupt::scope(interrupt.clone(), admitted));
         }
         let (vfs, system_calls) = (driver.vfs.clone(), driver.system_calls.clone());
@@ -187,7 +200,8 @@ impl<'a> Call<'a> {
             tracked.inspect(|tracked| tracked.answered(&vfs, op));
         };
         let task = Box::pin(catch_panics(op, work, send_reply));
-        let waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);
+        let mut waiting = WaitingRequest::new(request.request_id().0, op, ino, tid, interrupt);
+        waiting.must_finish = must_finish;
         PreparedCall { driver, task, waiting, poll_guard, tracked }
     }
 }

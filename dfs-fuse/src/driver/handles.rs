@@ -54,10 +54,32 @@ pub fn flush(call: Call<'_>, fh: u64, owner: u64, reply: ReplyEmpty) {
     let all = call.driver.lock_owners.clone();
     all.closed(ino, fh, owner);
     let work = async move {
-        let flushed = vfs.flush(fh).await;
-        flushed.and(release_locks(&vfs, ino, owner).await.map(|()| all.unlocked(ino, fh)))
+        let admitted = vfs.admit_close(fh).await;
+        if admitted == Ok(true) {
+            return close(&vfs, &all, ino, fh, owner).await;
+        }
+        all.begin_late_close(ino, owner);
+        tokio::spawn(async move {
+            vfs.until_serving().await;
+            if let Err(error) = close(&vfs, &all, ino, fh, owner).await {
+                tracing::debug!(inode = %ino, %error, "a close has failed after the takeover");
+            }
+            all.end_late_close(ino, owner);
+        });
+        admitted.map(drop)
     };
-    call.admitted(Admission::Detached).serve(reply, work, |reply, ()| reply.ok());
+    call.admitted(Admission::ByWork).serve(reply, work, |reply, ()| reply.ok());
+}
+
+async fn close(
+    vfs: &Arc<Vfs>,
+    all: &Owners,
+    ino: Ino,
+    fh: u64,
+    owner: u64,
+) -> dfs_core::Result<()> {
+    let flushed = vfs.flush(fh).await;
+    flushed.and(release_locks(vfs, ino, owner).await.map(|()| all.unlocked(ino, fh)))
 }
 
 /// The last descriptor and mapping are gone, and with them the locks of the open file.

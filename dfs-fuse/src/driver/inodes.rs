@@ -3,6 +3,7 @@
 use super::call::{Call, Fail};
 use super::replayed;
 use super::resent::Admission;
+use crate::process::task_status;
 use dfs_client::vfs::Entry;
 use dfs_core::access::{self, Privilege};
 use dfs_core::attr::SetAttr;
@@ -10,10 +11,15 @@ use dfs_core::limits::NAME_MAX;
 use fuser::{
     AccessFlags, FileAttr, ReplyAttr, ReplyData, ReplyEmpty, ReplyStatfs, ReplyStatx, StatxAttr,
 };
+use nix::libc;
 use std::time::Duration;
 
 /// Unit of statfs answers in bytes.
 const BLOCK: u32 = 4096;
+/// The system calls of `df` and `ls`. Unlike `access`, `chdir` or an inotify watch, they get nothing
+/// from a directory without another request.
+const LOOKING: [libc::c_long; 4] =
+    [libc::SYS_statx, libc::SYS_newfstatat, libc::SYS_fstat, libc::SYS_openat];
 
 /// A reply that carries attributes.
 pub trait AttrReply: Fail {
@@ -42,11 +48,15 @@ pub fn getattr<R: AttrReply>(call: Call<'_>, fh: Option<u64>, reply: R) {
     let Some(reply) = call.serve_now(reply, || vfs.getattr_now(ino), send_reply.clone()) else {
         return;
     };
-    let is_mounter = call.is_mounter();
+    let (is_mounter, tid) = (call.is_mounter(), call.tid);
     let work = async move {
         match ino == vfs.root() {
             true if is_mounter => vfs.getattr_outside().await,
-            true => vfs.getattr_outside_for_others().await,
+            true => {
+                let call = || task_status::system_call(tid);
+                vfs.getattr_outside_for_others(|| call().is_some_and(|it| LOOKING.contains(&it)))
+                    .await
+            }
             false => vfs.getattr(ino, fh).await,
         }
     };
@@ -103,7 +113,7 @@ pub fn check_access(call: Call<'_>, mask: AccessFlags, reply: ReplyEmpty) {
 pub fn statfs(call: Call<'_>, reply: ReplyStatfs) {
     let (vfs, ino) = (call.vfs(), call.ino);
     let work = async move { vfs.statfs_at(ino).await };
-    call.admitted(Admission::ByClient).serve(reply, work, |reply, (total, free_inodes)| {
+    call.admitted(Admission::ByWork).serve(reply, work, |reply, (total, free_inodes)| {
         let [blocks, free, available] =
             [total.total_bytes, total.free_bytes, total.available_bytes]
                 .map(|bytes| bytes / u64::from(BLOCK));

@@ -14,6 +14,7 @@
 use super::call::Call;
 use super::lock_call;
 use dfs_client::handover::{self, Key, Table};
+use dfs_client::interrupt;
 use dfs_client::vfs::{RecordLock, Vfs};
 use dfs_core::lock::Kind;
 use dfs_core::{Code, FsError, Ino};
@@ -21,6 +22,7 @@ use fuser::{ReplyEmpty, ReplyLock};
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use tokio::sync::watch;
 
 /// Last byte of a lock that goes to the end of the file, as the kernel writes it.
 pub const TO_THE_END: u64 = i64::MAX as u64;
@@ -31,7 +33,10 @@ const REMEMBERED: usize = 1 << 16;
 /// The lock owners of each handle. The handover table lists one from before its first request until
 /// its locks are released.
 #[derive(Debug, Default)]
-pub struct Owners(Mutex<OwnerTable>, Table);
+pub struct Owners(Mutex<OwnerTable>, Table, LateCloses);
+
+/// The inodes and owners of the closes that have returned before a takeover, and run after it.
+type LateCloses = watch::Sender<Vec<(Ino, u64)>>;
 
 #[derive(Debug, Default)]
 struct OwnerTable {
@@ -64,7 +69,7 @@ impl LockedInodes {
 impl Owners {
     /// The owners that the handover table lists. Their last requests may have been granted.
     pub(super) fn inherited(vfs: &Vfs) -> Owners {
-        let owners = Owners(Mutex::default(), vfs.client().table().clone());
+        let owners = Owners(Mutex::default(), vfs.client().table().clone(), LateCloses::default());
         for (Key(_, fh, owner), ino) in owners.1.all::<u64>(handover::Kind::LockOwner) {
             owners.record(Ino(ino), fh, owner);
             for (owner, kind) in [(owner, Kind::Process), (fh, Kind::OpenFile), (fh, Kind::Flock)] {
@@ -109,6 +114,22 @@ impl Owners {
         if let Some(owners) = self.0.lock().through.get_mut(&(ino, fh)) {
             owners.remove(&owner);
         }
+    }
+
+    pub(super) fn begin_late_close(&self, ino: Ino, owner: u64) {
+        self.2.send_modify(|all| all.push((ino, owner)));
+    }
+
+    pub(super) fn end_late_close(&self, ino: Ino, owner: u64) {
+        self.2.send_modify(|all| {
+            all.iter().position(|it| *it == (ino, owner)).map(|at| all.swap_remove(at));
+        });
+    }
+
+    /// A late close would release a newer lock. The kernel also reuses the owner of a dead process.
+    async fn after_late_closes(&self, ino: Ino, owner: u64) -> Result<(), FsError> {
+        let mut all = self.2.subscribe();
+        interrupt::wait(all.wait_for(|all| !all.contains(&(ino, owner)))).await.map(drop)
     }
 
     /// Returns the owners whose locks end with the release of `fh`, including the handle itself. A
@@ -181,8 +202,10 @@ pub fn set(
     if !unlock {
         call.driver.lock_owners.record(ino, fh, request.owner);
     }
+    let owners = call.driver.lock_owners.clone();
     let work = async move {
         if !unlock {
+            owners.after_late_closes(ino, request.owner).await?;
             vfs.may_lock(fh)?;
         }
         let kind = match kind {

@@ -225,6 +225,7 @@ impl Driver {
             poll_guard,
             tracked,
             admission: Admission::Normal,
+            must_finish: false,
         }
     }
 }

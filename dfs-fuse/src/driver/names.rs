@@ -205,7 +205,7 @@ pub fn create(call: Call<'_>, name: &OsStr, mode: NewMode, bits: i32, reply: Rep
         }
         Err(FsError::new(Code::Stale, "the name belongs to a symbolic link or a special file"))
     };
-    call.serve_remote(reply, work, send_reply);
+    Call { must_finish: flags.exclusive, ..call }.serve_remote(reply, work, send_reply);
 }
 
 /// open(2) with `O_TMPFILE`.

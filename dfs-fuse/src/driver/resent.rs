@@ -51,12 +51,10 @@ pub(super) struct Tracked {
 pub(super) enum Admission {
     /// A signal or the timeout of a soft mount fails it.
     Normal,
-    /// They fail it too, but its work still runs after the takeover.
-    Detached,
     /// Nothing ends the wait.
     Unconditional,
-    /// The client waits, and has an answer for an unreachable server.
-    ByClient,
+    /// Its work waits, and has an answer for an unreachable server.
+    ByWork,
 }
 
 /// The work of a request.
@@ -86,38 +84,17 @@ impl Earlier {
 
 impl Admission {
     /// Runs `work` after the takeover, unless its change may have happened already.
-    pub(super) async fn run<T: Send + 'static>(
-        self,
-        vfs: Arc<Vfs>,
-        (op, earlier): (&str, Earlier),
-        work: Work<T>,
-    ) -> Result<T> {
-        let text = "the daemon was restarted, and the outcome of the call is unknown";
-        let admitted = match self {
-            Admission::Normal | Admission::Detached => vfs.admit().await,
-            Admission::Unconditional => {
-                vfs.until_serving().await;
-                Ok(())
-            }
-            Admission::ByClient => Ok(()),
-        };
-        match admitted {
-            Ok(()) if earlier.outcome() == Some(Outcome::Unknown) => {
-                Err(FsError::new(Code::Io, text))
-            }
-            Ok(()) => work.await,
-            // After `EINTR`, the program would take the file for that of another one.
-            Err(_) if op == "create" && earlier.0.is_some() => Err(FsError::new(Code::Io, text)),
-            Err(error) => {
-                if self == Admission::Detached {
-                    tokio::spawn(async move {
-                        vfs.until_serving().await;
-                        work.await
-                    });
-                }
-                Err(error)
-            }
+    pub(super) async fn run<T>(self, vfs: Arc<Vfs>, earlier: Earlier, work: Work<T>) -> Result<T> {
+        match self {
+            Admission::Normal => vfs.admit().await?,
+            Admission::Unconditional => vfs.until_serving().await,
+            Admission::ByWork => {}
         }
+        if earlier.outcome() == Some(Outcome::Unknown) {
+            let text = "the daemon was restarted, and the outcome of the call is unknown";
+            return Err(FsError::new(Code::Io, text));
+        }
+        work.await
     }
 }
 

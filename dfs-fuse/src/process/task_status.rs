@@ -127,6 +127,12 @@ pub fn was_killed(tid: u32) -> bool {
     killed_by(&stat(tid)).is_some()
 }
 
+/// The number of the system call in which a 64-bit thread sleeps, if that is visible.
+pub(crate) fn system_call(tid: u32) -> Option<nix::libc::c_long> {
+    let line = std::fs::read_to_string(format!("/proc/{tid}/syscall")).ok()?;
+    line.split_ascii_whitespace().next()?.parse().ok().filter(|_| !is_32_bit(tid))
+}
+
 /// The text of the file `stat` of a thread; empty if it is gone.
 fn stat(tid: u32) -> String {
     let stat = std::fs::read(format!("/proc/{tid}/task/{tid}/stat")).unwrap_or_default();

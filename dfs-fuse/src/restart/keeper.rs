@@ -198,6 +198,9 @@ impl<'a> Keeper<'a> {
         let mut death =
             Death { uptime: dead.started.elapsed(), was_ready: dead.is_ready, was_killed };
         let mut cause = status.map_or("killed".into(), |status| status.to_string());
+        if dead.on_trial.is_some() && death.uptime >= UPGRADE_TIMEOUT {
+            cause = "it has not taken over in time; the server may be unreachable".into();
+        }
         if let Some((program, requester)) = dead.replaced_by.take() {
             self.previous = Some(std::mem::replace(&mut self.program, program));
             (self.crashes, on_trial) = (CrashLoop::default(), Some(requester));

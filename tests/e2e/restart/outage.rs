@@ -1,11 +1,13 @@
 //! A successor that waits for an unreachable server.
 
-use super::{LIMIT, STEP, is_locked, mounts};
+use super::{LIMIT, STEP, is_locked, mounts, open};
 use dfs_tests::mount::Mount;
+use dfs_tests::restarts::Keeper;
+use dfs_tests::secured::administer;
 use dfs_tests::server::Server;
 use dfs_tests::shell::Running;
 use dfs_tests::world::World;
-use dfs_tests::{programs, shell, wait, world};
+use dfs_tests::{programs, shell, sys, wait, world};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -51,6 +53,41 @@ fn regression_successor_without_a_server_answers_for_the_mount_point_and_lets_pr
         mkdir.within(STEP).unwrap();
         wait::until_true(STEP, "the lock is released", || !is_locked(&b.at("f")));
         assert_eq!(fs::read(b.at("f")).unwrap(), b"ab\n");
+    });
+}
+
+#[test]
+fn regression_close_without_unsaved_data_does_not_wait_and_spares_a_later_lock() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, "");
+        let (first, second) = (open(&a.at("f")), open(&a.at("f")));
+        first.sync_all().unwrap();
+        sys::try_record_lock(&first, true).unwrap();
+        server.kill();
+        keeper.kill();
+        wait::within(STEP, "the close", move || drop(first));
+        let locker = wait::start("a lock", move || sys::wait_record_lock(&second).map(|()| second));
+        server.start();
+        let _second = locker.within(STEP).unwrap();
+        assert!(sys::try_record_lock(&open(&b.at("f")), true).is_err());
+    });
+}
+
+#[test]
+fn regression_successor_of_a_suspended_member_fails_calls_and_continues_when_it_is_readmitted() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let server = w.server();
+        let line = administer(server.data(), "invite a --host --root");
+        let a = w.mount_builder(&server, "a").option(format!("restart,invite={line}")).start();
+        fs::remove_file(server.data().join("security/members/a")).unwrap();
+        let is_refused = || fs::read(a.at("f")).map_err(sys::errno) == Err(nix::libc::EPERM);
+        wait::until_true(STEP, "the refusal", is_refused);
+        Keeper::of(&a).kill();
+        assert!(is_refused());
+        administer(server.data(), "readmit a");
+        wait::until_true(STEP, "the mount works", || fs::write(a.at("f"), "text").is_ok());
     });
 }
 

@@ -1,6 +1,7 @@
 //! How the server maps the credentials of this client's callers.
 
 use super::Session;
+use dfs_core::FsError;
 use dfs_core::access::Credentials;
 
 impl Session {
@@ -35,6 +36,17 @@ impl Session {
     /// Whether the server has stopped admitting this client.
     pub fn is_refused(&self) -> bool {
         self.state().refused.is_some()
+    }
+
+    /// Waits until it has, and returns the reason.
+    pub(crate) async fn until_refused(&self) -> FsError {
+        let mut changed = self.gate.subscribe();
+        loop {
+            if let Some(refusal) = self.state().refused.clone() {
+                return refusal;
+            }
+            changed.changed().await.expect("the sender lives as long as self");
+        }
     }
 
     /// The reason that the server gave for refusing this client.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 /// The pause before the server is tried again.
 const RETRY: Duration = Duration::from_millis(100);
+const RETRY_REFUSED: Duration = Duration::from_secs(5);
 
 /// A session that the server still has.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +63,7 @@ impl Session {
     }
 
     /// Waits for the server, and continues where the killed daemon has stopped. Returns false if its
-    /// session has ended. Errors: a refusal; `Invalid` for another file system.
+    /// session has ended. Errors: `TooOld`; `Invalid` for another file system.
     pub(crate) async fn reestablish(&self, entry: &SessionEntry, first_op: u64) -> Result<bool> {
         let granted = loop {
             match establish::first(&self.server, &self.mount, &self.description, &*self.clock).await
@@ -70,9 +71,10 @@ impl Session {
                 Err(error) if matches!(error.code, Code::Unavailable | Code::NotLeader) => {
                     tracing::warn!(%error, "waiting for the server to continue the mount");
                 }
+                Err(error) if error.code == Code::NotPermitted => self.answered(Some(&error)),
                 granted => break granted?,
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(if self.is_refused() { RETRY_REFUSED } else { RETRY }).await;
         };
         let (ours, found) = (self.file_system, granted.file_system);
         if ours != found {

@@ -22,6 +22,8 @@ use tokio::time::{sleep, timeout};
 const STALE_AFTER: Duration = Duration::from_millis(250);
 /// The time in which the calls that have waited through an outage get past the root.
 const RECHECK_TIME: Duration = Duration::from_secs(10);
+/// The time that a request may have spent in the kernel's queue.
+const QUEUE_TIME: Duration = Duration::from_millis(100);
 /// Timeout for the initial fetch, after which the mount starts anyway.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,6 +39,8 @@ struct State {
     shown: Option<Attr>,
     /// Set when those turn out to have had other permissions.
     recheck_until: BootTime,
+    /// The latest possibly outdated attributes that the kernel got for any user, and when.
+    last_stale: Option<(Attr, BootTime)>,
 }
 
 impl Vfs {
@@ -61,13 +65,28 @@ impl Vfs {
         self.root_attr_or(|state| state.attr.clone()).await
     }
 
-    /// Attributes of the root, for any other user.
-    pub async fn getattr_outside_for_others(&self) -> Result<Entry> {
+    /// Attributes of the root, for any other user. `is_checked_later` says whether the system call
+    /// gains nothing from the kernel's permission check alone. Errors: also `Stale`, after which the
+    /// kernel repeats the system call.
+    pub async fn getattr_outside_for_others(
+        &self,
+        is_checked_later: impl Fn() -> bool,
+    ) -> Result<Entry> {
+        let may_show = || self.client.session.is_silent_for_a_term() && is_checked_later();
         let known = |state: &mut State| {
-            let attr = state.attr.clone().filter(|_| self.client.session.is_silent_for_a_term())?;
+            let attr = state.attr.clone().filter(|_| may_show())?;
             Some(state.shown.insert(attr).clone())
         };
-        self.root_attr_or(known).await
+        let began = self.client.clock.now();
+        let entry = self.root_attr_or(known).await?;
+        // The kernel ignores a reply that another one has overtaken, and checks against that.
+        let misleads = |(stale, at): &(Attr, BootTime)| {
+            *at + QUEUE_TIME >= began && !has_same_permissions(stale, &entry.attr)
+        };
+        match self.root_cache.0.lock().last_stale.as_ref().is_some_and(misleads) {
+            true => Err(FsError::new(Code::Stale, "the permissions of the root have changed")),
+            false => Ok(entry),
+        }
     }
 
     async fn root_attr_or(&self, known: impl Fn(&mut State) -> Option<Attr>) -> Result<Entry> {
@@ -76,8 +95,13 @@ impl Vfs {
             self.record_if_root(&entry.attr);
             Ok(entry)
         };
-        let known = || known(&mut self.root_cache.0.lock());
-        self.or_known(fresh, || known().map(|attr| Entry { attr, ttl: Duration::ZERO })).await
+        let known = || {
+            let mut state = self.root_cache.0.lock();
+            let attr = known(&mut state)?;
+            state.last_stale = Some((attr.clone(), self.client.clock.now()));
+            Some(Entry { attr, ttl: Duration::ZERO })
+        };
+        self.or_known(fresh, known).await
     }
 
     /// Keeps current attributes for an outage, if they are those of the root.
@@ -117,6 +141,7 @@ impl Vfs {
         let xattrs = entry.xattrs.iter().map(|it| (it.name.to_vec(), it.value.to_vec())).collect();
         let mut state = self.root_cache.0.lock();
         state.attr = convert::need_attr(entry.attr).ok();
+        state.last_stale = state.attr.clone().map(|attr| (attr, self.client.clock.now()));
         (state.shown, state.xattrs) = (state.attr.clone(), Some(Arc::new(xattrs)));
     }
 
@@ -132,9 +157,7 @@ impl Vfs {
     pub(super) async fn compare_root(&self) -> Result<()> {
         self.client.session.gate().await?;
         let Some(shown) = self.root_cache.0.lock().shown.clone() else { return Ok(()) };
-        // Only the change time shows a new ACL.
-        let permissions = |it: &Attr| (it.mode, it.uid, it.gid, it.has_xattrs.then_some(it.ctime));
-        let is_changed = permissions(&self.client.attr(self.root).await?) != permissions(&shown);
+        let is_changed = !has_same_permissions(&self.client.attr(self.root).await?, &shown);
         let mut state = self.root_cache.0.lock();
         state.shown = None;
         if is_changed {
@@ -211,4 +234,10 @@ impl Vfs {
             known = given_up => Ok(known),
         }
     }
+}
+
+fn has_same_permissions(one: &Attr, other: &Attr) -> bool {
+    // Only the change time shows a new ACL.
+    let permissions = |it: &Attr| (it.mode, it.uid, it.gid, it.has_xattrs.then_some(it.ctime));
+    permissions(one) == permissions(other)
 }

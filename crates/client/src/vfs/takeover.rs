@@ -97,7 +97,7 @@ impl Takeover {
     /// Runs the session, completes the predecessor's changes, revalidates its open files, calls
     /// `ready`, and admits requests. Waits for an unreachable server.
     ///
-    /// Errors: those of the cache; a refusal by the server; `Invalid` for another file system.
+    /// Errors: those of the cache; `TooOld`; `Invalid` for another file system.
     pub async fn complete(self, ready: impl FnOnce()) -> Result<()> {
         let (client, cache) = (&self.vfs.client, self.files.cache());
         if !client.session.reestablish(&self.session, self.first_number).await? {
@@ -150,15 +150,39 @@ impl Vfs {
         self.client.succession.until_complete().await;
     }
 
-    /// The same for a request. Errors: `Interrupted`; `Io` when a soft mount times out.
+    /// The same for a request. Errors: `Interrupted`; `Io` when a soft mount times out; the server's
+    /// refusal of this client.
     pub async fn admit(&self) -> Result<()> {
-        let serving = interrupt::wait(self.until_serving());
-        match self.client.config.patience {
-            RetryPolicy::Soft(limit) if !self.is_serving() => timeout(limit, serving)
-                .await
-                .map_err(|_| FsError::new(Code::Io, "the server does not answer"))?,
-            _ => serving.await,
+        if self.is_serving() {
+            return Ok(());
         }
+        let serving = interrupt::wait(Box::pin(async {
+            tokio::select! {
+                biased;
+                () = self.until_serving() => Ok(()),
+                refusal = self.client.session.until_refused() => Err(refusal),
+            }
+        }));
+        match self.client.config.patience {
+            RetryPolicy::Soft(limit) => Box::pin(timeout(limit, serving))
+                .await
+                .map_err(|_| FsError::new(Code::Io, "the server does not answer"))??,
+            RetryPolicy::Hard => serving.await?,
+        }
+    }
+
+    /// The same for the close of a handle. Returns false, instead of waiting for an unreachable
+    /// server, if there is nothing to save or to report.
+    pub async fn admit_close(&self, fh: u64) -> Result<bool> {
+        let is_clean = || {
+            let Ok(handle) = self.content.services.files.handles.get(fh) else { return false };
+            let staged = self.client.table().get::<()>(Kind::Staged.of(handle.file.ino.0));
+            handle.usable(true).is_ok() && !handle.file.lock().has_work() && staged.is_none()
+        };
+        if !self.is_serving() && is_clean() {
+            return Ok(Box::pin(self.serves_soon()).await);
+        }
+        self.admit().await.map(|()| true)
     }
 
     /// Returns false, instead of waiting for it, if the server is unreachable during a takeover.

@@ -75,6 +75,8 @@ pub struct WaitingRequest {
     request: u64,
     /// The kernel has sent an INTERRUPT for it.
     signalled: bool,
+    /// Only a fatal signal interrupts it, whatever its operation is.
+    pub(crate) must_finish: bool,
     raised: bool,
     logged: bool,
 }
@@ -89,8 +91,19 @@ impl WaitingRequest {
         interrupt: Interrupt,
     ) -> WaitingRequest {
         let since = Instant::now();
-        let (signalled, raised, logged) = (false, false, false);
-        WaitingRequest { op, ino, tid, since, interrupt, request, signalled, raised, logged }
+        let (signalled, must_finish, raised, logged) = Default::default();
+        WaitingRequest {
+            op,
+            ino,
+            tid,
+            since,
+            interrupt,
+            request,
+            signalled,
+            must_finish,
+            raised,
+            logged,
+        }
     }
 }
 
@@ -233,12 +246,12 @@ fn due(state: &mut State, behind: u64, now: Instant) -> (Vec<Candidate>, u64) {
             waiting.logged = true;
             tracing::debug!(op = waiting.op, inode = %waiting.ino, tid = waiting.tid, ?age, "request waits");
         }
-        let WaitingRequest { tid, op, signalled, .. } = *waiting;
+        let WaitingRequest { tid, op, signalled, must_finish, .. } = *waiting;
         if (signalled || tid != 0 && ALWAYS_WATCHED.contains(&op)) && !waiting.raised {
             if round.len() == ROUND {
                 return (round, number);
             }
-            round.push(Candidate { number, tid, op, signalled });
+            round.push(Candidate { number, tid, op, signalled, must_finish });
         }
     }
     (round, 0)
@@ -250,18 +263,20 @@ struct Candidate {
     tid: u32,
     op: &'static str,
     signalled: bool,
+    must_finish: bool,
 }
 
 impl Candidate {
     /// Whether the thread has a signal that interrupts its request. If the thread is not visible,
     /// as in another PID namespace, any signal interrupts the operations that may fail with EINTR.
     fn is_interrupted(&self) -> bool {
+        let is_waiting = WAITING.contains(&self.op) && !self.must_finish;
         let Some(status) = task_status::read(self.tid) else {
-            return self.signalled && (WAITING.contains(&self.op) || changes_nothing(self.op));
+            return self.signalled && (is_waiting || changes_nothing(self.op));
         };
         let signals = Signals::parse(&status);
         match self.op {
-            op if WAITING.contains(&op) => signals.interrupt(),
+            _ if is_waiting => signals.interrupt(),
             op if changes_nothing(op) => signals.stop(),
             // It may have taken its signal already.
             CLOSING => signals.kill() || task_status::was_killed(self.tid),
