@@ -343,6 +343,7 @@ fn regression_outdated_attributes_of_the_mount_point_grant_no_access() {
         let (dir, script) = (w.dir().to_owned(), "cat mnt-a/f; ls mnt-a");
         let root = wait::start("root", move || shell::script(LIMIT, &dir, script));
         assert!(as_user("df mnt-a").within(LIMIT).contains("Mounted on"));
+        assert!(as_user("sh -c ': <mnt-a'").within(LIMIT).contains("temporarily unavailable"));
         server.start();
         assert_eq!(root.within(LIMIT), "secret\nf\n");
         for printed in waiting.map(|it| it.within(LIMIT)) {
@@ -369,6 +370,35 @@ signal.setitimer(signal.ITIMER_REAL, 0)";
         let output = creator.within(LIMIT);
         assert!(output.status.success(), "{}", shell::describe(&output));
         assert!(b.at("f").exists());
+    });
+}
+
+#[test]
+fn regression_stores_of_a_process_that_is_killed_during_their_write_back_are_saved() {
+    const SCRIPT: &str =
+        "import mmap, sys; file = open('f', 'r+b'); open('../opened', 'w'); input()
+pages = mmap.mmap(file.fileno(), 0); pages[:3] = b'new'; open('../stored', 'w'); input()
+pages.flush()";
+    world::run(LIMIT, |w| {
+        let (server, a, b) = w.two_mounts();
+        shell::script(LIMIT, b.path(), "echo old >f; sync f");
+        let mut command = Command::new(dfs_fixtures::require_program("python3"));
+        command.args(["-Ic", SCRIPT]).current_dir(a.path());
+        let mut program = shell::Running::start_with_input(command);
+        wait::until_true(LIMIT, "the open", || w.dir().join("opened").exists());
+        // The write-back then needs the lease.
+        shell::script(LIMIT, b.path(), "echo more >>f; sync f");
+        program.input("\n");
+        wait::until_true(LIMIT, "the store", || w.dir().join("stored").exists());
+        server.process().stop();
+        program.input("\n");
+        wait::pause(Duration::from_secs(1));
+        program.signal(Signal::SIGKILL);
+        wait::pause(NOTICED_WITHIN);
+        server.process().resume();
+        program.end_within(LIMIT);
+        let is_saved = || std::fs::read(b.at("f")).unwrap() == b"new\nmore\n";
+        wait::until_true(BACK_WITHIN, "the store is saved", is_saved);
     });
 }
 

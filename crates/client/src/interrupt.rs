@@ -52,6 +52,11 @@ pub fn scope<F: Future>(interrupt: Interrupt, request: F) -> impl Future<Output 
     CURRENT.scope(interrupt, request)
 }
 
+/// Runs a part of a request that no signal may end.
+pub(crate) fn shield<F: Future>(part: F) -> impl Future<Output = F::Output> {
+    scope(Interrupt::default(), part)
+}
+
 /// Waits for `event`; fails with `Interrupted` when the request is interrupted first. Dropping
 /// `event` must be harmless. Outside of [`scope`] it just waits.
 pub fn wait<F: Future>(event: F) -> impl Future<Output = Result<F::Output>> {

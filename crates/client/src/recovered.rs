@@ -157,6 +157,11 @@ impl RecoveryArea {
         remove_file(from)
     }
 
+    /// Counts an entry as saved since the area was opened.
+    pub(crate) fn count_as_added(&self, name: &str) {
+        self.added.lock().push(name.to_owned());
+    }
+
     /// The entries that were saved since the area was opened, and are still there.
     pub(crate) fn added(&self) -> Vec<Entry> {
         let names = self.added.lock().clone();

@@ -159,11 +159,26 @@ pub fn find(mountpoint: &Path) -> Option<Found> {
     follow(&location::record(mountpoint))
 }
 
+/// What the dead daemon of a mount point has left unsaved, if anything.
+pub(crate) fn abandoned(mountpoint: &Path) -> Option<&'static str> {
+    has_unsaved_files(&location::record(mountpoint)).then_some(DIED)
+}
+
+fn has_unsaved_files(record: &Path) -> bool {
+    let files = cache_of(record).and_then(|cache| std::fs::read_dir(cache.join("unsaved")).ok());
+    files.is_some_and(|mut files| files.next().is_some())
+}
+
+fn cache_of(record: &Path) -> Option<PathBuf> {
+    Some(std::ffi::OsString::from_vec(std::fs::read(record).ok()?).into())
+}
+
 /// Removes the records of daemons that died without doing so themselves.
 fn sweep(dir: &Path) -> std::io::Result<()> {
     for record in std::fs::read_dir(dir)? {
         let record = record?.path();
-        if follow(&record).is_none() {
+        // `umount` of a dead mount still needs its record.
+        if follow(&record).is_none() && !has_unsaved_files(&record) {
             let _ = std::fs::remove_file(record); // Another mount may have been faster.
         }
     }
@@ -171,8 +186,7 @@ fn sweep(dir: &Path) -> std::io::Result<()> {
 }
 
 fn follow(record: &Path) -> Option<Found> {
-    let cache = std::fs::read(record).ok()?;
-    let cache = PathBuf::from(std::ffi::OsString::from_vec(cache));
+    let cache = cache_of(record)?;
     let lock = OpenOptions::new().read(true).write(true).open(cache.join(FILE)).ok()?;
     if lock_within(&lock, Duration::ZERO, || false).unwrap_or(true) {
         return None;

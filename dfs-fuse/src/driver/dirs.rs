@@ -20,12 +20,20 @@ const PAGE: usize = 256;
 const PAGE_PLUS: usize = 128;
 
 /// Each open decides how the kernel caches the listing (`dfs_core::dir_mode`).
-pub fn opendir(call: Call<'_>, reply: ReplyOpen) {
+pub fn opendir(call: Call<'_>, bits: i32, reply: ReplyOpen) {
     let (vfs, creds, ino) = (call.vfs(), call.creds(), call.ino);
     // A 32-bit program fails on larger positions (EOVERFLOW).
     let positions =
         if task_status::is_32_bit(call.tid) { Positions::Small } else { Positions::Lasting };
-    let work = async move { vfs.opendir(&creds.for_mount_point(ino).await?, ino, positions).await };
+    let other_user = (ino == vfs.root() && !call.is_mounter()).then(|| call.creds());
+    let work = async move {
+        if let Some(creds) = other_user {
+            // `df` opens its argument without this flag, and continues after an error.
+            let waits = bits & nix::libc::O_DIRECTORY != 0;
+            Box::pin(vfs.recheck_root(creds.without_path_check(), waits)).await?;
+        }
+        vfs.opendir(&creds.for_mount_point(ino).await?, ino, positions).await
+    };
     let times = call.driver.relative_times.clone();
     call.for_mount_point().serve(reply, work, move |reply, (fh, open)| {
         times.opened(ino);

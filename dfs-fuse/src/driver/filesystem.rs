@@ -258,8 +258,8 @@ impl Filesystem for Driver {
         handles::fsync(self.call("fsync", req, ino), fh.0, reply);
     }
 
-    fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        dirs::opendir(self.call("opendir", req, ino), reply);
+    fn opendir(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        dirs::opendir(self.call("opendir", req, ino), flags.0, reply);
     }
 
     fn readdir(

@@ -33,8 +33,10 @@ const WAIT_MAX: Duration = Duration::from_secs(660);
 /// everything.
 pub fn run(args: &UnmountArgs) -> Result<()> {
     args.namespace.as_deref().map_or(Ok(()), enter_namespace)?;
-    // A dead mount has no canonical path; it has no daemon to wait for either.
-    let mountpoint = args.mountpoint.canonicalize().unwrap_or_else(|_| args.mountpoint.clone());
+    // A dead mount has no canonical path.
+    let mountpoint =
+        args.mountpoint.canonicalize().or_else(|_| std::path::absolute(&args.mountpoint));
+    let mountpoint = mountpoint.unwrap_or_else(|_| args.mountpoint.clone());
     let daemon = registry::find(&mountpoint);
     let mut flags = MntFlags::empty();
     flags.set(MntFlags::MNT_FORCE, args.force);
@@ -58,8 +60,14 @@ pub fn run(args: &UnmountArgs) -> Result<()> {
         println!("{} unmounted", mountpoint.display());
     }
     match daemon {
-        Some(daemon) if !args.lazy => wait(&daemon, &mountpoint),
-        _ => Ok(()),
+        _ if args.lazy => Ok(()),
+        Some(daemon) => wait(&daemon, &mountpoint),
+        None => registry::abandoned(&mountpoint).map_or(Ok(()), |left| {
+            let place = mountpoint.display();
+            Err(Failure::mount(format!(
+                "{place} is unmounted, but not everything is saved: {left}"
+            )))
+        }),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::{LIMIT, STEP, is_locked, mounts, open};
 use dfs_tests::restarts::Keeper;
-use dfs_tests::{shell, sys, wait, world};
-use nix::libc::{EIO, ENOTCONN};
+use dfs_tests::{programs, shell, sys, wait, world};
+use nix::libc::{EDQUOT, EIO, ENOTCONN};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::io::Write;
@@ -61,6 +61,28 @@ fn what_is_lost_in_a_lapse_fails_through_all_later_restarts() {
         assert_eq!(fs::read(b.at("conflict")).unwrap(), b"theirs");
         assert_eq!(fs::read(b.at("kept")).unwrap(), b"ours");
         assert!(!sys::names(&a.cache().join("recovered")).unwrap().is_empty());
+        drop((locked, conflict, kept));
+        let output = super::outage::umount(w, &a);
+        assert!(shell::describe(&output).contains("in the recovery area"), "{output:?}");
+    });
+}
+
+#[test]
+fn regression_file_that_a_quota_refuses_replaces_nothing_after_a_restart() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, "");
+        let dfs = format!("{:?} --server {}", programs::ours("dfs"), server.address());
+        let script = format!("mkdir q; echo old >q/old; sync q/old; {dfs} quota set /q --size 1M");
+        shell::script(STEP, b.path(), &script);
+        let file = open(&a.at("q/new"));
+        file.write_all_at(&vec![1; 700_000], 0).unwrap();
+        fs::write(b.at("q/filler"), vec![1; 700_000]).unwrap();
+        File::open(b.at("q/filler")).unwrap().sync_all().unwrap();
+        keeper.kill();
+        assert_eq!(fs::rename(a.at("q/new"), a.at("q/old")).map_err(sys::errno), Err(EDQUOT));
+        assert_eq!(fs::read(b.at("q/old")).unwrap(), b"old\n");
+        fs::remove_file(b.at("q/filler")).unwrap();
     });
 }
 

@@ -23,7 +23,7 @@ fn about(path: &Path) -> impl PartialEq + std::fmt::Debug + use<> {
     })
 }
 
-fn umount(w: &World, mount: &Mount) -> Output {
+pub(super) fn umount(w: &World, mount: &Mount) -> Output {
     std::os::unix::fs::symlink(mount.program(), w.dir().join("umount.fuse.dfs")).unwrap();
     shell::try_script(STEP, w.dir(), &format!("./umount.fuse.dfs {:?}", mount.path()))
 }
@@ -143,5 +143,17 @@ fn regression_data_is_saved_after_an_unmount_without_a_daemon() {
         server.start();
         wait::until_true(STEP, "the keeper exits", || !a.daemon().is_alive());
         assert_eq!(fs::read(b.at("f")).unwrap(), b"ab\n");
+    });
+}
+
+#[test]
+fn regression_umount_of_a_dead_mount_reports_unsaved_data() {
+    world::run(LIMIT, |w| {
+        let (server, mut a, _b) = w.two_mounts();
+        leave_unsaved(w, &server, &a);
+        a.kill();
+        let output = umount(w, &a);
+        assert!(shell::describe(&output).contains("the next mount saves it"), "{output:?}");
+        assert!(!output.status.success());
     });
 }

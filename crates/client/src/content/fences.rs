@@ -31,6 +31,15 @@ impl Content {
         self.rescuer.check_not_refused(ino)
     }
 
+    /// Whether [`save_if_space_is_short`](Self::save_if_space_is_short) can fail for any file.
+    pub(crate) fn may_have_refused_data(&self) -> bool {
+        self.rescuer.has_conflicts()
+            || self.services.files.all().iter().any(|file| {
+                let state = file.lock();
+                state.has_work() && state.may_lack_space()
+            })
+    }
+
     /// Commits all unsaved work. Tries every file, and returns the first error.
     pub(crate) async fn save_all(&self) -> Result<()> {
         let mut saved = Ok(());

@@ -20,7 +20,7 @@ use super::Content;
 use super::background::run_background;
 use crate::cache::Cache;
 use crate::client::Client;
-use crate::handover::Loss;
+use crate::handover::{Kind, Loss};
 use crate::pending::replay::OwnCommits;
 use crate::recovered::{RECOVERED_AGE_MIN, RECOVERED_LIMIT, RecoveryArea};
 use dfs_core::Result;
@@ -57,7 +57,15 @@ impl Content {
             client.table().record_loss(Some(work.ino), Loss::Writes);
             area.quarantine(&work, client.clock.wall())?;
         }
-        let known = area.list()?;
+        let (known, key) = (area.list()?, Kind::EarlierEntries.only());
+        let names = known.iter().map(|entry| entry.name.as_str());
+        match client.table().get::<String>(key) {
+            // `umount` also names the entries that earlier daemons of this mount have added.
+            Some(earlier) => names
+                .filter(|name| !earlier.lines().any(|line| line == *name))
+                .for_each(|name| area.count_as_added(name)),
+            None => client.table().put(key, || Vec::from_iter(names).join("\n")),
+        }
         let content = Content::new(Arc::clone(client), cache, Arc::new(area));
         known.into_iter().for_each(|entry| content.rescuer.add_conflict(entry.ino, entry.name));
         client.set_hooks(Arc::<Content>::clone(&content));

@@ -201,6 +201,8 @@ fn adopt(content: &Content, work: &Unsaved) -> Result<Option<Arc<File>>> {
     let mut state = file.lock();
     (state.origin, state.writer) = (Origin { uid: owner.uid, position: 0 }, owner.uid);
     (state.staged, state.shared_staged, state.pages) = (staged, staged, Pages::Mixed);
+    // Its quotas are unknown.
+    state.bytes_max = Some(0);
     if work.same_boot {
         let (grant, fence) = (GrantId(owner.fence.0), owner.fence);
         let held = HeldLease { grant, fence, hold: LEASE_HOLD_MIN };

@@ -70,6 +70,8 @@ pub enum Kind {
     MountPoint = 23,
     /// The last known totals of that.
     Totals = 24,
+    /// The entries that the recovery area had at the start of the mount, one name per line.
+    EarlierEntries = 25,
 }
 
 /// Identifies an entry. Unused numbers are 0.

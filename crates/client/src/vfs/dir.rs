@@ -32,8 +32,6 @@ struct Handle {
     creds: Credentials,
     /// Whether the kernel caches the listing.
     kept: bool,
-    /// The root was opened without current attributes, so its first read checks the permission.
-    is_unchecked: bool,
     /// With small positions: the cookie of each position, starting at 1.
     cookies: Option<Mutex<Vec<u64>>>,
     /// Requests on one handle run one after the other.
@@ -122,7 +120,6 @@ impl Vfs {
             dir: ino,
             creds: creds.clone(),
             kept,
-            is_unchecked: ino == self.root && !checked,
             cookies: small.then(Mutex::default),
             walk: walk.into(),
         };
@@ -147,8 +144,7 @@ impl Vfs {
             }
             let (creds, cookies) = (entry.creds(), entry.has_small_positions.then(Mutex::default));
             let walk = Walk::inherit(LocalNames::restore(self.client.table(), key.1)).into();
-            let handle =
-                Handle { dir, creds, kept, is_unchecked: dir == self.root && !kept, cookies, walk };
+            let handle = Handle { dir, creds, kept, cookies, walk };
             self.client.open_dirs.opened(dir, &self.client.metadata);
             self.dirs.open().insert(key.1, Arc::new(handle));
             dir
@@ -197,9 +193,6 @@ impl Vfs {
     ) -> Result<Vec<Listed>> {
         let Handle { dir, creds, .. } = handle;
         if after == 0 {
-            if handle.is_unchecked {
-                Box::pin(self.access(creds, *dir, access::READ)).await?;
-            }
             self.prefetcher.before_listing(creds, *dir).await?;
         }
         if walk.seek(&self.client, handle.dir, after) && handle.kept {

@@ -8,7 +8,7 @@ use super::{Entry, Vfs};
 use crate::config::RetryPolicy;
 use crate::handover::Kind;
 use crate::metadata::Xattrs;
-use dfs_core::access::Credentials;
+use dfs_core::access::{Credentials, READ};
 use dfs_core::attr::Attr;
 use dfs_core::xattr::{Namespace, namespace};
 use dfs_core::{BootTime, Code, FsError, Ino, Result};
@@ -150,6 +150,23 @@ impl Vfs {
         dir == self.root && {
             let state = self.root_cache.0.lock();
             state.shown.is_some() || self.client.clock.now() < state.recheck_until
+        }
+    }
+
+    /// Repeats the kernel's check for another user who opens the root, if that may have used outdated
+    /// permissions. Errors: `AccessDenied`; unless it `waits`, `WouldBlock` without a server.
+    pub async fn recheck_root(
+        &self,
+        creds: impl Future<Output = Result<Credentials>>,
+        waits: bool,
+    ) -> Result<()> {
+        if !self.needs_recheck(self.root) {
+            return Ok(());
+        }
+        let check = async { self.access(&creds.await?, self.root, READ).await.map(|()| true) };
+        match self.or_known(check, || (!waits).then_some(false)).await? {
+            true => Ok(()),
+            false => Err(FsError::new(Code::WouldBlock, "the permissions of the root are unknown")),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Renaming.
 
-use super::{RenameFlags, Vfs};
+use super::{Found, RenameFlags, Vfs};
 use crate::client::{Client, change};
 use crate::kernel::StaleEntry;
 use crate::metadata::{Edit, Key, LinkOrRename, NameChange, RequestStamp, Target};
@@ -60,8 +60,8 @@ impl Vfs {
         if dir != dir2 {
             self.content.services.files.forget_quotas(moved.filter(|_| !flags.exchange));
         }
-        if let Some(ino) = moved.filter(|_| victim.is_some()) {
-            Box::pin(self.content.save_if_space_is_short(ino)).await?;
+        if !flags.noreplace && self.client.metadata.name(dir2, &name2) != Some(Target::Absent) {
+            Box::pin(self.save_replacement(creds, dir, &name, moved)).await?;
         }
         let mut touched = Key::touched_by(dir, &name);
         touched.extend(Key::touched_by(dir2, &name2));
@@ -85,6 +85,27 @@ impl Vfs {
             moved.iter().chain(&victim).for_each(|ino| self.client.metadata.mark_shared(*ino));
         }
         self.send_rename(creds, touched, request, place, args).await
+    }
+
+    /// Keeps a file whose data the server refuses from replacing another. `moved` is its inode, if
+    /// that is cached.
+    async fn save_replacement(
+        &self,
+        creds: &Credentials,
+        dir: Ino,
+        name: &Name,
+        mut moved: Option<Ino>,
+    ) -> Result<()> {
+        if moved.is_none()
+            && self.content.may_have_refused_data()
+            && let Found::Entry(entry) = self.lookup(creds, dir, name.as_bytes()).await?
+        {
+            moved = Some(entry.attr.ino);
+        }
+        match moved {
+            Some(ino) => self.content.save_if_space_is_short(ino).await,
+            None => Ok(()),
+        }
     }
 
     /// Renames a file locally in a delegated directory and sends `request`. Returns false if the

@@ -1,6 +1,7 @@
 //! Writing files.
 
 use super::{Fallocate, Vfs};
+use crate::interrupt;
 use dfs_core::access::Credentials;
 use dfs_core::{Code, Result};
 
@@ -27,7 +28,7 @@ impl Vfs {
 
     /// Like [`write`](Vfs::write), for the writeback of mapped pages, which go to `off` even
     /// through an appending handle. If the file was already closed no flush follows, so they are
-    /// committed before this returns. Errors: also those of a commit.
+    /// committed before this returns. A signal ends only that wait. Errors: also those of a commit.
     pub async fn write_pages(
         &self,
         fh: u64,
@@ -35,10 +36,10 @@ impl Vfs {
         data: &[u8],
         unprivileged: Option<impl FnOnce() -> Credentials>,
     ) -> Result<usize> {
-        if let Some(written) = self.write_strict(fh, off, data, true).await {
+        if let Some(written) = interrupt::shield(self.write_strict(fh, off, data, true)).await {
             return written;
         }
-        let kill_suid = self.drop_set_gid(fh, unprivileged).await?;
+        let kill_suid = interrupt::shield(self.drop_set_gid(fh, unprivileged)).await?;
         self.content.write_pages(fh, off, data, kill_suid).await
     }
 

@@ -276,6 +276,10 @@ impl Rescuer {
         names.rfind(|name| self.recovered.has(name))
     }
 
+    pub(crate) fn has_conflicts(&self) -> bool {
+        !self.conflicts.lock().is_empty()
+    }
+
     /// Fails as its commit did if a file lacks refused data that is in the recovery area.
     pub(crate) fn check_not_refused(&self, ino: Ino) -> Result<()> {
         let entries = self.conflicts.lock().get(&ino).cloned().unwrap_or_default();

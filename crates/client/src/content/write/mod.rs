@@ -19,6 +19,7 @@ use crate::content::remote::system;
 use crate::content::services::Services;
 use crate::content::space::{CacheSpace, JOURNAL_ROOM};
 use crate::handover::Outcome;
+use crate::interrupt;
 use crate::pending::queue::Place;
 use crate::pending::queue::fences::current_request;
 use dfs_core::inode_state::Effect;
@@ -94,12 +95,18 @@ impl Writer {
         kill_suid: bool,
     ) -> Result<usize> {
         let handle = self.services.files.writeback_handle(fh)?;
-        let written = self.write_at(&handle, WritePosition::Pages(off), data, kill_suid).await?;
-        let closed = handle.file.lock().closed;
-        if closed {
-            self.committer.commit(&handle.file).await?;
+        // The kernel drops a page whose write fails, with the stores of all processes. The request
+        // names whichever thread has started it, which may even be that of a killed daemon.
+        let staging = self.write_at(&handle, WritePosition::Pages(off), data, kill_suid);
+        let written = interrupt::shield(staging).await?;
+        if !handle.file.lock().closed {
+            return Ok(written);
         }
-        Ok(written)
+        match self.committer.commit(&handle.file).await {
+            Err(error) if error.code != Code::Interrupted => Err(error),
+            // An interrupted commit continues.
+            _ => Ok(written),
+        }
     }
 
     async fn write_at(
