@@ -128,7 +128,7 @@ pub fn was_killed(tid: u32) -> bool {
 }
 
 /// The number of the system call in which a 64-bit thread sleeps, if that is visible.
-pub(crate) fn system_call(tid: u32) -> Option<nix::libc::c_long> {
+pub(crate) fn system_call(tid: u32) -> Option<std::ffi::c_long> {
     let line = std::fs::read_to_string(format!("/proc/{tid}/syscall")).ok()?;
     line.split_ascii_whitespace().next()?.parse().ok().filter(|_| !is_32_bit(tid))
 }
