@@ -129,8 +129,12 @@ def _start(job: Job, prefix: list[str], logs: Path) -> _Running:
 
 
 def _private_mounts() -> list[str]:
-    """Return the command prefix that hides a job's mounts from other jobs, if it is permitted."""
-    prefix = ["unshare", "--mount", "--"]
+    """Return the command prefix that isolates a job, if it is permitted.
+
+    It hides the job's mounts from other jobs, and the machine's logins from the job.
+    """
+    hide_logins = '{ [ ! -d /etc/dfs ] || mount -t tmpfs -o mode=755 none /etc/dfs; } && exec "$@"'
+    prefix = ["unshare", "--mount", "--", "sh", "-c", hide_logins, "job"]
     with contextlib.suppress(FileNotFoundError):
         if subprocess.run([*prefix, "true"], stderr=subprocess.DEVNULL).returncode == 0:
             return prefix

@@ -222,7 +222,7 @@ fn standby_takes_over_with_authentication_and_the_database_is_restored_from_the_
         fs::write(w.dir().join("want/tree/open"), bytes).unwrap();
         let check =
             "dfs get /tree got; diff -r --no-dereference want/tree got; rm -r got; dfs scrub";
-        site.sh(&second, &format!("export DFS_IDENTITIES=identities-a; {check}"));
+        site.sh(&second, &format!("export DFS_IDENTITIES=$PWD/identities-a; {check}"));
         a.unmount();
         until_copied(&second);
         second.kill();
@@ -234,7 +234,9 @@ fn standby_takes_over_with_authentication_and_the_database_is_restored_from_the_
         let login = dfs_tests::secured::administer(new.data(), "invite b --root --admin");
         site.sh(
             &new,
-            &format!("export DFS_IDENTITIES=identities-b; dfs login {login}; {check}; dfs health"),
+            &format!(
+                "export DFS_IDENTITIES=$PWD/identities-b; dfs login {login}; {check}; dfs health"
+            ),
         );
     });
 }

@@ -127,6 +127,7 @@ async fn source(cli: &Cli) -> Result<(Source, ServerChoice)> {
             | Command::Cache(_)
             | Command::Recovered(_)
             | Command::Login(_)
+            | Command::Manual(_)
             | Command::Txn(Txn { run: Some(_), .. }),
             _,
         ) => chosen,

@@ -37,6 +37,11 @@ pub struct Login {
 /// Logs in with an invitation, a certificate or a ticket, and prints the resulting identity. An
 /// invitation supplies the server address unless the user `named` a server.
 pub async fn run(args: &Login, server: &str, named: bool) -> Result<()> {
+    let is_set = std::env::var_os("DFS_IDENTITIES").is_some_and(|dir| !dir.is_empty());
+    if is_set && Identities::selected().is_none() {
+        // There is nowhere to report a failure to write to stderr.
+        let _ = writeln!(std::io::stderr(), "dfs: ignoring DFS_IDENTITIES: not an absolute path");
+    }
     if let (Some(certificate), Some(key), Some(authority)) = (&args.cert, &args.key, &args.ca) {
         let (certificate, key, authority) = (certificate.clone(), key.clone(), authority.clone());
         let name = transport::present(server, &Files { certificate, key, authority }).await;

@@ -229,3 +229,13 @@ fn only_login_is_used_if_the_default_server_fails() {
     assert_eq!((output.code, output.stdout.as_str()), (0, "only-here\n"));
     assert!(output.stderr.starts_with(&format!("dfs: using {}", server.address)), "{output:?}");
 }
+
+#[test]
+fn regression_relative_identity_directory_is_reported_and_manual_selects_no_server() {
+    let server = SecuredServer::new();
+    let laptop = server.invited("laptop", "--host --root");
+    let output = run(laptop.dfs("login invalid").env("DFS_IDENTITIES", "relative"));
+    assert!(output.stderr.starts_with("dfs: ignoring DFS_IDENTITIES"), "{output:?}");
+    let output = run(laptop.dfs("manual pages").env_remove("DFS_SERVER"));
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""));
+}
