@@ -11,6 +11,8 @@ pub(crate) const DESCRIPTORS: [&str; 2] = ["dfs-volume", "dfs-volume.copy"];
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
     other lacks; nothing was changed. Move away `bucket-volume` in the data directory or both \
     `dfs-volume` keys, and keep them: data with that key becomes unreadable";
+const LOST_ROTATION: &str = "lost `dfs-volume` while the key file changed, so the earlier key \
+    still opens it: run `dfs-server rotate-key` from either key to a new one";
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Descriptor {
@@ -26,7 +28,8 @@ pub(crate) struct Descriptor {
     /// A random number for each rotation.
     #[prost(fixed64, repeated, tag = "5")]
     pub(crate) rotations: Vec<u64>,
-    /// The data keys under a second key file, while it is unknown which one is right.
+    /// The same data keys under the key of a rotation that may have been lost. That key can only
+    /// rotate them: a server would go on with a data key that the old key opens.
     #[prost(bytes = "bytes", tag = "6")]
     pub(crate) second_keys: Bytes,
 }
@@ -57,7 +60,7 @@ impl Descriptor {
 
     pub(crate) fn with_keys(self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
         let keys = stored::seal(&key_file.keys(), &self.context(), &keys.encode())?;
-        Ok(Descriptor { keys, second_keys: Bytes::new(), ..self })
+        Ok(Descriptor { keys, ..self.without_second_keys() })
     }
 
     /// The next descriptor, which has `keys` and a new data key under `key_file`.
@@ -66,11 +69,23 @@ impl Descriptor {
         self.with_keys(&keys.clone().extended()?, key_file)
     }
 
-    /// Like [`rotated`](Descriptor::rotated), but `old` still opens it until the next rotation.
-    pub(crate) fn with_both(self, keys: &Keys, old: &KeyFile, new: &KeyFile) -> Result<Descriptor> {
-        let next = self.rotated(keys, new)?;
-        let keys = next.keys(Some(new)).map_err(|why| FsError::new(Code::Io, why))?;
-        Ok(Descriptor { second_keys: next.clone().with_keys(&keys, old)?.keys, ..next })
+    /// Differs, so that the second keys cannot be passed off as the result of a rotation.
+    fn second_context(&self) -> String {
+        format!("{} second", self.context())
+    }
+
+    pub(crate) fn with_second_keys(self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
+        let second_keys = stored::seal(&key_file.keys(), &self.second_context(), &keys.encode())?;
+        Ok(Descriptor { second_keys, ..self })
+    }
+
+    pub(crate) fn without_second_keys(self) -> Descriptor {
+        Descriptor { second_keys: Bytes::new(), ..self }
+    }
+
+    pub(crate) fn open_second_keys(&self, key_file: &KeyFile) -> Option<Keys> {
+        let keys = stored::open(&key_file.keys(), &self.second_context(), self.second_keys.clone());
+        keys.ok().map(|bytes| Keys::decode(&bytes))
     }
 
     /// The error completes a sentence about the bucket.
@@ -79,12 +94,11 @@ impl Descriptor {
             (true, None) => Ok(Keys::default()),
             (true, Some(_)) => Err("is not encrypted: omit --key-file, or use a new prefix".into()),
             (false, None) => Err("is encrypted: pass --key-file".into()),
-            (false, Some(file)) => [&self.keys, &self.second_keys]
-                .into_iter()
-                .find_map(|keys| stored::open(&file.keys(), &self.context(), keys.clone()).ok())
+            (false, Some(file)) => stored::open(&file.keys(), &self.context(), self.keys.clone())
                 .map(|bytes| Keys::decode(&bytes))
-                .ok_or_else(|| {
-                    format!("is encrypted with another key than {}", file.path.display())
+                .map_err(|_| match self.open_second_keys(file) {
+                    Some(_) => LOST_ROTATION.into(),
+                    None => format!("is encrypted with another key than {}", file.path.display()),
                 }),
         }
     }

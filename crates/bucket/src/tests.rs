@@ -1,3 +1,4 @@
+use crate::descriptor::Descriptor;
 use crate::keys::Keys;
 use crate::memory::{Fate, Memory};
 use crate::*;
@@ -5,6 +6,7 @@ use bytes::Bytes;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, Result};
 use proptest::prelude::*;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -125,31 +127,64 @@ async fn regression_descriptor_that_arrives_after_its_repetition_is_set_aside() 
     assert_eq!(memory.values.lock().keys().filter(|key| key.contains("/late/")).count(), 2);
 }
 
-#[tokio::test]
-async fn regression_server_that_restores_lost_descriptors_locks_neither_key_out() {
-    let (memory, file) = (Memory::new(|| ANSWERED), tempfile::NamedTempFile::new().unwrap());
-    let install = |digit: &str| {
-        std::fs::write(file.path(), digit.repeat(64)).unwrap();
-        KeyFile::read(file.path()).unwrap()
-    };
-    let (bucket, old) = (bucket(&memory), install("1"));
-    let running = create(&bucket, Some(&old)).await;
+/// A server that has written both descriptors again after its key file changed from "1" to "2".
+async fn restore_descriptors_after_key_change(memory: &Arc<Memory>, path: &Path) -> Volume {
+    let running = create(&bucket(memory), Some(&install_key(path, "1"))).await;
     running.put("a", "first".into()).await.unwrap();
-    let new = install("2");
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    install_key(path, "2");
     memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
     assert_eq!(running.repair_descriptors().await, Ok(true));
-    let copy = running.descriptor().unwrap();
-    let open = async |key| Volume::open_with(&bucket, Some(key), &copy, false).await;
-    open(&new).await.unwrap().unwrap().put("b", "second".into()).await.unwrap();
-    for key in [&old, &new] {
-        let next = open(key).await.unwrap().unwrap();
-        assert_eq!(next.get("a").await.unwrap(), "first");
-        assert_eq!(next.get("b").await.unwrap(), "second");
+    assert_eq!(running.repair_descriptors().await, Ok(false));
+    running
+}
+
+fn install_key(path: &Path, digit: &str) -> KeyFile {
+    std::fs::write(path, digit.repeat(64)).unwrap();
+    KeyFile::read(path).unwrap()
+}
+
+#[tokio::test]
+async fn regression_lost_rotation_must_be_repeated_and_either_key_can_do_that() {
+    for (from, to) in [("1", "2"), ("1", "3"), ("2", "3")] {
+        let (memory, dir) = (Memory::new(|| ANSWERED), tempfile::tempdir().unwrap());
+        let key = |digit: &str| install_key(&dir.path().join(digit), digit);
+        let before = restore_descriptors_after_key_change(&memory, &dir.path().join("key")).await;
+        let (bucket, copy) = (bucket(&memory), before.descriptor().unwrap());
+        let open = async |digit| Volume::open_with(&bucket, Some(&key(digit)), &copy, false).await;
+        let refusal = open("2").await.err().unwrap();
+        assert!(refusal.message.contains("rotate-key"), "{refusal}");
+
+        // Someone with write access swaps the fields, or removes one.
+        let found = Descriptor::read(&bucket).await.unwrap().unwrap();
+        let swapped = Descriptor { keys: found.second_keys.clone(), ..found.clone() };
+        for changed in [swapped, found.clone().without_second_keys()] {
+            changed.write(&bucket).await.unwrap();
+            assert!(open("2").await.is_err());
+        }
+        found.write(&bucket).await.unwrap();
+
+        Volume::rotate_key(&bucket, &key(from), &key(to)).await.unwrap();
+        let after = open(to).await.unwrap().unwrap();
+        assert_eq!(after.get("a").await.unwrap(), "first");
+        after.put("b", "second".into()).await.unwrap();
+        assert!(before.get("b").await.is_err(), "the old data key reads nothing new");
+        assert!(open("1").await.is_err());
+        assert!(Descriptor::read(&bucket).await.unwrap().unwrap().second_keys.is_empty());
     }
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    assert!(open(&old).await.is_err());
-    assert_eq!(open(&new).await.unwrap().unwrap().get("b").await.unwrap(), "second");
+}
+
+#[tokio::test]
+async fn regression_key_that_overwrote_the_file_is_void_after_a_start_with_the_right_one() {
+    let (memory, dir) = (Memory::new(|| ANSWERED), tempfile::tempdir().unwrap());
+    let (bucket, path) = (bucket(&memory), dir.path().join("key"));
+    restore_descriptors_after_key_change(&memory, &path).await;
+    let restarted = Volume::open_existing(&bucket, Some(&install_key(&path, "1"))).await.unwrap();
+    assert_eq!(restarted.get("a").await.unwrap(), "first");
+    assert_eq!(restarted.repair_descriptors().await, Ok(true));
+    assert_eq!(restarted.repair_descriptors().await, Ok(false));
+    let [wrong, next] = ["2", "3"].map(|digit| install_key(&dir.path().join(digit), digit));
+    let refusal = Volume::rotate_key(&bucket, &wrong, &next).await.unwrap_err();
+    assert!(refusal.message.contains("another key"), "{refusal}");
 }
 
 #[tokio::test]

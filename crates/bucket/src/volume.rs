@@ -130,10 +130,9 @@ impl Volume {
             return Err(FsError::new(Code::Invalid, "both key files hold the same key"));
         }
         let volume = match Volume::open_existing(bucket, Some(new)).await {
-            Ok(undecided) if !undecided.descriptor.second_keys.is_empty() => undecided,
             Ok(rotated) => return rotated.repair_descriptors().await.map(drop),
             Err(error) if error.code != Code::Invalid => return Err(error),
-            Err(_) => Volume::open_existing(bucket, Some(old)).await?,
+            Err(_) => Volume::open_to_rotate(bucket, old).await?,
         };
         volume.repair_descriptors().await?;
         if let Some(newest) = Catalog::read(&volume).await?.generations.last() {
@@ -149,6 +148,17 @@ impl Volume {
         volume.descriptor.rotated(&volume.keys, new)?.write(bucket).await
     }
 
+    /// Like [`open_existing`](Volume::open_existing), but also accepts the second key.
+    async fn open_to_rotate(bucket: &Bucket, key_file: &KeyFile) -> Result<Volume> {
+        let descriptor = Descriptor::read(bucket).await?.unwrap_or_default();
+        let Some(keys) = descriptor.open_second_keys(key_file) else {
+            return Volume::open_existing(bucket, Some(key_file)).await;
+        };
+        let (bucket, descriptor) = (bucket.clone(), descriptor.without_second_keys());
+        let (keys, threads) = (keys.into(), Threads::Many);
+        Ok(Volume { bucket, descriptor, keys, key_file: None, threads }.for_command())
+    }
+
     /// Makes both descriptors the newest one, from the bucket or from memory, and returns whether
     /// they were not. Fails with `Invalid` if the prefix now holds another volume.
     pub async fn repair_descriptors(&self) -> Result<bool> {
@@ -158,10 +168,10 @@ impl Volume {
         {
             found[0] = None;
         }
-        if let ([None, None], Some((old, new))) = (&found, self.replaced_key_file()) {
+        if let ([None, None], Some(new)) = (&found, self.replaced_key_file()) {
             // The lost descriptors were rotated, or the file was overwritten by mistake. Either key
             // may be the only one that is left.
-            let undecided = self.descriptor.clone().with_both(&self.keys, old, &new)?;
+            let undecided = self.descriptor.clone().with_second_keys(&self.keys, &new)?;
             return undecided.write(&self.bucket).await.map(|()| true);
         }
         if found.iter().flatten().any(|descriptor| descriptor.id != self.id()) {
@@ -172,7 +182,12 @@ impl Volume {
         }
         let newer = found.iter().flatten().filter(|it| it.extends(&self.descriptor));
         let newest = newer.max_by_key(|it| it.rotations.len()).unwrap_or(&self.descriptor);
-        if found.iter().all(|descriptor| descriptor.as_ref() == Some(newest)) {
+        // Opening it with the first key has shown that the second one is not needed.
+        let newest = match *newest == self.descriptor {
+            true => newest.clone().without_second_keys(),
+            false => newest.clone(),
+        };
+        if found.iter().all(|descriptor| descriptor.as_ref() == Some(&newest)) {
             return Ok(false);
         }
         newest.write(&self.bucket).await.map(|()| true)
@@ -193,10 +208,10 @@ impl Volume {
         self.bucket.put(&self.full(&key), value).await.map(|()| true)
     }
 
-    /// The key file when the volume was opened and now, if its key has changed.
-    fn replaced_key_file(&self) -> Option<(&KeyFile, KeyFile)> {
+    /// The key file, if its key has changed since the volume was opened.
+    fn replaced_key_file(&self) -> Option<KeyFile> {
         let old = self.key_file.as_ref()?;
-        KeyFile::read(&old.path).ok().filter(|new| new.keys() != old.keys()).map(|new| (old, new))
+        KeyFile::read(&old.path).ok().filter(|new| new.keys() != old.keys())
     }
 
     /// Makes requests outlast an outage, because no client repeats them.

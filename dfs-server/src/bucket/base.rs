@@ -102,8 +102,8 @@ impl Mirror {
     pub(crate) async fn check_base(&self) -> Result<()> {
         if self.claim().is_ok() && self.volume.repair_descriptors().await? {
             tracing::error!(
-                "`dfs-volume` was missing or outdated, and was written again; if the key or its \
-                 file has changed since this server started, keep both keys and rotate to the right one"
+                "`dfs-volume` was missing or outdated, and was written again; if the key was \
+                 rotated since this server started, keep both keys and repeat the rotation"
             );
         }
         // A base that is being sent is checked at its end.
