@@ -373,3 +373,20 @@ fn regression_working_directory_follows_a_move_out_of_a_busy_directory() {
         }
     });
 }
+
+#[test]
+fn regression_open_file_replaces_another_only_with_its_data() {
+    world::run(Duration::from_secs(60), |w| {
+        let (_server, a, b) = w.two_mounts();
+        // The new directory is delegated, so the create is deferred.
+        for (dir, size) in [("small", 10), ("large", 1 << 20), (".", 10)] {
+            let at = |name| a.at(dir).join(name);
+            std::fs::create_dir_all(a.at(dir)).unwrap();
+            std::fs::write(at("f"), "old").unwrap();
+            let mut new = File::create(at("new")).unwrap();
+            new.write_all(&vec![1; size]).unwrap();
+            std::fs::rename(at("new"), at("f")).unwrap();
+            assert_eq!(std::fs::read(b.at(dir).join("f")).unwrap().len(), size, "{dir}");
+        }
+    });
+}

@@ -2,6 +2,7 @@
 //! lock is released, and a new lock holder reads the newest version (PROTOCOL 4.6).
 
 use super::Content;
+use crate::content::file::State;
 use crate::content::file::pages::Pages;
 use crate::content::remote::system;
 use crate::interrupt;
@@ -20,24 +21,23 @@ impl Content {
         }
     }
 
-    /// Commits a file that is about to replace another, if the server may have no room for its data.
+    /// Commits a file that is about to replace another, so that no client sees it without its data.
     /// Fails if refused data is in the recovery area, and the file was not rewritten here since.
-    pub(crate) async fn save_if_space_is_short(&self, ino: Ino) -> Result<()> {
-        let may_lack_space =
-            self.services.files.find(ino).is_some_and(|file| file.lock().may_lack_space());
-        if may_lack_space {
+    pub(crate) async fn save_replacement(&self, ino: Ino) -> Result<()> {
+        // A close has sent the data with a deferred create, which the rename follows.
+        let is_deferred = self.services.client.pending.creates.has(ino);
+        let file = self.services.files.find(ino);
+        let is_due = |state: &State| state.may_lack_space() || !is_deferred || state.open > 0;
+        if file.is_some_and(|file| is_due(&file.lock())) {
             self.save(ino).await?;
         }
         self.rescuer.check_not_refused(ino)
     }
 
-    /// Whether [`save_if_space_is_short`](Self::save_if_space_is_short) can fail for any file.
-    pub(crate) fn may_have_refused_data(&self) -> bool {
+    /// Whether [`save_replacement`](Self::save_replacement) has anything to do for any file.
+    pub(crate) fn has_unsaved_data(&self) -> bool {
         self.rescuer.has_conflicts()
-            || self.services.files.all().iter().any(|file| {
-                let state = file.lock();
-                state.has_work() && state.may_lack_space()
-            })
+            || self.services.files.all().iter().any(|file| file.lock().has_work())
     }
 
     /// Commits all unsaved work. Tries every file, and returns the first error.

@@ -87,7 +87,7 @@ impl Vfs {
         self.send_rename(creds, touched, request, place, args).await
     }
 
-    /// Keeps a file whose data the server refuses from replacing another. `moved` is its inode, if
+    /// Keeps a file from replacing another before the server has its data. `moved` is its inode, if
     /// that is cached.
     async fn save_replacement(
         &self,
@@ -97,13 +97,13 @@ impl Vfs {
         mut moved: Option<Ino>,
     ) -> Result<()> {
         if moved.is_none()
-            && self.content.may_have_refused_data()
+            && self.content.has_unsaved_data()
             && let Found::Entry(entry) = self.lookup(creds, dir, name.as_bytes()).await?
         {
             moved = Some(entry.attr.ino);
         }
         match moved {
-            Some(ino) => self.content.save_if_space_is_short(ino).await,
+            Some(ino) => self.content.save_replacement(ino).await,
             None => Ok(()),
         }
     }
