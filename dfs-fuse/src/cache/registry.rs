@@ -100,7 +100,10 @@ impl CacheLock {
             location::make_private(dir)?;
             sweep(dir)?;
         }
-        std::fs::write(&record, self.cache.as_os_str().as_bytes())?;
+        // A successor finds its record, and `umount` may be reading it.
+        if cache_of(&record).as_ref() != Some(&self.cache) {
+            std::fs::write(&record, self.cache.as_os_str().as_bytes())?;
+        }
         self.record = Some(record);
         Ok(())
     }
@@ -249,6 +252,18 @@ mod tests {
 
     /// The timeout for waits that should end immediately.
     const LONG: Duration = Duration::from_secs(600);
+
+    #[test]
+    fn regression_successor_does_not_rewrite_the_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let mountpoint = dir.path().join("mnt");
+        let mut lock = CacheLock::take(dir.path(), Duration::ZERO).unwrap();
+        lock.record(&mountpoint).unwrap();
+        let record = File::open(location::record(&mountpoint)).unwrap();
+        record.set_modified(std::time::UNIX_EPOCH).unwrap();
+        lock.record(&mountpoint).unwrap();
+        assert_eq!(record.metadata().unwrap().modified().unwrap(), std::time::UNIX_EPOCH);
+    }
 
     #[test]
     fn cache_lock_is_exclusive_and_leads_from_the_mount_point() {

@@ -52,7 +52,9 @@ pub fn write(
     let (tid, (uid, gid)) = (call.tid, call.ids());
     let creds = move || callers::exactly(tid, uid, gid, &[Privilege::SetId]);
     let unprivileged = strips.then_some(creds);
+    let write_back = mapped.then(|| vfs.begin_write_back());
     let work = async move {
+        let _write_back = write_back;
         let written = match mapped {
             _ if earlier.done().is_some() => Resent(&vfs).append(fh).await.map(|()| data.len())?,
             true => vfs.write_pages(fh, off, &data, unprivileged).await?,

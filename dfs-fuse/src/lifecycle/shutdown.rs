@@ -146,11 +146,14 @@ impl Shutdown {
     fn describe_unsaved(&self, ended: bool) -> Option<String> {
         let unsaved = self.vfs.unsaved();
         let why = if self.vfs.is_unreachable() { "the server does not answer; " } else { "" };
+        let lost = |what| {
+            format!(
+                "{what}: {why}they are lost if the daemon is stopped before the server has them"
+            )
+        };
+        let pages = self.vfs.has_write_backs().then(|| lost("stores through a mapping"));
         let pending = match unsaved.is_empty() {
-            true => {
-                let fate = "they are lost if the daemon is stopped before the server has them";
-                (!ended).then(|| format!("metadata changes: {why}{fate}"))
-            }
+            true => (!ended && pages.is_none()).then(|| lost("metadata changes")),
             false => {
                 let fate = "it stays in the cache directory, and the next mount saves it";
                 Some(format!("{}: {why}{fate}", list_first(&unsaved)))
@@ -160,7 +163,10 @@ impl Shutdown {
         let fate = "it is in the recovery area, see 'dfs recovered'";
         let recovered =
             (!recovered.is_empty()).then(|| format!("{}: {fate}", list_first(&recovered)));
-        pending.into_iter().chain(recovered).reduce(|one, other| format!("{one}; {other}"))
+        [pending, pages, recovered]
+            .into_iter()
+            .flatten()
+            .reduce(|one, other| format!("{one}; {other}"))
     }
 }
 

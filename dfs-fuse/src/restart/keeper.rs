@@ -42,7 +42,7 @@ struct Daemon {
     child: Child,
     started: Instant,
     is_ready: bool,
-    /// It ends the mount, or was told to.
+    /// It saves its last data, or was killed for a second termination signal.
     is_stopping: bool,
     /// The upgrade for which it was killed.
     replaced_by: Option<(Program, Requester)>,
@@ -83,6 +83,10 @@ pub(super) fn run(plan: &Plan, lock: &CacheLock, reporter: &mut Reporter) -> Res
         }
         is_last = keeper.own.as_ref().is_none_or(|own| own.has_ended().unwrap_or(true));
         daemon = keeper.replace(daemon)?;
+        if keeper.is_terminated {
+            // It has inherited the keeper's mask, so the signal waits until it can handle it.
+            daemon.signal(Signal::SIGTERM);
+        }
     }
 }
 
@@ -146,11 +150,14 @@ impl<'a> Keeper<'a> {
                 Ok(Event::Signal(Signal::SIGHUP)) => daemon.signal(Signal::SIGHUP),
                 Ok(Event::Signal(signal)) => {
                     let is_second = std::mem::replace(&mut self.is_terminated, true);
-                    daemon.is_stopping = true;
+                    daemon.is_stopping |= is_second;
                     daemon.signal(if is_second { Signal::SIGKILL } else { signal });
                 }
                 Ok(Event::Upgrade(_, requester))
-                    if !daemon.is_ready || daemon.is_stopping || daemon.replaced_by.is_some() =>
+                    if !daemon.is_ready
+                        || daemon.is_stopping
+                        || self.is_terminated
+                        || daemon.replaced_by.is_some() =>
                 {
                     requester.reply(Err("its daemon is starting or stopping: try again".into()));
                 }

@@ -1,6 +1,7 @@
 //! A successor that waits for an unreachable server.
 
 use super::{LIMIT, STEP, is_locked, mounts, open};
+use dfs_tests::mapping::{Mapping, Sharing};
 use dfs_tests::mount::Mount;
 use dfs_tests::restarts::Keeper;
 use dfs_tests::secured::administer;
@@ -123,6 +124,7 @@ fn successor_that_is_unmounted_names_the_unsaved_data_and_saves_it_when_the_serv
         keeper.kill();
         let output = umount(w, &a);
         assert!(shell::describe(&output).contains("the next mount saves it"), "{output:?}");
+        assert!(shell::describe(&output).contains(" /f"), "{output:?}");
         assert!(!output.status.success());
         server.start();
         wait::until_true(STEP, "the keeper exits", || !a.daemon().is_alive());
@@ -155,5 +157,42 @@ fn regression_umount_of_a_dead_mount_reports_unsaved_data() {
         let output = umount(w, &a);
         assert!(shell::describe(&output).contains("the next mount saves it"), "{output:?}");
         assert!(!output.status.success());
+    });
+}
+
+#[test]
+fn regression_termination_waits_for_the_write_back_of_mapped_pages() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, "");
+        let plain = w.mount(&server, "c");
+        shell::script(STEP, b.path(), "echo old | tee f g; sync f g");
+        let files = [open(&a.at("f")), open(&plain.at("g"))];
+        // The write-back then needs the lease.
+        shell::script(STEP, b.path(), "echo more | tee -a f g; sync f g");
+        let map = |file| Mapping::new(file, 3, Sharing::Shared, false).unwrap();
+        let mut mappings = files.each_ref().map(map);
+        mappings.iter_mut().for_each(|mapping| mapping.put(0, b"new"));
+        server.kill();
+        let daemon = keeper.daemon();
+        daemon.stop();
+        // The mount can end before the call returns.
+        let sync = |file: fs::File| wait::start("fsync", move || drop(file.sync_all()));
+        let syncs = files.map(sync);
+        [&a, &plain].iter().for_each(|mount| mount.daemon().signal(Signal::SIGTERM));
+        // The daemon dies with the signal, which its successor must get.
+        let status = || fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
+        wait::until_true(STEP, "the signal", || status().contains("ShdPnd:\t0000000000004000"));
+        keeper.kill();
+        for mount in [&a, &plain] {
+            let waits = || mount.log().contains("waiting for the write-back");
+            wait::until_true(STEP, "the shutdown", || waits() || !mount.daemon().is_alive());
+        }
+        server.start();
+        for mount in [&a, &plain] {
+            wait::until_true(STEP, "the daemon exits", || !mount.daemon().is_alive());
+        }
+        syncs.into_iter().for_each(|sync| sync.within(STEP));
+        assert_eq!(["f", "g"].map(|name| fs::read(b.at(name)).unwrap()), [b"new\nmore\n"; 2]);
     });
 }

@@ -55,6 +55,7 @@ use dfs_proto::{convert, v1};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 deprecated_names!(vfs);
@@ -72,6 +73,8 @@ pub struct Vfs {
     totals: statfs::Totals,
     root_cache: mount_point::RootCache,
     strict: strict::Handles,
+    /// Has one receiver for each write-back in progress.
+    write_backs: watch::Sender<()>,
 }
 
 impl Vfs {
@@ -126,9 +129,9 @@ impl Vfs {
 
     fn new(client: Arc<Client>, content: Arc<Content>, root: Ino) -> Vfs {
         client.metadata.paths_begin_at(root);
-        let (dirs, totals, root_cache, strict) = Default::default();
+        let (dirs, totals, root_cache, strict, write_backs) = Default::default();
         let prefetcher = prefetch::ListingPrefetcher::new(&client);
-        Vfs { client, content, root, dirs, prefetcher, totals, root_cache, strict }
+        Vfs { client, content, root, dirs, prefetcher, totals, root_cache, strict, write_backs }
     }
 
     /// The directory that is the root here.
@@ -161,8 +164,22 @@ impl Vfs {
         inspect(self.client.pending.queue.fences().all.lost_inodes());
     }
 
+    /// Announces a write-back of mapped pages, which a shutdown waits for until the result is dropped.
+    pub fn begin_write_back(&self) -> impl Send + use<> {
+        self.write_backs.subscribe()
+    }
+
+    /// Whether the kernel has sent mapped pages that are not in the cache yet.
+    pub fn has_write_backs(&self) -> bool {
+        !self.write_backs.is_closed()
+    }
+
     /// Saves everything and ends the session.
     pub async fn shutdown(&self) {
+        if self.has_write_backs() {
+            tracing::info!("waiting for the write-back of mapped pages");
+            self.write_backs.closed().await;
+        }
         if !self.client.succession.has_inherited_work() && !self.serves_soon().await {
             return;
         }

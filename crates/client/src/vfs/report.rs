@@ -74,7 +74,10 @@ impl Vfs {
     /// One line per file with unsaved work, with the reason if known.
     pub fn unsaved(&self) -> Vec<String> {
         let line = |file: UnsavedFile| {
-            let path = self.client.metadata.named(Ino(file.ino));
+            let path = match file.path.is_empty() {
+                true => self.client.metadata.named(Ino(file.ino)),
+                false => file.path.escape_ascii().to_string(),
+            };
             if file.why.is_empty() { path } else { format!("{path} ({})", file.why) }
         };
         self.content.unsaved().into_iter().map(line).collect()

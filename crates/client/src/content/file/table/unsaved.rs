@@ -24,6 +24,10 @@ impl FileTable {
             }
             let about = self.describe(file.ino, self.working_since(&state));
             let entry = unsaved.entry(file.ino).or_insert(about);
+            if let Some(work) = state.view.working.unsaved().filter(|_| entry.path.is_empty()) {
+                // A successor has seen no lookup of the file.
+                entry.path = absolute(work.header.owner.path).into();
+            }
             entry.bytes = state.view.working.dirty_bytes();
             entry.why = state.failure.as_ref().map(FsError::to_string).unwrap_or_default();
         }
@@ -40,8 +44,7 @@ impl FileTable {
     }
 
     fn describe(&self, ino: Ino, since: Duration) -> UnsavedFile {
-        let path = self.client.metadata.last_path(ino);
-        let path = if path.starts_with(b"/") { path } else { Vec::new() };
+        let path = absolute(self.client.metadata.last_path(ino));
         let since_ms = since.as_millis() as u64;
         UnsavedFile { ino: ino.0, path: path.into(), since_ms, ..UnsavedFile::default() }
     }
@@ -55,4 +58,9 @@ impl FileTable {
         };
         Duration::from_nanos(u64::try_from(age).unwrap_or_default())
     }
+}
+
+/// The path, or nothing if only its end is known.
+fn absolute(path: Vec<u8>) -> Vec<u8> {
+    if path.starts_with(b"/") { path } else { Vec::new() }
 }
