@@ -390,3 +390,17 @@ fn regression_open_file_replaces_another_only_with_its_data() {
         }
     });
 }
+
+#[test]
+fn regression_open_files_are_exchanged_only_with_their_data() {
+    world::run(Duration::from_secs(60), |w| {
+        let (_server, a, b) = w.two_mounts();
+        let _open = ["one", "other"].map(|name| {
+            let mut file = File::create(a.at(name)).unwrap();
+            file.write_all(name.repeat(30_000).as_bytes()).map(|()| file).unwrap()
+        });
+        sys::exchange(&a.at("one"), &a.at("other")).unwrap();
+        let sizes = ["one", "other"].map(|name| std::fs::read(b.at(name)).unwrap().len());
+        assert_eq!(sizes, [150_000, 90_000]);
+    });
+}

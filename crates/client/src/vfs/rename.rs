@@ -63,6 +63,9 @@ impl Vfs {
         if !flags.noreplace && self.client.metadata.name(dir2, &name2) != Some(Target::Absent) {
             Box::pin(self.save_replacement(creds, dir, &name, moved)).await?;
         }
+        if flags.exchange {
+            Box::pin(self.save_replacement(creds, dir2, &name2, victim)).await?;
+        }
         let mut touched = Key::touched_by(dir, &name);
         touched.extend(Key::touched_by(dir2, &name2));
         touched.extend(victim.into_iter().chain(moved).map(Key::Attr));
