@@ -1,7 +1,8 @@
 //! Quotas and usage, through mounts and the `dfs` command.
 
 use crate::history::sh;
-use dfs_tests::{wait, world};
+use dfs_tests::relay::Relay;
+use dfs_tests::{sys, wait, world};
 use nix::libc::EDQUOT;
 use std::fs;
 use std::io::Write;
@@ -215,6 +216,30 @@ fn regression_overwrite_fails_above_a_quota_that_was_just_set() {
         if printf %5000s x >&3; then exit 1; fi
         refused 'quota exceeded' bash -c 'echo new > a/q/config'"#,
     );
+}
+
+#[test]
+fn regression_write_fails_above_a_quota_that_was_set_during_a_partition() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let relay = Relay::to(server.address());
+        sh(w, &server, "dfs mkdir /q; echo old > log; dfs put log /q/log");
+        let a = w.mount_builder(&server, "a").source(relay.address().to_string()).start();
+        // A process that starts later would have to close the file.
+        let script = "until test -e cut; do sleep 0.1; done; dfs quota set /q --size 64K";
+        std::thread::scope(|scope| {
+            let admin = scope.spawn(|| sh(w, &server, &format!(": > started; {script}")));
+            wait::until_true(LIMIT, "the shell", || w.dir().join("started").exists());
+            let mut file = fs::File::options().write(true).open(a.at("q/log")).unwrap();
+            relay.cut();
+            fs::write(w.dir().join("cut"), "").unwrap();
+            admin.join().unwrap();
+            wait::until_true(LIMIT, "the lapse", || a.log().contains("the session lease ran out"));
+            relay.silence();
+            fs::create_dir(a.at("reconnected")).unwrap();
+            assert_eq!(file.write_all(&[1; 100_000]).map_err(sys::errno), Err(EDQUOT));
+        });
+    });
 }
 
 #[test]

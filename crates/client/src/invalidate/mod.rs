@@ -176,6 +176,8 @@ impl Events for Client {
 
     fn attached(&self) {
         self.succession.attached();
+        // The server notifies only connected clients.
+        self.quotas_changed();
     }
 
     fn beat(&self) {
