@@ -196,3 +196,23 @@ fn failed_upgrade_leaves_the_mount_with_the_previous_program() {
         assert!(shell::describe(&output).contains("excludes 'write_back=on'"));
     });
 }
+
+#[test]
+fn regression_hung_upgrade_times_out_although_the_keeper_gets_signals() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, "");
+        let program = w.dir().join("program");
+        let script = "#!/bin/sh\necho dfs handover 2; test $1 = --handover-format || exec sleep 99";
+        fs::write(&program, script).unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        let upgrade = wait::start("the upgrade", move || keeper.upgrade(Some(&program)));
+        let output = wait::until(STEP, "the upgrade fails", || {
+            a.daemon().signal(nix::sys::signal::Signal::SIGHUP);
+            upgrade.ends_within(Duration::from_secs(1))
+        });
+        assert!(shell::describe(&output).contains("has not taken over in time"), "{output:?}");
+        fs::write(a.at("f"), "text").unwrap();
+        assert_eq!(fs::read(b.at("f")).unwrap(), b"text");
+    });
+}

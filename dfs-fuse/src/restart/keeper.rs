@@ -143,7 +143,11 @@ impl<'a> Keeper<'a> {
     /// Handles events until the daemon is dead.
     fn watch(&mut self, daemon: &mut Daemon) {
         loop {
-            match self.events.1.recv_timeout(UPGRADE_TIMEOUT) {
+            let time_left = UPGRADE_TIMEOUT.checked_sub(daemon.started.elapsed());
+            if time_left.is_none() && daemon.on_trial.is_some() {
+                daemon.signal(Signal::SIGKILL);
+            }
+            match self.events.1.recv_timeout(time_left.unwrap_or(Duration::MAX)) {
                 Ok(Event::Died) => return,
                 Ok(Event::Message(message)) => self.receive(daemon, message),
                 Ok(Event::Signal(Signal::SIGHUP)) if !daemon.is_ready => {}
@@ -165,7 +169,6 @@ impl<'a> Keeper<'a> {
                     daemon.replaced_by = Some((program, requester));
                     daemon.signal(Signal::SIGKILL);
                 }
-                Err(_) if daemon.on_trial.is_some() => daemon.signal(Signal::SIGKILL),
                 Err(_) => {}
             }
         }
