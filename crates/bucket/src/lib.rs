@@ -15,6 +15,7 @@ mod generation;
 mod keys;
 mod location;
 pub mod memory;
+mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
 #[cfg(not(feature = "s3"))]

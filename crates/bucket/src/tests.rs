@@ -292,3 +292,34 @@ async fn log_counts_up_to_its_first_gap() -> Result<()> {
     assert_eq!(Catalog::read(&volume).await?.head().map(|head| head.seq), Some(5));
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn regression_concurrent_rotation_succeeds_only_if_its_key_opens_the_bucket() {
+    let [old, one, other] = ["old", "one", "other"].map(key_file);
+    for lead_ms in 0..40 {
+        let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
+        create(&bucket, Some(&old)).await;
+        let rotate = async |new, after_ms| {
+            tokio::time::sleep(Duration::from_millis(after_ms)).await;
+            Volume::rotate_key(&bucket, &old, new).await.is_ok()
+        };
+        let (first, second) = tokio::join!(rotate(&one, 0), rotate(&other, lead_ms));
+        for (key, opens) in [(&one, first), (&other, second), (&old, !first && !second)] {
+            assert_eq!(Volume::open(&bucket, Some(key)).await.is_ok(), opens, "{lead_ms} ms");
+        }
+        assert!(first || second || rotate(&other, 0).await, "a refusal leaves no marker");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
+    let [old, new, last] = ["old", "new", "last"].map(key_file);
+    for limit in (0..40).map(Duration::from_millis) {
+        let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
+        create(&bucket, Some(&old)).await;
+        let _ = tokio::time::timeout(limit, Volume::rotate_key(&bucket, &old, &new)).await;
+        Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+        Volume::rotate_key(&bucket, &new, &last).await.unwrap();
+        Volume::open_existing(&bucket, Some(&last)).await.unwrap();
+    }
+}

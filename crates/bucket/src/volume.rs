@@ -145,7 +145,8 @@ impl Volume {
                 _ => {}
             }
         }
-        volume.descriptor.rotated(&volume.keys, new)?.write(bucket).await
+        let next = volume.descriptor.clone().rotated(&volume.keys, new)?;
+        crate::rotation::replace(bucket, &volume.descriptor, &next, new).await
     }
 
     /// Like [`open_existing`](Volume::open_existing), but also accepts the second key.
