@@ -65,6 +65,8 @@ impl Backup {
         if let Err(error) = server.history.checkpoint().await {
             tracing::warn!(%error, "cannot record a checkpoint for the backup");
         }
+        // Without the checkpoint, a restore from the server's bucket would look like a rollback.
+        server.activity.changes.mark_due();
         let (metadata, has_bucket) =
             (server.objects.local().temp(), server.objects.bucket().is_some());
         let copy = server.snapshot(move |store| {

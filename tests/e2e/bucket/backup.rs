@@ -1,6 +1,6 @@
 //! `dfs backup` into a bucket, and of a server with a bucket.
 
-use super::site::{LIMIT, Site, URL};
+use super::site::{LIMIT, Site, URL, until_copied};
 use dfs_tests::world;
 
 const BACKUP: &str = "s3://test/backup --key-file key";
@@ -71,5 +71,18 @@ fn backup_of_a_server_with_a_bucket_needs_no_bucket() {
                 "dfs get /tree got; diff -r --no-dereference want/tree got; rm -r got",
             );
         }
+    });
+}
+
+#[test]
+fn regression_backup_continues_after_an_idle_server_is_restored_from_its_bucket() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        until_copied(&server);
+        site.sh(&server, "dfs backup backup");
+        assert!(server.stop().success());
+        site.sh(&server, &format!("dfs restore {URL} new --key-file key"));
+        site.sh(&site.server("new").arg("--adopt=1").start(), "dfs backup backup");
     });
 }

@@ -60,11 +60,11 @@ impl ChangeLog {
     /// Records that a user has erased data, of which no earlier copy may remain.
     pub(crate) fn note_erasure(&self) {
         self.changes.lock().iter_mut().for_each(|changes| changes.erases = true);
-        self.note_removal();
+        self.mark_due();
     }
 
-    /// Records that a user has removed history, which otherwise only expires.
-    pub(crate) fn note_removal(&self) {
+    /// Records that the last bookkeeping was a user's change: a removal of history or a checkpoint.
+    pub(crate) fn mark_due(&self) {
         if let Some(changes) = &mut *self.changes.lock() {
             changes.since.get_or_insert_with(Instant::now);
             self.wake.notify_one();

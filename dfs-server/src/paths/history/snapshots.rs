@@ -98,7 +98,7 @@ impl Paths {
                 return Err(FsError::new(Code::NotPermitted, text));
             }
             self.server.timeline.delete_snapshot(id).await?;
-            self.server.activity.changes.note_removal();
+            self.server.activity.changes.mark_due();
             Ok(())
         };
         self.explain(user, &[place], result.await).await
