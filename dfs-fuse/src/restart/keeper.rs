@@ -4,7 +4,7 @@
 //! mount, and only passes signals on.
 
 use super::link::{self, Link, Message, tag};
-use super::upgrade::{self, Program, Requester};
+use super::upgrade::{self, Program, Requester, Target};
 use crate::cache::registry::CacheLock;
 use crate::exit::{Failure, INTERNAL, Result};
 use crate::lifecycle::daemonize::Reporter;
@@ -184,7 +184,10 @@ impl<'a> Keeper<'a> {
             (tag::LISTENER, Some(listener)) => {
                 let sender = self.events.0.clone();
                 let accepted = move |program, by| drop(sender.send(Event::Upgrade(program, by)));
-                thread::spawn(move || upgrade::serve(&listener.into(), accepted));
+                let device =
+                    self.own.as_ref().and_then(OwnMount::device).unwrap_or_default().into();
+                let target = Target { device, cache: self.plan.location.cache.clone() };
+                thread::spawn(move || upgrade::serve(&listener.into(), &target, accepted));
             }
             (tag::READY, _) => {
                 (daemon.is_ready, self.has_served) = (true, true);

@@ -8,6 +8,7 @@ use dfs_client::clock::{Clock, SystemClock};
 use dfs_core::mountinfo::Mounted;
 use dfs_proto::mount::SOCKETS;
 use nix::unistd::geteuid;
+use rustix::fs::{major, minor, statvfs};
 use rustix::net::sockopt::socket_peercred;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -17,6 +18,7 @@ use std::net::Shutdown;
 use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -29,6 +31,32 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Longer than the keeper needs for an upgrade.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(80);
 const PATH_MAX: u64 = 4096;
+/// The free space that an upgrade requires, because a successor writes to the cache as it starts.
+const FREE_MIB: u64 = 16;
+
+/// The mount that a keeper upgrades.
+pub(super) struct Target {
+    /// `MAJOR:MINOR`.
+    pub(super) device: String,
+    pub(super) cache: PathBuf,
+}
+
+impl Target {
+    /// Fails if the program could not start once the daemon is dead.
+    fn check(&self, program: &Program) -> io::Result<()> {
+        let device = program.0.metadata()?.dev();
+        if format!("{}:{}", major(device), minor(device)) == self.device {
+            return Err(io::Error::other("it is on this mount: copy it to a local disk"));
+        }
+        // A successor recreates a cache that is missing.
+        let disk = statvfs(&self.cache);
+        if disk.is_ok_and(|it| it.f_blocks > 0 && it.f_bavail * it.f_frsize < FREE_MIB << 20) {
+            let text = format!("it needs {FREE_MIB} MiB free on the cache's disk");
+            return Err(io::Error::other(text));
+        }
+        program.check()
+    }
+}
 
 /// A program that stays usable after its file was replaced.
 pub(super) struct Program(File);
@@ -110,20 +138,24 @@ fn connect(mounted: &Mounted) -> io::Result<UnixStream> {
 }
 
 /// Calls `accepted` for each request of root or of this user with a suitable program. Never returns.
-pub(super) fn serve(listener: &UnixListener, accepted: impl Fn(Program, Requester)) {
+pub(super) fn serve(
+    listener: &UnixListener,
+    target: &Target,
+    accepted: impl Fn(Program, Requester),
+) {
     for stream in listener.incoming() {
         let Ok(stream) = stream else {
             std::thread::sleep(CHECK_TIMEOUT);
             continue;
         };
-        match read_request(&stream) {
+        match read_request(&stream, target) {
             Ok(program) => accepted(program, Requester(stream)),
             Err(why) => Requester(stream).reply(Err(why.to_string())),
         }
     }
 }
 
-fn read_request(stream: &UnixStream) -> io::Result<Program> {
+fn read_request(stream: &UnixStream, target: &Target) -> io::Result<Program> {
     if ![0, geteuid().as_raw()].contains(&socket_peercred(stream)?.uid.as_raw()) {
         return Err(io::Error::other("only root and the user who mounted may do that"));
     }
@@ -131,7 +163,7 @@ fn read_request(stream: &UnixStream) -> io::Result<Program> {
     stream.set_read_timeout(Some(CHECK_TIMEOUT))?;
     stream.take(PATH_MAX).read_to_end(&mut path)?;
     let path = PathBuf::from(OsString::from_vec(path));
-    let program = Program::open(&path).and_then(|program| program.check().map(|()| program));
+    let program = Program::open(&path).and_then(|program| target.check(&program).map(|()| program));
     program.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }
 

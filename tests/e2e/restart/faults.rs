@@ -2,12 +2,13 @@
 
 use super::{LIMIT, STEP, is_locked, mounts, open};
 use dfs_tests::restarts::Keeper;
+use dfs_tests::secured::administer;
 use dfs_tests::{programs, shell, sys, wait, world};
 use nix::libc::{EDQUOT, EIO, ENOTCONN};
 use nix::sys::signal::Signal;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::time::Duration;
 
 const WHILE: Duration = Duration::from_millis(700);
@@ -174,5 +175,53 @@ fn signal_to_the_keeper_saves_and_unmounts_and_the_daemon_outlives_a_killed_keep
         assert_eq!(fs::read(b.at("g")).unwrap(), b"first");
         daemon.kill();
         assert!(sys::names(a.path()).is_err());
+    });
+}
+
+#[test]
+fn regression_open_file_keeps_its_size_if_the_successor_may_not_read_it() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let server = w.server();
+        let invite = |args| format!("invite={}", administer(server.data(), args));
+        let a = w.mount_builder(&server, "a").option(invite("invite a --as daemon"));
+        let b = w.mount_builder(&server, "b").option(invite("invite b --host --root"));
+        let (a, b) = (a.option("restart").start(), b.start());
+        let chmod = |mode| fs::set_permissions(b.at("f"), Permissions::from_mode(mode)).unwrap();
+        fs::write(b.at("f"), vec![1; 3_000_000]).unwrap();
+        let (file, mut last) = (File::open(a.at("f")).unwrap(), [0]);
+        chmod(0o600);
+        Keeper::of(&a).kill();
+        // The kernel must get the attributes from the successor.
+        chmod(0o400);
+        assert_eq!(file.metadata().unwrap().len(), 3_000_000);
+        assert_ne!(file.read_at(&mut last, 2_999_999).ok(), Some(0));
+        chmod(0o644);
+        file.read_exact_at(&mut last, 2_999_999).unwrap();
+        assert_eq!(last, [1]);
+    });
+}
+
+#[test]
+fn regression_upgrade_is_refused_with_a_full_cache_disk() {
+    world::run(LIMIT, |w| {
+        let (server, disk) = (w.server(), w.small_disk("disk", 32));
+        let a = w.mount_builder(&server, "a").cache(&disk.join("cache")).option("restart").start();
+        fs::write(disk.join("filler"), vec![1; 32 << 20]).unwrap_err();
+        let output = Keeper::of(&a).upgrade(None);
+        assert!(shell::describe(&output).contains("cache's disk"), "{output:?}");
+        fs::remove_file(disk.join("filler")).unwrap();
+        assert!(Keeper::of(&a).upgrade(None).status.success());
+    });
+}
+
+#[test]
+fn regression_upgrade_to_a_program_on_the_same_mount_is_refused() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, _b) = mounts(w, &server, "");
+        fs::copy("/bin/true", a.at("program")).unwrap();
+        let output = keeper.upgrade(Some(&a.at("program")));
+        assert!(shell::describe(&output).contains("is on this mount"), "{output:?}");
     });
 }

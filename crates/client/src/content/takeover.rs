@@ -7,7 +7,7 @@
 use super::Content;
 use super::file::File;
 use super::file::pages::Pages;
-use super::remote::system;
+use super::remote::{Update, system};
 use crate::cache::{Cache, Unsaved};
 use crate::client::Client;
 use crate::handover::{HandleEntry, Key, Kind, Loss, Mark};
@@ -156,7 +156,7 @@ impl Inherited {
         let stale = table.keys(Kind::StalePages, ino.0);
         services.client.open_hold(ino);
         let file = loop {
-            match self.content.revalidator.current(&system(), ino, true, 0).await {
+            match self.revalidate(ino).await {
                 Err(error) if error.code == Code::Io && services.client.is_unreachable() => {}
                 file => break file,
             }
@@ -179,6 +179,22 @@ impl Inherited {
             };
             resumed.unwrap_or_else(|error| self.fail(*fh, ino, &error));
         }
+    }
+
+    /// Moves a file to its current version, even if the server refuses its content. The kernel would
+    /// otherwise get an outdated size or none, and end reads there without asking.
+    async fn revalidate(&self, ino: Ino) -> Result<Arc<File>> {
+        let services = &self.content.services;
+        let refusal = match self.content.revalidator.current(&system(), ino, true, 0).await {
+            Ok(file) => return Ok(file),
+            Err(error) => error,
+        };
+        let file = services.files.find(ino).ok_or(refusal)?;
+        let first_version = services.client.session.first_version();
+        let attr = services.client.attr(ino).await?;
+        let update = Update { attr, page: None, data: None, first_version, bytes_max: None };
+        services.versions.adopt(&file, update).await?;
+        Ok(file)
     }
 
     fn fail(&self, fh: u64, ino: Ino, error: &FsError) {

@@ -119,7 +119,8 @@ impl Handle {
             return Err(FsError::new(Code::Io, format!("record locks of inode {ino} were lost")));
         }
         if to_write && state.last_loss > self.born.0 {
-            let text = format!("unsaved bytes of inode {ino} are in the recovery area");
+            let text =
+                format!("unsaved bytes of inode {ino} were lost or are in the recovery area");
             return Err(FsError::new(Code::Io, text));
         }
         // An append does not depend on what the program has read.
