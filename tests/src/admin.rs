@@ -1,6 +1,8 @@
 //! Admin and lock RPCs that tests send to the server without a mount.
 
 use crate::server::Server;
+use dfs_client::config::Address;
+use dfs_client::transport::Channels;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::locks_client::LocksClient;
 use dfs_proto::v1::{Fail, GrantsReq, LockIdReq, LockInfo, LocksReq, UnlockIdReq, User};
@@ -8,7 +10,7 @@ use dfs_proto::v1::{Fail, GrantsReq, LockIdReq, LockInfo, LocksReq, UnlockIdReq,
 /// Lists the held record locks, followed by the waiting requests.
 pub fn locks(server: &Server) -> Vec<LockInfo> {
     run(async {
-        let mut admin = AdminClient::connect(url(server)).await.expect("the server listens");
+        let mut admin = AdminClient::new(connect(server).names().clone());
         admin.locks(LocksReq::default()).await.expect("locks are listed").into_inner().locks
     })
 }
@@ -16,7 +18,7 @@ pub fn locks(server: &Server) -> Vec<LockInfo> {
 /// Whether any client holds a lease.
 pub fn has_leases(server: &Server) -> bool {
     run(async {
-        let mut admin = AdminClient::connect(url(server)).await.expect("the server listens");
+        let mut admin = AdminClient::new(connect(server).names().clone());
         let reply = admin.grants(GrantsReq::default()).await.expect("leases are listed");
         !reply.into_inner().grants.is_empty()
     })
@@ -26,7 +28,7 @@ pub fn has_leases(server: &Server) -> bool {
 pub fn lock_file(server: &Server, file_id: u64, lock: bool) -> Option<Fail> {
     run(async {
         let user = Some(User { client: "a test".into(), ..User::default() });
-        let mut locks = LocksClient::connect(url(server)).await.expect("the server listens");
+        let mut locks = LocksClient::new(connect(server).names().clone());
         if lock {
             let request = LockIdReq { file_id, write: true, wait_ms: 60_000, user };
             locks.lock(request).await.expect("an answer").into_inner().fail
@@ -37,8 +39,9 @@ pub fn lock_file(server: &Server, file_id: u64, lock: bool) -> Option<Fail> {
     })
 }
 
-fn url(server: &Server) -> String {
-    format!("http://{}", server.address())
+/// With authentication, it uses the identity of the data directory's owner.
+fn connect(server: &Server) -> Channels {
+    Channels::new(&Address::Tcp(server.address().to_string())).expect("a valid address")
 }
 
 fn run<T>(calls: impl Future<Output = T>) -> T {
