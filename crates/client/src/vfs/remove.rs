@@ -156,11 +156,15 @@ impl Vfs {
         if self.client.metadata.name(dir, name).is_none() {
             self.lookup(creds, dir, name.as_bytes()).await?;
         }
-        Ok(match self.client.metadata.name(dir, name) {
-            Some(Target::Present(ino)) => Some(ino),
-            // Without a promise, an open inode is held once the reply identifies it.
-            Some(Target::Absent) | None => None,
-        })
+        // Without a promise, an open inode is held once the reply identifies it.
+        Ok(self.cached_inode(dir, name))
+    }
+
+    pub(super) fn cached_inode(&self, dir: Ino, name: &Name) -> Option<Ino> {
+        match self.client.metadata.name(dir, name)? {
+            Target::Present(ino) => Some(ino),
+            Target::Absent => None,
+        }
     }
 
     pub(super) fn open_of(&self, victim: Option<Ino>) -> Vec<u64> {

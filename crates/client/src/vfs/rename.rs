@@ -46,10 +46,7 @@ impl Vfs {
             open: open.clone(),
             ..Default::default()
         };
-        let moved = match self.client.metadata.name(dir, &name) {
-            Some(Target::Present(ino)) => Some(ino),
-            Some(Target::Absent) | None => None,
-        };
+        let moved = self.cached_inode(dir, &name);
         let plain = !flags.exchange && !flags.whiteout && victim.is_none() && dir == dir2;
         if let Some(ino) = moved.filter(|_| plain && place.check().is_ok()) {
             let naming = LinkOrRename { dir, ino, old: Some(name.clone()), new: name2.clone() };
