@@ -127,9 +127,28 @@ impl Descriptor {
 
     pub(crate) async fn write(&self, bucket: &Bucket) -> Result<()> {
         for key in DESCRIPTORS {
-            bucket.put(key, stored::seal(&Keys::default(), key, &self.encode_to_vec())?).await?;
+            self.put(bucket, key).await?;
         }
         Ok(())
+    }
+
+    /// Writes the descriptor of a new volume, and returns false if another process has done that too.
+    ///
+    /// It checks the other key after each write. However late its writes arrive, it therefore
+    /// overwrites at most one key of a process that has succeeded, and restores that from the other.
+    pub(crate) async fn write_new(&self, bucket: &Bucket) -> Result<bool> {
+        for key in DESCRIPTORS {
+            self.put(bucket, key).await?;
+            let mut found = Descriptor::read_both(bucket).await?.into_iter().flatten().flatten();
+            if let Some(other) = found.rfind(|it| it.id != self.id) {
+                return other.put(bucket, key).await.map(|()| false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn put(&self, bucket: &Bucket, key: &str) -> Result<()> {
+        bucket.put(key, stored::seal(&Keys::default(), key, &self.encode_to_vec())?).await
     }
 }
 

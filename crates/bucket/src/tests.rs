@@ -300,6 +300,7 @@ async fn regression_concurrent_rotation_succeeds_only_if_its_key_opens_the_bucke
         let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
         create(&bucket, Some(&old)).await;
         let rotate = async |new, after_ms| {
+            // The clock is simulated, so this selects an order of the requests.
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
             Volume::rotate_key(&bucket, &old, new).await.is_ok()
         };
@@ -321,5 +322,27 @@ async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
         Volume::rotate_key(&bucket, &old, &new).await.unwrap();
         Volume::rotate_key(&bucket, &new, &last).await.unwrap();
         Volume::open_existing(&bucket, Some(&last)).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanwhile() {
+    let create = async |memory: &Arc<Memory>, slow: usize, delay_s| {
+        let count = AtomicUsize::new(0);
+        let mut link = Memory::new(move || match count.fetch_add(1, Ordering::Relaxed) == slow {
+            true => Fate::Answered(Duration::from_secs(delay_s)),
+            false => Fate::Answered(Duration::from_millis(1)),
+        });
+        Arc::get_mut(&mut link).unwrap().values = memory.values.clone();
+        Volume::create(&bucket(&link), None, Contents::Backup, FileSystemId(7)).await
+    };
+    for (one, other) in (0..12).flat_map(|one| (0..12).map(move |other| (one, other))) {
+        let memory = Memory::new(|| ANSWERED);
+        let (first, second) = tokio::join!(create(&memory, one, 1), create(&memory, other, 2));
+        let found = Volume::open_existing(&bucket(&memory), None).await.unwrap();
+        found.repair_descriptors().await.unwrap();
+        for created in [first, second].into_iter().flatten() {
+            assert_eq!(created.id(), found.id(), "requests {one} and {other} were slow");
+        }
     }
 }

@@ -117,10 +117,13 @@ impl Volume {
             if has_volume(bucket, "").await? {
                 return Err(invalid(bucket, LOST_DESCRIPTOR));
             }
-            descriptor.write(bucket).await?;
+            if descriptor.write_new(bucket).await? {
+                return Volume::new(bucket, descriptor, key_file);
+            }
         }
-        let volume = Volume::open(bucket, key_file).await?.filter(|volume| volume.id() == id);
-        volume.ok_or_else(|| invalid(bucket, "was taken by another process at the same time"))
+        // A server repeats its start. The other process may be its own attempt that timed out.
+        let text = format!("{} was taken by another process at the same time", bucket.location());
+        Err(FsError::new(Code::Unavailable, text))
     }
 
     /// Encrypts the data keys with `new`, and adds one for later values. Can be repeated after an
