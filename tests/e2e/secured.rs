@@ -196,3 +196,22 @@ fn user_owns_the_same_files_regardless_of_the_local_uid() {
         w.say("a user with a different local UID owns the same files on every client");
     });
 }
+
+#[test]
+fn regression_refused_write_is_not_readable() {
+    world::run(LIMIT, |w| {
+        administer(&w.dir().join("data"), "secure");
+        let server = w.server();
+        let [a, b] = [("a", "--as daemon"), ("b", "--host --root")].map(|(name, rights)| {
+            let line = administer(server.data(), &format!("invite {name} {rights}"));
+            w.mount_builder(&server, name).option(format!("invite={line}")).start()
+        });
+        shell::script(LIMIT, b.path(), "printf old >f; chmod 666 f");
+        let file = File::options().read(true).write(true).open(a.at("f")).unwrap();
+        // Opening it for writing takes the lease away.
+        shell::script(LIMIT, b.path(), "chmod 644 f; : >>f");
+        assert_eq!(std::fs::read(a.at("f")).unwrap(), b"old");
+        file.write_at(b"X", 0).unwrap_err();
+        assert_eq!(std::fs::read(a.at("f")).unwrap(), b"old");
+    });
+}

@@ -1,8 +1,11 @@
 //! A restart together with another fault.
 
 use super::{LIMIT, STEP, is_locked, mounts, open};
+use dfs_tests::mount::Mount;
 use dfs_tests::restarts::Keeper;
 use dfs_tests::secured::administer;
+use dfs_tests::server::Server;
+use dfs_tests::world::World;
 use dfs_tests::{programs, shell, sys, wait, world};
 use nix::libc::{EDQUOT, EIO, ENOTCONN};
 use nix::sys::signal::Signal;
@@ -178,15 +181,21 @@ fn signal_to_the_keeper_saves_and_unmounts_and_the_daemon_outlives_a_killed_keep
     });
 }
 
+/// The mount with `restart` of an invited member, root's mount, and their server, which has `/in`.
+fn member_and_root(w: &World, invitation: &str) -> (Mount, Mount, Server) {
+    administer(&w.dir().join("data"), "secure");
+    let server = w.server();
+    let invite = |args| format!("invite={}", administer(server.data(), args));
+    let b = w.mount_builder(&server, "b").option(invite("invite b --host --root")).start();
+    fs::create_dir(b.at("in")).unwrap();
+    let a = w.mount_builder(&server, "a").option(invite(invitation)).option("restart").start();
+    (a, b, server)
+}
+
 #[test]
 fn regression_open_file_keeps_its_size_if_the_successor_may_not_read_it() {
     world::run(LIMIT, |w| {
-        administer(&w.dir().join("data"), "secure");
-        let server = w.server();
-        let invite = |args| format!("invite={}", administer(server.data(), args));
-        let a = w.mount_builder(&server, "a").option(invite("invite a --as daemon"));
-        let b = w.mount_builder(&server, "b").option(invite("invite b --host --root"));
-        let (a, b) = (a.option("restart").start(), b.start());
+        let (a, b, _server) = member_and_root(w, "invite a --as daemon");
         let chmod = |mode| fs::set_permissions(b.at("f"), Permissions::from_mode(mode)).unwrap();
         fs::write(b.at("f"), vec![1; 3_000_000]).unwrap();
         let (file, mut last) = (File::open(a.at("f")).unwrap(), [0]);
@@ -223,5 +232,23 @@ fn regression_upgrade_to_a_program_on_the_same_mount_is_refused() {
         fs::copy("/bin/true", a.at("program")).unwrap();
         let output = keeper.upgrade(Some(&a.at("program")));
         assert!(shell::describe(&output).contains("is on this mount"), "{output:?}");
+    });
+}
+
+#[test]
+fn regression_file_that_is_out_of_reach_does_not_read_as_empty() {
+    world::run(LIMIT, |w| {
+        let (a, b, _server) = member_and_root(w, "invite a --as daemon --path /in");
+        shell::script(STEP, b.path(), "cd in; mkdir d; seq 99999 >d/f; chmod 666 d/f");
+        let (file, keeper) = (open(&a.at("d/f")), Keeper::of(&a));
+        file.write_all_at(b"ours", 0).unwrap();
+        fs::rename(b.at("in/d"), b.at("d")).unwrap();
+        keeper.kill();
+        let is_recovered = || !sys::names(&a.cache().join("recovered")).unwrap().is_empty();
+        // On a slow machine, the data is saved before the move.
+        let is_saved = || fs::read(b.at("d/f")).unwrap().starts_with(b"ours");
+        wait::until_true(STEP, "the data leaves the cache", || is_recovered() || is_saved());
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        assert_ne!(file.read_at(&mut [0], 0).ok(), Some(0));
     });
 }

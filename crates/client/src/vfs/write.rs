@@ -3,6 +3,7 @@
 use super::{Fallocate, Vfs};
 use crate::interrupt;
 use dfs_core::access::Credentials;
+use dfs_core::range::Range;
 use dfs_core::{Code, Result};
 
 impl Vfs {
@@ -22,8 +23,27 @@ impl Vfs {
         if let Some(written) = self.write_strict(fh, off, data, false).await {
             return written;
         }
-        let kill_suid = self.drop_set_gid(fh, unprivileged).await?;
-        self.content.write(fh, off, data, kill_suid).await
+        let written = match self.drop_set_gid(fh, unprivileged).await {
+            Ok(kill_suid) => self.content.write(fh, off, data, kill_suid).await,
+            Err(error) => Err(error),
+        };
+        self.forget_if_refused(fh, off, data.len(), &written);
+        written
+    }
+
+    /// The kernel copies a write into its pages first, and keeps them if the write fails. It may
+    /// have one locked until the reply, so this does not wait.
+    fn forget_if_refused(&self, fh: u64, off: u64, len: usize, written: &Result<usize>) {
+        let services = &self.content.services;
+        if *written != Ok(len)
+            && let Ok(handle) = services.files.handles.get(fh)
+            && !handle.flags.direct
+        {
+            let mut state = handle.file.lock();
+            state.shown_size = state.size_of_pages();
+            drop(state);
+            services.page_cache.invalidate_range(&handle.file, Range::of_len(off, len as u64));
+        }
     }
 
     /// Like [`write`](Vfs::write), for the writeback of mapped pages, which go to `off` even
@@ -67,7 +87,8 @@ impl Vfs {
         if self.strict.has(fh) || unprivileged && self.content.writer.may_drop_set_gid(fh) {
             return None;
         }
-        self.content.write_now(fh, off, data, unprivileged)
+        let written = self.content.write_now(fh, off, data, unprivileged);
+        written.inspect(|written| self.forget_if_refused(fh, off, data.len(), written))
     }
 
     /// Applies the writes that [`write_now`](Vfs::write_now) buffered.

@@ -264,6 +264,9 @@ impl Rescuer {
             Ok(attr) => Target { ver: attr.content_ver, size: attr.size },
             Err(error) => {
                 tracing::debug!(ino = %file.ino, %error, "no newer version is known");
+                // The file is not empty for that reason, so a read must ask the server.
+                let mut state = file.lock();
+                state.must_reach = state.must_reach.max(1);
                 Target { ver: 0, size: 0 }
             }
         }
