@@ -132,7 +132,7 @@ impl Descriptor {
         Ok(())
     }
 
-    /// Writes the descriptor of a new volume, and returns false if another process has done that too.
+    /// Writes a new or rotated descriptor, and returns false if another process has written one too.
     ///
     /// It checks the other key after each write. However late its writes arrive, it therefore
     /// overwrites at most one key of a process that has succeeded, and restores that from the other.
@@ -140,7 +140,7 @@ impl Descriptor {
         for key in DESCRIPTORS {
             self.put(bucket, key).await?;
             let mut found = Descriptor::read_both(bucket).await?.into_iter().flatten().flatten();
-            if let Some(other) = found.rfind(|it| it.id != self.id) {
+            if let Some(other) = found.rfind(|it| it.id != self.id || !self.extends(it)) {
                 return other.put(bucket, key).await.map(|()| false);
             }
         }

@@ -17,10 +17,12 @@ pub(crate) async fn replace(
     let prefix = format!("dfs-{:016x}/rotations/{}/", next.id, next.rotations.len());
     let marker = format!("{prefix}{}", next.rotations.last().unwrap_or(&0));
     bucket.put(&marker, stored::seal(&new.keys(), &marker, &[])?).await?;
-    let checked = check(bucket, &prefix, current, new).await;
-    if checked.is_ok() {
-        // After a failure the marker stays, because the write may still arrive.
-        next.write(bucket).await?;
+    let mut checked = check(bucket, &prefix, current, new).await;
+    // After a failure the marker stays, because the write may still arrive.
+    if checked.is_ok() && !next.write_new(bucket).await? {
+        // A rotation to the same key has passed the marker, and has its own data key.
+        let why = "was rotated by another run meanwhile: keep both keys, and repeat this rotation";
+        checked = Err(invalid(bucket, why));
     }
     // A marker that is left changes nothing about the key that the bucket needs now.
     let _ = bucket.delete(&[marker]).await;

@@ -325,16 +325,39 @@ async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
     }
 }
 
+/// A connection to `memory` on which request number `slow` is delayed.
+fn slow_link(memory: &Memory, slow: usize, delay_s: u64) -> Bucket {
+    let count = AtomicUsize::new(0);
+    let mut link = Memory::new(move || match count.fetch_add(1, Ordering::Relaxed) == slow {
+        true => Fate::Answered(Duration::from_secs(delay_s)),
+        false => Fate::Answered(Duration::from_millis(1)),
+    });
+    Arc::get_mut(&mut link).unwrap().values = memory.values.clone();
+    bucket(&link)
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_slow_rotation_keeps_the_data_key_of_its_repetition() {
+    let [old, new] = ["old", "new"].map(key_file);
+    for slow in 0..24 {
+        let memory = Memory::new(|| ANSWERED);
+        let (bucket, link) = (bucket(&memory), slow_link(&memory, slow, 2));
+        create(&bucket, Some(&old)).await;
+        let open = async || Volume::open_existing(&bucket, Some(&new)).await.unwrap();
+        let repeat = async {
+            Volume::rotate_key(&slow_link(&memory, 0, 1), &old, &new).await.unwrap();
+            open().await.put("a", "first".into()).await.unwrap();
+        };
+        let _ = tokio::join!(Volume::rotate_key(&link, &old, &new), repeat);
+        assert_eq!(open().await.get("a").await, Ok("first".into()), "request {slow} was slow");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanwhile() {
-    let create = async |memory: &Arc<Memory>, slow: usize, delay_s| {
-        let count = AtomicUsize::new(0);
-        let mut link = Memory::new(move || match count.fetch_add(1, Ordering::Relaxed) == slow {
-            true => Fate::Answered(Duration::from_secs(delay_s)),
-            false => Fate::Answered(Duration::from_millis(1)),
-        });
-        Arc::get_mut(&mut link).unwrap().values = memory.values.clone();
-        Volume::create(&bucket(&link), None, Contents::Backup, FileSystemId(7)).await
+    let create = async |memory: &Arc<Memory>, slow: usize, delay_s: u64| {
+        let link = slow_link(memory, slow, delay_s);
+        Volume::create(&link, None, Contents::Backup, FileSystemId(7)).await
     };
     for (one, other) in (0..12).flat_map(|one| (0..12).map(move |other| (one, other))) {
         let memory = Memory::new(|| ANSWERED);

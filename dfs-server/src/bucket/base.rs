@@ -97,10 +97,24 @@ impl Mirror {
         catalog.prune(&self.volume, owner, std::slice::from_ref(kept)).await
     }
 
+    /// A descriptor that cannot be repaired is a failure of the mirror, because a restore needs it.
+    async fn repair_descriptors(&self) -> Result<bool> {
+        let repaired = self.volume.repair_descriptors().await;
+        let failures = &mut self.progress.lock().failures;
+        match &repaired {
+            Ok(_) => failures.remove("descriptor"),
+            Err(error) if error.code == Code::Invalid => {
+                failures.insert("descriptor", error.clone())
+            }
+            Err(_) => None,
+        };
+        repaired
+    }
+
     /// Sends the descriptor again if the bucket has lost it, and a new base if the bucket has lost a
     /// part of the last one or of its log.
     pub(crate) async fn check_base(&self) -> Result<()> {
-        if self.claim().is_ok() && self.volume.repair_descriptors().await? {
+        if self.claim().is_ok() && self.repair_descriptors().await? {
             tracing::error!(
                 "`dfs-volume` was missing or outdated, and was written again; if the key was \
                  rotated since this server started, keep both keys and repeat the rotation"
