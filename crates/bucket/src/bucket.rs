@@ -120,12 +120,37 @@ impl Bucket {
         Ok(Page { keys: keys.into_iter().filter_map(relative).collect(), next })
     }
 
+    /// Calls `each` with the keys of every page.
+    pub(crate) async fn list_all<Done: Future<Output = Result<()>>>(
+        &self,
+        prefix: &str,
+        mut each: impl FnMut(Vec<(String, u64)>) -> Done,
+    ) -> Result<()> {
+        let mut token = None;
+        loop {
+            let page = self.list(prefix, token).await?;
+            each(page.keys).await?;
+            let Some(next) = page.next else { return Ok(()) };
+            token = Some(next);
+        }
+    }
+
     pub(crate) async fn delete(&self, keys: &[String]) -> Result<()> {
         for keys in keys.chunks(DELETIONS_MAX) {
             let full = || keys.iter().map(|key| self.full(key)).collect();
             self.request("delete", &keys[0], || self.backend.delete(full())).await?;
         }
         Ok(())
+    }
+
+    /// `why` completes a sentence about the bucket.
+    pub(crate) fn invalid(&self, why: &str) -> FsError {
+        FsError::new(Code::Invalid, format!("{} {why}", self.location))
+    }
+
+    /// `why` completes a sentence about the value of `key`.
+    pub(crate) fn corrupt(&self, key: &str, why: &str) -> FsError {
+        FsError::new(Code::BadChecksum, format!("{}/{key} {why}", self.location))
     }
 
     fn full(&self, key: &str) -> String {

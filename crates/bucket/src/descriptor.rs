@@ -1,18 +1,37 @@
 //! The descriptor of a volume: its ID and its encrypted data keys.
 
-use crate::keys::{KeyFile, Keys, random};
+use crate::keys::{KeyFile, Keys};
 use crate::{Bucket, stored};
 use bytes::Bytes;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::Result;
 use prost::Message;
 
-/// The descriptor is stored twice, because nothing can be decrypted without it.
-pub(crate) const DESCRIPTORS: [&str; 2] = ["dfs-volume", "dfs-volume.copy"];
-const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
-    other lacks; nothing was changed. Move away `bucket-volume` in the data directory or both \
-    `dfs-volume` keys, and keep them: data with that key becomes unreadable";
-const LOST_ROTATION: &str = "lost `dfs-volume` while the key file changed, so the earlier key \
-    still opens it: run `dfs-server rotate-key` from either key to a new one";
+/// The start of the keys of all descriptors.
+pub(crate) const PREFIX: &str = "dfs-volume.";
+
+/// Identifies a descriptor. All descriptors with one name have the same data keys under the same
+/// key file, so a write destroys nothing, however late it arrives.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Name {
+    pub(crate) volume: u64,
+    /// The ID of the newest data key; 0 without encryption.
+    data_key: u32,
+}
+
+impl Name {
+    /// A descriptor is stored twice, because nothing can be decrypted without it.
+    pub(crate) fn keys(self) -> [String; 2] {
+        ["", ".copy"].map(|end| format!("{PREFIX}{:016x}.{:08x}{end}", self.volume, self.data_key))
+    }
+
+    /// Parses exactly what [`keys`](Name::keys) returns.
+    pub(crate) fn parse(key: &str) -> Option<Name> {
+        let mut numbers = key.strip_prefix(PREFIX)?.split('.');
+        let volume = u64::from_str_radix(numbers.next()?, 16).ok()?;
+        let data_key = u32::from_str_radix(numbers.next()?, 16).ok()?;
+        Some(Name { volume, data_key }).filter(|name| name.keys().iter().any(|it| it == key))
+    }
+}
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Descriptor {
@@ -25,67 +44,32 @@ pub(crate) struct Descriptor {
     /// The data keys as a stored value under the key file; empty without encryption.
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) keys: Bytes,
-    /// A random number for each rotation.
-    #[prost(fixed64, repeated, tag = "5")]
-    pub(crate) rotations: Vec<u64>,
-    /// The same data keys under the key of a rotation that may have been lost. That key can only
-    /// rotate them: a server would go on with a data key that the old key opens.
-    #[prost(bytes = "bytes", tag = "6")]
-    pub(crate) second_keys: Bytes,
+    /// Their IDs in the same order, with the newest last.
+    #[prost(fixed32, repeated, tag = "5")]
+    pub(crate) key_ids: Vec<u32>,
 }
 
 impl Descriptor {
-    /// Whether it has all data keys of `other`. Only then may it replace that.
-    pub(crate) fn extends(&self, other: &Descriptor) -> bool {
-        self.rotations.starts_with(&other.rotations)
+    pub(crate) fn name(&self) -> Name {
+        Name { volume: self.id, data_key: self.key_ids.last().copied().unwrap_or(0) }
     }
 
-    /// Whether one of them may replace the other.
-    pub(crate) fn is_same_line(&self, other: &Descriptor) -> bool {
-        self.id == other.id && (self.extends(other) || other.extends(self))
-    }
-
-    /// Fails with `Invalid` if each has a data key that the other lacks.
-    pub(crate) fn require_same_line(&self, other: &Descriptor, bucket: &Bucket) -> Result<()> {
-        match self.is_same_line(other) {
-            true => Ok(()),
-            false => Err(invalid(bucket, FORKED)),
-        }
+    /// Whether it has all data keys of `other`. The newest one decides that, because a rotation
+    /// keeps all the keys of a descriptor.
+    pub(crate) fn includes(&self, other: Name) -> bool {
+        self.name() == other || self.id == other.volume && self.key_ids.contains(&other.data_key)
     }
 
     /// Authenticates the other fields along with the keys.
     fn context(&self) -> String {
-        format!("{:016x} {:016x} {}", self.id, self.file_system, self.is_backup)
+        let key_ids = String::from_iter(self.key_ids.iter().map(|id| format!(" {id:08x}")));
+        format!("{:016x} {:016x} {}{key_ids}", self.id, self.file_system, self.is_backup)
     }
 
-    pub(crate) fn with_keys(self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
-        let keys = stored::seal(&key_file.keys(), &self.context(), &keys.encode())?;
-        Ok(Descriptor { keys, ..self.without_second_keys() })
-    }
-
-    /// The next descriptor, which has `keys` and a new data key under `key_file`.
-    pub(crate) fn rotated(mut self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
-        self.rotations.push(u64::from_le_bytes(random()?));
-        self.with_keys(&keys.clone().extended()?, key_file)
-    }
-
-    /// Differs, so that the second keys cannot be passed off as the result of a rotation.
-    fn second_context(&self) -> String {
-        format!("{} second", self.context())
-    }
-
-    pub(crate) fn with_second_keys(self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
-        let second_keys = stored::seal(&key_file.keys(), &self.second_context(), &keys.encode())?;
-        Ok(Descriptor { second_keys, ..self })
-    }
-
-    pub(crate) fn without_second_keys(self) -> Descriptor {
-        Descriptor { second_keys: Bytes::new(), ..self }
-    }
-
-    pub(crate) fn open_second_keys(&self, key_file: &KeyFile) -> Option<Keys> {
-        let keys = stored::open(&key_file.keys(), &self.second_context(), self.second_keys.clone());
-        keys.ok().map(|bytes| Keys::decode(&bytes))
+    pub(crate) fn with_keys(&self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {
+        let mut next = Descriptor { key_ids: keys.ids(), ..self.clone() };
+        next.keys = stored::seal(&key_file.keys(), &next.context(), &keys.encode())?;
+        Ok(next)
     }
 
     /// The error completes a sentence about the bucket.
@@ -95,67 +79,26 @@ impl Descriptor {
             (true, Some(_)) => Err("is not encrypted: omit --key-file, or use a new prefix".into()),
             (false, None) => Err("is encrypted: pass --key-file".into()),
             (false, Some(file)) => stored::open(&file.keys(), &self.context(), self.keys.clone())
-                .map(|bytes| Keys::decode(&bytes))
-                .map_err(|_| match self.open_second_keys(file) {
-                    Some(_) => LOST_ROTATION.into(),
-                    None => format!("is encrypted with another key than {}", file.path.display()),
-                }),
+                .map(|bytes| Keys::decode(&self.key_ids, &bytes))
+                .map_err(|_| format!("is encrypted with another key than {}", file.path.display())),
         }
     }
 
-    /// The newest intact descriptor. Fails if there are only corrupt ones. Of two equally new
-    /// ones, the second wins: it is written only after the first was confirmed.
-    pub(crate) async fn read(bucket: &Bucket) -> Result<Option<Descriptor>> {
-        let found = Descriptor::read_both(bucket).await?;
-        match found.iter().flatten().flatten().max_by_key(|it| it.rotations.len()) {
-            Some(newest) => Ok(Some(newest.clone())),
-            None => found.into_iter().flatten().next().transpose(),
-        }
+    /// Its stored form, which is valid only in this `place`.
+    pub(crate) fn seal(&self, place: &str) -> Result<Bytes> {
+        stored::seal(&Keys::default(), place, &self.encode_to_vec())
     }
 
-    pub(crate) async fn read_both(bucket: &Bucket) -> Result<[Option<Result<Descriptor>>; 2]> {
-        let read = |key: &'static str| async move {
-            let value = match bucket.get(key, None).await {
-                Err(error) if error.code == Code::NotFound => return Ok(None),
-                value => stored::open(&Keys::default(), key, value?),
-            };
-            let found = value.and_then(|it| Descriptor::decode(it).map_err(|_| "is malformed"));
-            Result::<_>::Ok(Some(found.map_err(|why| corrupt_value(bucket, key, why))))
-        };
-        Ok([read(DESCRIPTORS[0]).await?, read(DESCRIPTORS[1]).await?])
+    /// The error completes a sentence about the value.
+    pub(crate) fn open(place: &str, value: Bytes) -> Result<Descriptor, &'static str> {
+        let content = stored::open(&Keys::default(), place, value)?;
+        Descriptor::decode(content).map_err(|_| "is malformed")
     }
 
     pub(crate) async fn write(&self, bucket: &Bucket) -> Result<()> {
-        for key in DESCRIPTORS {
-            self.put(bucket, key).await?;
+        for key in self.name().keys() {
+            bucket.put(&key, self.seal(&key)?).await?;
         }
         Ok(())
     }
-
-    /// Writes a new or rotated descriptor, and returns false if another process has written one too.
-    ///
-    /// It checks the other key after each write. However late its writes arrive, it therefore
-    /// overwrites at most one key of a process that has succeeded, and restores that from the other.
-    pub(crate) async fn write_new(&self, bucket: &Bucket) -> Result<bool> {
-        for key in DESCRIPTORS {
-            self.put(bucket, key).await?;
-            let mut found = Descriptor::read_both(bucket).await?.into_iter().flatten().flatten();
-            if let Some(other) = found.rfind(|it| it.id != self.id || !self.extends(it)) {
-                return other.put(bucket, key).await.map(|()| false);
-            }
-        }
-        Ok(true)
-    }
-
-    async fn put(&self, bucket: &Bucket, key: &str) -> Result<()> {
-        bucket.put(key, stored::seal(&Keys::default(), key, &self.encode_to_vec())?).await
-    }
-}
-
-pub(crate) fn invalid(bucket: &Bucket, why: &str) -> FsError {
-    FsError::new(Code::Invalid, format!("{} {why}", bucket.location()))
-}
-
-pub(crate) fn corrupt_value(bucket: &Bucket, key: &str, why: &str) -> FsError {
-    FsError::new(Code::BadChecksum, format!("{}/{key} {why}", bucket.location()))
 }

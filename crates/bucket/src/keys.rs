@@ -1,12 +1,17 @@
 //! Encryption keys. The key file encrypts only the data keys, which encrypt everything else.
 
+use aws_lc_rs::hmac;
+use bytes::Buf;
 use dfs_core::{Code, FsError, Result};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Bytes of a data key.
 const KEY_BYTES: usize = 32;
+/// The ID of a key file's secret, and of the data key of a new volume.
+const FIRST_ID: u32 = 1;
 /// A longer file is not a key file.
 const FILE_BYTES_MAX: u64 = 4096;
 
@@ -38,36 +43,56 @@ impl KeyFile {
     }
 
     pub(crate) fn keys(&self) -> Keys {
-        Keys(vec![self.secret.clone()])
+        Keys(vec![(FIRST_ID, self.secret.clone())])
     }
 }
 
-/// Keys by their IDs from 1; none without encryption. The last one encrypts new values.
+/// Keys with their IDs; none without encryption. The last one encrypts new values.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Keys(Vec<Vec<u8>>);
+pub(crate) struct Keys(Vec<(u32, Vec<u8>)>);
 
 impl Keys {
-    pub(crate) fn decode(bytes: &[u8]) -> Keys {
-        Keys(bytes.chunks(KEY_BYTES).map(Vec::from).collect())
+    /// One random key.
+    pub(crate) fn generate() -> Result<Keys> {
+        Ok(Keys(vec![(FIRST_ID, random::<KEY_BYTES>()?.into())]))
+    }
+
+    pub(crate) fn decode(ids: &[u32], bytes: &[u8]) -> Keys {
+        Keys(ids.iter().copied().zip(bytes.chunks(KEY_BYTES).map(Vec::from)).collect())
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.0.concat()
+        self.0.iter().flat_map(|(_, key)| key).copied().collect()
     }
 
-    /// These keys and a new one.
-    pub(crate) fn extended(mut self) -> Result<Keys> {
-        self.0.push(random::<KEY_BYTES>()?.into());
-        Ok(self)
+    pub(crate) fn ids(&self) -> Vec<u32> {
+        self.0.iter().map(|(id, _)| *id).collect()
+    }
+
+    /// All `earlier` keys and a new one. That is derived from them and from the `new` key file, so
+    /// every repetition of a rotation has the same result, and the old key file does not reveal it.
+    pub(crate) fn rotated(earlier: &[Keys], new: &KeyFile) -> Result<Keys> {
+        let sorted = BTreeMap::from_iter(earlier.iter().flat_map(|keys| keys.0.clone()));
+        let mut keys = Keys(sorted.into_iter().collect());
+        let message = [b"dfs rotation 1", &keys.encode()[..]].concat();
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA512, &new.secret), &message);
+        let (key, mut rest) = derived.as_ref().split_at(KEY_BYTES);
+        let id = rest.get_u32_le();
+        if id == 0 || keys.get(id).is_some() {
+            let text = "the new key has the ID of an earlier one: generate another key";
+            return Err(FsError::new(Code::Invalid, text));
+        }
+        keys.0.push((id, key.into()));
+        Ok(keys)
     }
 
     /// The ID of the last key; 0 without encryption.
     pub(crate) fn current(&self) -> u32 {
-        self.0.len() as u32
+        self.0.last().map_or(0, |(id, _)| *id)
     }
 
     pub(crate) fn get(&self, id: u32) -> Option<&[u8]> {
-        Some(self.0.get((id as usize).checked_sub(1)?)?)
+        self.0.iter().find(|(found, _)| *found == id).map(|(_, key)| &key[..])
     }
 }
 

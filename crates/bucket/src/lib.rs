@@ -11,11 +11,11 @@
 mod bucket;
 mod catalog;
 mod descriptor;
+mod descriptors;
 mod generation;
 mod keys;
 mod location;
 pub mod memory;
-mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
 #[cfg(not(feature = "s3"))]

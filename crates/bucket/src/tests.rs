@@ -1,4 +1,5 @@
-use crate::descriptor::Descriptor;
+mod descriptors;
+
 use crate::keys::Keys;
 use crate::memory::{Fate, Memory};
 use crate::*;
@@ -6,7 +7,6 @@ use bytes::Bytes;
 use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, Result};
 use proptest::prelude::*;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -17,18 +17,12 @@ fn bucket(memory: &Arc<Memory>) -> Bucket {
     Bucket::new("s3://b/p".parse().unwrap(), memory.clone())
 }
 
-fn key_file(secret: &str) -> KeyFile {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, format!("{secret:x<32}\n")).unwrap();
-    KeyFile::read(file.path()).unwrap()
-}
-
 async fn create(bucket: &Bucket, key: Option<&KeyFile>) -> Volume {
     Volume::create(bucket, key, Contents::FileSystem, FileSystemId(7)).await.unwrap()
 }
 
 fn both_keys() -> [Keys; 2] {
-    [Keys::default(), Keys::default().extended().unwrap()]
+    [Keys::default(), Keys::generate().unwrap()]
 }
 
 #[test]
@@ -78,153 +72,6 @@ proptest! {
             prop_assert!(content.is_err() || content.unwrap().len() == len as usize);
         }
     }
-}
-
-#[tokio::test]
-async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
-    let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
-    let bucket = bucket(&memory);
-    let before = create(&bucket, Some(&old)).await;
-    before.put("a", "first".into()).await.unwrap();
-    for _repeated in 0..2 {
-        Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    }
-    // A server that still runs with the old key must not undo the rotation.
-    before.repair_descriptors().await.unwrap();
-    memory.values.lock().insert("p/dfs-volume".into(), "corrupt".into());
-    for (key, why) in [(Some(&old), "another key than"), (None, "pass --key-file")] {
-        assert!(Volume::open(&bucket, key).await.err().unwrap().message.contains(why));
-    }
-    let after = Volume::open_existing(&bucket, Some(&new)).await.unwrap();
-    after.put("b", "second".into()).await.unwrap();
-    assert_eq!(after.get("a").await.unwrap(), "first");
-    assert_eq!(before.get("b").await.unwrap_err().code, Code::BadChecksum);
-}
-
-#[tokio::test]
-async fn regression_descriptor_that_arrives_after_its_repetition_is_set_aside() {
-    let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
-    let bucket = bucket(&memory);
-    let first = || memory.values.lock()["p/dfs-volume"].clone();
-    let arrive = |late| memory.values.lock().insert("p/dfs-volume".into(), late);
-    create(&bucket, Some(&old)).await;
-    let late = first();
-    memory.values.lock().clear();
-    let volume = create(&bucket, Some(&old)).await;
-    arrive(late);
-    assert_eq!(volume.repair_descriptors().await, Ok(true));
-    let earlier = memory.values.lock().clone();
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    let late = first();
-    memory.values.lock().extend(earlier);
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    let open = || Volume::open_existing(&bucket, Some(&new));
-    open().await.unwrap().put("a", "first".into()).await.unwrap();
-    arrive(late);
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    memory.values.lock().remove("p/dfs-volume.copy");
-    assert_eq!(open().await.unwrap().get("a").await.unwrap(), "first");
-    assert_eq!(memory.values.lock().keys().filter(|key| key.contains("/late/")).count(), 2);
-}
-
-/// A server that has written both descriptors again after its key file changed from "1" to "2".
-async fn restore_descriptors_after_key_change(memory: &Arc<Memory>, path: &Path) -> Volume {
-    let running = create(&bucket(memory), Some(&install_key(path, "1"))).await;
-    running.put("a", "first".into()).await.unwrap();
-    install_key(path, "2");
-    memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
-    assert_eq!(running.repair_descriptors().await, Ok(true));
-    assert_eq!(running.repair_descriptors().await, Ok(false));
-    running
-}
-
-fn install_key(path: &Path, digit: &str) -> KeyFile {
-    std::fs::write(path, digit.repeat(64)).unwrap();
-    KeyFile::read(path).unwrap()
-}
-
-#[tokio::test]
-async fn regression_lost_rotation_must_be_repeated_and_either_key_can_do_that() {
-    for (from, to) in [("1", "2"), ("1", "3"), ("2", "3")] {
-        let (memory, dir) = (Memory::new(|| ANSWERED), tempfile::tempdir().unwrap());
-        let key = |digit: &str| install_key(&dir.path().join(digit), digit);
-        let before = restore_descriptors_after_key_change(&memory, &dir.path().join("key")).await;
-        let (bucket, copy) = (bucket(&memory), before.descriptor().unwrap());
-        let open = async |digit| Volume::open_with(&bucket, Some(&key(digit)), &copy, false).await;
-        let refusal = open("2").await.err().unwrap();
-        assert!(refusal.message.contains("rotate-key"), "{refusal}");
-
-        // Someone with write access swaps the fields, or removes one.
-        let found = Descriptor::read(&bucket).await.unwrap().unwrap();
-        let swapped = Descriptor { keys: found.second_keys.clone(), ..found.clone() };
-        for changed in [swapped, found.clone().without_second_keys()] {
-            changed.write(&bucket).await.unwrap();
-            assert!(open("2").await.is_err());
-        }
-        found.write(&bucket).await.unwrap();
-
-        Volume::rotate_key(&bucket, &key(from), &key(to)).await.unwrap();
-        let after = open(to).await.unwrap().unwrap();
-        assert_eq!(after.get("a").await.unwrap(), "first");
-        after.put("b", "second".into()).await.unwrap();
-        assert!(before.get("b").await.is_err(), "the old data key reads nothing new");
-        assert!(open("1").await.is_err());
-        assert!(Descriptor::read(&bucket).await.unwrap().unwrap().second_keys.is_empty());
-    }
-}
-
-#[tokio::test]
-async fn regression_key_that_overwrote_the_file_is_void_after_a_start_with_the_right_one() {
-    let (memory, dir) = (Memory::new(|| ANSWERED), tempfile::tempdir().unwrap());
-    let (bucket, path) = (bucket(&memory), dir.path().join("key"));
-    restore_descriptors_after_key_change(&memory, &path).await;
-    let restarted = Volume::open_existing(&bucket, Some(&install_key(&path, "1"))).await.unwrap();
-    assert_eq!(restarted.get("a").await.unwrap(), "first");
-    assert_eq!(restarted.repair_descriptors().await, Ok(true));
-    assert_eq!(restarted.repair_descriptors().await, Ok(false));
-    let [wrong, next] = ["2", "3"].map(|digit| install_key(&dir.path().join(digit), digit));
-    let refusal = Volume::rotate_key(&bucket, &wrong, &next).await.unwrap_err();
-    assert!(refusal.message.contains("another key"), "{refusal}");
-}
-
-#[tokio::test]
-async fn older_descriptor_never_wins_and_a_lost_one_is_not_replaced_by_a_new_volume() {
-    let (memory, old, new) = (Memory::new(|| ANSWERED), key_file("old"), key_file("new"));
-    let bucket = bucket(&memory);
-    create(&bucket, Some(&old)).await.put("a", "first".into()).await.unwrap();
-    let earlier = memory.values.lock().clone();
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    let copy = Volume::open_existing(&bucket, Some(&new)).await.unwrap().descriptor().unwrap();
-    let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
-    memory.values.lock().extend(earlier.clone());
-    assert!(open(&old).await.is_err());
-    for at in 0..copy.len() {
-        let mut corrupt = copy.to_vec();
-        corrupt[at] ^= 1;
-        let refusal = Volume::open_with(&bucket, Some(&new), &corrupt, false).await.err().unwrap();
-        assert!(refusal.message.contains("corrupt `bucket-volume`"), "at {at}: {refusal}");
-    }
-    let volume = open(&new).await.unwrap().unwrap();
-    assert!(*memory.values.lock() == earlier, "only an owner writes");
-    // This creates another second data key.
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    for refusal in [open(&new).await.err(), volume.repair_descriptors().await.err()] {
-        assert!(refusal.unwrap().message.contains("rotated separately"));
-    }
-    memory.values.lock().extend(earlier.clone());
-    assert_eq!(volume.repair_descriptors().await, Ok(true));
-    assert_eq!(volume.repair_descriptors().await, Ok(false));
-    assert!(Volume::open(&bucket, Some(&new)).await.is_ok());
-    volume.put("metadata/generations/1.1.1.1", "manifest".into()).await.unwrap();
-    memory.values.lock().extend(earlier);
-    let refusal = Volume::rotate_key(&bucket, &old, &new).await.unwrap_err();
-    assert!(refusal.message.contains("from before a rotation"), "{refusal}");
-    memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
-    let second = Volume::create(&bucket, None, Contents::Backup, FileSystemId(8)).await;
-    assert!(second.err().unwrap().message.contains("has lost"));
-    assert_eq!(open(&new).await.unwrap().unwrap().get("a").await.unwrap(), "first");
-    memory.values.lock().clear();
-    assert!(open(&new).await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -291,81 +138,4 @@ async fn log_counts_up_to_its_first_gap() -> Result<()> {
     assert_eq!(found, [None, None, None, Some((2, false)), Some((2, false)), Some((2, true))]);
     assert_eq!(Catalog::read(&volume).await?.head().map(|head| head.seq), Some(5));
     Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn regression_concurrent_rotation_succeeds_only_if_its_key_opens_the_bucket() {
-    let [old, one, other] = ["old", "one", "other"].map(key_file);
-    for lead_ms in 0..40 {
-        let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
-        create(&bucket, Some(&old)).await;
-        let rotate = async |new, after_ms| {
-            // The clock is simulated, so this selects an order of the requests.
-            tokio::time::sleep(Duration::from_millis(after_ms)).await;
-            Volume::rotate_key(&bucket, &old, new).await.is_ok()
-        };
-        let (first, second) = tokio::join!(rotate(&one, 0), rotate(&other, lead_ms));
-        for (key, opens) in [(&one, first), (&other, second), (&old, !first && !second)] {
-            assert_eq!(Volume::open(&bucket, Some(key)).await.is_ok(), opens, "{lead_ms} ms");
-        }
-        assert!(first || second || rotate(&other, 0).await, "a refusal leaves no marker");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
-    let [old, new, last] = ["old", "new", "last"].map(key_file);
-    for limit in (0..40).map(Duration::from_millis) {
-        let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
-        create(&bucket, Some(&old)).await;
-        let _ = tokio::time::timeout(limit, Volume::rotate_key(&bucket, &old, &new)).await;
-        Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-        Volume::rotate_key(&bucket, &new, &last).await.unwrap();
-        Volume::open_existing(&bucket, Some(&last)).await.unwrap();
-    }
-}
-
-/// A connection to `memory` on which request number `slow` is delayed.
-fn slow_link(memory: &Memory, slow: usize, delay_s: u64) -> Bucket {
-    let count = AtomicUsize::new(0);
-    let mut link = Memory::new(move || match count.fetch_add(1, Ordering::Relaxed) == slow {
-        true => Fate::Answered(Duration::from_secs(delay_s)),
-        false => Fate::Answered(Duration::from_millis(1)),
-    });
-    Arc::get_mut(&mut link).unwrap().values = memory.values.clone();
-    bucket(&link)
-}
-
-#[tokio::test(start_paused = true)]
-async fn regression_slow_rotation_keeps_the_data_key_of_its_repetition() {
-    let [old, new] = ["old", "new"].map(key_file);
-    for slow in 0..24 {
-        let memory = Memory::new(|| ANSWERED);
-        let (bucket, link) = (bucket(&memory), slow_link(&memory, slow, 2));
-        create(&bucket, Some(&old)).await;
-        let open = async || Volume::open_existing(&bucket, Some(&new)).await.unwrap();
-        let repeat = async {
-            Volume::rotate_key(&slow_link(&memory, 0, 1), &old, &new).await.unwrap();
-            open().await.put("a", "first".into()).await.unwrap();
-        };
-        let _ = tokio::join!(Volume::rotate_key(&link, &old, &new), repeat);
-        assert_eq!(open().await.get("a").await, Ok("first".into()), "request {slow} was slow");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanwhile() {
-    let create = async |memory: &Arc<Memory>, slow: usize, delay_s: u64| {
-        let link = slow_link(memory, slow, delay_s);
-        Volume::create(&link, None, Contents::Backup, FileSystemId(7)).await
-    };
-    for (one, other) in (0..12).flat_map(|one| (0..12).map(move |other| (one, other))) {
-        let memory = Memory::new(|| ANSWERED);
-        let (first, second) = tokio::join!(create(&memory, one, 1), create(&memory, other, 2));
-        let found = Volume::open_existing(&bucket(&memory), None).await.unwrap();
-        found.repair_descriptors().await.unwrap();
-        for created in [first, second].into_iter().flatten() {
-            assert_eq!(created.id(), found.id(), "requests {one} and {other} were slow");
-        }
-    }
 }

@@ -3,7 +3,8 @@
 //! A descriptor below the prefix names a random ID and holds the encrypted data keys. All other
 //! keys are below that ID, so no key of another program can be mistaken for one of them.
 
-use crate::descriptor::{DESCRIPTORS, Descriptor, corrupt_value, invalid};
+use crate::descriptor::Descriptor;
+use crate::descriptors::{self, Descriptors, OTHER_VOLUME, has_data};
 use crate::keys::{KeyFile, Keys, random};
 use crate::{Bucket, Catalog, Generation, stored};
 use bytes::Bytes;
@@ -12,15 +13,17 @@ use dfs_core::identity::FileSystemId;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::object_file::name;
 use dfs_threads::Threads;
-use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its key `dfs-volume`: restore that, \
-    start its server if it has one, or use a new prefix";
-const OUTDATED: &str = "has metadata that this key cannot read, so `dfs-volume` may be from before \
-    a rotation: restore its newest version, or restart its server if it has one";
+const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its keys `dfs-volume.*`: restore \
+    them, start its server if it has one, or use a new prefix";
+const OUTDATED: &str = "has metadata that these keys cannot read, so `dfs-volume.*` may be from \
+    before a rotation: repeat that rotation, or restart its server if it has one";
+const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
+    other lacks; nothing was changed. Move away `dfs-volume.*`, start this server with its last \
+    key, move them back, and run `dfs-server rotate-key` from one key to the other";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
 /// The name under which a copy of the descriptor is checksummed.
@@ -52,12 +55,12 @@ pub struct Volume {
 impl Volume {
     /// Opens the volume of a bucket; `None` if it has none. Fails with `Invalid` for a wrong key.
     pub async fn open(bucket: &Bucket, key_file: Option<&KeyFile>) -> Result<Option<Volume>> {
-        let Some(descriptor) = Descriptor::read(bucket).await? else { return Ok(None) };
-        Volume::new(bucket, descriptor, key_file).map(Some)
+        let current = Descriptors::read(bucket, None).await?.current(key_file)?;
+        current.map(|descriptor| Volume::new(bucket, descriptor, key_file)).transpose()
     }
 
     fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
-        let keys = descriptor.keys(key_file).map_err(|why| invalid(bucket, &why))?.into();
+        let keys = descriptor.keys(key_file).map_err(|why| bucket.invalid(&why))?.into();
         let key_file = key_file.cloned();
         Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_file, threads: Threads::Many })
     }
@@ -65,7 +68,7 @@ impl Volume {
     /// A copy of the descriptor, for [`open_with`](Volume::open_with). It has a checksum and a
     /// random salt, and its keys are encrypted.
     pub fn descriptor(&self) -> Result<Bytes> {
-        stored::seal(&Keys::default(), COPY, &self.descriptor.encode_to_vec())
+        self.descriptor.seal(COPY)
     }
 
     /// Like [`open`](Volume::open), but uses a `copy` of the descriptor if the bucket lacks any of
@@ -79,25 +82,26 @@ impl Volume {
         if copy.is_empty() {
             return Volume::open(bucket, key_file).await;
         }
-        let copy = stored::open(&Keys::default(), COPY, Bytes::copy_from_slice(copy));
-        let copy = copy.ok().and_then(|copy| Descriptor::decode(copy).ok());
-        let copy = copy.ok_or_else(|| invalid(bucket, CORRUPT_COPY))?;
-        let descriptor = match Descriptor::read(bucket).await {
-            Ok(Some(found)) if found.id != copy.id || found.extends(&copy) => found,
-            Ok(Some(found)) => found.require_same_line(&copy, bucket).map(|()| copy)?,
-            Err(error) if error.code != Code::BadChecksum => return Err(error),
-            _ if may_be_empty || has_volume(bucket, &format!("{:016x}", copy.id)).await? => copy,
-            lost => return lost.map(|_| None),
+        let copy = Descriptor::open(COPY, Bytes::copy_from_slice(copy));
+        let copy = copy.map_err(|_| bucket.invalid(CORRUPT_COPY))?;
+        let found = Descriptors::read(bucket, Some(copy.id)).await?;
+        let lacks_keys = !found.are_foreign_to(copy.id)
+            && !found.intact().any(|descriptor| descriptor.includes(copy.name()));
+        let is_its_prefix = may_be_empty || found.intact().next().is_some();
+        let current = if lacks_keys && (is_its_prefix || has_data(bucket, Some(copy.id)).await?) {
+            found.require_included_in(&copy).map_err(|_| bucket.invalid(FORKED))?;
+            Some(copy)
+        } else {
+            found.current(key_file)?
         };
-        Volume::new(bucket, descriptor, key_file).map(Some)
+        current.map(|descriptor| Volume::new(bucket, descriptor, key_file)).transpose()
     }
 
     /// Opens a volume that must exist, for a command.
     pub async fn open_existing(bucket: &Bucket, key_file: Option<&KeyFile>) -> Result<Volume> {
         match Volume::open(bucket, key_file).await? {
             Some(volume) => Ok(volume.for_command()),
-            None if has_volume(bucket, "").await? => Err(invalid(bucket, LOST_DESCRIPTOR)),
-            None => Err(invalid(bucket, "holds neither a file system nor a backup")),
+            None => Err(explain_absence(bucket).await),
         }
     }
 
@@ -111,13 +115,14 @@ impl Volume {
         let (id, is_backup) = (u64::from_le_bytes(random()?).max(1), contents == Contents::Backup);
         let mut descriptor = Descriptor { id, file_system, is_backup, ..Descriptor::default() };
         if let Some(key_file) = key_file {
-            descriptor = descriptor.with_keys(&Keys::default().extended()?, key_file)?;
+            descriptor = descriptor.with_keys(&Keys::generate()?, key_file)?;
         }
-        if Descriptor::read(bucket).await?.is_none() {
-            if has_volume(bucket, "").await? {
-                return Err(invalid(bucket, LOST_DESCRIPTOR));
+        if descriptors::list(bucket).await?.is_empty() {
+            if has_data(bucket, None).await? {
+                return Err(bucket.invalid(LOST_DESCRIPTOR));
             }
-            if descriptor.write_new(bucket).await? {
+            descriptor.write(bucket).await?;
+            if descriptors::list(bucket).await?.iter().all(|(name, _)| name.volume == id) {
                 return Volume::new(bucket, descriptor, key_file);
             }
         }
@@ -127,89 +132,62 @@ impl Volume {
     }
 
     /// Encrypts the data keys with `new`, and adds one for later values. Can be repeated after an
-    /// interruption.
+    /// interruption, and merges concurrent rotations to these two keys.
     pub async fn rotate_key(bucket: &Bucket, old: &KeyFile, new: &KeyFile) -> Result<()> {
         if old.keys() == new.keys() {
             return Err(FsError::new(Code::Invalid, "both key files hold the same key"));
         }
-        let volume = match Volume::open_existing(bucket, Some(new)).await {
-            Ok(rotated) => return rotated.repair_descriptors().await.map(drop),
-            Err(error) if error.code != Code::Invalid => return Err(error),
-            Err(_) => Volume::open_to_rotate(bucket, old).await?,
-        };
-        volume.repair_descriptors().await?;
-        if let Some(newest) = Catalog::read(&volume).await?.generations.last() {
-            match Generation::read(&volume, *newest).await {
-                Err(error) if error.code == Code::BadChecksum => {
-                    return Err(invalid(bucket, OUTDATED));
-                }
-                // A server may just have replaced it.
-                Err(error) if error.code != Code::NotFound => return Err(error),
-                _ => {}
+        let found = Descriptors::read(bucket, None).await?;
+        let Some(newest) = found.newest()? else { return Err(explain_absence(bucket).await) };
+        if newest.keys(Some(new)).is_err() || found.require_included_in(&newest).is_err() {
+            let open = |it: &Descriptor| it.keys(Some(new)).or_else(|_| it.keys(Some(old)));
+            let earlier = Vec::from_iter(found.intact().flat_map(open));
+            if let (Err(why), []) = (open(&newest), &earlier[..]) {
+                return Err(bucket.invalid(&why));
             }
+            let next = newest.with_keys(&Keys::rotated(&earlier, new)?, new)?;
+            if let Err(refusal) = found.require_included_in(&next) {
+                // `next` does not exist, so the advice for the old key fits better.
+                return found.current(Some(old)).and(Err(refusal));
+            }
+            let next = Volume::new(bucket, next, Some(new))?.for_command();
+            next.require_readable_metadata().await?;
+            next.descriptor.write(&next.bucket).await?;
         }
-        let next = volume.descriptor.clone().rotated(&volume.keys, new)?;
-        crate::rotation::replace(bucket, &volume.descriptor, &next, new).await
+        // Of two concurrent rotations to different keys, at least one sees the other here.
+        Volume::open_existing(bucket, Some(new)).await?.repair_descriptors().await.map(drop)
     }
 
-    /// Like [`open_existing`](Volume::open_existing), but also accepts the second key.
-    async fn open_to_rotate(bucket: &Bucket, key_file: &KeyFile) -> Result<Volume> {
-        let descriptor = Descriptor::read(bucket).await?.unwrap_or_default();
-        let Some(keys) = descriptor.open_second_keys(key_file) else {
-            return Volume::open_existing(bucket, Some(key_file)).await;
-        };
-        let (bucket, descriptor) = (bucket.clone(), descriptor.without_second_keys());
-        let (keys, threads) = (keys.into(), Threads::Many);
-        Ok(Volume { bucket, descriptor, keys, key_file: None, threads }.for_command())
+    async fn require_readable_metadata(&self) -> Result<()> {
+        let Some(newest) = Catalog::read(self).await?.generations.pop_last() else { return Ok(()) };
+        match Generation::read(self, newest).await {
+            Err(error) if error.code == Code::BadChecksum => Err(self.bucket.invalid(OUTDATED)),
+            // A server may just have replaced it.
+            Err(error) if error.code == Code::NotFound => Ok(()),
+            read => read.map(drop),
+        }
     }
 
-    /// Makes both descriptors the newest one, from the bucket or from memory, and returns whether
-    /// they were not. Fails with `Invalid` if the prefix now holds another volume.
+    /// Writes the newest descriptor, from the bucket or from memory, if a key of it is lost, and
+    /// returns whether one was. Deletes those that earlier key files open. Fails with `Invalid` if
+    /// the prefix now holds another volume or a concurrent rotation.
     pub async fn repair_descriptors(&self) -> Result<bool> {
-        let mut found = Descriptor::read_both(&self.bucket).await?.map(|it| it?.ok());
-        if let [Some(first), Some(second)] = &found
-            && self.set_aside_if_late(first, second).await?
-        {
-            found[0] = None;
+        let own = &self.descriptor;
+        let found = Descriptors::read(&self.bucket, Some(own.id)).await?;
+        if found.are_foreign_to(own.id) {
+            return Err(self.bucket.invalid(OTHER_VOLUME));
         }
-        if let ([None, None], Some(new)) = (&found, self.replaced_key_file()) {
-            // The lost descriptors were rotated, or the file was overwritten by mistake. Either key
-            // may be the only one that is left.
-            let undecided = self.descriptor.clone().with_second_keys(&self.keys, &new)?;
-            return undecided.write(&self.bucket).await.map(|()| true);
+        if let (None, Some(new)) = (found.intact().next(), self.replaced_key_file()) {
+            // The lost descriptor was rotated, or the file was overwritten by mistake. Either key
+            // may be the only one that is left, so each gets a descriptor.
+            let keys = Keys::rotated(std::slice::from_ref(&self.keys), &new)?;
+            own.with_keys(&keys, &new)?.write(&self.bucket).await?;
         }
-        if found.iter().flatten().any(|descriptor| descriptor.id != self.id()) {
-            return Err(invalid(&self.bucket, "now holds another volume"));
-        }
-        for descriptor in found.iter().flatten() {
-            descriptor.require_same_line(&self.descriptor, &self.bucket)?;
-        }
-        let newer = found.iter().flatten().filter(|it| it.extends(&self.descriptor));
-        let newest = newer.max_by_key(|it| it.rotations.len()).unwrap_or(&self.descriptor);
-        // Opening it with the first key has shown that the second one is not needed.
-        let newest = match *newest == self.descriptor {
-            true => newest.clone().without_second_keys(),
-            false => newest.clone(),
-        };
-        if found.iter().all(|descriptor| descriptor.as_ref() == Some(&newest)) {
-            return Ok(false);
-        }
-        newest.write(&self.bucket).await.map(|()| true)
-    }
-
-    /// Whether `first` is from a write that timed out and arrived after its repetition. It is kept
-    /// under another key in case its data key was used.
-    async fn set_aside_if_late(&self, first: &Descriptor, second: &Descriptor) -> Result<bool> {
-        if first.is_same_line(second)
-            || !second.is_same_line(&self.descriptor)
-            || first.id != self.id()
-                && has_volume(&self.bucket, &format!("{:016x}", first.id)).await?
-        {
-            return Ok(false);
-        }
-        let key = format!("late/{:016x}", first.rotations.last().unwrap_or(&first.id));
-        let value = stored::seal(&Keys::default(), DESCRIPTORS[0], &first.encode_to_vec())?;
-        self.bucket.put(&self.full(&key), value).await.map(|()| true)
+        let newer = found.intact().filter(|descriptor| descriptor.includes(own.name()));
+        let newest = newer.max_by_key(|descriptor| descriptor.key_ids.len()).unwrap_or(own);
+        let was_lost = found.complete(newest).await?;
+        found.delete_older_than(own).await?;
+        found.require_included_in(newest).map(|()| was_lost)
     }
 
     /// The key file, if its key has changed since the volume was opened.
@@ -254,14 +232,14 @@ impl Volume {
         let (key, keys) = (self.full(key), self.keys.clone());
         let (value, context) = (self.bucket.get(&key, None).await?, key.clone());
         let content = self.compute(move || stored::open(&keys, &context, value)).await?;
-        content.map_err(|why| corrupt_value(&self.bucket, &key, why))
+        content.map_err(|why| self.bucket.corrupt(&key, why))
     }
 
     /// The length of a value's content, without verification.
     pub async fn content_len(&self, key: &str) -> Result<u64> {
         let key = self.full(key);
         let start = self.bucket.get(&key, Some(stored::HEADER as u64)).await?;
-        stored::content_len(&start).map_err(|why| corrupt_value(&self.bucket, &key, why))
+        stored::content_len(&start).map_err(|why| self.bucket.corrupt(&key, why))
     }
 
     /// Writes a value, and returns its stored size.
@@ -283,15 +261,9 @@ impl Volume {
     pub async fn list<Done: Future<Output = Result<()>>>(
         &self,
         prefix: &str,
-        mut each: impl FnMut(Vec<(String, u64)>) -> Done,
+        each: impl FnMut(Vec<(String, u64)>) -> Done,
     ) -> Result<()> {
-        let (prefix, mut token) = (self.full(prefix), None);
-        loop {
-            let page = self.bucket.list(&prefix, token).await?;
-            each(page.keys).await?;
-            let Some(next) = page.next else { return Ok(()) };
-            token = Some(next);
-        }
+        self.bucket.list_all(&self.full(prefix), each).await
     }
 
     /// Like [`list`](Volume::list), for the objects. Keys with other names are left out, and so are
@@ -325,13 +297,11 @@ pub fn object_key(object: ObjectName) -> String {
     format!("{OBJECTS}{}", name::text(object))
 }
 
-/// Whether the bucket has a key of a volume whose ID starts with `id`.
-async fn has_volume(bucket: &Bucket, id: &str) -> Result<bool> {
-    let is_of_volume = |(rest, _): &(String, u64)| {
-        let digits = rest.split_once('/').map(|(digits, _)| digits);
-        digits.is_some_and(|it| {
-            id.len() + it.len() == 16 && it.bytes().all(|b| b.is_ascii_hexdigit())
-        })
-    };
-    Ok(bucket.list(&format!("dfs-{id}"), None).await?.keys.iter().any(is_of_volume))
+/// The error for a bucket without a descriptor.
+async fn explain_absence(bucket: &Bucket) -> FsError {
+    match has_data(bucket, None).await {
+        Ok(true) => bucket.invalid(LOST_DESCRIPTOR),
+        Ok(false) => bucket.invalid("holds neither a file system nor a backup"),
+        Err(error) => error,
+    }
 }

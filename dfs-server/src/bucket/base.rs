@@ -116,7 +116,7 @@ impl Mirror {
     pub(crate) async fn check_base(&self) -> Result<()> {
         if self.claim().is_ok() && self.repair_descriptors().await? {
             tracing::error!(
-                "`dfs-volume` was missing or outdated, and was written again; if the key was \
+                "`dfs-volume.*` was missing or outdated, and was written again; if the key was \
                  rotated since this server started, keep both keys and repeat the rotation"
             );
         }

@@ -88,17 +88,17 @@ fn regression_backup_continues_after_an_idle_server_is_restored_from_its_bucket(
 }
 
 #[test]
-fn regression_health_fails_while_the_prefix_has_the_descriptor_of_another_volume() {
+fn regression_health_fails_while_the_prefix_has_another_volume() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);
         let server = site.server("data").start();
         site.sh(&server, &format!("dfs backup {BACKUP}"));
-        let keys = ["fs/dfs-volume", "fs/dfs-volume.copy"];
-        for key in keys {
-            site.s3.put(key, &site.s3.get(&key.replacen("fs", "backup", 1)).unwrap());
+        let (keys, moved) = (site.s3.keys("backup/"), |key: &str| key.replacen("backup", "fs", 1));
+        for key in &keys {
+            site.s3.put(&moved(key), &site.s3.get(key).unwrap());
         }
         site.fails(&server, "dfs health >&2", "now holds another volume");
-        keys.iter().for_each(|key| site.s3.delete(key));
+        keys.iter().for_each(|key| site.s3.delete(&moved(key)));
         site.sh(&server, "dfs health");
     });
 }

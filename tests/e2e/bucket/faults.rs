@@ -135,7 +135,7 @@ fn damaged_objects_are_never_served_and_are_repaired_from_the_cache() {
         };
         damage();
         site.s3.put(&site.s3.keys("/packs/")[0], b"junk");
-        site.s3.put("fs/dfs-volume", b"junk");
+        site.s3.put(&site.s3.keys("/dfs-volume")[0], b"junk");
         site.fails(
             &server,
             &format!("dfs backup --verify {URL} --key-file key"),

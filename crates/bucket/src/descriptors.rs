@@ -1,0 +1,164 @@
+//! Finds the descriptors below a prefix, and selects the current one: that with all data keys.
+//!
+//! There are several only during a rotation, and after concurrent or late writes.
+
+use crate::descriptor::{Descriptor, Name, PREFIX};
+use crate::{Bucket, KeyFile};
+use dfs_core::{Code, Result};
+use std::collections::BTreeSet;
+use std::future::ready;
+
+/// A rotation can delete a descriptor between the listing and the read.
+const LISTINGS_MAX: usize = 3;
+pub(crate) const OTHER_VOLUME: &str = "now holds another volume";
+
+/// One key of a descriptor.
+struct Entry {
+    key: String,
+    name: Name,
+    value: Result<Descriptor>,
+}
+
+/// The descriptors of one volume.
+pub(crate) struct Descriptors<'a> {
+    bucket: &'a Bucket,
+    entries: Vec<Entry>,
+}
+
+impl<'a> Descriptors<'a> {
+    /// Reads those of the volume that the prefix holds. `known` is the volume that the caller has
+    /// used, whose descriptors may be lost.
+    pub(crate) async fn read(bucket: &'a Bucket, known: Option<u64>) -> Result<Descriptors<'a>> {
+        let mut listings = 1;
+        loop {
+            match read_entries(bucket, known).await {
+                Err(error) if error.code == Code::NotFound && listings < LISTINGS_MAX => {}
+                entries => return Ok(Descriptors { bucket, entries: entries? }),
+            }
+            listings += 1;
+        }
+    }
+
+    pub(crate) fn intact(&self) -> impl Iterator<Item = &Descriptor> {
+        self.entries.iter().flat_map(|entry| &entry.value)
+    }
+
+    /// Whether they belong to another volume.
+    pub(crate) fn are_foreign_to(&self, volume: u64) -> bool {
+        self.entries.iter().any(|entry| entry.name.volume != volume)
+    }
+
+    /// The one with the most data keys. Fails if there are only corrupt ones.
+    pub(crate) fn newest(&self) -> Result<Option<Descriptor>> {
+        match self.intact().max_by_key(|it| it.key_ids.len()) {
+            Some(newest) => Ok(Some(newest.clone())),
+            None => self.entries.first().map(|entry| entry.value.clone()).transpose(),
+        }
+    }
+
+    /// The current one. Fails with `Invalid` if `key_file` opens only another one.
+    pub(crate) fn current(&self, key_file: Option<&KeyFile>) -> Result<Option<Descriptor>> {
+        let readable = self.intact().filter(|it| it.keys(key_file).is_ok());
+        match readable.max_by_key(|it| it.key_ids.len()) {
+            Some(found) => self.require_included_in(found).map(|()| Some(found.clone())),
+            None => self.newest(),
+        }
+    }
+
+    /// Fails with `Invalid` if one of them has a data key that `own` lacks.
+    pub(crate) fn require_included_in(&self, own: &Descriptor) -> Result<()> {
+        let Some(other) = self.intact().find(|it| !own.includes(it.name())) else {
+            return Ok(());
+        };
+        let advice = match other.includes(own.name()) {
+            true => "was rotated to another key: use that one",
+            false => {
+                "was also rotated to another key: keep both, and run `dfs-server rotate-key` from \
+                 one to the other"
+            }
+        };
+        let [key, _] = other.name().keys();
+        Err(self.bucket.invalid(&format!(
+            "{advice}. Only if that key is lost, move away `{key}` and its copy, and keep them: \
+             what was written with it is unreadable without them"
+        )))
+    }
+
+    /// Writes `descriptor` unless both its keys are intact, and returns whether it did.
+    pub(crate) async fn complete(&self, descriptor: &Descriptor) -> Result<bool> {
+        let name = descriptor.name();
+        if self.intact().filter(|it| it.name() == name).count() == name.keys().len() {
+            return Ok(false);
+        }
+        descriptor.write(self.bucket).await.map(|()| true)
+    }
+
+    /// Deletes those that `own` replaces. The caller has decrypted `own`, and the bucket has its
+    /// data keys.
+    pub(crate) async fn delete_older_than(&self, own: &Descriptor) -> Result<()> {
+        let older = self.entries.iter().filter(|it| it.name != own.name() && own.includes(it.name));
+        self.bucket.delete(&Vec::from_iter(older.map(|entry| entry.key.clone()))).await
+    }
+}
+
+/// The keys of the descriptors of all volumes.
+pub(crate) async fn list(bucket: &Bucket) -> Result<Vec<(Name, String)>> {
+    let mut found = Vec::new();
+    let add = |page: Vec<(String, u64)>| {
+        let keys = page.into_iter().map(|(rest, _)| format!("{PREFIX}{rest}"));
+        found.extend(keys.filter_map(|key| Some((Name::parse(&key)?, key))));
+        ready(Ok(()))
+    };
+    bucket.list_all(PREFIX, add).await?;
+    Ok(found)
+}
+
+async fn read_entries(bucket: &Bucket, known: Option<u64>) -> Result<Vec<Entry>> {
+    let mut listed = list(bucket).await?;
+    let volumes = listed.iter().map(|(name, _)| name.volume).collect();
+    let volume = select_volume(bucket, volumes, known).await?;
+    listed.retain(|(name, _)| Some(name.volume) == volume);
+    let mut entries = Vec::new();
+    for (name, key) in listed {
+        let value = Descriptor::open(&key, bucket.get(&key, None).await?);
+        entries.push(Entry { value: value.map_err(|why| bucket.corrupt(&key, why)), name, key });
+    }
+    Ok(entries)
+}
+
+/// A creation that lost a race or timed out leaves the descriptor of a volume without data.
+async fn select_volume(
+    bucket: &Bucket,
+    mut volumes: BTreeSet<u64>,
+    known: Option<u64>,
+) -> Result<Option<u64>> {
+    let default = known.filter(|id| volumes.contains(id)).or(volumes.first().copied());
+    volumes.extend(known);
+    if volumes.len() < 2 {
+        return Ok(default);
+    }
+    let mut used = Vec::new();
+    for id in volumes {
+        used.extend(has_data(bucket, Some(id)).await?.then_some(id));
+    }
+    match used[..] {
+        [] => Ok(default),
+        [only] => Ok(Some(only)),
+        [one, other, ..] => Err(bucket.invalid(&format!(
+            "{OTHER_VOLUME} too: move the keys with {:016x} in their names to a prefix of their own",
+            if known == Some(other) { one } else { other }
+        ))),
+    }
+}
+
+/// Whether the bucket has a key below this volume, or below any.
+pub(crate) async fn has_data(bucket: &Bucket, volume: Option<u64>) -> Result<bool> {
+    let id = volume.map(|id| format!("{id:016x}")).unwrap_or_default();
+    let is_of_volume = |(rest, _): &(String, u64)| {
+        let digits = rest.split_once('/').map(|(digits, _)| digits);
+        digits.is_some_and(|it| {
+            id.len() + it.len() == 16 && it.bytes().all(|b| b.is_ascii_hexdigit())
+        })
+    };
+    Ok(bucket.list(&format!("dfs-{id}"), None).await?.keys.iter().any(is_of_volume))
+}

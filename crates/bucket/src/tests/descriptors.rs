@@ -1,0 +1,244 @@
+//! Creation, key rotation, and lost, outdated and late descriptors.
+
+use super::*;
+use std::path::Path;
+
+fn install_key(path: &Path, secret: &str) -> KeyFile {
+    std::fs::write(path, format!("{secret:x<32}\n")).unwrap();
+    KeyFile::read(path).unwrap()
+}
+
+fn key_file(secret: &str) -> KeyFile {
+    install_key(tempfile::NamedTempFile::new().unwrap().path(), secret)
+}
+
+/// Writes a value that is named after its content.
+async fn write(bucket: &Bucket, key: &KeyFile, text: &'static str) {
+    let volume = Volume::open_existing(bucket, Some(key)).await.unwrap();
+    volume.put(text, text.into()).await.unwrap();
+}
+
+async fn assert_readable(bucket: &Bucket, key: &KeyFile, texts: &[&str]) {
+    let volume = Volume::open_existing(bucket, Some(key)).await.unwrap();
+    for text in texts {
+        assert_eq!(volume.get(text).await.unwrap(), text);
+    }
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T>, why: &str) -> String {
+    let message = result.err().expect("a refusal").message;
+    assert!(message.contains(why), "{message}");
+    message
+}
+
+fn descriptors(memory: &Memory) -> Vec<(String, Bytes)> {
+    memory.values.lock().clone().into_iter().filter(|(key, _)| key.contains("dfs-volume")).collect()
+}
+
+fn replace_descriptors(memory: &Memory, with: &[(String, Bytes)]) {
+    memory.values.lock().retain(|key, _| !key.contains("dfs-volume"));
+    memory.values.lock().extend(with.to_vec());
+}
+
+/// A connection to `memory` on which request number `slow` is delayed.
+fn slow_link(memory: &Memory, slow: usize, delay_s: u64) -> Bucket {
+    let count = AtomicUsize::new(0);
+    let mut link = Memory::new(move || match count.fetch_add(1, Ordering::Relaxed) == slow {
+        true => Fate::Answered(Duration::from_secs(delay_s)),
+        false => Fate::Answered(Duration::from_millis(1)),
+    });
+    Arc::get_mut(&mut link).unwrap().values = memory.values.clone();
+    bucket(&link)
+}
+
+fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..count).flat_map(move |one| (0..count).map(move |other| (one, other)))
+}
+
+#[tokio::test]
+async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
+    let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
+    let bucket = bucket(&memory);
+    let before = create(&bucket, Some(&old)).await;
+    write(&bucket, &old, "a").await;
+    let foreign = format!("{}.bak", descriptors(&memory)[0].0);
+    memory.values.lock().insert(foreign.clone(), "foreign".into());
+    assert_refused(Volume::rotate_key(&bucket, &key_file("wrong"), &new).await, "another key than");
+    for _repeated in 0..2 {
+        Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    }
+    assert_eq!(memory.values.lock().remove(&foreign), Some("foreign".into()));
+    for (key, _) in descriptors(&memory) {
+        memory.values.lock().insert(key, "corrupt".into());
+        assert_readable(&bucket, &new, &["a"]).await;
+        // A server that still runs with the old key must not undo the rotation.
+        assert_eq!(before.repair_descriptors().await, Ok(true));
+    }
+    assert_refused(Volume::open(&bucket, Some(&old)).await, "another key than");
+    assert_refused(Volume::open(&bucket, None).await, "pass --key-file");
+    write(&bucket, &new, "b").await;
+    assert_eq!(before.get("b").await.unwrap_err().code, Code::BadChecksum);
+}
+
+#[tokio::test]
+async fn regression_either_key_is_enough_if_descriptors_are_lost_while_the_key_file_changes() {
+    for was_mistake in [false, true] {
+        let (memory, file) = (Memory::new(|| ANSWERED), tempfile::NamedTempFile::new().unwrap());
+        let (bucket, old) = (bucket(&memory), install_key(file.path(), "old"));
+        let running = create(&bucket, Some(&old)).await;
+        write(&bucket, &old, "a").await;
+        let new = install_key(file.path(), "new");
+        replace_descriptors(&memory, &[]);
+        assert_eq!(running.repair_descriptors().await, Ok(true));
+        assert_eq!(running.repair_descriptors().await, Ok(false));
+        let (kept, void) = if was_mistake { (&old, &new) } else { (&new, &old) };
+        if was_mistake {
+            let refusal = assert_refused(Volume::open(&bucket, Some(&old)).await, "move away");
+            memory.values.lock().retain(|key, _| !key.contains(refusal.split('`').nth(1).unwrap()));
+        }
+        let restarted = Volume::open_existing(&bucket, Some(kept)).await.unwrap();
+        restarted.repair_descriptors().await.unwrap();
+        write(&bucket, kept, "b").await;
+        assert_readable(&bucket, kept, &["a", "b"]).await;
+        assert_eq!(running.get("b").await.is_ok(), was_mistake);
+        assert_refused(Volume::open(&bucket, Some(void)).await, "another key than");
+    }
+}
+
+#[tokio::test]
+async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
+    let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
+    let bucket = bucket(&memory);
+    create(&bucket, Some(&old)).await;
+    let earlier = descriptors(&memory);
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    write(&bucket, &new, "a").await;
+    let copy = Volume::open_existing(&bucket, Some(&new)).await.unwrap().descriptor().unwrap();
+    let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
+    for left in [&earlier[..], &[]] {
+        replace_descriptors(&memory, left);
+        assert_refused(open(&old).await, "another key than");
+        let volume = open(&new).await.unwrap().unwrap();
+        assert_eq!(descriptors(&memory), left, "only an owner writes");
+        assert_eq!(volume.repair_descriptors().await, Ok(true));
+        assert_eq!(descriptors(&memory).len(), 2);
+        assert_readable(&bucket, &new, &["a"]).await;
+    }
+    for at in 0..copy.len() {
+        let mut corrupt = copy.to_vec();
+        corrupt[at] ^= 1;
+        let opened = Volume::open_with(&bucket, Some(&new), &corrupt, false).await;
+        assert_refused(opened, "corrupt `bucket-volume`");
+    }
+    replace_descriptors(&memory, &earlier);
+    Volume::rotate_key(&bucket, &old, &key_file("other")).await.unwrap();
+    assert_refused(open(&new).await, "rotated separately");
+    replace_descriptors(&memory, &[]);
+    let second = Volume::create(&bucket, None, Contents::Backup, FileSystemId(8)).await;
+    assert_refused(second, "has lost");
+    memory.values.lock().clear();
+    assert!(open(&new).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn repeating_a_lost_rotation_recovers_its_data_key() {
+    let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
+    let bucket = bucket(&memory);
+    create(&bucket, Some(&old)).await;
+    let earlier = descriptors(&memory);
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    write(&bucket, &new, "a").await;
+    let volume = Volume::open_existing(&bucket, Some(&new)).await.unwrap();
+    let writer = GenerationWriter::new(&volume, GenerationId::default(), &Catalog::default(), None);
+    writer.generation.write(&volume).await.unwrap();
+    replace_descriptors(&memory, &earlier);
+    let other = key_file("other");
+    assert_refused(Volume::rotate_key(&bucket, &old, &other).await, "from before a rotation");
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    assert_readable(&bucket, &new, &["a"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_rotations_to_different_keys_never_both_succeed_and_can_be_merged() {
+    let [old, one, other] = ["old", "one", "other"].map(key_file);
+    for slow in pairs(18) {
+        let memory = Memory::new(|| ANSWERED);
+        let bucket = bucket(&memory);
+        create(&bucket, Some(&old)).await;
+        let rotate = async |link: Bucket, new, text: &'static str| {
+            let is_done = Volume::rotate_key(&link, &old, new).await.is_ok();
+            // Someone uses the key whatever the result.
+            let Ok(Some(volume)) = Volume::open(&bucket, Some(new)).await else {
+                return (is_done, None);
+            };
+            volume.put(text, text.into()).await.unwrap();
+            (is_done, Some(text))
+        };
+        let (first, second) = tokio::join!(
+            rotate(slow_link(&memory, slow.0, 1), &one, "a"),
+            rotate(slow_link(&memory, slow.1, 2), &other, "b")
+        );
+        assert!(!(first.0 && second.0), "requests {slow:?} were slow");
+        Volume::rotate_key(&bucket, &other, &one).await.unwrap();
+        assert_readable(&bucket, &one, &Vec::from_iter(first.1.into_iter().chain(second.1))).await;
+        assert_eq!(descriptors(&memory).len(), 2, "requests {slow:?} were slow");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
+    let [old, new] = ["old", "new"].map(key_file);
+    for limit in (0..40).map(Duration::from_millis) {
+        let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
+        create(&bucket, Some(&old)).await;
+        write(&bucket, &old, "a").await;
+        let _ = tokio::time::timeout(limit, Volume::rotate_key(&bucket, &old, &new)).await;
+        Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+        assert_readable(&bucket, &new, &["a"]).await;
+        assert_refused(Volume::open(&bucket, Some(&old)).await, "another key than");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_late_requests_of_two_rotations_destroy_no_later_data_key() {
+    let [old, new, last] = ["old", "new", "last"].map(key_file);
+    for slow in pairs(18) {
+        let memory = Memory::new(|| ANSWERED);
+        let bucket = bucket(&memory);
+        create(&bucket, Some(&old)).await;
+        let rotate = async |slow, delay_s| {
+            Volume::rotate_key(&slow_link(&memory, slow, delay_s), &old, &new).await
+        };
+        let overtake = async {
+            rotate(0, 1).await.unwrap();
+            write(&bucket, &new, "a").await;
+            Volume::rotate_key(&bucket, &new, &last).await.unwrap();
+            write(&bucket, &last, "b").await;
+        };
+        let _ = tokio::join!(rotate(slow.0, 2), rotate(slow.1, 2), overtake);
+        assert_readable(&bucket, &last, &["a", "b"]).await;
+        assert_refused(Volume::open(&bucket, Some(&new)).await, "another key");
+        let owner = Volume::open_existing(&bucket, Some(&last)).await.unwrap();
+        owner.repair_descriptors().await.unwrap();
+        assert_eq!(descriptors(&memory).len(), 2, "requests {slow:?} were slow");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanwhile() {
+    let create = async |link: Bucket| {
+        let volume = Volume::create(&link, None, Contents::Backup, FileSystemId(7)).await?;
+        Claim::default().write(&volume).await.map(|()| volume)
+    };
+    for slow in pairs(8) {
+        let memory = Memory::new(|| ANSWERED);
+        let links = (slow_link(&memory, slow.0, 1), slow_link(&memory, slow.1, 2));
+        let (first, second) = tokio::join!(create(links.0), create(links.1));
+        let found = Volume::open_existing(&bucket(&memory), None).await.unwrap();
+        found.repair_descriptors().await.unwrap();
+        for created in [first, second].into_iter().flatten() {
+            assert_eq!(created.id(), found.id(), "requests {slow:?} were slow");
+        }
+    }
+}
