@@ -6,6 +6,7 @@
 use crate::{Generation, Volume};
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
+use prost::Message;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::ready;
@@ -18,11 +19,13 @@ const PACKS: &str = "packs/";
 const LOG: &str = "log/";
 
 /// One run of a server or of `dfs backup`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Owner {
     /// Higher than that of every earlier owner.
+    #[prost(uint64, tag = "1")]
     pub term: u64,
     /// The start of the process, in nanoseconds since 1970.
+    #[prost(fixed64, tag = "2")]
     pub start: u64,
 }
 
@@ -133,6 +136,8 @@ pub struct Catalog {
     claims: BTreeSet<Claim>,
     /// The generations, from old to new.
     pub generations: BTreeSet<GenerationId>,
+    /// See [`Generation::abandoned`].
+    abandoned: BTreeSet<GenerationId>,
     pub(crate) packs: BTreeSet<PackId>,
     log: BTreeSet<LogPart>,
 }
@@ -182,6 +187,19 @@ impl Catalog {
         Owner { term: self.head().map_or(0, |head| head.owner.term).saturating_add(1), start }
     }
 
+    /// The owners before `owner` that have a claim but no generation.
+    pub fn unfinished_before(&self, owner: Owner) -> impl Iterator<Item = Owner> {
+        let earlier = self.claims.iter().map(|claim| claim.owner).filter(move |it| *it < owner);
+        earlier.filter(|it| self.generations.iter().all(|id| id.owner != *it))
+    }
+
+    /// Leaves out the generations that the `newest` one has abandoned. Pruning deletes them.
+    pub fn hide_abandoned(&mut self, newest: &Generation) {
+        let is_abandoned = |id: &GenerationId| newest.abandoned.contains(&id.owner);
+        (self.abandoned, self.generations) =
+            self.generations.iter().partition(|id| is_abandoned(id));
+    }
+
     /// The parts of the log that follow a generation.
     fn log_of(&self, generation: &Generation) -> impl Iterator<Item = LogPart> {
         let (owner, range) = (generation.id().owner, generation.log);
@@ -220,7 +238,7 @@ impl Catalog {
     /// listing that it is the `owner`.
     pub async fn prune(&self, volume: &Volume, owner: Owner, kept: &[Generation]) -> Result<()> {
         let is_kept = |id: &GenerationId| kept.iter().any(|generation| generation.id() == *id);
-        let generations = self.generations.iter().filter(|id| !is_kept(id));
+        let generations = self.generations.union(&self.abandoned).filter(|id| !is_kept(id));
         // First, so that every generation that exists is complete.
         volume.delete(Vec::from_iter(generations.map(|id| id.key()))).await?;
         let packs = kept.iter().flat_map(Generation::pack_ids).collect();

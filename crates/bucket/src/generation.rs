@@ -82,6 +82,10 @@ pub struct Generation {
     /// The IDs of earlier generations of a backup that never expire.
     #[prost(string, repeated, tag = "11")]
     pub preserved: Vec<String>,
+    /// Earlier runs of a backup that had no manifest when the next run began. Their
+    /// data is deleted, so a manifest that arrives later does not count.
+    #[prost(message, repeated, tag = "12")]
+    pub abandoned: Vec<Owner>,
 }
 
 impl Generation {

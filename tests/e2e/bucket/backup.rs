@@ -102,3 +102,21 @@ fn regression_health_fails_while_the_prefix_has_another_volume() {
         site.sh(&server, "dfs health");
     });
 }
+
+#[test]
+fn regression_late_manifest_of_an_overtaken_backup_is_no_generation() {
+    world::run(LIMIT, |w| {
+        let (site, server) = (Site::start(w), w.server_builder().start());
+        site.sh(&server, &format!("dfs backup {BACKUP}"));
+        let key = site.s3.keys("/generations/").remove(0);
+        let manifest = site.s3.get(&key).unwrap();
+        site.s3.delete(&key);
+        site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup {BACKUP}"));
+        let list = || site.sh(&server, &format!("dfs backup --list {BACKUP}"));
+        let before = list();
+        site.s3.put(&key, &manifest);
+        assert_eq!(list(), before);
+        site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup --verify {BACKUP}"));
+        assert!(site.s3.get(&key).is_none());
+    });
+}

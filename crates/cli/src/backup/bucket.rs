@@ -61,10 +61,10 @@ impl Target {
         Ok(Some(Target { bucket: Bucket::connect(&location).map_err(failure)?, key_file }))
     }
 
-    async fn catalog(&self) -> Result<(Volume, Catalog)> {
+    async fn catalog(&self) -> Result<(Volume, Catalog, Option<Generation>)> {
         let volume = Volume::open_existing(&self.bucket, self.key_file.as_ref()).await;
         let volume = volume.map_err(failure)?;
-        Catalog::read(&volume).await.map(|catalog| (volume, catalog)).map_err(failure)
+        read_catalog(&volume).await.map(|(catalog, newest)| (volume, catalog, newest))
     }
 
     /// The ID of the generation with this name.
@@ -76,12 +76,9 @@ impl Target {
 
     /// Prints the generations.
     pub async fn list(&self, as_json: bool) -> Result<()> {
-        let (volume, catalog) = self.catalog().await?;
+        let (volume, catalog, newest) = self.catalog().await?;
         let rule = match volume.contents() {
-            Contents::Backup => newest(&volume, &catalog)
-                .await?
-                .and_then(|it| rule_of(&it))
-                .map(|it| it.to_string()),
+            Contents::Backup => newest.and_then(|it| rule_of(&it)).map(|it| it.to_string()),
             Contents::FileSystem => Some("the server keeps its latest state".into()),
         };
         let entry =
@@ -97,6 +94,7 @@ impl Target {
             return Err(Failure::new(self.bucket.location(), text));
         }
         let is_secured = client.admin().status().await?.secured;
+        let owner = next_owner(found.as_ref()).await?;
         let mut snapshot = client.maintenance().snapshot().await?;
         let files = std::mem::take(&mut snapshot.files);
         let private = std::fs::Permissions::from_mode(0o700);
@@ -105,7 +103,7 @@ impl Target {
         let path = temp.path().join(METADATA);
         let metadata = fetch_metadata(&mut snapshot, &files, &path).await?;
         let volume = self.open_or_create(found, metadata.identity().id).await?;
-        let mut update = Update::begin(&volume, snapshot, &metadata, options).await?;
+        let mut update = Update::begin(&volume, owner, snapshot, &metadata, options).await?;
         let previous = update.previous.clone();
         let mut writer =
             GenerationWriter::new(&volume, update.next_id(), &update.catalog, previous.as_ref());
@@ -161,13 +159,27 @@ async fn fetch_metadata(
     Metadata::of_server(to)
 }
 
-/// The newest generation; `None` if there is none or its manifest is corrupt.
-async fn newest(volume: &Volume, catalog: &Catalog) -> Result<Option<Generation>> {
-    let Some(id) = catalog.generations.last() else { return Ok(None) };
-    match Generation::read(volume, *id).await {
-        Err(error) if error.code == Code::BadChecksum => Ok(None),
-        generation => generation.map(Some).map_err(failure),
-    }
+/// The catalog, and the newest generation of a backup unless its manifest is corrupt.
+async fn read_catalog(volume: &Volume) -> Result<(Catalog, Option<Generation>)> {
+    let mut catalog = Catalog::read(volume).await.map_err(failure)?;
+    let last = catalog.generations.last().filter(|_| volume.contents() == Contents::Backup);
+    let Some(id) = last else { return Ok((catalog, None)) };
+    let newest = match Generation::read(volume, *id).await {
+        Err(error) if error.code == Code::BadChecksum => return Ok((catalog, None)),
+        newest => newest.map_err(failure)?,
+    };
+    catalog.hide_abandoned(&newest);
+    Ok((catalog, Some(newest)))
+}
+
+/// The owner for a run that is about to take its snapshot, so that a later snapshot wins.
+async fn next_owner(volume: Option<&Volume>) -> Result<Owner> {
+    let catalog = match volume {
+        Some(volume) => Catalog::read(&volume.clone().for_command()).await.map_err(failure)?,
+        None => Catalog::default(),
+    };
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Ok(catalog.next_owner(now.as_nanos() as u64))
 }
 
 fn rule_of(generation: &Generation) -> Option<Rule> {
@@ -195,15 +207,13 @@ impl<'a> Update<'a> {
     /// Claims the backup, and refuses a server that lacks changes which the backup has.
     async fn begin(
         volume: &'a Volume,
+        owner: Owner,
         snapshot: Snapshot,
         metadata: &Metadata,
         options: &Options,
     ) -> Result<Update<'a>> {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let owner = Catalog::read(volume).await.map_err(failure)?.next_owner(now.as_nanos() as u64);
         Claim { owner, seq: 0 }.write(volume).await.map_err(failure)?;
-        let catalog = Catalog::read(volume).await.map_err(failure)?;
-        let previous = newest(volume, &catalog).await?;
+        let (catalog, previous) = read_catalog(volume).await?;
         let rule = match (&previous, catalog.generations.is_empty()) {
             (_, true) => Some(Rule::DEFAULT),
             (previous, false) => previous.as_ref().and_then(rule_of),
@@ -233,6 +243,7 @@ impl<'a> Update<'a> {
             existing,
             summary,
         };
+        update.confirm_owner().await?;
         if let Some(objection) = objection {
             if !options.force {
                 let hint = "the backup is unchanged; check --server, back up into a new prefix, or pass --force";
@@ -363,6 +374,9 @@ impl<'a> Update<'a> {
             self.preserve();
         }
         generation.preserved = self.preserved.iter().map(ToString::to_string).collect();
+        let abandoned = self.previous.iter().flat_map(|previous| previous.abandoned.clone());
+        let abandoned = abandoned.chain(self.catalog.unfinished_before(self.owner));
+        generation.abandoned = BTreeSet::from_iter(abandoned).into_iter().collect();
         generation.retention = self.rule.map(Rule::encode).unwrap_or_default();
         self.confirm_owner().await?;
         generation.write(self.volume).await.map_err(failure)?;
