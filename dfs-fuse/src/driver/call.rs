@@ -71,7 +71,7 @@ impl<'a> Call<'a> {
     }
 
     /// Whether the request must wait for a takeover, or check what an earlier daemon has done.
-    fn is_held(&self) -> bool {
+    pub(super) fn is_held(&self) -> bool {
         self.tracked.is_some_and(|tracked| tracked.is_resent || !self.driver.vfs.is_serving())
     }
 

@@ -4,10 +4,12 @@ use super::call::Call;
 use super::flags;
 use super::resent::Admission;
 use crate::requests::callers;
-use dfs_client::vfs::Resent;
+use dfs_client::vfs::{Resent, Vfs};
 use dfs_core::Code;
 use dfs_core::access::Privilege;
+use dfs_core::range::Range;
 use fuser::{OpenFlags, ReplyData, ReplyEmpty, ReplyLseek, ReplyWrite, WriteFlags};
+use std::sync::Arc;
 
 /// Maximum bytes per copy_file_range(2) request, because the reply has a 32-bit count.
 const COPY_MAX: u64 = 1 << 30;
@@ -53,8 +55,11 @@ pub fn write(
     let creds = move || callers::exactly(tid, uid, gid, &[Privilege::SetId]);
     let unprivileged = strips.then_some(creds);
     let write_back = mapped.then(|| vfs.begin_write_back());
+    let range = Range::of_len(off, data.len() as u64);
+    let held = (!mapped && call.is_held()).then(|| HeldWrite(Some((vfs.clone(), fh, range))));
     let work = async move {
         let _write_back = write_back;
+        held.into_iter().for_each(HeldWrite::admit);
         let written = match mapped {
             _ if earlier.done().is_some() => Resent(&vfs).append(fh).await.map(|()| data.len())?,
             true => vfs.write_pages(fh, off, &data, unprivileged).await?,
@@ -68,6 +73,23 @@ pub fn write(
     // The kernel drops a page that it has failed to write back.
     call.admitted(if mapped { Admission::Unconditional } else { Admission::Normal })
         .serve(reply, work, send_reply);
+}
+
+/// A write to a handle that waits for a takeover. Dropping it means that the wait has failed.
+struct HeldWrite(Option<(Arc<Vfs>, u64, Range)>);
+
+impl HeldWrite {
+    fn admit(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for HeldWrite {
+    fn drop(&mut self) {
+        if let Some((vfs, fh, range)) = &self.0 {
+            vfs.forget_held_write(*fh, *range);
+        }
+    }
 }
 
 pub fn fallocate(call: Call<'_>, fh: u64, off: u64, len: u64, bits: i32, reply: ReplyEmpty) {

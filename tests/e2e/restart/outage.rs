@@ -11,7 +11,7 @@ use dfs_tests::world::World;
 use dfs_tests::{programs, shell, sys, wait, world};
 use nix::sys::signal::Signal;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -194,5 +194,27 @@ fn regression_termination_waits_for_the_write_back_of_mapped_pages() {
         }
         syncs.into_iter().for_each(|sync| sync.within(STEP));
         assert_eq!(["f", "g"].map(|name| fs::read(b.at(name)).unwrap()), [b"new\nmore\n"; 2]);
+    });
+}
+
+#[test]
+fn regression_write_that_times_out_during_a_takeover_is_not_readable() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let (a, keeper, b) = mounts(w, &server, ",soft=1");
+        fs::write(b.at("f"), "old").unwrap();
+        let (file, mut read) = (open(&a.at("f")), [0; 3]);
+        // Before its first write, the kernel asks for the file's capabilities.
+        file.write_all_at(b"o", 0).unwrap();
+        file.sync_all().unwrap();
+        file.read_exact_at(&mut read, 0).unwrap();
+        file.write_all_at(b"o", 0).unwrap();
+        server.process().signal(Signal::SIGSTOP);
+        keeper.kill();
+        file.write_at(b"X", 0).unwrap_err();
+        server.process().signal(Signal::SIGCONT);
+        wait::until_true(STEP, "the takeover", || fs::create_dir_all(a.at("d")).is_ok());
+        file.read_exact_at(&mut read, 0).unwrap();
+        assert_eq!(&read, b"old");
     });
 }

@@ -165,8 +165,12 @@ impl Inherited {
         if let Ok(file) = &file {
             let size = file.view().working.size();
             file.lock().shown_size = size;
-            if !stale.is_empty() || handles.iter().any(|(fh, _)| table.has_loss(*fh, Loss::Writes))
-            {
+            // A kernel that cannot resend has failed the writes in progress, but kept their pages.
+            let has_failed_calls = table.get::<u64>(Kind::RecentRequest.only()).is_some();
+            let may_have_lost_writes = |(fh, entry): &(u64, HandleEntry)| {
+                table.has_loss(*fh, Loss::Writes) || has_failed_calls && entry.open_flags().write
+            };
+            if !stale.is_empty() || handles.iter().any(may_have_lost_writes) {
                 let marks = Vec::from_iter(stale.into_iter().map(|key| Mark(table.clone(), key)));
                 services.page_cache.invalidate_marked(file, Range::ALL, marks);
             }

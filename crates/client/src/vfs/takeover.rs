@@ -185,6 +185,15 @@ impl Vfs {
         self.admit().await.map(|()| true)
     }
 
+    /// Invalidates the kernel's pages, which have the data of a write that was not admitted. Nothing
+    /// waits for that, because other held requests may have locked them.
+    pub fn forget_held_write(&self, fh: u64, range: Range) {
+        let services = &self.content.services;
+        let Ok(handle) = services.files.handles.get(fh) else { return };
+        let mark = services.page_cache.mark_stale(&handle.file);
+        self.client.kernel.forget_pages(handle.file.ino, range, Box::new(move || drop(mark)));
+    }
+
     /// Returns false, instead of waiting for it, if the server is unreachable during a takeover.
     pub(super) async fn serves_soon(&self) -> bool {
         while !self.is_serving() {
