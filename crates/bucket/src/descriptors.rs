@@ -71,7 +71,7 @@ impl<'a> Descriptors<'a> {
             return Ok(());
         };
         let advice = match other.includes(own.name()) {
-            true => "was rotated to another key: use that one",
+            true => "was rotated to another key file: use that, or repeat that rotation",
             false => {
                 "was also rotated to another key: keep both, and run `dfs-server rotate-key` from \
                  one to the other"
@@ -79,8 +79,8 @@ impl<'a> Descriptors<'a> {
         };
         let [key, _] = other.name().keys();
         Err(self.bucket.invalid(&format!(
-            "{advice}. Only if that key is lost, move away `{key}` and its copy, and keep them: \
-             what was written with it is unreadable without them"
+            "{advice}. If the other key file is lost for good, move `{key}` and its copy out of \
+             the prefix; data that was written with the lost file stays unreadable"
         )))
     }
 

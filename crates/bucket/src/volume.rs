@@ -24,6 +24,8 @@ const OUTDATED: &str = "has metadata that these keys cannot read, so `dfs-volume
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
     other lacks; nothing was changed. Move away `dfs-volume.*`, start this server with its last \
     key, move them back, and run `dfs-server rotate-key` from one key to the other";
+const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated: use the key file of this \
+    server's last start, and then repeat any later rotation";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
 /// The name under which a copy of the descriptor is checksummed.
@@ -90,6 +92,7 @@ impl Volume {
         let is_its_prefix = may_be_empty || found.intact().next().is_some();
         let current = if lacks_keys && (is_its_prefix || has_data(bucket, Some(copy.id)).await?) {
             found.require_included_in(&copy).map_err(|_| bucket.invalid(FORKED))?;
+            copy.keys(key_file).map_err(|why| bucket.invalid(&format!("{why}{ONLY_COPY}")))?;
             Some(copy)
         } else {
             found.current(key_file)?
@@ -117,8 +120,10 @@ impl Volume {
         if let Some(key_file) = key_file {
             descriptor = descriptor.with_keys(&Keys::generate()?, key_file)?;
         }
+        // In this order, because a concurrent creation writes its descriptor before its data.
+        let is_used = has_data(bucket, None).await?;
         if descriptors::list(bucket).await?.is_empty() {
-            if has_data(bucket, None).await? {
+            if is_used {
                 return Err(bucket.invalid(LOST_DESCRIPTOR));
             }
             descriptor.write(bucket).await?;

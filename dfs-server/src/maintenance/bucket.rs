@@ -72,10 +72,8 @@ pub fn run(source: &Source, action: &Action) -> Result<bool> {
                 key_file.as_ref().ok_or(FsError::new(Code::Invalid, "--key-file is missing"))?;
             runtime.block_on(Volume::rotate_key(&bucket, old, &KeyFile::read(new)?))?;
             let (location, new) = (&source.location, new.display());
-            println!("{location} now needs {new}: give it to every server, and restart them");
-            println!(
-                "keep the old key until then, and for other prefixes that use it, such as backups"
-            );
+            println!("{location} now needs {new}: give it to its servers or backup jobs");
+            println!("restart its servers; keep the old key until then, and for other prefixes");
             Ok(true)
         }
     }

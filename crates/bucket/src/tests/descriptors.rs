@@ -94,7 +94,7 @@ async fn regression_either_key_is_enough_if_descriptors_are_lost_while_the_key_f
         assert_eq!(running.repair_descriptors().await, Ok(false));
         let (kept, void) = if was_mistake { (&old, &new) } else { (&new, &old) };
         if was_mistake {
-            let refusal = assert_refused(Volume::open(&bucket, Some(&old)).await, "move away");
+            let refusal = assert_refused(Volume::open(&bucket, Some(&old)).await, "for good");
             memory.values.lock().retain(|key, _| !key.contains(refusal.split('`').nth(1).unwrap()));
         }
         let restarted = Volume::open_existing(&bucket, Some(kept)).await.unwrap();
@@ -118,7 +118,7 @@ async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
     let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
     for left in [&earlier[..], &[]] {
         replace_descriptors(&memory, left);
-        assert_refused(open(&old).await, "another key than");
+        assert_refused(open(&old).await, "of this server's last start");
         let volume = open(&new).await.unwrap().unwrap();
         assert_eq!(descriptors(&memory), left, "only an owner writes");
         assert_eq!(volume.repair_descriptors().await, Ok(true));
@@ -237,8 +237,9 @@ async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanw
         let (first, second) = tokio::join!(create(links.0), create(links.1));
         let found = Volume::open_existing(&bucket(&memory), None).await.unwrap();
         found.repair_descriptors().await.unwrap();
-        for created in [first, second].into_iter().flatten() {
-            assert_eq!(created.id(), found.id(), "requests {slow:?} were slow");
+        for created in [first, second] {
+            let result = created.map(|volume| volume.id()).map_err(|error| error.code);
+            assert!([Ok(found.id()), Err(Code::Unavailable)].contains(&result), "{slow:?}");
         }
     }
 }

@@ -224,7 +224,9 @@ impl<'a> Update<'a> {
                 metadata.lacks(Identity { id: volume.file_system(), position })
             }
             None => catalog.generations.last().map(|_| {
-                "its newest generation is corrupt, or has a key of a later rotation".into()
+                "its newest generation is corrupt, or `dfs-volume.*` is from before a key \
+                 rotation; in that case repeat the rotation"
+                    .into()
             }),
         };
         let preserved = match &previous {
