@@ -42,7 +42,8 @@ struct Backing {
 impl Backings {
     /// Uses the files in `cache`; `None` disables passthrough.
     pub fn of(cache: Option<&Path>) -> Backings {
-        let without = cache.is_none().then(|| "switched off (passthrough=off)".to_owned());
+        let without =
+            cache.is_none().then(|| "switched off (passthrough=off or restart)".to_owned());
         let open = Mutex::new(OpenFiles { without, ..OpenFiles::default() });
         Backings { cache: cache.map(Path::to_owned), open }
     }
