@@ -108,6 +108,14 @@ impl CallbackManager {
             && self.intents.holders(ino).all(|m| self.mutations[&m].origin == session)
             && self.delegated_from(session, wanted).is_none()
             && !self.is_recalled(session, ino)
+            && self.readers(session, wanted).all(|reader| {
+                self.queues.get(&reader).is_none_or(|queue| now >= queue.evictable_from)
+            })
+    }
+
+    /// Keeps a session from being evicted before `until`.
+    pub fn postpone_evictions(&mut self, session: SessionId, until: BootTime) {
+        self.push_queue(session).evictable_from = until;
     }
 
     /// The other sessions that cache a wanted inode. A session may appear twice.

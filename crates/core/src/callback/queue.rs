@@ -36,6 +36,8 @@ pub(super) struct PushQueue {
     pub trim: Option<PendingTrim>,
     /// A `Trim` is due at the next step.
     pub trim_wanted: bool,
+    /// It is not evicted before this time.
+    pub evictable_from: BootTime,
 }
 
 impl PushQueue {

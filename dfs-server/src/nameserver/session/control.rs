@@ -255,6 +255,11 @@ fn drop_leftovers(machines: &mut Machines, now: BootTime, session: SessionId, ke
     let inos = machines.hub.open_holds(session).filter(|ino| !open.contains(&ino.0)).collect();
     machines.hub(now, callback::Event::OrphanDone { session, inos });
     machines.uploads.forget(session);
+    // The names in its kernel end by themselves within a term. An eviction before that would have to
+    // drop all names, which detaches the file systems that are mounted on them.
+    if let Some(dfs_core::session::State::Active { lapse_at }) = machines.sessions.state(session) {
+        machines.hub.postpone_evictions(session, lapse_at);
+    }
 }
 
 fn advertised_limits() -> v1::Limits {

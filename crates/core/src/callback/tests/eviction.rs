@@ -102,6 +102,15 @@ fn reader_that_returns_prevents_the_delegation_but_an_open_hold_does_not() {
 }
 
 #[test]
+fn regression_reader_is_not_evicted_before_the_names_of_its_predecessor_expire() {
+    let (mut rig, until) = (Fixture::shared(), BootTime(crate::limits::SESSION_TERM));
+    rig.hub.postpone_evictions(READER, until);
+    assert!(!rig.hub.may_delegate(BootTime::default(), WRITER, Key::Dir(DIR)));
+    assert!(rig.hub.may_delegate(BootTime::default(), READER, Key::Dir(DIR)));
+    assert!(rig.hub.may_delegate(until, WRITER, Key::Dir(DIR)));
+}
+
+#[test]
 fn sessions_that_evict_each_other_get_nothing() {
     let mut rig = Fixture::shared();
     let (to_reader, _) = rig.evict(WRITER);
