@@ -142,7 +142,7 @@ SUITES = [
         needs_programs=False,
         targets=("tidy",),
     ),
-    Suite("disk", ALL, "the cache on a full disk", needs_programs=False),
+    Suite("disk", ALL, "the cache and the metadata on a full disk", needs_programs=False),
     Suite("examples", ALL, "examples in the Rust library documentation"),
     Suite("python", ALL, "the Python package: tests, types and formatting"),
     Suite("protocol", ALL, "the file store protocol, with an independent client and store"),

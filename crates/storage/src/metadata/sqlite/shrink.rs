@@ -12,6 +12,8 @@ use std::path::Path;
 const INCREMENTAL: u64 = 2;
 /// Pages that one transaction frees. It needs as much space in the log.
 const STEP_PAGES: u64 = 256;
+/// With less free space than this, each of those transactions starts with an empty log.
+const SCARCE_BYTES: u64 = 32 << 20;
 
 /// See [`MetaStore::shrink`](crate::metadata::MetaStore::shrink).
 pub(super) fn shrink(store: &SqliteStore, at_least: u64) -> Result<()> {
@@ -26,22 +28,31 @@ pub(super) fn shrink(store: &SqliteStore, at_least: u64) -> Result<()> {
         return Ok(());
     }
     store.check_usable()?;
+    let space = || Space::of(store.path.parent().unwrap_or(Path::new(".")));
     if number("auto_vacuum")? == INCREMENTAL {
         for _ in 0..free.div_ceil(STEP_PAGES) {
+            // During a long read the log would grow by all the moved pages, and fill the disk.
+            if space()?.available < SCARCE_BYTES && !empty_log(&writer().conn).map_err(failed)? {
+                return Ok(());
+            }
             store.write(Durability::Relaxed, |txn| free_pages(txn).map_err(failed))?;
         }
     } else {
         // Releases up to aa3fa6a created the database without a map of its pages. Rebuilding it
         // copies all other pages twice, and commits wait meanwhile.
         let used = number("page_count")?.saturating_sub(free);
-        let room = Space::of(store.path.parent().unwrap_or(Path::new(".")))?.available;
-        if free < used / 4 || room < 2 * used * page {
+        if free < used / 4 || space()?.available < 2 * used * page {
             return Ok(());
         }
         tracing::info!(bytes = used * page, "rebuilding the metadata store to return free space");
         writer().conn.execute_batch("PRAGMA auto_vacuum = INCREMENTAL; VACUUM").map_err(failed)?;
     }
-    writer().conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(())).map_err(failed)
+    empty_log(&writer().conn).map(drop).map_err(failed)
+}
+
+/// Moves SQLite's log into the database. Returns false if a read still needs it after a few seconds.
+pub(super) fn empty_log(conn: &Connection) -> rusqlite::Result<bool> {
+    conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |row| Ok(row.get::<_, i64>(0)? == 0))
 }
 
 fn free_pages(txn: &Connection) -> rusqlite::Result<()> {
@@ -54,6 +65,29 @@ mod tests {
     use super::*;
     use crate::metadata::{Batch, MetaStore, Read};
     use dfs_core::Seq;
+
+    #[test]
+    #[ignore = "needs DFS_SMALL_DISK: scripts/test disk"]
+    fn regression_long_read_does_not_leave_a_small_disk_full() {
+        let dir = tempfile::tempdir_in(std::env::var("DFS_SMALL_DISK").unwrap()).unwrap();
+        let store = SqliteStore::open(&dir.path().join("meta.db")).unwrap();
+        store.writer.lock().conn.busy_timeout(std::time::Duration::ZERO).unwrap();
+        let (epoch, mut seq) = (store.raise_epoch().unwrap(), 0);
+        let mut commit = |key, len| {
+            seq += 1;
+            let mut batch = Batch::default();
+            batch.records.insert(vec![b't', key], Some(vec![seq as u8; len]));
+            store.commit(epoch, Seq(seq), &batch, Durability::Strict)
+        };
+        (0..48).for_each(|key| commit(key, 60_000).unwrap());
+        (0..24).for_each(|key| commit(key, 1).unwrap());
+        let reader = Connection::open(&store.path).unwrap();
+        reader.execute_batch("BEGIN; SELECT * FROM leader").unwrap();
+        assert!((0..200).any(|_| commit(47, 60_000).is_err()), "the log fills the disk");
+        assert_eq!(store.shrink(0), Ok(()));
+        drop(reader);
+        commit(47, 60_000).or_else(|_| commit(47, 60_000)).unwrap();
+    }
 
     #[test]
     fn space_of_deleted_rows_returns_also_from_a_database_of_an_earlier_release() {

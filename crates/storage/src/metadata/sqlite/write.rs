@@ -155,13 +155,21 @@ impl SqliteStore {
         let mut writer = self.writer.lock();
         self.check_usable()?;
         let written = self.write_with(&mut writer, durability, change);
-        written.map_err(|error| match error.code {
+        let written = written.map_err(|error| match error.code {
             // SQLite recognizes a full disk, but reports an exceeded quota as an I/O error.
             Code::Io if errno::code_of(last_errno(&writer.conn)) == Code::QuotaExceeded => {
                 FsError::new(Code::NoSpace, error.message)
             }
             _ => error,
-        })
+        });
+        // SQLite checkpoints only after a commit, so a log that has filled the disk would stay.
+        if written.as_ref().is_err_and(|error| error.code == Code::NoSpace)
+            && let Err(error) = super::shrink::empty_log(&writer.conn)
+        {
+            self.broken.fetch_or(is_failed_sync(&error), Ordering::Release);
+            tracing::debug!(%error, "cannot empty the log of the metadata store");
+        }
+        written
     }
 
     fn write_with<T>(
