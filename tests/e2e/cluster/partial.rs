@@ -233,12 +233,15 @@ fn hit_store(site: &mut Site<'_>, fault: OfStore) -> Vec<Duration> {
             until_metric(&site.stores[0], "dfs_filestore_registered 1");
         }
     }
-    let mut waits = site.write(FILES);
     if matches!(fault, OfStore::Silent | OfStore::Reinstalled) {
+        let waits = site.write(FILES);
         site.until_health("ok", "every object has 3");
         return waits;
     }
-    site.until_health("FAILED", &address);
+    // The report ends when the store's replicas are replaced, which can be before the writes end.
+    let report = site.watch_health("FAILED", &address);
+    let mut waits = site.write(FILES);
+    report.join().unwrap();
     waits.extend(site.write(FILES));
     for store in &site.stores[1..] {
         wait::until_true(2 * STEP, "redundancy returns", || {

@@ -120,11 +120,18 @@ impl<'w> Site<'w> {
 
     /// Runs `dfs` with the mount's login.
     pub fn dfs(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(programs::ours("dfs"));
+        self.client()(args)
+    }
+
+    /// [`dfs`](Site::dfs) for another thread.
+    fn client(&self) -> impl Fn(&[&str]) -> Output + use<> {
         let both = self.names.each_ref().map(Server::source).join(",");
-        command.args(args).args(["--server", &both]);
-        command.env("DFS_IDENTITIES", self.w.dir().join("identities-a"));
-        shell::output_within(2 * STEP, command)
+        let identities = self.w.dir().join("identities-a");
+        move |args| {
+            let mut command = Command::new(programs::ours("dfs"));
+            command.args(args).args(["--server", &both]).env("DFS_IDENTITIES", &identities);
+            shell::output_within(2 * STEP, command)
+        }
     }
 
     /// Writes and syncs new files. Returns how long each took.
@@ -143,11 +150,19 @@ impl<'w> Site<'w> {
 
     /// Waits until a line of `dfs health` begins with `start` and contains `text`.
     pub fn until_health(&self, start: &str, text: &str) {
-        wait::until_true(2 * STEP, &format!("health says {start} {text}"), || {
-            wait::pause(Duration::from_millis(250));
-            let health = String::from_utf8(self.dfs(&["health"]).stdout).unwrap();
-            health.lines().any(|line| line.starts_with(start) && line.contains(text))
-        });
+        self.watch_health(start, text).join().unwrap();
+    }
+
+    /// The same in the background.
+    pub fn watch_health(&self, start: &str, text: &str) -> std::thread::JoinHandle<()> {
+        let (dfs, start, text) = (self.client(), start.to_owned(), text.to_owned());
+        std::thread::spawn(move || {
+            wait::until_true(2 * STEP, &format!("health says {start} {text}"), || {
+                wait::pause(Duration::from_millis(250));
+                let health = String::from_utf8(dfs(&["health"]).stdout).unwrap();
+                health.lines().any(|line| line.starts_with(&start) && line.contains(&text))
+            });
+        })
     }
 
     /// Whether a store has the data of every synced file.
