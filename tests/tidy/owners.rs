@@ -111,9 +111,9 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "prost",
         &[
+            "crates/bucket/src/catalog.rs",
             "crates/bucket/src/descriptor.rs",
             "crates/bucket/src/generation.rs",
-            "crates/bucket/src/volume.rs",
             "proto/src/bulk/mod.rs",
             "proto/src/bulk/reader.rs",
             "proto/src/bulk/body.rs",
