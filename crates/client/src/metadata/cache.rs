@@ -205,7 +205,7 @@ impl Cache {
             }
         }
         drop(listed);
-        known.listing = Some(listing);
+        (known.listing, known.local_from) = (Some(listing), None);
         self.weight += known.weight();
     }
 
@@ -314,6 +314,8 @@ impl Cache {
         };
         let old = known.listing.take().filter(|l| allowed && l.items.len() <= bound);
         known.listing = old.and_then(|listing| listing.after(edit, dir_ver));
+        let chosen = known.listing.as_ref().and_then(|listing| listing.cookie_of(edit));
+        known.local_from = known.local_from.into_iter().chain(chosen).min();
         self.weight += known.weight();
     }
 

@@ -39,6 +39,8 @@ pub(super) struct Dir {
     pub(super) names: HashMap<Name, Entry>,
     /// With a listing, a name that is not in `names` does not exist.
     pub(super) listing: Option<Listing>,
+    /// The cookies of the listing from this one on were chosen here.
+    pub(super) local_from: Option<u64>,
     /// The listing is long and was cached without the attributes of its entries.
     pub(super) names_only: bool,
     /// The kernel may have a listing.

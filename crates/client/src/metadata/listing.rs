@@ -36,8 +36,6 @@ pub struct Listing {
     pub items: Arc<Vec<Item>>,
     /// Unique ID, which differs even between listings of the same version.
     pub id: u64,
-    /// Cookies from this one on were chosen here, and mean nothing to the server.
-    pub(crate) local_from: u64,
 }
 
 /// The effect of a local change on a listing.
@@ -58,7 +56,7 @@ impl Listing {
     pub fn new(dir_ver: u64, items: Arc<Vec<Item>>) -> Listing {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let id = LAST.fetch_add(1, Ordering::Relaxed) + 1;
-        Listing { dir_ver, items, id, local_from: COOKIE_END }
+        Listing { dir_ver, items, id }
     }
 
     /// The listing after `edit`, which moved the directory to `dir_ver`. None if another change came
@@ -68,32 +66,40 @@ impl Listing {
             return None;
         }
         let items = Arc::make_mut(&mut self.items);
-        let added = match edit {
+        match edit {
             Edit::Added(name, ino, kind) => add(items, name, *ino, *kind)?,
-            Edit::Removed(name) => {
-                items.retain(|item| item.name != *name);
-                COOKIE_END
-            }
+            Edit::Removed(name) => items.retain(|item| item.name != *name),
             Edit::Moved(gone, name, ino, kind) => {
                 items.retain(|item| !gone.contains(&item.name));
-                add(items, name, *ino, *kind)?
+                add(items, name, *ino, *kind)?;
             }
             Edit::Unknown => return None,
-        };
-        Some(Listing {
-            local_from: self.local_from.min(added),
-            ..Listing::new(dir_ver, self.items)
-        })
+        }
+        Some(Listing::new(dir_ver, self.items))
+    }
+
+    /// The cookie that `edit`, which has led to this listing, has chosen.
+    pub(super) fn cookie_of(&self, edit: &Edit) -> Option<u64> {
+        let last = self.items.last()?;
+        matches!(edit, Edit::Added(..) | Edit::Moved(..)).then_some(last.cookie)
     }
 }
 
-/// Appends an entry and returns its cookie. Any unused one works, because a reader of a cached
-/// listing never continues it on the server.
-fn add(items: &mut Vec<Item>, name: &Name, ino: Ino, kind: Kind) -> Option<u64> {
+impl super::Metadata {
+    /// A complete listing, and the first of its cookies that means nothing to the server.
+    pub(crate) fn listing_to_walk(&self, dir: Ino) -> Option<(Listing, u64)> {
+        let mut cache = self.cache();
+        Some((cache.listing(dir)?, cache.dirs.peek(&dir)?.local_from.unwrap_or(COOKIE_END)))
+    }
+}
+
+/// Appends an entry. Any unused cookie works, because a reader of a cached listing never continues
+/// it on the server.
+fn add(items: &mut Vec<Item>, name: &Name, ino: Ino, kind: Kind) -> Option<()> {
     let last = items.last().map_or(FIRST_COOKIE - 1, |item| item.cookie);
     let cookie = last.checked_add(1).filter(|c| *c < COOKIE_END)?;
     items.push(Item { name: name.clone(), ino, kind, cookie });
-    Some(cookie)
+    Some(())
 }
 
 #[cfg(test)]

@@ -104,12 +104,12 @@ impl Vfs {
             }
         }
         let fh = self.dirs.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let listing = self.client.metadata.listing(ino).filter(|_| checked);
+        let listing = self.client.metadata.listing_to_walk(ino).filter(|_| checked);
         let small = positions == Positions::Small;
         let open = match small || self.client.is_unreachable() || self.client.kernel.is_busy(ino) {
             // The kernel would serve the entries to other handles, or for too long.
             true => DirOpen::Plain,
-            false => self.dirs.mode(ino, |mode| mode.open(listing.as_ref().map(|l| l.id))),
+            false => self.dirs.mode(ino, |mode| mode.open(listing.as_ref().map(|(l, _)| l.id))),
         };
         let kept = open != DirOpen::Plain;
         // Everything the kernel caches comes from one listing.

@@ -61,10 +61,9 @@ struct IncomingListing {
 
 impl Walk {
     /// A pass over a complete listing of the cache.
-    pub(super) fn of(client: &Client, listing: Listing) -> Walk {
+    pub(super) fn of(client: &Client, (listing, local_from): (Listing, u64)) -> Walk {
         client.metrics.hits.inc();
-        let (items, listing, local_from) =
-            (listing.items, Some(listing.id), Some(listing.local_from));
+        let (items, listing, local_from) = (listing.items, Some(listing.id), Some(local_from));
         Walk { items, begun: true, unread: true, listing, local_from, ..Walk::default() }
     }
 
@@ -124,10 +123,12 @@ impl Walk {
             // A cached listing and the server assign different cookies to locally added names, so a
             // pass that resumes at a server's cookie continues on the server.
             let whole = self.from == 0;
-            if let Some(listing) = client.metadata.listing(dir).filter(|_| whole) {
+            if let Some((listing, local_from)) =
+                client.metadata.listing_to_walk(dir).filter(|_| whole)
+            {
                 client.metrics.hits.inc();
                 (self.begun, self.listing, self.items) = (true, Some(listing.id), listing.items);
-                self.local_from = Some(listing.local_from);
+                self.local_from = Some(local_from);
                 return Ok(!self.items.is_empty());
             }
             client.metrics.misses.inc();
