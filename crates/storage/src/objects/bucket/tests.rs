@@ -55,7 +55,7 @@ impl Fixture {
     }
 
     fn gets(&self) -> u64 {
-        self.bucket.volume().unwrap().bucket().traffic().requests["get"]
+        self.bucket.volume().unwrap().bucket().traffic().requests.get("get").copied().unwrap_or(0)
     }
 }
 
