@@ -36,6 +36,10 @@ const REPLANS: usize = 16;
 
 /// Free bytes above the reserve that suffice for all changes in flight.
 const ROOMY: u64 = 256 << 20;
+/// The space for a change in flight: a small file in both logs and in the metadata store.
+const CHANGE_BYTES: u64 = 3 * dfs_core::limits::INLINE_MAX;
+/// The most history that gives way for changes in flight.
+const IN_FLIGHT_MAX: u64 = 16 << 20;
 
 /// Executes all changes of clients.
 pub struct Mutator {
@@ -45,6 +49,8 @@ pub struct Mutator {
     pub(super) lock_check: Arc<LockCheck>,
     /// See [`Mutator::has_ample_space`].
     roomy: AtomicBool,
+    /// Each change that needs space holds a clone until its commit.
+    growing: Arc<()>,
 }
 
 impl Mutator {
@@ -53,7 +59,8 @@ impl Mutator {
         coherence: Coherence,
         access: Access,
         lock_check: LockCheck;
-        roomy = AtomicBool::new(false)
+        roomy = AtomicBool::new(false),
+        growing = Arc::default()
     }
 
     /// Executes a mutation exactly once.
@@ -277,10 +284,13 @@ impl Mutator {
         running: RegisteredMutation,
         items: Vec<callback::Item>,
     ) -> Result<Applied> {
-        if self.check_room(&*mutation.op).is_err() {
-            Box::pin(self.state.reclaim_until(|| self.check_room(&*mutation.op).is_ok())).await;
-            self.check_room(&*mutation.op)?;
+        let has_room = || self.check_room(&*mutation.op, self.bytes_in_flight()).is_ok();
+        if !has_room() {
+            Box::pin(self.state.reclaim_until(has_room)).await;
+            // The estimate makes history give way in time, but refuses nothing.
+            self.check_room(&*mutation.op, 0)?;
         }
+        let _growing = mutation.op.grows().then(|| self.growing.clone());
         self.state.lock().holds(caller, mutation)?;
         let changed: ChangedItems = items.as_slice().into();
         let ready = {
@@ -343,15 +353,21 @@ impl Mutator {
         Ok((turn, rx))
     }
 
-    /// Rejects an operation that needs space if the disk is below its reserve.
-    fn check_room(&self, op: &dyn Op) -> Result<()> {
+    /// An estimate of the space that admitted changes will take. It can exceed the reserve of a
+    /// small disk.
+    fn bytes_in_flight(&self) -> u64 {
+        IN_FLIGHT_MAX.min((Arc::strong_count(&self.growing) as u64 - 1) * CHANGE_BYTES)
+    }
+
+    /// Rejects an operation that needs space if the disk has less than its reserve and a `margin`.
+    fn check_room(&self, op: &dyn Op, margin: u64) -> Result<()> {
         if !op.grows() {
             return Ok(());
         }
         let (available, reserve) =
             (self.state.objects.statfs()?.available, self.state.settings.reserve_bytes);
         self.roomy.store(available >= reserve.saturating_add(ROOMY), Ordering::Relaxed);
-        if available >= reserve {
+        if available >= reserve.saturating_add(margin) {
             return Ok(());
         }
         let text = format!("{}: the disk of the server is full", op.verb());
