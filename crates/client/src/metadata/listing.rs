@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Smallest cookie of a real entry; `.` and `..` have 1 and 2.
 pub const FIRST_COOKIE: u64 = 256;
 /// Cookies stay below this (they are signed in the kernel).
-const COOKIE_END: u64 = 1 << 63;
+pub(super) const COOKIE_END: u64 = 1 << 63;
 /// Longer listings are streamed at each use and not kept. The attributes of this many entries fit
 /// into the cache ([`NODES_MAX`](super::NODES_MAX)).
 pub const LISTING_MAX: usize = 122_880;
@@ -82,14 +82,6 @@ impl Listing {
     pub(super) fn cookie_of(&self, edit: &Edit) -> Option<u64> {
         let last = self.items.last()?;
         matches!(edit, Edit::Added(..) | Edit::Moved(..)).then_some(last.cookie)
-    }
-}
-
-impl super::Metadata {
-    /// A complete listing, and the first of its cookies that means nothing to the server.
-    pub(crate) fn listing_to_walk(&self, dir: Ino) -> Option<(Listing, u64)> {
-        let mut cache = self.cache();
-        Some((cache.listing(dir)?, cache.dirs.peek(&dir)?.local_from.unwrap_or(COOKIE_END)))
     }
 }
 

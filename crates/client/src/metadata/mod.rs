@@ -258,6 +258,13 @@ impl Metadata {
         self.cache().listing(dir)
     }
 
+    /// The same, and the first of its cookies that means nothing to the server.
+    pub(crate) fn listing_to_walk(&self, dir: Ino) -> Option<(Listing, u64)> {
+        let mut cache = self.cache();
+        let found = cache.listing(dir)?;
+        Some((found, cache.dirs.peek(&dir)?.local_from.unwrap_or(listing::COOKIE_END)))
+    }
+
     /// All extended attributes.
     pub fn xattrs(&self, ino: Ino) -> Option<Arc<Xattrs>> {
         self.cache().xattrs(ino)
