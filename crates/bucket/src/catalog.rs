@@ -195,7 +195,9 @@ impl Catalog {
 
     /// Leaves out the generations that the `newest` one has abandoned. Pruning deletes them.
     pub fn hide_abandoned(&mut self, newest: &Generation) {
-        let is_abandoned = |id: &GenerationId| newest.abandoned.contains(&id.owner);
+        let is_abandoned = |id: &GenerationId| {
+            newest.abandoned.contains(&id.owner) && !newest.preserved.contains(&id.to_string())
+        };
         (self.abandoned, self.generations) =
             self.generations.iter().partition(|id| is_abandoned(id));
     }

@@ -47,6 +47,10 @@ pub(crate) struct Descriptor {
     /// Their IDs in the same order, with the newest last.
     #[prost(fixed32, repeated, tag = "5")]
     pub(crate) key_ids: Vec<u32>,
+    /// No rotation is known to have chosen its key file, which may be a mistake of which nobody has
+    /// a copy. It can only be rotated.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_unconfirmed: bool,
 }
 
 impl Descriptor {
@@ -63,7 +67,8 @@ impl Descriptor {
     /// Authenticates the other fields along with the keys.
     fn context(&self) -> String {
         let key_ids = String::from_iter(self.key_ids.iter().map(|id| format!(" {id:08x}")));
-        format!("{:016x} {:016x} {}{key_ids}", self.id, self.file_system, self.is_backup)
+        let state = if self.is_unconfirmed { " unconfirmed" } else { "" };
+        format!("{:016x} {:016x} {}{key_ids}{state}", self.id, self.file_system, self.is_backup)
     }
 
     pub(crate) fn with_keys(&self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {

@@ -139,3 +139,14 @@ async fn log_counts_up_to_its_first_gap() -> Result<()> {
     assert_eq!(Catalog::read(&volume).await?.head().map(|head| head.seq), Some(5));
     Ok(())
 }
+
+#[test]
+fn regression_preserved_generation_is_never_abandoned() {
+    let ids = ["1.1.1.1", "2.2.1.2"].map(|id| id.parse::<GenerationId>().unwrap());
+    let (mut catalog, mut newest) = (Catalog::default(), Generation::default());
+    catalog.generations.extend(ids);
+    newest.abandoned.extend(ids.map(|id| id.owner));
+    newest.preserved.push(ids[0].to_string());
+    catalog.hide_abandoned(&newest);
+    assert_eq!(catalog.generations, [ids[0]].into());
+}

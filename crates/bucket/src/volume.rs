@@ -26,6 +26,9 @@ const FORKED: &str = "was rotated separately from this server, so each has a dat
     key, move them back, and run `dfs-server rotate-key` from one key to the other";
 const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated: use the key file of this \
     server's last start, and then repeat any later rotation";
+const UNCONFIRMED: &str = "lost `dfs-volume.*` while the key file changed. If that change was \
+    intended, run `dfs-server rotate-key` from the earlier key to this one, or from this one to a \
+    new one; otherwise use the earlier key";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
 /// The name under which a copy of the descriptor is checksummed.
@@ -63,6 +66,9 @@ impl Volume {
 
     fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
         let keys = descriptor.keys(key_file).map_err(|why| bucket.invalid(&why))?.into();
+        if descriptor.is_unconfirmed {
+            return Err(bucket.invalid(UNCONFIRMED));
+        }
         let key_file = key_file.cloned();
         Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_file, threads: Threads::Many })
     }
@@ -144,13 +150,17 @@ impl Volume {
         }
         let found = Descriptors::read(bucket, None).await?;
         let Some(newest) = found.newest()? else { return Err(explain_absence(bucket).await) };
-        if newest.keys(Some(new)).is_err() || found.require_included_in(&newest).is_err() {
+        if newest.is_unconfirmed
+            || newest.keys(Some(new)).is_err()
+            || found.require_included_in(&newest).is_err()
+        {
             let open = |it: &Descriptor| it.keys(Some(new)).or_else(|_| it.keys(Some(old)));
             let earlier = Vec::from_iter(found.intact().flat_map(open));
             if let (Err(why), []) = (open(&newest), &earlier[..]) {
                 return Err(bucket.invalid(&why));
             }
-            let next = newest.with_keys(&Keys::rotated(&earlier, new)?, new)?;
+            let next = Descriptor { is_unconfirmed: false, ..newest }
+                .with_keys(&Keys::rotated(&earlier, new)?, new)?;
             if let Err(refusal) = found.require_included_in(&next) {
                 // `next` does not exist, so the advice for the old key fits better.
                 return found.current(Some(old)).and(Err(refusal));
@@ -186,7 +196,8 @@ impl Volume {
             // The lost descriptor was rotated, or the file was overwritten by mistake. Either key
             // may be the only one that is left, so each gets a descriptor.
             let keys = Keys::rotated(std::slice::from_ref(&self.keys), &new)?;
-            own.with_keys(&keys, &new)?.write(&self.bucket).await?;
+            let unconfirmed = Descriptor { is_unconfirmed: true, ..own.clone() };
+            unconfirmed.with_keys(&keys, &new)?.write(&self.bucket).await?;
         }
         let newer = found.intact().filter(|descriptor| descriptor.includes(own.name()));
         let newest = newer.max_by_key(|descriptor| descriptor.key_ids.len()).unwrap_or(own);

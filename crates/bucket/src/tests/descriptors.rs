@@ -41,6 +41,20 @@ fn replace_descriptors(memory: &Memory, with: &[(String, Bytes)]) {
     memory.values.lock().extend(with.to_vec());
 }
 
+/// Creates a volume, rotates it and writes "a". Returns the descriptors from before the rotation.
+async fn create_rotated(
+    memory: &Arc<Memory>,
+    old: &KeyFile,
+    new: &KeyFile,
+) -> Vec<(String, Bytes)> {
+    let bucket = bucket(memory);
+    create(&bucket, Some(old)).await;
+    let earlier = descriptors(memory);
+    Volume::rotate_key(&bucket, old, new).await.unwrap();
+    write(&bucket, new, "a").await;
+    earlier
+}
+
 /// A connection to `memory` on which request number `slow` is delayed.
 fn slow_link(memory: &Memory, slow: usize, delay_s: u64) -> Bucket {
     let count = AtomicUsize::new(0);
@@ -83,7 +97,8 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
 
 #[tokio::test]
 async fn regression_either_key_is_enough_if_descriptors_are_lost_while_the_key_file_changes() {
-    for was_mistake in [false, true] {
+    for (from, to) in [("old", "old"), ("old", "new"), ("new", "third")] {
+        let was_mistake = from == to;
         let (memory, file) = (Memory::new(|| ANSWERED), tempfile::NamedTempFile::new().unwrap());
         let (bucket, old) = (bucket(&memory), install_key(file.path(), "old"));
         let running = create(&bucket, Some(&old)).await;
@@ -92,10 +107,15 @@ async fn regression_either_key_is_enough_if_descriptors_are_lost_while_the_key_f
         replace_descriptors(&memory, &[]);
         assert_eq!(running.repair_descriptors().await, Ok(true));
         assert_eq!(running.repair_descriptors().await, Ok(false));
-        let (kept, void) = if was_mistake { (&old, &new) } else { (&new, &old) };
+        let copy = running.descriptor().unwrap();
+        assert_refused(Volume::open_with(&bucket, Some(&new), &copy, false).await, "rotate-key");
+        let key = |name| if name == "old" { old.clone() } else { key_file(name) };
+        let (kept, void) = (&key(to), if was_mistake { &new } else { &old });
         if was_mistake {
             let refusal = assert_refused(Volume::open(&bucket, Some(&old)).await, "for good");
             memory.values.lock().retain(|key, _| !key.contains(refusal.split('`').nth(1).unwrap()));
+        } else {
+            Volume::rotate_key(&bucket, &key(from), kept).await.unwrap();
         }
         let restarted = Volume::open_existing(&bucket, Some(kept)).await.unwrap();
         restarted.repair_descriptors().await.unwrap();
@@ -110,10 +130,7 @@ async fn regression_either_key_is_enough_if_descriptors_are_lost_while_the_key_f
 async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
     let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
     let bucket = bucket(&memory);
-    create(&bucket, Some(&old)).await;
-    let earlier = descriptors(&memory);
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    write(&bucket, &new, "a").await;
+    let earlier = create_rotated(&memory, &old, &new).await;
     let copy = Volume::open_existing(&bucket, Some(&new)).await.unwrap().descriptor().unwrap();
     let open = |key| Volume::open_with(&bucket, Some(key), &copy, false);
     for left in [&earlier[..], &[]] {
@@ -145,10 +162,7 @@ async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
 async fn repeating_a_lost_rotation_recovers_its_data_key() {
     let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
     let bucket = bucket(&memory);
-    create(&bucket, Some(&old)).await;
-    let earlier = descriptors(&memory);
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
-    write(&bucket, &new, "a").await;
+    let earlier = create_rotated(&memory, &old, &new).await;
     let volume = Volume::open_existing(&bucket, Some(&new)).await.unwrap();
     let writer = GenerationWriter::new(&volume, GenerationId::default(), &Catalog::default(), None);
     writer.generation.write(&volume).await.unwrap();
