@@ -49,7 +49,7 @@ pub struct Mutator {
     pub(super) lock_check: Arc<LockCheck>,
     /// See [`Mutator::has_ample_space`].
     roomy: AtomicBool,
-    /// Each change that needs space holds a clone until its commit.
+    /// Each change that needs space holds a clone until it is complete.
     growing: Arc<()>,
 }
 

@@ -96,7 +96,7 @@ pub(super) fn check_or_create(conn: &Connection, path: &Path) -> Result<()> {
             migrate(&txn, format)?;
             txn.commit()?;
             // The write-ahead log has grown to the size of the database.
-            conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))
+            super::shrink::empty_log(conn).map(drop)
         };
         let attempt = format!("migrate {} to format {}", path.display(), schema::FORMAT);
         return run().map_err(|e| failed(&attempt, &e));

@@ -86,7 +86,9 @@ mod tests {
         assert!((0..200).any(|_| commit(47, 60_000).is_err()), "the log fills the disk");
         assert_eq!(store.shrink(0), Ok(()));
         drop(reader);
-        commit(47, 60_000).or_else(|_| commit(47, 60_000)).unwrap();
+        // This failure empties the log.
+        assert_eq!(commit(47, 60_000).unwrap_err().code, dfs_core::Code::NoSpace);
+        commit(47, 60_000).unwrap();
     }
 
     #[test]
