@@ -11,6 +11,8 @@ use std::future::ready;
 /// A rotation can delete a descriptor between the listing and the read.
 const LISTINGS_MAX: usize = 3;
 pub(crate) const OTHER_VOLUME: &str = "now holds another volume";
+pub(crate) const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its keys `dfs-volume.*`: \
+    restore them, start its server if it has one, or use a new prefix";
 
 /// One key of a descriptor.
 struct Entry {
@@ -134,14 +136,17 @@ async fn select_volume(
 ) -> Result<Option<u64>> {
     let default = known.filter(|id| volumes.contains(id)).or(volumes.first().copied());
     volumes.extend(known);
-    if volumes.len() < 2 {
+    if volumes.iter().all(|id| Some(*id) == known) {
         return Ok(default);
     }
+    // Asked first, so that data which a listed volume gets meanwhile is not taken for another's.
+    let is_any_used = known.is_none() && has_data(bucket, None).await?;
     let mut used = Vec::new();
     for id in volumes {
         used.extend(has_data(bucket, Some(id)).await?.then_some(id));
     }
     match used[..] {
+        [] if is_any_used => Err(bucket.invalid(LOST_DESCRIPTOR)),
         [] => Ok(default),
         [only] => Ok(Some(only)),
         [one, other, ..] => Err(bucket.invalid(&format!(

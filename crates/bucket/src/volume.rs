@@ -4,7 +4,7 @@
 //! keys are below that ID, so no key of another program can be mistaken for one of them.
 
 use crate::descriptor::Descriptor;
-use crate::descriptors::{self, Descriptors, OTHER_VOLUME, has_data};
+use crate::descriptors::{self, Descriptors, LOST_DESCRIPTOR, OTHER_VOLUME, has_data};
 use crate::keys::{KeyFile, Keys, random};
 use crate::{Bucket, Catalog, Generation, stored};
 use bytes::Bytes;
@@ -17,8 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its keys `dfs-volume.*`: restore \
-    them, start its server if it has one, or use a new prefix";
 const OUTDATED: &str = "has metadata that these keys cannot read, so `dfs-volume.*` may be from \
     before a rotation: repeat that rotation, or restart its server if it has one";
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \

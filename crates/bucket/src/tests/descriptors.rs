@@ -257,3 +257,17 @@ async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanw
         }
     }
 }
+
+#[tokio::test]
+async fn regression_descriptor_of_an_unused_volume_does_not_hide_the_loss_of_the_used_one() {
+    let ([memory, raced], key) = ([(); 2].map(|()| Memory::new(|| ANSWERED)), key_file("key"));
+    Volume::create(&bucket(&raced), Some(&key), Contents::Backup, FileSystemId(7)).await.unwrap();
+    let bucket = bucket(&memory);
+    let running = create(&bucket, Some(&key)).await;
+    write(&bucket, &key, "a").await;
+    replace_descriptors(&memory, &descriptors(&raced));
+    assert_refused(Volume::open(&bucket, Some(&key)).await, "has lost");
+    assert_refused(Volume::rotate_key(&bucket, &key, &key_file("new")).await, "has lost");
+    assert_eq!(running.repair_descriptors().await, Ok(true));
+    assert_readable(&bucket, &key, &["a"]).await;
+}
