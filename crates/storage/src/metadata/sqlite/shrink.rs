@@ -1,7 +1,7 @@
 //! Returns the free pages of the database to the disk. Small files and their history are in the
 //! database, and their space must become available to objects again.
 
-use super::{SqliteStore, failed};
+use super::SqliteStore;
 use crate::disk::Space;
 use crate::metadata::Durability;
 use dfs_core::Result;
@@ -17,7 +17,7 @@ const SCARCE_BYTES: u64 = 32 << 20;
 
 /// See [`MetaStore::shrink`](crate::metadata::MetaStore::shrink).
 pub(super) fn shrink(store: &SqliteStore, at_least: u64) -> Result<()> {
-    let failed = |e| failed("return free space", &e);
+    let failed = |e| store.write_failed("return free space", &e);
     let writer = || store.writer.lock();
     let number = |name| {
         let value = writer().conn.pragma_query_value(None, name, |row| row.get::<_, i64>(0));

@@ -166,10 +166,16 @@ impl SqliteStore {
         if written.as_ref().is_err_and(|error| error.code == Code::NoSpace)
             && let Err(error) = super::shrink::empty_log(&writer.conn)
         {
-            self.broken.fetch_or(is_failed_sync(&error), Ordering::Release);
-            tracing::debug!(%error, "cannot empty the log of the metadata store");
+            let error = self.write_failed("empty the log", &error);
+            tracing::debug!(%error, "the disk stays full");
         }
         written
+    }
+
+    /// Converts the error of a write. A failed sync stops the store: what is on disk is unknown.
+    pub(super) fn write_failed(&self, attempt: &str, error: &rusqlite::Error) -> FsError {
+        self.broken.fetch_or(is_failed_sync(error), Ordering::Release);
+        failed(attempt, error)
     }
 
     fn write_with<T>(
@@ -182,12 +188,7 @@ impl SqliteStore {
         let txn = Transaction::begin(&writer.conn, "BEGIN IMMEDIATE")
             .map_err(|e| failed("start a transaction", &e))?;
         let result = change(txn.conn)?;
-        txn.commit().map_err(|e| {
-            if is_failed_sync(&e) {
-                self.broken.store(true, Ordering::Release);
-            }
-            failed("commit", &e)
-        })?;
+        txn.commit().map_err(|e| self.write_failed("commit", &e))?;
         if durability == Durability::Relaxed {
             self.unsynced.store(true, Ordering::Release);
         }
