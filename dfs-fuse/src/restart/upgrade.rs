@@ -94,7 +94,9 @@ impl Program {
         let len = output.read(&mut printed).unwrap_or(0);
         match String::from_utf8_lossy(&printed[..len]).lines().any(|line| line == FORMAT) {
             true => Ok(()),
-            false => Err(io::Error::other("it cannot continue this mount: unmount to use it")),
+            false => Err(io::Error::other(
+                "it cannot continue this mount: if it is a version of dfs-fuse, unmount to use it",
+            )),
         }
     }
 }
