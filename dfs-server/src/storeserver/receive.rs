@@ -3,6 +3,7 @@
 use super::local::LocalReplicas;
 use super::names::{Name, VERSION_MAX, object_of};
 use super::{FileStore, copy_of, interrupted};
+use crate::storage::objects::Admission;
 use bytes::{Bytes, BytesMut};
 use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Result};
@@ -22,6 +23,22 @@ use tokio_stream::wrappers::ReceiverStream;
 const QUEUE: usize = 4;
 
 impl FileStore {
+    /// Sets space aside for an object, after garbage was collected if necessary. The announced
+    /// length of a file has no limit, so it holds no space.
+    async fn admit(&self, name: &Name, len: u64) -> Option<Admission> {
+        let request = || match name {
+            Name::Object(object) => Admission::request(&self.objects, *object, len),
+            Name::File(_) => {
+                self.objects.room().map_or(true, |room| room >= len).then(Admission::default)
+            }
+        };
+        if let Some(admission) = request() {
+            return Some(admission);
+        }
+        self.local.reporter.request_space(self).await;
+        request()
+    }
+
     /// Receives `first` and the stream, and returns once the data is durable on the whole chain.
     pub async fn receive(
         self: &Arc<Self>,
@@ -30,7 +47,7 @@ impl FileStore {
     ) -> Result<()> {
         let header = first.header.clone().unwrap_or_default();
         let name = name_of(&header)?;
-        self.local.reporter.make_room(self, header.len).await;
+        let _admission = self.admit(&name, header.len).await;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
         let mut writing = ReplicaWriter::start(&self.local, name, header.len, version, 0)?;

@@ -344,12 +344,10 @@ impl Reporter {
         Ok(own)
     }
 
-    /// Has the name server collect garbage if `bytes` more do not fit on this store.
-    pub(super) async fn make_room(&self, store: &FileStore, bytes: u64) {
-        if store.objects.room().is_ok_and(|room| room < bytes) {
-            // Without a reply the write fails for lack of space, as it would have anyway.
-            let _ = Box::pin(self.heartbeat(store, true)).await;
-        }
+    /// Has the name server collect garbage, because a write does not fit on this store.
+    pub(super) async fn request_space(&self, store: &FileStore) {
+        // Without a reply the write fails for lack of space, as it would have anyway.
+        let _ = Box::pin(self.heartbeat(store, true)).await;
     }
 
     /// Sends a heartbeat and returns the reply.

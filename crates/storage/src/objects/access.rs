@@ -4,7 +4,7 @@
 //! Disk work runs through [`Threads`]; no thread waits for the network. A name server without a
 //! file store of its own keeps no copy of what it reads or writes.
 
-use super::{BucketObjects, ObjectStore};
+use super::{Admission, BucketObjects, ObjectStore};
 use crate::disk::Space;
 use bytes::{Bytes, BytesMut};
 use dfs_core::extent::{Extent, ObjectName, Source};
@@ -118,6 +118,16 @@ impl Objects {
     /// Bytes available for new objects in the bucket, or else on the local disk.
     pub fn room(&self) -> Result<u64> {
         self.bucket.as_ref().map_or_else(|| self.local.room(), |it| Ok(it.space().available))
+    }
+
+    /// Sets space aside for an object; `None` if there is too little. A bucket and remote file
+    /// stores keep their own accounts.
+    pub fn admit(&self, name: ObjectName, len: u64) -> Option<Admission> {
+        match (&self.bucket, &self.replicated) {
+            (Some(bucket), _) => (bucket.space().available >= len).then(Admission::default),
+            (None, Some(stores)) if !stores.includes_local() => Some(Admission::default()),
+            (None, _) => Admission::request(&self.local, name, len),
+        }
     }
 
     /// Capacity of the local disk, which also holds the metadata of a single server.

@@ -26,6 +26,7 @@
 //! taken before `unsynced`.
 
 mod access;
+mod admission;
 mod bucket;
 mod compat;
 mod direct;
@@ -40,6 +41,7 @@ mod verify;
 mod writer;
 
 pub use access::{Objects, Replicated};
+pub use admission::Admission;
 pub use bucket::{BucketLimits, BucketObjects};
 pub use list::{Entry, Listing};
 pub use quarantine::{QuarantineEntry, Totals};
@@ -102,6 +104,8 @@ struct Inner {
     /// Buffers for direct I/O.
     buffers: direct::Pool,
     recent_reads: recent_reads::RecentReads,
+    /// The name and length of each [`Admission`].
+    admitted: Mutex<Vec<(ObjectName, u64)>>,
     /// Held from the check that a name is free until the rename that creates it.
     sealing: Mutex<()>,
     /// Leaf directories known to be durable.
@@ -140,6 +144,7 @@ impl ObjectStore {
             bytes_written: AtomicU64::new(0),
             buffers: direct::Pool::default(),
             recent_reads: recent_reads::RecentReads::new(),
+            admitted: Mutex::new(Vec::new()),
             sealing: Mutex::new(()),
             durable_leaves: Mutex::new(vec![false; usize::from(name::LEAVES)]),
             flushing: Mutex::new(()),
@@ -152,7 +157,7 @@ impl ObjectStore {
     }
 
     /// Starts an object of `len` bytes, 1 to [`OBJECT_MAX`]. Fails with `Invalid` (length),
-    /// `NoSpace` (it would eat into the reserve) or `Io`.
+    /// `NoSpace` (it has no [`Admission`] and would use the reserve) or `Io`.
     pub fn create(&self, name: ObjectName, len: u64) -> Result<Writer> {
         Writer::new(self.clone(), name, len)
     }

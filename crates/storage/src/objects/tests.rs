@@ -366,3 +366,18 @@ fn reserve_is_kept_free() {
     assert!(err.message.contains("reserved"), "{err}");
     assert_eq!(temps(&store), 0);
 }
+
+#[test]
+fn regression_admitted_object_keeps_its_space() {
+    let disk = TinyDisk::new(2 << 20);
+    let options = Options { reserve: 1 << 20, ..STRICT };
+    let (store, _) = ObjectStore::open(disk.path(), options).unwrap();
+    let other = ObjectName { n: 2, ..NAME };
+    let first = Admission::request(&store, other, 600_000).unwrap();
+    assert!(Admission::request(&store, NAME, 600_000).is_none());
+    drop(first);
+    let _second = Admission::request(&store, NAME, 600_000).unwrap();
+    fs::write(disk.path().join("metadata"), content(600_000)).unwrap();
+    assert_eq!(put(&store, other, &content(600_000)).unwrap_err().code, Code::NoSpace);
+    put(&store, NAME, &content(600_000)).unwrap();
+}

@@ -65,7 +65,8 @@ impl Writer {
         }
         let available = store.statfs()?.available;
         let reserve = store.inner.options.reserve;
-        if available < len.saturating_add(reserve) {
+        let is_admitted = || store.inner.admitted.lock().contains(&(name, len));
+        if available < len.saturating_add(reserve) && !is_admitted() {
             let text = format!(
                 "object {} of {len} bytes: {available} are available, {reserve} are reserved",
                 name::text(name)

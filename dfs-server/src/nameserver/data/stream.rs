@@ -258,9 +258,12 @@ impl<'a> UploadStream<'a> {
 
     async fn start_write(&mut self, name: ObjectName, bytes: Bytes) -> Result<()> {
         self.written().await?;
-        self.uploads.make_room(bytes.len() as u64).await;
+        let admission = self.uploads.admit(name, bytes.len() as u64).await;
         let objects = self.state.objects.clone();
-        self.writing = Some(tokio::spawn(async move { objects.write(name, bytes).await }));
+        self.writing = Some(tokio::spawn(async move {
+            let _admission = admission;
+            objects.write(name, bytes).await
+        }));
         Ok(())
     }
 

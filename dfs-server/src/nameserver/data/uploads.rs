@@ -6,10 +6,11 @@ use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::state::{Expendable, State};
+use crate::storage::objects::Admission;
 use dfs_core::extent::ObjectName;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -183,6 +184,15 @@ impl UploadManager {
         let needed = bytes.saturating_add(HEADROOM);
         let has_room = || self.state.objects.room().map_or(true, |room| room >= needed);
         self.state.reclaim_until(has_room).await;
+    }
+
+    /// Frees space until an object fits beside those being written. Keep the result until it is
+    /// written. If too little can be freed, the write itself decides whether it fits.
+    pub(crate) async fn admit(&self, name: ObjectName, len: u64) -> Admission {
+        let admission = OnceLock::new();
+        let request = || self.state.objects.admit(name, len).map(|it| admission.get_or_init(|| it));
+        self.state.reclaim_until(|| admission.get().or_else(request).is_some()).await;
+        admission.into_inner().unwrap_or_default()
     }
 
     /// Makes history give way if the file stores are full. Fails with `NoSpace` if they stay so.
