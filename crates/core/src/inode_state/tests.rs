@@ -259,6 +259,16 @@ fn regression_i12_next_holders_version_may_overtake_the_answer_to_the_last_commi
 }
 
 #[test]
+fn i9_commit_reply_after_a_refused_rescue_leaves_nothing_unsaved() {
+    let mut state = own();
+    state.step(at(101), Event::Wrote);
+    state.step(at(102), Event::SessionGone);
+    assert_eq!(state.step(at(103), Event::RescueRefused), Some(Effect::SaveAside));
+    state.step(at(104), Event::Committed { clean: false });
+    assert!(!state.is_dirty());
+}
+
+#[test]
 fn recall_of_an_unknown_grant_is_disowned() {
     let disown = Some(Effect::Disown(GrantId(8), Fence(8)));
     assert_eq!(InodeState::new(EVERY).step(at(0), recall(8, 5)), disown);

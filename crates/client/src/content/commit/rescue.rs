@@ -18,6 +18,7 @@ use crate::recovered::{Meta, RecoveryArea};
 use dfs_core::attr::Attr;
 use dfs_core::inode_state::{Effect, Event};
 use dfs_core::limits::REPLY_DATA_MAX;
+use dfs_core::planted::{Fault, planted};
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result};
 use parking_lot::Mutex;
@@ -138,7 +139,7 @@ impl Rescuer {
     pub(crate) async fn rescue(&self, file: &Arc<File>, fence: Fence) {
         loop {
             // A commit in flight may have saved the work before the lease was lost.
-            file.wait_until(|state| !state.is_sending).await;
+            file.wait_until(|state| !state.is_sending || planted(Fault::DirtyWithoutLease)).await;
             let base_ver = file.view().working.version();
             let (base_ver, uid) = {
                 let mut state = file.lock();
