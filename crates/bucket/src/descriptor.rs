@@ -64,6 +64,20 @@ impl Descriptor {
         self.name() == other || self.id == other.volume && self.key_ids.contains(&other.data_key)
     }
 
+    /// Fails with `Invalid` if it is unconfirmed.
+    pub(crate) fn require_confirmed(&self, bucket: &Bucket) -> Result<()> {
+        if !self.is_unconfirmed {
+            return Ok(());
+        }
+        let [key, _] = self.name().keys();
+        Err(bucket.invalid(&format!(
+            "lost `dfs-volume.*` after its server's key file had changed, so both keys have \
+             access. Before a start or restore, run `dfs-server rotate-key` from the unwanted key \
+             to the right one. With only the later key, rotate from that to a new one. With only \
+             the earlier key, move `{key}` and its copy out of the prefix"
+        )))
+    }
+
     /// Authenticates the other fields along with the keys.
     fn context(&self) -> String {
         let key_ids = String::from_iter(self.key_ids.iter().map(|id| format!(" {id:08x}")));

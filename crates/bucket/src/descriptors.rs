@@ -72,6 +72,7 @@ impl<'a> Descriptors<'a> {
         let Some(other) = self.intact().find(|it| !own.includes(it.name())) else {
             return Ok(());
         };
+        other.require_confirmed(self.bucket)?;
         let advice = match other.includes(own.name()) {
             true => "was rotated to another key file: use that, or repeat that rotation",
             false => {

@@ -30,6 +30,9 @@ impl KeyFile {
         let mut bytes = Vec::new();
         let read =
             File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        if read.is_err() && path.to_str().is_some_and(resembles_key) {
+            return Err(FsError::new(Code::Invalid, "pass the path of a key file, not the key"));
+        }
         read.map_err(|error| invalid(error.to_string()))?;
         // Editors and secret managers add or remove the line end of a text.
         let secret = str::from_utf8(&bytes).map_or(&bytes[..], |text| text.trim().as_bytes());
@@ -45,6 +48,11 @@ impl KeyFile {
     pub(crate) fn keys(&self) -> Keys {
         Keys(vec![(FIRST_ID, self.secret.clone())])
     }
+}
+
+/// Whether a text may be a key in hexadecimal or Base64, which an error must not repeat.
+fn resembles_key(text: &str) -> bool {
+    text.len() >= KEY_BYTES && (text.ends_with('=') || text.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
 /// Keys with their IDs; none without encryption. The last one encrypts new values.

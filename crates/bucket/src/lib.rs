@@ -31,4 +31,4 @@ pub use catalog::{Catalog, Claim, GenerationId, LogPart, Owner};
 pub use generation::{Generation, GenerationWriter, LogRange};
 pub use keys::KeyFile;
 pub use location::Location;
-pub use volume::{Contents, Volume, object_key};
+pub use volume::{Contents, Repair, Volume, object_key};

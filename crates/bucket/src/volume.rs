@@ -24,9 +24,6 @@ const FORKED: &str = "was rotated separately from this server, so each has a dat
     key, move them back, and run `dfs-server rotate-key` from one key to the other";
 const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated: use the key file of this \
     server's last start, and then repeat any later rotation";
-const UNCONFIRMED: &str = "lost `dfs-volume.*` while the key file changed. If that change was \
-    intended, run `dfs-server rotate-key` from the earlier key to this one, or from this one to a \
-    new one; otherwise use the earlier key";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
 /// The name under which a copy of the descriptor is checksummed.
@@ -42,6 +39,17 @@ pub enum Contents {
     FileSystem,
     /// The generations of `dfs backup`.
     Backup,
+}
+
+/// The state of the descriptors after [`Volume::repair_descriptors`].
+#[derive(Debug, PartialEq)]
+pub enum Repair {
+    /// Nothing was lost.
+    Unneeded,
+    /// A descriptor was written again. A later rotation may have been lost with it.
+    Done,
+    /// Opening the volume fails with this error until an operator chooses a key file.
+    Unconfirmed(FsError),
 }
 
 /// A volume with its keys. Its methods fail as [`Backend`](crate::Backend), and with `BadChecksum`
@@ -64,9 +72,7 @@ impl Volume {
 
     fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
         let keys = descriptor.keys(key_file).map_err(|why| bucket.invalid(&why))?.into();
-        if descriptor.is_unconfirmed {
-            return Err(bucket.invalid(UNCONFIRMED));
-        }
+        descriptor.require_confirmed(bucket)?;
         let key_file = key_file.cloned();
         Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_file, threads: Threads::Many })
     }
@@ -181,27 +187,33 @@ impl Volume {
         }
     }
 
-    /// Writes the newest descriptor, from the bucket or from memory, if a key of it is lost, and
-    /// returns whether one was. Deletes those that earlier key files open. Fails with `Invalid` if
-    /// the prefix now holds another volume or a concurrent rotation.
-    pub async fn repair_descriptors(&self) -> Result<bool> {
+    /// Writes the newest descriptor, from the bucket or from memory, if a key of it is lost.
+    /// Deletes those that earlier key files open. Fails with `Invalid` if the prefix now holds
+    /// another volume or a concurrent rotation.
+    pub async fn repair_descriptors(&self) -> Result<Repair> {
         let own = &self.descriptor;
         let found = Descriptors::read(&self.bucket, Some(own.id)).await?;
         if found.are_foreign_to(own.id) {
             return Err(self.bucket.invalid(OTHER_VOLUME));
         }
+        let mut added = None;
         if let (None, Some(new)) = (found.intact().next(), self.replaced_key_file()) {
             // The lost descriptor was rotated, or the file was overwritten by mistake. Either key
             // may be the only one that is left, so each gets a descriptor.
             let keys = Keys::rotated(std::slice::from_ref(&self.keys), &new)?;
             let unconfirmed = Descriptor { is_unconfirmed: true, ..own.clone() };
-            unconfirmed.with_keys(&keys, &new)?.write(&self.bucket).await?;
+            added.insert(unconfirmed.with_keys(&keys, &new)?).write(&self.bucket).await?;
         }
         let newer = found.intact().filter(|descriptor| descriptor.includes(own.name()));
         let newest = newer.max_by_key(|descriptor| descriptor.key_ids.len()).unwrap_or(own);
         let was_lost = found.complete(newest).await?;
         found.delete_older_than(own).await?;
-        found.require_included_in(newest).map(|()| was_lost)
+        found.require_included_in(newest)?;
+        Ok(match added.as_ref().unwrap_or(newest).require_confirmed(&self.bucket) {
+            Err(refusal) => Repair::Unconfirmed(refusal),
+            Ok(()) if was_lost => Repair::Done,
+            Ok(()) => Repair::Unneeded,
+        })
     }
 
     /// The key file, if its key has changed since the volume was opened.

@@ -3,8 +3,8 @@
 //! The snapshot is taken at no particular point of the log. Segments hold whole rows, so replaying
 //! all from before the snapshot until after it gives a state that the server has had.
 
-use super::Mirror;
-use dfs_bucket::{Catalog, Generation, GenerationId, GenerationWriter, LogRange, Owner};
+use super::{DESCRIPTORS_REPAIRED, Mirror, REPEAT_ROTATION};
+use dfs_bucket::{Catalog, Generation, GenerationId, GenerationWriter, LogRange, Owner, Repair};
 use dfs_core::{Code, FsError, Result};
 
 /// The bases of this server.
@@ -98,27 +98,35 @@ impl Mirror {
     }
 
     /// A descriptor that cannot be repaired is a failure of the mirror, because a restore needs it.
-    async fn repair_descriptors(&self) -> Result<bool> {
+    pub(crate) async fn repair_descriptors(&self) -> Result<()> {
         let repaired = self.volume.repair_descriptors().await;
-        let failures = &mut self.progress.lock().failures;
+        let mut progress = self.progress.lock();
         match &repaired {
-            Ok(_) => failures.remove("descriptor"),
-            Err(error) if error.code == Code::Invalid => {
-                failures.insert("descriptor", error.clone())
+            Ok(Repair::Unneeded) => progress.failures.remove("descriptor"),
+            Ok(Repair::Done) => {
+                tracing::error!("{DESCRIPTORS_REPAIRED}; {REPEAT_ROTATION}");
+                progress.has_repaired_descriptors = true;
+                progress.failures.remove("descriptor")
             }
-            Err(_) => None,
+            Ok(Repair::Unconfirmed(error)) | Err(error) if error.code == Code::Invalid => {
+                tracing::error!(%error, "the bucket cannot be restored as it is");
+                progress.failures.insert("descriptor", error.clone())
+            }
+            _ => None,
         };
-        repaired
+        repaired.map(drop)
+    }
+
+    /// Whether this server has written a lost descriptor again, which may have undone a rotation.
+    pub(crate) fn has_repaired_descriptors(&self) -> bool {
+        self.progress.lock().has_repaired_descriptors
     }
 
     /// Sends the descriptor again if the bucket has lost it, and a new base if the bucket has lost a
     /// part of the last one or of its log.
     pub(crate) async fn check_base(&self) -> Result<()> {
-        if self.claim().is_ok() && self.repair_descriptors().await? {
-            tracing::error!(
-                "`dfs-volume.*` was missing or outdated, and was written again; if the key was \
-                 rotated since this server started, keep both keys and repeat the rotation"
-            );
+        if self.claim().is_ok() {
+            self.repair_descriptors().await?;
         }
         // A base that is being sent is checked at its end.
         let Ok(base) = self.base.try_lock() else { return Ok(()) };

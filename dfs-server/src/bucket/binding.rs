@@ -6,7 +6,7 @@ use crate::nameserver::namespace::history;
 use crate::storage::metadata::number_names::{BUCKET_FILLED, BUCKET_HOME, BUCKET_VOLUME};
 use crate::storage::metadata::{Batch, MetaStore};
 use crate::storage::objects::BucketObjects;
-use dfs_bucket::{Bucket, Catalog, Claim, Contents, Owner, Volume};
+use dfs_bucket::{Bucket, Catalog, Claim, Contents, Owner, Repair, Volume};
 use dfs_core::bucket::{Candidate, LastOwner, Ownership, ownership};
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
@@ -124,7 +124,9 @@ pub async fn attach(
     Box::pin(server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
     let position = server.history.identity().position;
     let claim = Claim { owner: catalog.next_owner(position.start), seq: position.seq };
-    volume.repair_descriptors().await?;
+    if volume.repair_descriptors().await? == Repair::Done {
+        tracing::warn!("{}", super::DESCRIPTORS_REPAIRED);
+    }
     claim.write(&volume).await?;
     objects.attach(volume, false);
     server.activity.changes.start();

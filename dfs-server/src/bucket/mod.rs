@@ -20,6 +20,11 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 
+pub(crate) const DESCRIPTORS_REPAIRED: &str =
+    "`dfs-volume.*` was missing or outdated, and was written again";
+pub(crate) const REPEAT_ROTATION: &str =
+    "if the key was rotated since this server started, keep both keys and repeat the rotation";
+
 /// Keeps the copy of the metadata in the bucket current, and guards all deletions there.
 pub struct Mirror {
     server: Arc<NameServer>,
@@ -43,6 +48,7 @@ struct Progress {
     unsent: Option<Instant>,
     /// The stream and number of the last segment that was sent.
     sent: (u64, u64),
+    has_repaired_descriptors: bool,
     /// The errors of the tasks that are failing.
     failures: std::collections::BTreeMap<&'static str, FsError>,
 }
@@ -98,7 +104,7 @@ impl Mirror {
             tracing::error!(
                 "the bucket has lost data; everything that this server has is uploaded again"
             );
-            self.volume.repair_descriptors().await?;
+            self.repair_descriptors().await?;
             self.lose_base();
             self.listing_wanted.notify_one();
             claim.write(&self.volume).await?;

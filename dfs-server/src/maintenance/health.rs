@@ -2,6 +2,7 @@
 //! the command prints whatever the server reports.
 
 use super::availability::{Affected, Monitor, Report, Scan};
+use crate::bucket::{DESCRIPTORS_REPAIRED, REPEAT_ROTATION};
 use crate::cluster::Cluster;
 use crate::coordination::{Key, Oracle};
 use crate::gc::Collector;
@@ -22,6 +23,8 @@ const STALE: Duration = Duration::from_secs(30);
 
 /// The age of the metadata in a bucket from which on its check fails.
 const BUCKET_AGE_MAX: Duration = Duration::from_secs(60);
+/// Longest wait for a bucket that is known to fail. Its own timeout grows during an outage.
+const FAILING_BUCKET_WAIT: Duration = Duration::from_secs(10);
 
 /// The percentage of a quota from which on there is a warning.
 const QUOTA_WARNING: u64 = 90;
@@ -68,7 +71,9 @@ pub async fn run(
     let probe = async {
         // The check `bucket` shows the outcome. A caller that polls causes no request.
         if let Some(mirror) = collector.mirror() {
-            let _ = Box::pin(try_join(mirror.confirm_owner(), mirror.check_base())).await;
+            let wait = mirror.failure().map_or(Duration::MAX, |_| FAILING_BUCKET_WAIT);
+            let probe = Box::pin(try_join(mirror.confirm_owner(), mirror.check_base()));
+            let _ = tokio::time::timeout(wait, probe).await;
         }
     };
     let scan = async { tokio::join!(monitor.scan(server, cluster, SCAN_WAIT), probe).0 };
@@ -190,6 +195,11 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
         None if age > BUCKET_AGE_MAX => failed("bucket", found, hint),
         None if local.objects > 0 || !has_base => {
             let hint = "keep the server's disk until the upload has ended".into();
+            HealthCheck { warning: true, hint, ..passed("bucket", found) }
+        }
+        None if mirror.has_repaired_descriptors() => {
+            let found = format!("{found}; {DESCRIPTORS_REPAIRED}");
+            let hint = format!("{REPEAT_ROTATION}; a restart ends this warning");
             HealthCheck { warning: true, hint, ..passed("bucket", found) }
         }
         None => passed("bucket", found),

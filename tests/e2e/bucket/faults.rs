@@ -191,7 +191,13 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         lose_metadata();
         site.sh(&server, "dfs health");
         until_copied(&server);
+        site.sh(&server, "dfs health >report; grep 'warning.*written again' report");
         assert_bucket_has_everything(&site, &server);
+        site.sh(&server, "cp key right; seq 99 >wrong; cp wrong key");
+        delete("/dfs-volume");
+        site.fails(&server, "dfs health >&2", "both keys have access");
+        let rotate = format!("rotate-key --bucket {URL} --key-file wrong --new-key-file key");
+        site.sh(&server, &format!("cp right key; dfs-server {rotate}; dfs health"));
         lose_metadata();
         delete("/objects/");
         assert!(server.stop().success());

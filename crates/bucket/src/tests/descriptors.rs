@@ -87,7 +87,7 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
         memory.values.lock().insert(key, "corrupt".into());
         assert_readable(&bucket, &new, &["a"]).await;
         // A server that still runs with the old key must not undo the rotation.
-        assert_eq!(before.repair_descriptors().await, Ok(true));
+        assert_eq!(before.repair_descriptors().await, Ok(Repair::Done));
     }
     assert_refused(Volume::open(&bucket, Some(&old)).await, "another key than");
     assert_refused(Volume::open(&bucket, None).await, "pass --key-file");
@@ -97,31 +97,33 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
 
 #[tokio::test]
 async fn regression_either_key_is_enough_if_descriptors_are_lost_while_the_key_file_changes() {
-    for (from, to) in [("old", "old"), ("old", "new"), ("new", "third")] {
-        let was_mistake = from == to;
+    for (from, to) in [("old", "old"), ("old", "new"), ("new", "old"), ("new", "third")] {
+        let is_moved_away = from == to;
         let (memory, file) = (Memory::new(|| ANSWERED), tempfile::NamedTempFile::new().unwrap());
         let (bucket, old) = (bucket(&memory), install_key(file.path(), "old"));
         let running = create(&bucket, Some(&old)).await;
         write(&bucket, &old, "a").await;
         let new = install_key(file.path(), "new");
         replace_descriptors(&memory, &[]);
-        assert_eq!(running.repair_descriptors().await, Ok(true));
-        assert_eq!(running.repair_descriptors().await, Ok(false));
+        for _repeated in 0..2 {
+            assert!(matches!(running.repair_descriptors().await, Ok(Repair::Unconfirmed(_))));
+        }
         let copy = running.descriptor().unwrap();
         assert_refused(Volume::open_with(&bucket, Some(&new), &copy, false).await, "rotate-key");
         let key = |name| if name == "old" { old.clone() } else { key_file(name) };
-        let (kept, void) = (&key(to), if was_mistake { &new } else { &old });
-        if was_mistake {
-            let refusal = assert_refused(Volume::open(&bucket, Some(&old)).await, "for good");
-            memory.values.lock().retain(|key, _| !key.contains(refusal.split('`').nth(1).unwrap()));
+        let (kept, void) = (&key(to), if to == "old" { &new } else { &old });
+        if is_moved_away {
+            let refusal = assert_refused(Volume::open(&bucket, Some(&old)).await, "rotate-key");
+            memory.values.lock().retain(|key, _| !key.contains(refusal.split('`').nth(5).unwrap()));
         } else {
             Volume::rotate_key(&bucket, &key(from), kept).await.unwrap();
         }
+        assert_eq!(running.repair_descriptors().await, Ok(Repair::Unneeded));
         let restarted = Volume::open_existing(&bucket, Some(kept)).await.unwrap();
         restarted.repair_descriptors().await.unwrap();
         write(&bucket, kept, "b").await;
         assert_readable(&bucket, kept, &["a", "b"]).await;
-        assert_eq!(running.get("b").await.is_ok(), was_mistake);
+        assert_eq!(running.get("b").await.is_ok(), is_moved_away);
         assert_refused(Volume::open(&bucket, Some(void)).await, "another key than");
     }
 }
@@ -138,7 +140,7 @@ async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
         assert_refused(open(&old).await, "of this server's last start");
         let volume = open(&new).await.unwrap().unwrap();
         assert_eq!(descriptors(&memory), left, "only an owner writes");
-        assert_eq!(volume.repair_descriptors().await, Ok(true));
+        assert_eq!(volume.repair_descriptors().await, Ok(Repair::Done));
         assert_eq!(descriptors(&memory).len(), 2);
         assert_readable(&bucket, &new, &["a"]).await;
     }
@@ -268,6 +270,14 @@ async fn regression_descriptor_of_an_unused_volume_does_not_hide_the_loss_of_the
     replace_descriptors(&memory, &descriptors(&raced));
     assert_refused(Volume::open(&bucket, Some(&key)).await, "has lost");
     assert_refused(Volume::rotate_key(&bucket, &key, &key_file("new")).await, "has lost");
-    assert_eq!(running.repair_descriptors().await, Ok(true));
+    assert_eq!(running.repair_descriptors().await, Ok(Repair::Done));
     assert_readable(&bucket, &key, &["a"]).await;
+}
+
+#[test]
+fn regression_key_in_place_of_its_path_is_not_printed() {
+    for key in ["5e".repeat(32), format!("{}=", "x/+A".repeat(11))] {
+        assert!(!assert_refused(KeyFile::read(Path::new(&key)), "not the key").contains(&key));
+    }
+    assert_refused(KeyFile::read(Path::new("/missing/key")), "/missing/key");
 }

@@ -258,7 +258,7 @@ impl Services {
 
 /// Replaces the metadata in the bucket with a verified copy.
 async fn scrub_metadata(mirror: &Mirror) -> Result<Option<Finding>> {
-    mirror.volume.repair_descriptors().await?;
+    mirror.repair_descriptors().await?;
     let corrupt = mirror.send_base(true).await?;
     let what = format!("{corrupt} parts of the metadata in the bucket are corrupt");
     let repair = "they were uploaded again".into();
