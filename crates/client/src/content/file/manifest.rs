@@ -62,8 +62,13 @@ impl Manifest {
         self.known.gaps(r.intersect(Range::new(0, self.size))).first().copied()
     }
 
-    /// What makes up `r`, in order and without gaps: zeros are [`Source::Hole`]. Only meaningful
-    /// where nothing is unknown.
+    /// What makes up `r`, in order and without gaps: zeros are [`Source::Hole`]. `None` if a part
+    /// is unknown.
+    pub(crate) fn known_sources(&self, r: Range) -> Option<Vec<Extent>> {
+        self.unknown(r).is_none().then(|| self.sources(r))
+    }
+
+    /// The same, but unknown parts look like holes, so data must not be read through it.
     pub(crate) fn sources(&self, r: Range) -> Vec<Extent> {
         let mut sources = Vec::new();
         let mut at = r.start;

@@ -114,8 +114,12 @@ impl Fetcher {
             if manifest.ver() != ver || view.working.version() != ver {
                 return Ok(());
             }
-            for gap in view.working.missing(*range) {
-                pieces.extend(manifest.sources(gap).into_iter().map(|extent| (ver, extent)));
+            // `missing` extends to whole blocks, whose other extents were not loaded.
+            let gaps = view.working.missing(*range).into_iter().filter(|gap| gap.overlaps(*range));
+            for gap in gaps.map(|gap| gap.intersect(*range)) {
+                // Another task may have discarded the extents.
+                let Some(sources) = manifest.known_sources(gap) else { return Ok(()) };
+                pieces.extend(sources.into_iter().map(|extent| (ver, extent)));
             }
         }
         if file.lock().is_passthrough() {

@@ -154,10 +154,9 @@ impl Reader {
         self.services.versions.load_extents(file, view, range).await?;
         let (ver, sources) = {
             let manifest = view.manifest();
-            if manifest.unknown(range).is_some() {
-                return Ok(None);
-            }
-            (manifest.ver(), manifest.sources(range.intersect(Range::new(0, manifest.size()))))
+            let inside = range.intersect(Range::new(0, manifest.size()));
+            let Some(sources) = manifest.known_sources(inside) else { return Ok(None) };
+            (manifest.ver(), sources)
         };
         let mut bytes = self.services.remote.read_extents(file.ino, sources).await?;
         let _gate = file.gate.read().await;

@@ -13,6 +13,7 @@ enum Step {
     Zero(u64, u64, bool),
     Commit,
     Recall,
+    Evict,
     Reread(u64, u32),
     Elsewhere(usize, u8),
 }
@@ -21,11 +22,13 @@ fn step() -> impl Strategy<Value = Step> {
     let at = 0..200_000u64;
     prop_oneof![
         (at.clone(), 1..60_000usize, 1..255u8).prop_map(|(at, len, b)| Step::Write(at, len, b)),
+        (at.clone(), 1..100usize, 1..255u8).prop_map(|(at, len, b)| Step::Write(at, len, b)),
         at.clone().prop_map(Step::Truncate),
         (at.clone(), 1..50_000u64, any::<bool>())
             .prop_map(|(at, len, keep)| Step::Zero(at, len, keep)),
         Just(Step::Commit),
         Just(Step::Recall),
+        Just(Step::Evict),
         (at, 1..70_000u32).prop_map(|(at, len)| Step::Reread(at, len)),
         (0..150_000usize, 1..255u8).prop_map(|(len, b)| Step::Elsewhere(len, b)),
     ]
@@ -61,6 +64,12 @@ async fn dispatch(rig: &Rig, fh: u64, model: &mut Vec<u8>, step: Step) {
             assert!(rig.fake.lock().bytes(7) == *model);
         }
         Step::Recall => release_bytes(rig).await,
+        Step::Evict => {
+            content.fsync(fh).await.unwrap();
+            let view = content.services.files.find(Ino(7)).unwrap().view();
+            view.manifest().forget_inline();
+            view.working.reset(view.working.version(), view.working.size()).unwrap();
+        }
         Step::Reread(at, len) => {
             let from = (at as usize).min(model.len());
             let to = (at as usize + len as usize).min(model.len());
@@ -87,22 +96,32 @@ async fn release_bytes(rig: &Rig) {
     }
 }
 
+fn check(steps: &[Step]) {
+    run(async {
+        // Stripes so small that some are uploaded before their commit.
+        let rig = Rig::build(|_| {}, |_, fake| fake.lock().unit = 16 * 1024).await;
+        rig.create(7).await;
+        let fh = rig.open(7, "rw").await;
+        let mut model = Vec::new();
+        for step in steps {
+            dispatch(&rig, fh, &mut model, *step).await;
+        }
+        assert!(rig.content.read(fh, 0, 1 << 20).await.unwrap() == model);
+        rig.content.flush(fh).await.unwrap();
+        assert!(rig.fake.lock().bytes(7) == model);
+    });
+}
+
+/// The second write splits the missing bytes of a block. Only those before it have known extents.
+#[test]
+fn regression_evicted_small_write_does_not_read_as_a_hole() {
+    check(&[Step::Write(2000, 13, 1), Step::Evict, Step::Write(1000, 1, 2)]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
     fn content_equals_a_byte_array(steps in prop::collection::vec(step(), 1..25)) {
-        run(async {
-            // Stripes so small that some are uploaded before their commit.
-            let rig = Rig::build(|_| {}, |_, fake| fake.lock().unit = 16 * 1024).await;
-            rig.create(7).await;
-            let fh = rig.open(7, "rw").await;
-            let mut model = Vec::new();
-            for step in steps {
-                dispatch(&rig, fh, &mut model, step).await;
-            }
-            assert!(rig.content.read(fh, 0, 1 << 20).await.unwrap() == model);
-            rig.content.flush(fh).await.unwrap();
-            assert!(rig.fake.lock().bytes(7) == model);
-        });
+        check(&steps);
     }
 }
