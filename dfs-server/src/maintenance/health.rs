@@ -8,7 +8,7 @@ use crate::coordination::{Key, Oracle};
 use crate::gc::Collector;
 use crate::nameserver::NameServer;
 use crate::storage::objects::Totals;
-use dfs_core::FsError;
+use dfs_core::{Code, FsError};
 use dfs_proto::v1::{HealthCheck, MaintenanceWindow};
 use futures_util::future::try_join;
 use std::sync::Arc;
@@ -37,6 +37,7 @@ const CHECKS: &[fn(&Context<'_>) -> Option<HealthCheck>] = &[
     maintenance,
     placement,
     bucket,
+    disk,
     data,
     replicas,
     collection,
@@ -189,8 +190,12 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
             (counted(local.objects, "object"), dfs_core::size::format(local.bytes));
         found += &format!("; not uploaded yet: {objects}, {size}");
     }
-    let hint = "check the bucket, the credentials and the server's log";
-    Some(match mirror.failure() {
+    let failure = mirror.failure();
+    let hint = match failure.as_ref().map(|error| error.code) {
+        Some(Code::NoSpace) => "check the space in the data directory and in the bucket",
+        _ => "check the bucket, the credentials and the server's log",
+    };
+    Some(match failure {
         Some(error) => failed("bucket", format!("{}; {found}", error.message), hint),
         None if age > BUCKET_AGE_MAX => failed("bucket", found, hint),
         None if local.objects > 0 || !has_base => {
@@ -203,6 +208,25 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
             HealthCheck { warning: true, hint, ..passed("bucket", found) }
         }
         None => passed("bucket", found),
+    })
+}
+
+/// The space for metadata on a server with a bucket, where the check `space` describes the bucket.
+fn disk(context: &Context<'_>) -> Option<HealthCheck> {
+    let (objects, store) = (&context.server.objects, &context.server.store);
+    let bucket = objects.bucket()?;
+    let evictable = bucket.sizes().1.saturating_sub(bucket.local_only().bytes);
+    let (free, needed) = (objects.local().room().ok()? + evictable, store.local_bytes());
+    let found = format!("{} free for metadata and small files", dfs_core::size::format(free));
+    let hint = "enlarge the disk of the data directory, or remove small files";
+    Some(if free == 0 {
+        failed("disk", found, hint)
+    } else if free < needed {
+        let needed = dfs_core::size::format(needed);
+        let found = format!("{found}; their next complete copy to the bucket needs {needed}");
+        HealthCheck { warning: true, hint: hint.into(), ..passed("disk", found) }
+    } else {
+        passed("disk", found)
     })
 }
 

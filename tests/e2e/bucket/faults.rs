@@ -175,6 +175,26 @@ fn damaged_objects_are_never_served_and_are_repaired_from_the_cache() {
 }
 
 #[test]
+fn regression_health_reports_the_disk_beside_the_bucket() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        w.small_disk("disk", 64);
+        let server = site.server("disk/data").start();
+        site.sh(&server, "mkdir s; head -c 4M /dev/urandom | split -b 60000 - s/; dfs put -r s /s");
+        // The stop moves the small files from the logs into the database.
+        assert!(server.stop().success());
+        server.start();
+        until_copied(&server);
+        let script = "
+            leave() { fallocate -l $(($(df -k --output=avail disk | tail -1) - $1))K disk/$1; }
+            dfs health >report; grep 'ok *disk' report
+            leave 6000; dfs health >report; grep 'warning *disk' report
+            leave 2000; dfs health >report || true; grep 'FAILED *disk' report";
+        site.sh(&server, script);
+    });
+}
+
+#[test]
 fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);

@@ -459,6 +459,10 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         self.store.each_row(each)
     }
 
+    fn local_bytes(&self) -> u64 {
+        self.store.local_bytes()
+    }
+
     fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         self.store.copy_to(path, each)
     }

@@ -464,6 +464,10 @@ impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
         self.shared.store.each_row(each)
     }
 
+    fn local_bytes(&self) -> u64 {
+        self.shared.store.local_bytes()
+    }
+
     fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         self.shared.apply()?;
         self.shared.store.copy_to(path, each)

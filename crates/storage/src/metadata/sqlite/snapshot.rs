@@ -76,8 +76,9 @@ pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectNa
     let Space { total, available, .. } = Space::of(to.parent().unwrap_or(Path::new(".")))?;
     let needed = len.saturating_add(LEFT_FREE.min(total / LEFT_FREE_PART));
     if available < needed {
-        let text =
-            format!("a copy of the metadata needs {needed} free bytes, but there are {available}");
+        let text = format!(
+            "a copy of the metadata needs {needed} free bytes, but the disk has {available}"
+        );
         return Err(FsError::new(Code::NoSpace, text));
     }
     let from = connect(&store.path, CACHE_KIB)?;

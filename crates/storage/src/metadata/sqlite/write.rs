@@ -140,6 +140,10 @@ impl MetaStore for SqliteStore {
         snapshot::each_row(self, each)
     }
 
+    fn local_bytes(&self) -> u64 {
+        std::fs::metadata(&self.path).map_or(0, |file| file.len())
+    }
+
     fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
         snapshot::copy(self, path, each)
     }
