@@ -76,6 +76,7 @@ impl Mirror {
         let copy = match copy().await {
             Err(error) if error.code == Code::NoSpace => {
                 self.objects.trim_cache(u64::MAX).await?;
+                self.server.blocking(|server| server.store.shrink(0)).await?;
                 copy().await?
             }
             copied => copied?,

@@ -179,9 +179,11 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
         return Some(failed("bucket", error.message, "until then, clients can only read"));
     }
     let (age, local) = (mirror.age(), mirror.objects.local_only());
-    let has_base = mirror.require_base().is_ok();
+    let (has_base, failure) = (mirror.require_base().is_ok(), mirror.failure());
     let mut found = match age.is_zero() {
-        _ if !has_base => "the metadata is being copied to the bucket".to_owned(),
+        _ if !has_base && failure.is_none() => {
+            "the metadata is being copied to the bucket".to_owned()
+        }
         true => "the metadata in the bucket is current".to_owned(),
         false => format!("the metadata in the bucket is {} s old", age.as_secs().max(1)),
     };
@@ -190,7 +192,6 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
             (counted(local.objects, "object"), dfs_core::size::format(local.bytes));
         found += &format!("; not uploaded yet: {objects}, {size}");
     }
-    let failure = mirror.failure();
     let hint = match failure.as_ref().map(|error| error.code) {
         Some(Code::NoSpace) => "check the space in the data directory and in the bucket",
         _ => "check the bucket, the credentials and the server's log",
@@ -216,9 +217,9 @@ fn disk(context: &Context<'_>) -> Option<HealthCheck> {
     let (objects, store) = (&context.server.objects, &context.server.store);
     let bucket = objects.bucket()?;
     let evictable = bucket.sizes().1.saturating_sub(bucket.local_only().bytes);
-    let (free, needed) = (objects.local().room().ok()? + evictable, store.local_bytes());
+    let (free, needed) = (objects.local().room().ok()? + evictable, store.local_bytes().ok()?);
     let found = format!("{} free for metadata and small files", dfs_core::size::format(free));
-    let hint = "enlarge the disk of the data directory, or remove small files";
+    let hint = "enlarge the disk of the data directory, or remove small files and purge them";
     Some(if free == 0 {
         failed("disk", found, hint)
     } else if free < needed {

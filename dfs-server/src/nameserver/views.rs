@@ -300,7 +300,7 @@ impl MetaStore for StoreWithViews {
         fn each_reference(each: &mut dyn FnMut(Reference)) -> Result<()>;
         fn each_name(each: &mut dyn FnMut(Dentry)) -> Result<()>;
         fn each_row(each: &mut dyn FnMut(Result<Row>)) -> Result<()>;
-        fn local_bytes() -> u64;
+        fn local_bytes() -> Result<u64>;
         fn copy_to(path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()>;
     }
 }

@@ -175,12 +175,12 @@ fn damaged_objects_are_never_served_and_are_repaired_from_the_cache() {
 }
 
 #[test]
-fn regression_health_reports_the_disk_beside_the_bucket() {
+fn regression_health_reports_a_full_disk_and_a_purge_lets_the_copy_resume() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);
-        w.small_disk("disk", 64);
+        w.small_disk("disk", 128);
         let server = site.server("disk/data").start();
-        site.sh(&server, "mkdir s; head -c 4M /dev/urandom | split -b 60000 - s/; dfs put -r s /s");
+        site.sh(&server, "mkdir s; head -c 24M /dev/urandom | split -b 60000 - s/; dfs put s /s");
         // The stop moves the small files from the logs into the database.
         assert!(server.stop().success());
         server.start();
@@ -188,9 +188,15 @@ fn regression_health_reports_the_disk_beside_the_bucket() {
         let script = "
             leave() { fallocate -l $(($(df -k --output=avail disk | tail -1) - $1))K disk/$1; }
             dfs health >report; grep 'ok *disk' report
-            leave 6000; dfs health >report; grep 'warning *disk' report
-            leave 2000; dfs health >report || true; grep 'FAILED *disk' report";
+            leave 24000; dfs health >report; grep 'warning *disk' report
+            leave 2000; dfs health >report || true; grep 'FAILED *disk' report
+            rm disk/2000";
         site.sh(&server, script);
+        server.kill();
+        server.start();
+        wait::until_true(STEP, "the copy fails", || metric(&server, "dfs_bucket_failing") == 1);
+        site.sh(&server, "dfs rm -r /s; dfs trash purge /s");
+        until_copied(&server);
     });
 }
 

@@ -197,9 +197,9 @@ pub trait MetaStore: Read + Send + Sync {
     /// Calls `each` for all inodes, then entries, then stripes, in one read snapshot. An unreadable
     /// row is passed as an error.
     fn each_row(&self, each: &mut dyn FnMut(Result<Row>)) -> Result<()>;
-    /// The size of its database on this machine's disk; 0 if it has none.
-    fn local_bytes(&self) -> u64 {
-        0
+    /// The bytes in use in its database on this machine's disk; 0 if it has none.
+    fn local_bytes(&self) -> Result<u64> {
+        Ok(0)
     }
 
     /// Writes a snapshot without client sessions to a new file that [`open`] accepts, and calls

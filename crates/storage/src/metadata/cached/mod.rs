@@ -459,7 +459,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         self.store.each_row(each)
     }
 
-    fn local_bytes(&self) -> u64 {
+    fn local_bytes(&self) -> Result<u64> {
         self.store.local_bytes()
     }
 

@@ -464,7 +464,7 @@ impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
         self.shared.store.each_row(each)
     }
 
-    fn local_bytes(&self) -> u64 {
+    fn local_bytes(&self) -> Result<u64> {
         self.shared.store.local_bytes()
     }
 

@@ -104,6 +104,7 @@ mod tests {
                 batch.records.extend(keys.map(|n| (vec![b't', n], value.clone())));
                 store.commit(epoch, Seq(seq), &batch, Durability::Strict).unwrap();
             }
+            assert!((60_000..1 << 20).contains(&store.local_bytes().unwrap()));
             store.shrink(1 << 20).unwrap();
             let files = std::fs::read_dir(dir.path()).unwrap();
             let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();

@@ -5,7 +5,7 @@
 
 use super::connect::{connect, connect_reader};
 use super::{CORRUPTION_HINT, SqliteStore, failed, read, records, schema, tables};
-use crate::disk::{self, Space};
+use crate::disk::Space;
 use crate::metadata::codec::stripe;
 use crate::metadata::logged;
 use crate::metadata::number_names::{BUCKET_FILLED, BUCKET_HOME, BUCKET_VOLUME};
@@ -70,9 +70,17 @@ pub(super) fn walk(conn: &Connection, each: &mut dyn FnMut(Result<Row>)) -> Resu
     Ok(())
 }
 
+/// The size of the database without its free pages, which a copy omits.
+pub(super) fn used_bytes(store: &SqliteStore) -> Result<u64> {
+    let sql = "SELECT (page_count - freelist_count) * page_size \
+               FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
+    let bytes = store.readers.acquire().query_row(sql, (), |row| row.get::<_, i64>(0));
+    bytes.map(i64::unsigned_abs).map_err(|e| failed("measure the database", &e))
+}
+
 /// See [`MetaStore::copy_to`](crate::metadata::MetaStore::copy_to).
 pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
-    let len = std::fs::metadata(&store.path).map_err(|e| disk::failed("stat meta.db", &e))?.len();
+    let len = used_bytes(store)?;
     let Space { total, available, .. } = Space::of(to.parent().unwrap_or(Path::new(".")))?;
     let needed = len.saturating_add(LEFT_FREE.min(total / LEFT_FREE_PART));
     if available < needed {

@@ -140,8 +140,8 @@ impl MetaStore for SqliteStore {
         snapshot::each_row(self, each)
     }
 
-    fn local_bytes(&self) -> u64 {
-        std::fs::metadata(&self.path).map_or(0, |file| file.len())
+    fn local_bytes(&self) -> Result<u64> {
+        snapshot::used_bytes(self)
     }
 
     fn copy_to(&self, path: &Path, each: &mut dyn FnMut(ObjectName)) -> Result<()> {
