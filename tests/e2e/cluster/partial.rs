@@ -238,10 +238,8 @@ fn hit_store(site: &mut Site<'_>, fault: OfStore) -> Vec<Duration> {
         site.until_health("ok", "every object has 3");
         return waits;
     }
-    // The report ends when the store's replicas are replaced, which can be before the writes end.
-    let report = site.watch_health("FAILED", &address);
     let mut waits = site.write(FILES);
-    report.join().unwrap();
+    site.until_health("FAILED", "3 of 4 up");
     waits.extend(site.write(FILES));
     for store in &site.stores[1..] {
         wait::until_true(2 * STEP, "redundancy returns", || {

@@ -71,12 +71,12 @@ impl<'w> Site<'w> {
         let [disk, name_disks @ ..] = ["disk", "disk1", "disk2"]
             .map(|name| LoopDisk::new(w, &w.dir().join(name), "ext4", 256));
         let first = w.server_builder().data(&name_disks[0].path().join("first")).env(TIMERS);
-        let first = first.args(["--secure", "--role=name", "--num-file-servers=3"]);
+        let first = first.args(["--secure", "--role=name", "--num-file-servers=4"]);
         let first = first.arg(oracle(&to_zookeeper.address().to_string()));
         let first = first.arg(metadata(to_database.address().port())).start();
         let second = joining(w, &first, &name_disks[1].path().join("second"), "--name-server");
         let second = second.arg(oracle(&zookeeper.address)).arg(metadata(postgresql.port()));
-        let second = second.arg("--num-file-servers=3").start_standby();
+        let second = second.arg("--num-file-servers=4").start_standby();
         let address = free_address();
         let to_store = Relay::to(address);
         let store =
@@ -115,23 +115,16 @@ impl<'w> Site<'w> {
         let new =
             joining(self.w, &self.names[0], &old.data().with_file_name("third"), "--name-server");
         let new = new.at(old.address()).arg(oracle(&self.zookeeper.address)).arg(metadata(port));
-        self.names[1] = new.arg("--num-file-servers=3").start_standby();
+        self.names[1] = new.arg("--num-file-servers=4").start_standby();
     }
 
     /// Runs `dfs` with the mount's login.
     pub fn dfs(&self, args: &[&str]) -> Output {
-        self.client()(args)
-    }
-
-    /// [`dfs`](Site::dfs) for another thread.
-    fn client(&self) -> impl Fn(&[&str]) -> Output + use<> {
         let both = self.names.each_ref().map(Server::source).join(",");
-        let identities = self.w.dir().join("identities-a");
-        move |args| {
-            let mut command = Command::new(programs::ours("dfs"));
-            command.args(args).args(["--server", &both]).env("DFS_IDENTITIES", &identities);
-            shell::output_within(2 * STEP, command)
-        }
+        let mut command = Command::new(programs::ours("dfs"));
+        command.args(args).args(["--server", &both]);
+        command.env("DFS_IDENTITIES", self.w.dir().join("identities-a"));
+        shell::output_within(2 * STEP, command)
     }
 
     /// Writes and syncs new files. Returns how long each took.
@@ -150,19 +143,11 @@ impl<'w> Site<'w> {
 
     /// Waits until a line of `dfs health` begins with `start` and contains `text`.
     pub fn until_health(&self, start: &str, text: &str) {
-        self.watch_health(start, text).join().unwrap();
-    }
-
-    /// The same in the background.
-    pub fn watch_health(&self, start: &str, text: &str) -> std::thread::JoinHandle<()> {
-        let (dfs, start, text) = (self.client(), start.to_owned(), text.to_owned());
-        std::thread::spawn(move || {
-            wait::until_true(2 * STEP, &format!("health says {start} {text}"), || {
-                wait::pause(Duration::from_millis(250));
-                let health = String::from_utf8(dfs(&["health"]).stdout).unwrap();
-                health.lines().any(|line| line.starts_with(&start) && line.contains(&text))
-            });
-        })
+        wait::until_true(2 * STEP, &format!("health says {start} {text}"), || {
+            wait::pause(Duration::from_millis(250));
+            let health = String::from_utf8(self.dfs(&["health"]).stdout).unwrap();
+            health.lines().any(|line| line.starts_with(start) && line.contains(text))
+        });
     }
 
     /// Whether a store has the data of every synced file.
