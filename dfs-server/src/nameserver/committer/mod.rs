@@ -329,8 +329,9 @@ impl Shared {
 
     /// The main loop of the committing thread.
     async fn run(&self) {
+        // An idle thread takes no lock, because that would keep a submitter from committing inline.
+        let mut unflushed: Option<Instant> = None;
         loop {
-            let unflushed = self.batches().unflushed;
             let closed = self.wait(unflushed.map(|since| since + FLUSH_WITHIN)).await;
             let mut batches = self.batches();
             loop {
@@ -345,6 +346,7 @@ impl Shared {
             if closed {
                 return;
             }
+            unflushed = batches.unflushed;
         }
     }
 
