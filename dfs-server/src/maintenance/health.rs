@@ -217,7 +217,12 @@ fn disk(context: &Context<'_>) -> Option<HealthCheck> {
     let (objects, store) = (&context.server.objects, &context.server.store);
     let bucket = objects.bucket()?;
     let evictable = bucket.sizes().1.saturating_sub(bucket.local_only().bytes);
-    let (free, needed) = (objects.local().room().ok()? + evictable, store.local_bytes().ok()?);
+    let (free, needed) = match (objects.local().room(), store.local_bytes()) {
+        (Ok(room), Ok(needed)) => (room + evictable, needed),
+        (Err(error), _) | (_, Err(error)) => {
+            return Some(failed("disk", error.message, "check the disk and the server's log"));
+        }
+    };
     let found = format!("{} free for metadata and small files", dfs_core::size::format(free));
     let hint = "enlarge the disk of the data directory, or remove small files and purge them";
     Some(if free == 0 {
