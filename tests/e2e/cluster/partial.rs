@@ -131,6 +131,19 @@ cells! {
     zookeeper_frozen: Fault::ZooKeeperFrozen,
 }
 
+/// Two stores cannot replace three replicas, so this report lasts.
+#[test]
+fn health_names_a_revoked_store_that_cannot_be_replaced() {
+    world::run(2 * LIMIT, |w| {
+        let mut site = Site::start(w);
+        site.write(FILES);
+        site.stores[1].kill();
+        administer(site.names[0].data(), "revoke store0");
+        site.until_health("FAILED", "2 of 4 up");
+        site.until_health("FAILED", &site.to_store.address().to_string());
+    });
+}
+
 fn run(fault: Fault) {
     world::run(2 * LIMIT, move |w| {
         let mut site = Site::start(w);
