@@ -8,6 +8,7 @@ use prost::Message;
 
 /// The start of the keys of all descriptors.
 pub(crate) const PREFIX: &str = "dfs-volume.";
+const COPY_SUFFIX: &str = ".copy";
 
 /// Identifies a descriptor. All descriptors with one name have the same data keys under the same
 /// key file, so a write destroys nothing, however late it arrives.
@@ -19,18 +20,27 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// A descriptor is stored twice, because nothing can be decrypted without it.
+    /// A descriptor is stored twice, because nothing can be decrypted without it. The copy is in the
+    /// directory of the data, so that a mistake which spares the data also spares its keys.
     pub(crate) fn keys(self) -> [String; 2] {
-        ["", ".copy"].map(|end| format!("{PREFIX}{:016x}.{:08x}{end}", self.volume, self.data_key))
+        let key = format!("{PREFIX}{:016x}.{:08x}", self.volume, self.data_key);
+        let copy = format!("{}{key}{COPY_SUFFIX}", directory(self.volume));
+        [key, copy]
     }
 
-    /// Parses exactly what [`keys`](Name::keys) returns.
+    /// Parses exactly what [`keys`](Name::keys) returns, without the directory.
     pub(crate) fn parse(key: &str) -> Option<Name> {
-        let mut numbers = key.strip_prefix(PREFIX)?.split('.');
-        let volume = u64::from_str_radix(numbers.next()?, 16).ok()?;
-        let data_key = u32::from_str_radix(numbers.next()?, 16).ok()?;
-        Some(Name { volume, data_key }).filter(|name| name.keys().iter().any(|it| it == key))
+        let key = key.strip_suffix(COPY_SUFFIX).unwrap_or(key);
+        let (volume, data_key) = key.strip_prefix(PREFIX)?.split_once('.')?;
+        let volume = u64::from_str_radix(volume, 16).ok()?;
+        let data_key = u32::from_str_radix(data_key, 16).ok()?;
+        Some(Name { volume, data_key }).filter(|name| name.keys()[0] == key)
     }
+}
+
+/// The start of all keys of a volume but one.
+pub(crate) fn directory(volume: u64) -> String {
+    format!("dfs-{volume:016x}/")
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -47,10 +57,6 @@ pub(crate) struct Descriptor {
     /// Their IDs in the same order, with the newest last.
     #[prost(fixed32, repeated, tag = "5")]
     pub(crate) key_ids: Vec<u32>,
-    /// No rotation is known to have chosen its key file, which may be a mistake of which nobody has
-    /// a copy. It can only be rotated.
-    #[prost(bool, tag = "6")]
-    pub(crate) is_unconfirmed: bool,
 }
 
 impl Descriptor {
@@ -64,25 +70,10 @@ impl Descriptor {
         self.name() == other || self.id == other.volume && self.key_ids.contains(&other.data_key)
     }
 
-    /// Fails with `Invalid` if it is unconfirmed.
-    pub(crate) fn require_confirmed(&self, bucket: &Bucket) -> Result<()> {
-        if !self.is_unconfirmed {
-            return Ok(());
-        }
-        let [key, _] = self.name().keys();
-        Err(bucket.invalid(&format!(
-            "lost `dfs-volume.*` after its server's key file had changed, so both keys have \
-             access. Before a start or restore, run `dfs-server rotate-key` from the unwanted key \
-             to the right one. With only the later key, rotate from that to a new one. With only \
-             the earlier key, move `{key}` and its copy out of the prefix"
-        )))
-    }
-
     /// Authenticates the other fields along with the keys.
     fn context(&self) -> String {
         let key_ids = String::from_iter(self.key_ids.iter().map(|id| format!(" {id:08x}")));
-        let state = if self.is_unconfirmed { " unconfirmed" } else { "" };
-        format!("{:016x} {:016x} {}{key_ids}{state}", self.id, self.file_system, self.is_backup)
+        format!("{:016x} {:016x} {}{key_ids}", self.id, self.file_system, self.is_backup)
     }
 
     pub(crate) fn with_keys(&self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {

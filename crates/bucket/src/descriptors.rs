@@ -2,7 +2,7 @@
 //!
 //! There are several only during a rotation, and after concurrent or late writes.
 
-use crate::descriptor::{Descriptor, Name, PREFIX};
+use crate::descriptor::{Descriptor, Name, PREFIX, directory};
 use crate::{Bucket, KeyFile};
 use dfs_core::{Code, Result};
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::future::ready;
 /// A rotation can delete a descriptor between the listing and the read.
 const LISTINGS_MAX: usize = 3;
 pub(crate) const OTHER_VOLUME: &str = "now holds another volume";
-pub(crate) const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its keys `dfs-volume.*`: \
+const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its keys `dfs-volume.*`: \
     restore them, start its server if it has one, or use a new prefix";
 
 /// One key of a descriptor.
@@ -72,7 +72,6 @@ impl<'a> Descriptors<'a> {
         let Some(other) = self.intact().find(|it| !own.includes(it.name())) else {
             return Ok(());
         };
-        other.require_confirmed(self.bucket)?;
         let advice = match other.includes(own.name()) {
             true => "was rotated to another key file: use that, or repeat that rotation",
             false => {
@@ -80,17 +79,17 @@ impl<'a> Descriptors<'a> {
                  one to the other"
             }
         };
-        let [key, _] = other.name().keys();
+        let [key, copy] = other.name().keys();
         Err(self.bucket.invalid(&format!(
-            "{advice}. If the other key file is lost for good, move `{key}` and its copy out of \
+            "{advice}. If the other key file is lost for good, move `{key}` and `{copy}` out of \
              the prefix; data that was written with the lost file stays unreadable"
         )))
     }
 
     /// Writes `descriptor` unless both its keys are intact, and returns whether it did.
     pub(crate) async fn complete(&self, descriptor: &Descriptor) -> Result<bool> {
-        let name = descriptor.name();
-        if self.intact().filter(|it| it.name() == name).count() == name.keys().len() {
+        let is_intact = |key| self.entries.iter().any(|it| it.key == key && it.value.is_ok());
+        if descriptor.name().keys().into_iter().all(is_intact) {
             return Ok(false);
         }
         descriptor.write(self.bucket).await.map(|()| true)
@@ -104,23 +103,28 @@ impl<'a> Descriptors<'a> {
     }
 }
 
-/// The keys of the descriptors of all volumes.
-pub(crate) async fn list(bucket: &Bucket) -> Result<Vec<(Name, String)>> {
+/// The keys of the descriptors in a directory, of all volumes.
+pub(crate) async fn list(bucket: &Bucket, directory: &str) -> Result<Vec<(Name, String)>> {
     let mut found = Vec::new();
     let add = |page: Vec<(String, u64)>| {
         let keys = page.into_iter().map(|(rest, _)| format!("{PREFIX}{rest}"));
-        found.extend(keys.filter_map(|key| Some((Name::parse(&key)?, key))));
+        found
+            .extend(keys.filter_map(|key| Some((Name::parse(&key)?, format!("{directory}{key}")))));
         ready(Ok(()))
     };
-    bucket.list_all(PREFIX, add).await?;
+    bucket.list_all(&format!("{directory}{PREFIX}"), add).await?;
     Ok(found)
 }
 
 async fn read_entries(bucket: &Bucket, known: Option<u64>) -> Result<Vec<Entry>> {
-    let mut listed = list(bucket).await?;
+    let mut listed = list(bucket, "").await?;
     let volumes = listed.iter().map(|(name, _)| name.volume).collect();
-    let volume = select_volume(bucket, volumes, known).await?;
-    listed.retain(|(name, _)| Some(name.volume) == volume);
+    let Some(volume) = select_volume(bucket, volumes, known).await? else { return Ok(Vec::new()) };
+    listed.extend(list(bucket, &directory(volume)).await?);
+    listed.retain(|(name, _)| name.volume == volume);
+    if listed.is_empty() && known.is_none() {
+        return Err(bucket.invalid(LOST_DESCRIPTOR));
+    }
     let mut entries = Vec::new();
     for (name, key) in listed {
         let value = Descriptor::open(&key, bucket.get(&key, None).await?);
@@ -137,17 +141,15 @@ async fn select_volume(
 ) -> Result<Option<u64>> {
     let default = known.filter(|id| volumes.contains(id)).or(volumes.first().copied());
     volumes.extend(known);
-    if volumes.iter().all(|id| Some(*id) == known) {
-        return Ok(default);
+    if known.is_some() && volumes.len() == 1 {
+        return Ok(known);
     }
-    // Asked first, so that data which a listed volume gets meanwhile is not taken for another's.
-    let is_any_used = known.is_none() && has_data(bucket, None).await?;
     let mut used = Vec::new();
     for id in volumes {
-        used.extend(has_data(bucket, Some(id)).await?.then_some(id));
+        used.extend(find_data(bucket, Some(id)).await?);
     }
     match used[..] {
-        [] if is_any_used => Err(bucket.invalid(LOST_DESCRIPTOR)),
+        [] if known.is_none() => Ok(find_data(bucket, None).await?.or(default)),
         [] => Ok(default),
         [only] => Ok(Some(only)),
         [one, other, ..] => Err(bucket.invalid(&format!(
@@ -157,14 +159,13 @@ async fn select_volume(
     }
 }
 
-/// Whether the bucket has a key below this volume, or below any.
-pub(crate) async fn has_data(bucket: &Bucket, volume: Option<u64>) -> Result<bool> {
-    let id = volume.map(|id| format!("{id:016x}")).unwrap_or_default();
-    let is_of_volume = |(rest, _): &(String, u64)| {
-        let digits = rest.split_once('/').map(|(digits, _)| digits);
-        digits.is_some_and(|it| {
-            id.len() + it.len() == 16 && it.bytes().all(|b| b.is_ascii_hexdigit())
-        })
+/// This volume, or any, if the bucket has a key in its directory.
+pub(crate) async fn find_data(bucket: &Bucket, volume: Option<u64>) -> Result<Option<u64>> {
+    let start = volume.map_or("dfs-".into(), directory);
+    let volume_of = |(rest, _): &(String, u64)| {
+        let key = format!("{start}{rest}");
+        let (digits, _) = key.strip_prefix("dfs-")?.split_once('/')?;
+        u64::from_str_radix(digits, 16).ok().filter(|id| key.starts_with(&directory(*id)))
     };
-    Ok(bucket.list(&format!("dfs-{id}"), None).await?.keys.iter().any(is_of_volume))
+    Ok(bucket.list(&start, None).await?.keys.iter().find_map(volume_of))
 }

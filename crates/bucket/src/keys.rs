@@ -45,6 +45,11 @@ impl KeyFile {
         Ok(KeyFile { path: path.into(), secret: secret.into() })
     }
 
+    /// Whether the file now has another key or none.
+    pub(crate) fn has_changed(&self) -> bool {
+        !KeyFile::read(&self.path).is_ok_and(|now| now.secret == self.secret)
+    }
+
     pub(crate) fn keys(&self) -> Keys {
         Keys(vec![(FIRST_ID, self.secret.clone())])
     }

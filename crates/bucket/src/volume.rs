@@ -3,8 +3,8 @@
 //! A descriptor below the prefix names a random ID and holds the encrypted data keys. All other
 //! keys are below that ID, so no key of another program can be mistaken for one of them.
 
-use crate::descriptor::Descriptor;
-use crate::descriptors::{self, Descriptors, LOST_DESCRIPTOR, OTHER_VOLUME, has_data};
+use crate::descriptor::{Descriptor, directory};
+use crate::descriptors::{self, Descriptors, OTHER_VOLUME, find_data};
 use crate::keys::{KeyFile, Keys, random};
 use crate::{Bucket, Catalog, Generation, stored};
 use bytes::Bytes;
@@ -26,6 +26,10 @@ const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated: use the key f
     server's last start, and then repeat any later rotation";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
+const NO_VOLUME: &str = "holds neither a file system nor a backup";
+const KEY_FILE_CHANGED: &str = "has lost all `dfs-volume.*`, and cannot be restored. They are not \
+    written again, because the key file no longer has the key of this server's start: put that key \
+    back, and then repeat any rotation. If it is gone, run `dfs backup` before this server stops";
 /// The name under which a copy of the descriptor is checksummed.
 const COPY: &str = "bucket-volume";
 const OBJECTS: &str = "objects/";
@@ -46,10 +50,8 @@ pub enum Contents {
 pub enum Repair {
     /// Nothing was lost.
     Unneeded,
-    /// A descriptor was written again. A later rotation may have been lost with it.
+    /// A descriptor was written again.
     Done,
-    /// Opening the volume fails with this error until an operator chooses a key file.
-    Unconfirmed(FsError),
 }
 
 /// A volume with its keys. Its methods fail as [`Backend`](crate::Backend), and with `BadChecksum`
@@ -72,7 +74,6 @@ impl Volume {
 
     fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
         let keys = descriptor.keys(key_file).map_err(|why| bucket.invalid(&why))?.into();
-        descriptor.require_confirmed(bucket)?;
         let key_file = key_file.cloned();
         Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_file, threads: Threads::Many })
     }
@@ -99,8 +100,10 @@ impl Volume {
         let found = Descriptors::read(bucket, Some(copy.id)).await?;
         let lacks_keys = !found.are_foreign_to(copy.id)
             && !found.intact().any(|descriptor| descriptor.includes(copy.name()));
-        let is_its_prefix = may_be_empty || found.intact().next().is_some();
-        let current = if lacks_keys && (is_its_prefix || has_data(bucket, Some(copy.id)).await?) {
+        let is_its_prefix = may_be_empty
+            || found.intact().next().is_some()
+            || find_data(bucket, Some(copy.id)).await?.is_some();
+        let current = if lacks_keys && is_its_prefix {
             found.require_included_in(&copy).map_err(|_| bucket.invalid(FORKED))?;
             copy.keys(key_file).map_err(|why| bucket.invalid(&format!("{why}{ONLY_COPY}")))?;
             Some(copy)
@@ -114,7 +117,7 @@ impl Volume {
     pub async fn open_existing(bucket: &Bucket, key_file: Option<&KeyFile>) -> Result<Volume> {
         match Volume::open(bucket, key_file).await? {
             Some(volume) => Ok(volume.for_command()),
-            None => Err(explain_absence(bucket).await),
+            None => Err(bucket.invalid(NO_VOLUME)),
         }
     }
 
@@ -130,14 +133,12 @@ impl Volume {
         if let Some(key_file) = key_file {
             descriptor = descriptor.with_keys(&Keys::generate()?, key_file)?;
         }
-        // In this order, because a concurrent creation writes its descriptor before its data.
-        let is_used = has_data(bucket, None).await?;
-        if descriptors::list(bucket).await?.is_empty() {
-            if is_used {
-                return Err(bucket.invalid(LOST_DESCRIPTOR));
-            }
-            descriptor.write(bucket).await?;
-            if descriptors::list(bucket).await?.iter().all(|(name, _)| name.volume == id) {
+        if Descriptors::read(bucket, None).await?.newest()?.is_none() {
+            // The copy makes this the volume with data, so it waits for the end of any race.
+            let [key, copy] = descriptor.name().keys();
+            bucket.put(&key, descriptor.seal(&key)?).await?;
+            if descriptors::list(bucket, "").await?.iter().all(|(name, _)| name.volume == id) {
+                bucket.put(&copy, descriptor.seal(&copy)?).await?;
                 return Volume::new(bucket, descriptor, key_file);
             }
         }
@@ -153,18 +154,14 @@ impl Volume {
             return Err(FsError::new(Code::Invalid, "both key files hold the same key"));
         }
         let found = Descriptors::read(bucket, None).await?;
-        let Some(newest) = found.newest()? else { return Err(explain_absence(bucket).await) };
-        if newest.is_unconfirmed
-            || newest.keys(Some(new)).is_err()
-            || found.require_included_in(&newest).is_err()
-        {
+        let newest = found.newest()?.ok_or_else(|| bucket.invalid(NO_VOLUME))?;
+        if newest.keys(Some(new)).is_err() || found.require_included_in(&newest).is_err() {
             let open = |it: &Descriptor| it.keys(Some(new)).or_else(|_| it.keys(Some(old)));
             let earlier = Vec::from_iter(found.intact().flat_map(open));
             if let (Err(why), []) = (open(&newest), &earlier[..]) {
                 return Err(bucket.invalid(&why));
             }
-            let next = Descriptor { is_unconfirmed: false, ..newest }
-                .with_keys(&Keys::rotated(&earlier, new)?, new)?;
+            let next = newest.with_keys(&Keys::rotated(&earlier, new)?, new)?;
             if let Err(refusal) = found.require_included_in(&next) {
                 // `next` does not exist, so the advice for the old key fits better.
                 return found.current(Some(old)).and(Err(refusal));
@@ -189,37 +186,26 @@ impl Volume {
 
     /// Writes the newest descriptor, from the bucket or from memory, if a key of it is lost.
     /// Deletes those that earlier key files open. Fails with `Invalid` if the prefix now holds
-    /// another volume or a concurrent rotation.
+    /// another volume or a concurrent rotation, or if all descriptors are lost and the key file has
+    /// changed.
     pub async fn repair_descriptors(&self) -> Result<Repair> {
         let own = &self.descriptor;
         let found = Descriptors::read(&self.bucket, Some(own.id)).await?;
         if found.are_foreign_to(own.id) {
             return Err(self.bucket.invalid(OTHER_VOLUME));
         }
-        let mut added = None;
-        if let (None, Some(new)) = (found.intact().next(), self.replaced_key_file()) {
-            // The lost descriptor was rotated, or the file was overwritten by mistake. Either key
-            // may be the only one that is left, so each gets a descriptor.
-            let keys = Keys::rotated(std::slice::from_ref(&self.keys), &new)?;
-            let unconfirmed = Descriptor { is_unconfirmed: true, ..own.clone() };
-            added.insert(unconfirmed.with_keys(&keys, &new)?).write(&self.bucket).await?;
+        if found.intact().next().is_none()
+            && self.key_file.as_ref().is_some_and(KeyFile::has_changed)
+        {
+            // A rotation may have revoked the old key, and the new one may be a mistake.
+            return Err(self.bucket.invalid(KEY_FILE_CHANGED));
         }
         let newer = found.intact().filter(|descriptor| descriptor.includes(own.name()));
         let newest = newer.max_by_key(|descriptor| descriptor.key_ids.len()).unwrap_or(own);
         let was_lost = found.complete(newest).await?;
         found.delete_older_than(own).await?;
         found.require_included_in(newest)?;
-        Ok(match added.as_ref().unwrap_or(newest).require_confirmed(&self.bucket) {
-            Err(refusal) => Repair::Unconfirmed(refusal),
-            Ok(()) if was_lost => Repair::Done,
-            Ok(()) => Repair::Unneeded,
-        })
-    }
-
-    /// The key file, if its key has changed since the volume was opened.
-    fn replaced_key_file(&self) -> Option<KeyFile> {
-        let old = self.key_file.as_ref()?;
-        KeyFile::read(&old.path).ok().filter(|new| new.keys() != old.keys())
+        Ok(if was_lost { Repair::Done } else { Repair::Unneeded })
     }
 
     /// Makes requests outlast an outage, because no client repeats them.
@@ -306,7 +292,7 @@ impl Volume {
     }
 
     fn full(&self, key: &str) -> String {
-        format!("dfs-{:016x}/{key}", self.id())
+        directory(self.id()) + key
     }
 
     pub(crate) async fn compute<T: Send + 'static>(
@@ -321,13 +307,4 @@ impl Volume {
 /// The key of an object in a volume.
 pub fn object_key(object: ObjectName) -> String {
     format!("{OBJECTS}{}", name::text(object))
-}
-
-/// The error for a bucket without a descriptor.
-async fn explain_absence(bucket: &Bucket) -> FsError {
-    match has_data(bucket, None).await {
-        Ok(true) => bucket.invalid(LOST_DESCRIPTOR),
-        Ok(false) => bucket.invalid("holds neither a file system nor a backup"),
-        Err(error) => error,
-    }
 }

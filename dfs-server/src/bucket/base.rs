@@ -109,7 +109,7 @@ impl Mirror {
                 progress.has_repaired_descriptors = true;
                 progress.failures.remove("descriptor")
             }
-            Ok(Repair::Unconfirmed(error)) | Err(error) if error.code == Code::Invalid => {
+            Err(error) if error.code == Code::Invalid => {
                 tracing::error!(%error, "the bucket cannot be restored as it is");
                 progress.failures.insert("descriptor", error.clone())
             }

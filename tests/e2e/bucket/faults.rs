@@ -221,9 +221,9 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         assert_bucket_has_everything(&site, &server);
         site.sh(&server, "cp key right; seq 99 >wrong; cp wrong key");
         delete("/dfs-volume");
-        site.fails(&server, "dfs health >&2", "both keys have access");
-        let rotate = format!("rotate-key --bucket {URL} --key-file wrong --new-key-file key");
-        site.sh(&server, &format!("cp right key; dfs-server {rotate}; dfs health"));
+        site.fails(&server, "dfs health >&2", "put that key back");
+        assert!(site.s3.keys("/dfs-volume").is_empty());
+        site.sh(&server, "cp right key; dfs health");
         lose_metadata();
         delete("/objects/");
         assert!(server.stop().success());

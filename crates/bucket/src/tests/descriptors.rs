@@ -8,8 +8,10 @@ fn install_key(path: &Path, secret: &str) -> KeyFile {
     KeyFile::read(path).unwrap()
 }
 
+/// The file exists until the test ends.
 fn key_file(secret: &str) -> KeyFile {
-    install_key(tempfile::NamedTempFile::new().unwrap().path(), secret)
+    thread_local!(static DIRECTORY: tempfile::TempDir = tempfile::tempdir().unwrap());
+    DIRECTORY.with(|directory| install_key(&directory.path().join(secret), secret))
 }
 
 /// Writes a value that is named after its content.
@@ -96,36 +98,39 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
 }
 
 #[tokio::test]
-async fn regression_either_key_is_enough_if_descriptors_are_lost_while_the_key_file_changes() {
-    for (from, to) in [("old", "old"), ("old", "new"), ("new", "old"), ("new", "third")] {
-        let is_moved_away = from == to;
-        let (memory, file) = (Memory::new(|| ANSWERED), tempfile::NamedTempFile::new().unwrap());
-        let (bucket, old) = (bucket(&memory), install_key(file.path(), "old"));
-        let running = create(&bucket, Some(&old)).await;
-        write(&bucket, &old, "a").await;
-        let new = install_key(file.path(), "new");
-        replace_descriptors(&memory, &[]);
-        for _repeated in 0..2 {
-            assert!(matches!(running.repair_descriptors().await, Ok(Repair::Unconfirmed(_))));
-        }
-        let copy = running.descriptor().unwrap();
-        assert_refused(Volume::open_with(&bucket, Some(&new), &copy, false).await, "rotate-key");
-        let key = |name| if name == "old" { old.clone() } else { key_file(name) };
-        let (kept, void) = (&key(to), if to == "old" { &new } else { &old });
-        if is_moved_away {
-            let refusal = assert_refused(Volume::open(&bucket, Some(&old)).await, "rotate-key");
-            memory.values.lock().retain(|key, _| !key.contains(refusal.split('`').nth(5).unwrap()));
-        } else {
-            Volume::rotate_key(&bucket, &key(from), kept).await.unwrap();
-        }
-        assert_eq!(running.repair_descriptors().await, Ok(Repair::Unneeded));
-        let restarted = Volume::open_existing(&bucket, Some(kept)).await.unwrap();
-        restarted.repair_descriptors().await.unwrap();
-        write(&bucket, kept, "b").await;
-        assert_readable(&bucket, kept, &["a", "b"]).await;
-        assert_eq!(running.get("b").await.is_ok(), is_moved_away);
-        assert_refused(Volume::open(&bucket, Some(void)).await, "another key than");
+async fn regression_loss_of_the_keys_beside_the_data_does_not_undo_a_rotation() {
+    let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
+    let bucket = bucket(&memory);
+    let running = create(&bucket, Some(&old)).await;
+    write(&bucket, &old, "a").await;
+    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    let copy = running.descriptor().unwrap();
+    memory.values.lock().retain(|key, _| !key.starts_with("p/dfs-volume."));
+    for repair in [Repair::Done, Repair::Unneeded] {
+        assert_readable(&bucket, &new, &["a"]).await;
+        assert!(Volume::open_with(&bucket, Some(&new), &copy, false).await.unwrap().is_some());
+        assert_refused(Volume::open_with(&bucket, Some(&old), &copy, false).await, "another key");
+        assert_refused(Volume::open(&bucket, Some(&old)).await, "another key");
+        assert_eq!(running.repair_descriptors().await, Ok(repair));
     }
+}
+
+#[tokio::test]
+async fn regression_no_key_gains_access_if_descriptors_are_lost_while_the_key_file_changes() {
+    let (memory, key) = (Memory::new(|| ANSWERED), key_file("right"));
+    let bucket = bucket(&memory);
+    let running = create(&bucket, Some(&key)).await;
+    write(&bucket, &key, "a").await;
+    replace_descriptors(&memory, &[]);
+    let wrong = install_key(&key.path, "wrong");
+    assert_refused(running.repair_descriptors().await, "put that key back");
+    std::fs::remove_file(&key.path).unwrap();
+    assert_refused(running.repair_descriptors().await, "put that key back");
+    assert_eq!(descriptors(&memory), []);
+    install_key(&key.path, "right");
+    assert_eq!(running.repair_descriptors().await, Ok(Repair::Done));
+    assert_readable(&bucket, &key, &["a"]).await;
+    assert_refused(Volume::open(&bucket, Some(&wrong)).await, "another key than");
 }
 
 #[tokio::test]
@@ -178,7 +183,7 @@ async fn repeating_a_lost_rotation_recovers_its_data_key() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_rotations_to_different_keys_never_both_succeed_and_can_be_merged() {
     let [old, one, other] = ["old", "one", "other"].map(key_file);
-    for slow in pairs(18) {
+    for slow in pairs(22) {
         let memory = Memory::new(|| ANSWERED);
         let bucket = bucket(&memory);
         create(&bucket, Some(&old)).await;
@@ -205,7 +210,7 @@ async fn concurrent_rotations_to_different_keys_never_both_succeed_and_can_be_me
 #[tokio::test(start_paused = true)]
 async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
     let [old, new] = ["old", "new"].map(key_file);
-    for limit in (0..40).map(Duration::from_millis) {
+    for limit in (0..50).map(Duration::from_millis) {
         let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
         create(&bucket, Some(&old)).await;
         write(&bucket, &old, "a").await;
@@ -219,7 +224,7 @@ async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
 #[tokio::test(start_paused = true)]
 async fn regression_late_requests_of_two_rotations_destroy_no_later_data_key() {
     let [old, new, last] = ["old", "new", "last"].map(key_file);
-    for slow in pairs(18) {
+    for slow in pairs(22) {
         let memory = Memory::new(|| ANSWERED);
         let bucket = bucket(&memory);
         create(&bucket, Some(&old)).await;
@@ -247,7 +252,7 @@ async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanw
         let volume = Volume::create(&link, None, Contents::Backup, FileSystemId(7)).await?;
         Claim::default().write(&volume).await.map(|()| volume)
     };
-    for slow in pairs(8) {
+    for slow in pairs(9) {
         let memory = Memory::new(|| ANSWERED);
         let links = (slow_link(&memory, slow.0, 1), slow_link(&memory, slow.1, 2));
         let (first, second) = tokio::join!(create(links.0), create(links.1));
@@ -267,6 +272,7 @@ async fn regression_descriptor_of_an_unused_volume_does_not_hide_the_loss_of_the
     let bucket = bucket(&memory);
     let running = create(&bucket, Some(&key)).await;
     write(&bucket, &key, "a").await;
+    raced.values.lock().retain(|key, _| !key.ends_with(".copy"));
     replace_descriptors(&memory, &descriptors(&raced));
     assert_refused(Volume::open(&bucket, Some(&key)).await, "has lost");
     assert_refused(Volume::rotate_key(&bucket, &key, &key_file("new")).await, "has lost");
