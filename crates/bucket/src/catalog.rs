@@ -3,11 +3,11 @@
 //! Every key carries its [`Owner`], so two processes never write the same key, and ownership needs
 //! no conditional write: a process adds a claim, and the highest claim wins.
 
-use crate::{Generation, Volume};
+use crate::{EndMarker, Generation, Volume};
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
 use prost::Message;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::ready;
 use std::str::FromStr;
@@ -17,6 +17,7 @@ const CLAIMS: &str = "owners/";
 const GENERATIONS: &str = "generations/";
 const PACKS: &str = "packs/";
 const LOG: &str = "log/";
+const MARKERS: &str = "markers/";
 
 /// One run of a server or of `dfs backup`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -66,6 +67,15 @@ pub struct LogPart {
     pub seq: u64,
 }
 
+/// What a log has lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// A segment, and with it all later changes.
+    Segment,
+    /// Its [`EndMarker`], and possibly its last segments.
+    Marker,
+}
+
 /// The owner, generation number and index of a pack.
 pub(crate) type PackId = [u64; 4];
 
@@ -82,6 +92,10 @@ fn numbers<const N: usize>(key: &str, prefix: &str) -> Option<[u64; N]> {
 
 pub(crate) fn pack_key(id: &[u64]) -> String {
     format!("{METADATA}{PACKS}{}", text(id))
+}
+
+pub(crate) fn marker_key(owner: Owner) -> String {
+    format!("{METADATA}{MARKERS}{}", text(&[owner.term, owner.start]))
 }
 
 impl Claim {
@@ -140,12 +154,26 @@ pub struct Catalog {
     abandoned: BTreeSet<GenerationId>,
     pub(crate) packs: BTreeSet<PackId>,
     log: BTreeSet<LogPart>,
+    /// A marker that was only listed names nothing, and a corrupt one is `None`.
+    markers: BTreeMap<Owner, Option<EndMarker>>,
 }
 
 impl Catalog {
     /// Lists the metadata of a volume.
     pub async fn read(volume: &Volume) -> Result<Catalog> {
         Catalog::list(volume, "").await
+    }
+
+    /// Like [`read`](Catalog::read), and also reads the end markers.
+    pub async fn read_with_markers(volume: &Volume) -> Result<Catalog> {
+        // First, so that they name nothing that is newer than the listing.
+        let mut markers = Catalog::list(volume, MARKERS).await?.markers;
+        for (owner, marker) in &mut markers {
+            *marker = EndMarker::read(volume, *owner).await?;
+        }
+        let mut catalog = Catalog::read(volume).await?;
+        catalog.markers.extend(markers);
+        Ok(catalog)
     }
 
     async fn list(volume: &Volume, below: &str) -> Result<Catalog> {
@@ -168,6 +196,8 @@ impl Catalog {
             parts,
             seq,
         };
+        let marker = |[term, start]: [u64; 2]| (Owner { term, start }, Some(EndMarker::default()));
+        self.markers.extend(numbers(key, MARKERS).map(marker));
         self.claims.extend(numbers(key, CLAIMS).map(claim));
         self.log.extend(numbers(key, LOG).map(part));
         self.packs.extend(numbers::<4>(key, PACKS));
@@ -179,7 +209,22 @@ impl Catalog {
     pub fn head(&self) -> Option<Claim> {
         let log = self.log.iter().map(|part| Claim { owner: part.owner, seq: part.seq });
         let generations = self.generations.iter().map(|id| Claim { owner: id.owner, seq: 0 });
-        self.claims.iter().copied().chain(log).chain(generations).max()
+        let markers = self.markers.iter().map(|(owner, marker)| Claim {
+            owner: *owner,
+            seq: marker.as_ref().map_or(0, |it| it.seq),
+        });
+        self.claims.iter().copied().chain(log).chain(generations).chain(markers).max()
+    }
+
+    /// Whether any end marker is intact. The first precedes the first generation.
+    pub fn has_marker(&self) -> bool {
+        self.markers.values().any(Option::is_some)
+    }
+
+    /// Whether an end marker names a generation that is newer than all that exist.
+    pub fn lacks_newest_generation(&self) -> bool {
+        let written = self.markers.values().flatten().filter_map(EndMarker::generation_id);
+        written.max().as_ref() > self.generations.last()
     }
 
     /// The owner that follows the last one.
@@ -212,10 +257,10 @@ impl Catalog {
         })
     }
 
-    /// The complete segments that follow a generation up to the first gap, and whether any segment
-    /// follows that gap. Fails with `NotFound` if they end before the generation is consistent.
-    pub fn segments(&self, generation: &Generation) -> Result<(Vec<Vec<LogPart>>, bool)> {
-        let Some(range) = generation.log else { return Ok((Vec::new(), false)) };
+    /// The complete segments that follow a generation up to the first gap, and why they may not be
+    /// the whole log. Fails with `NotFound` if they end before the generation is consistent.
+    pub fn segments(&self, generation: &Generation) -> Result<(Vec<Vec<LogPart>>, Option<Loss>)> {
+        let Some(range) = generation.log else { return Ok((Vec::new(), None)) };
         let parts = Vec::from_iter(self.log_of(generation));
         let complete = parts.chunk_by(|a, b| a.segment == b.segment).zip(range.first..).take_while(
             |(parts, number)| parts[0].segment == *number && parts[0].parts == parts.len() as u64,
@@ -226,8 +271,14 @@ impl Catalog {
             let text = format!("segment {missing} of the log of metadata changes is missing");
             return Err(FsError::new(Code::NotFound, text));
         }
-        // An incomplete last segment is an interrupted upload.
-        Ok((segments, parts.last().is_some_and(|last| last.segment > missing)))
+        // An incomplete last segment that no marker names is an interrupted upload.
+        let has_gap = parts.last().is_some_and(|last| last.segment > missing);
+        let loss = match self.markers.get(&generation.id().owner) {
+            _ if has_gap => Some(Loss::Segment),
+            Some(Some(marker)) => (marker.segments > missing).then_some(Loss::Segment),
+            _ => Some(Loss::Marker),
+        };
+        Ok((segments, loss))
     }
 
     /// Whether a generation and all its packs exist.
@@ -248,6 +299,7 @@ impl Catalog {
         let mut keys = Vec::from_iter(self.packs.difference(&packs).map(|id| pack_key(id)));
         keys.extend(self.log.difference(&log).map(|part| part.key()));
         keys.extend(self.claims.iter().filter(|it| it.owner < owner).map(|claim| claim.key()));
+        keys.extend(self.markers.range(..owner).map(|(earlier, _)| marker_key(*earlier)));
         volume.delete(keys).await
     }
 }

@@ -15,6 +15,7 @@ mod descriptors;
 mod generation;
 mod keys;
 mod location;
+mod marker;
 pub mod memory;
 #[cfg(feature = "s3")]
 mod s3;
@@ -27,8 +28,9 @@ mod tests;
 mod volume;
 
 pub use bucket::{Backend, Bucket, Page, Traffic};
-pub use catalog::{Catalog, Claim, GenerationId, LogPart, Owner};
+pub use catalog::{Catalog, Claim, GenerationId, LogPart, Loss, Owner};
 pub use generation::{Generation, GenerationWriter, LogRange};
 pub use keys::KeyFile;
 pub use location::Location;
+pub use marker::EndMarker;
 pub use volume::{Contents, Repair, Volume, object_key};

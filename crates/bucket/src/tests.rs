@@ -127,16 +127,42 @@ async fn log_counts_up_to_its_first_gap() -> Result<()> {
     let log = Some(LogRange { stream: 0, first: 2, through: 3 });
     let mut generation = Generation::default();
     generation.log = log;
+    EndMarker::default().write(&volume, Owner::default()).await?;
     let mut found = Vec::new();
     for (segment, part, parts) in [(1, 0, 1), (2, 0, 1), (3, 1, 2), (3, 0, 2), (4, 0, 2), (5, 0, 1)]
     {
         let part = LogPart { segment, part, parts, seq: segment, ..LogPart::default() };
         volume.put(&part.key(), Bytes::new()).await?;
         let segments = Catalog::read(&volume).await?.segments(&generation);
-        found.push(segments.ok().map(|(segments, has_gap)| (segments.len(), has_gap)));
+        found.push(segments.ok().map(|(segments, loss)| (segments.len(), loss.is_some())));
     }
     assert_eq!(found, [None, None, None, Some((2, false)), Some((2, false)), Some((2, true))]);
     assert_eq!(Catalog::read(&volume).await?.head().map(|head| head.seq), Some(5));
+    Ok(())
+}
+
+#[tokio::test]
+async fn regression_loss_of_any_keys_of_the_log_is_detected() -> Result<()> {
+    let memory = Memory::new(|| ANSWERED);
+    let (volume, mut generation) = (create(&bucket(&memory), None).await, Generation::default());
+    generation.log = Some(LogRange::default());
+    memory.values.lock().clear();
+    for (segment, part, parts) in [(0, 0, 1), (1, 0, 1), (2, 0, 2), (2, 1, 2)] {
+        volume
+            .put(&LogPart { segment, part, parts, ..LogPart::default() }.key(), "".into())
+            .await?;
+    }
+    EndMarker { segments: 3, ..EndMarker::default() }.write(&volume, Owner::default()).await?;
+    let all = memory.values.lock().clone();
+    let loss =
+        async || Catalog::read_with_markers(&volume).await?.segments(&generation).map(|it| it.1);
+    for lost in (0..1 << all.len()).rev() {
+        let kept = all.clone().into_iter().zip(0..).filter(|(_, bit)| lost >> bit & 1 == 0);
+        *memory.values.lock() = kept.map(|(entry, _)| entry).collect();
+        assert_eq!(loss().await == Ok(None), lost == 0, "keys {lost:b} are lost");
+    }
+    memory.values.lock().values_mut().for_each(Bytes::clear);
+    assert_eq!(loss().await, Ok(Some(Loss::Marker)));
     Ok(())
 }
 

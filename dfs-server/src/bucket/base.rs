@@ -49,6 +49,8 @@ impl Mirror {
             let text = "the metadata changes faster than the bucket accepts it";
             return Err(FsError::new(Code::Unavailable, text));
         }
+        log.marker.generation = id.to_string();
+        log.marker.write(&self.volume, owner).await?;
         (log.base_bytes, self.progress.lock().without_base) = (all_bytes, None);
         drop(log);
         tracing::info!(all_bytes, new_bytes, "the metadata was copied to the bucket");
@@ -146,5 +148,5 @@ impl Mirror {
 }
 
 fn is_complete(catalog: &Catalog, generation: &Generation) -> bool {
-    catalog.has(generation) && catalog.segments(generation).is_ok()
+    catalog.has(generation) && matches!(catalog.segments(generation), Ok((_, None)))
 }

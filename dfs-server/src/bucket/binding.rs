@@ -98,7 +98,7 @@ pub async fn attach(
     adopt: Option<u64>,
 ) -> Result<Arc<Mirror>> {
     let objects = server.objects.bucket().ok_or(FsError::from(Code::NotSupported))?.clone();
-    let (catalog, store) = (Catalog::read(&volume).await?, &*server.store);
+    let (catalog, store) = (Catalog::read_with_markers(&volume).await?, &*server.store);
     let head = catalog.head();
     let checkpoint =
         head.map(|head| server.history.last_checkpoint(head.owner.start)).transpose()?;

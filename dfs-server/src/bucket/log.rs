@@ -3,7 +3,7 @@
 use super::Mirror;
 use crate::storage::metadata::{self, Batch};
 use bytes::Bytes;
-use dfs_bucket::LogPart;
+use dfs_bucket::{EndMarker, LogPart};
 use dfs_core::{Code, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
@@ -28,6 +28,7 @@ pub(super) struct Log {
     /// The segments and bytes since the last base began, and the size of that base.
     pub(super) growth: (u64, u64),
     pub(super) base_bytes: u64,
+    pub(super) marker: EndMarker,
 }
 
 impl Mirror {
@@ -78,6 +79,8 @@ impl Mirror {
             async move { self.volume.put(&part.key(), content).await.map(drop) }
         };
         stream::iter(0..parts).map(send).buffered(WINDOW).try_collect::<()>().await?;
+        (log.marker.segments, log.marker.seq) = (log.next, seq);
+        log.marker.write(&self.volume, owner).await?;
         (log.unsent, self.progress.lock().unsent) = (None, None);
         self.progress.lock().sent = (stream, segment);
         log.growth = (log.growth.0 + 1, log.growth.1 + bytes.len() as u64);

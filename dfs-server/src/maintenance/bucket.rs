@@ -10,7 +10,7 @@ use crate::storage::metadata::number_names::{BUCKET_HOME, BUCKET_VOLUME, COUNTED
 use crate::storage::metadata::{self, Batch, Durability, MetaStore, SqliteStore};
 use crate::storage::objects::{BucketLimits, BucketObjects, Depth, ObjectStore, Objects, Options};
 use dfs_bucket::{
-    Bucket, Catalog, Contents, Generation, GenerationId, KeyFile, Location, LogPart, Volume,
+    Bucket, Catalog, Contents, Generation, GenerationId, KeyFile, Location, LogPart, Loss, Volume,
     object_key,
 };
 use dfs_core::data_dir::LOST_FOUND;
@@ -118,31 +118,34 @@ pub struct Reader {
     volume: Volume,
     catalog: Catalog,
     generation: Generation,
+    /// No generation was named, so the caller expects the latest state.
+    wants_newest: bool,
 }
 
 impl Reader {
     /// Reads the manifest of a generation, by default the newest.
     pub async fn open(volume: Volume, id: Option<GenerationId>) -> Result<Reader> {
-        let (catalog, location) = (Catalog::read(&volume).await?, volume.bucket().location());
+        let (catalog, location) =
+            (Catalog::read_with_markers(&volume).await?, volume.bucket().location());
+        let wants_newest = id.is_none();
         let Some(id) = id.or(catalog.generations.last().copied()) else {
             fail!(NotFound, "{location} has no complete copy of the metadata");
         };
         let generation = Generation::read(&volume, id).await.map_err(replaced)?;
-        Ok(Reader { volume, catalog, generation })
+        Ok(Reader { volume, catalog, generation, wants_newest })
     }
 
-    /// Creates the database `path` from the generation and its log. Also describes why it lacks
-    /// the end of the log, if it does.
+    /// Creates the database `path` from the generation and its log. Also describes why it may
+    /// lack changes that the bucket has had.
     pub async fn metadata(&self, path: &Path) -> Result<(SqliteStore, Option<&'static str>)> {
-        let (segments, has_gap) = self.catalog.segments(&self.generation).map_err(replaced)?;
+        let (segments, loss) = self.catalog.segments(&self.generation).map_err(replaced)?;
         self.generation.download(&self.volume, path).await.map_err(replaced)?;
         let store = SqliteStore::open(path)?;
         let commit = |rows: &Batch| {
             store.commit(store.epoch()?, store.last_commit()?, rows, Durability::Relaxed)
         };
         let through = self.generation.log.map_or(0, |log| log.through);
-        let mut problem =
-            has_gap.then_some("a segment of the log is missing, so later changes are lost");
+        let mut problem = self.describe_loss(loss);
         let read =
             |parts: Vec<LogPart>| async move { (parts[0].segment, self.segment(parts).await) };
         let mut segments = stream::iter(segments).map(read).buffered(SEGMENT_WINDOW);
@@ -163,6 +166,17 @@ impl Reader {
             commit(&Batch { numbers, ..Batch::default() })?;
         }
         Ok((store, problem))
+    }
+
+    fn describe_loss(&self, of_log: Option<Loss>) -> Option<&'static str> {
+        if self.wants_newest && self.catalog.lacks_newest_generation() {
+            return Some("the newest generation is missing, so this is an earlier one");
+        }
+        let lacks_marker = self.wants_newest && !self.catalog.has_marker();
+        of_log.or(lacks_marker.then_some(Loss::Marker)).map(|loss| match loss {
+            Loss::Segment => "a segment of the log is missing, so later changes are lost",
+            Loss::Marker => "the end marker is missing or corrupt, so later changes may be lost",
+        })
     }
 
     async fn segment(&self, parts: Vec<LogPart>) -> Result<Batch> {

@@ -120,3 +120,42 @@ fn regression_late_manifest_of_an_overtaken_backup_is_no_generation() {
         assert!(site.s3.get(&key).is_none());
     });
 }
+
+#[test]
+fn regression_restore_reports_the_loss_of_the_newest_generation() {
+    world::run(LIMIT, |w| {
+        let (site, server) = (Site::start(w), w.server_builder().start());
+        site.sh(&server, &format!("dfs backup {BACKUP}; dfs mkdir /new; dfs backup {BACKUP}"));
+        site.s3.delete(&site.s3.keys("/generations/2.")[0]);
+        for command in ["restore {} new", "backup --verify {}", "backup {}"] {
+            let line = format!("dfs {}", command.replace("{}", BACKUP));
+            site.fails(&server, &line, "newest generation is missing");
+        }
+        let rule = "--keep-last 1 --keep-daily 0 --keep-weekly 0 --keep-monthly 0";
+        site.sh(
+            &server,
+            &format!("dfs backup --force {rule} {BACKUP}; dfs backup --verify {BACKUP}"),
+        );
+        site.s3.delete(&site.s3.keys("/markers/")[0]);
+        site.fails(&server, &format!("dfs backup --verify {BACKUP}"), "end marker is missing");
+        site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup --verify {BACKUP}"));
+    });
+}
+
+#[test]
+fn regression_restore_reports_the_loss_of_the_end_of_the_log() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        until_copied(&server);
+        let before = site.s3.keys("/log/");
+        site.sh(&server, "dfs mkdir /new");
+        assert!(server.stop().success());
+        for key in site.s3.keys("/log/").iter().filter(|key| !before.contains(key)) {
+            site.s3.delete(key);
+        }
+        site.fails(&server, &format!("dfs restore {URL} new --key-file key"), "changes are lost");
+        // The lost segments may be found again, and their objects must then exist.
+        site.fails(&site.server("new").arg("--adopt=1").start(), "dfs health", "--accept-history");
+    });
+}

@@ -11,8 +11,8 @@ use super::update::{Summary, object_in, receive};
 use super::{Backup as Options, generations};
 use bytes::Bytes;
 use dfs_bucket::{
-    Bucket, Catalog, Claim, Contents, Generation, GenerationId, GenerationWriter, KeyFile,
-    Location, Owner, Volume, object_key,
+    Bucket, Catalog, Claim, Contents, EndMarker, Generation, GenerationId, GenerationWriter,
+    KeyFile, Location, Owner, Volume, object_key,
 };
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::{FileSystemId, Identity, Position};
@@ -159,10 +159,11 @@ async fn fetch_metadata(
     Metadata::of_server(to)
 }
 
-/// The catalog, and the newest generation of a backup unless its manifest is corrupt.
+/// The catalog, and the newest generation of a backup unless its manifest is missing or corrupt.
 async fn read_catalog(volume: &Volume) -> Result<(Catalog, Option<Generation>)> {
-    let mut catalog = Catalog::read(volume).await.map_err(failure)?;
-    let last = catalog.generations.last().filter(|_| volume.contents() == Contents::Backup);
+    let mut catalog = Catalog::read_with_markers(volume).await.map_err(failure)?;
+    let has_newest = volume.contents() == Contents::Backup && !catalog.lacks_newest_generation();
+    let last = catalog.generations.last().filter(|_| has_newest);
     let Some(id) = last else { return Ok((catalog, None)) };
     let newest = match Generation::read(volume, *id).await {
         Err(error) if error.code == Code::BadChecksum => return Ok((catalog, None)),
@@ -224,8 +225,8 @@ impl<'a> Update<'a> {
                 metadata.lacks(Identity { id: volume.file_system(), position })
             }
             None => catalog.generations.last().map(|_| {
-                "its newest generation is corrupt, or `dfs-volume.*` is from before a key \
-                 rotation; in that case repeat the rotation"
+                "its newest generation is missing or corrupt, or `dfs-volume.*` is from before a \
+                 key rotation; in that case repeat the rotation"
                     .into()
             }),
         };
@@ -380,10 +381,15 @@ impl<'a> Update<'a> {
         let abandoned = abandoned.chain(self.catalog.unfinished_before(self.owner));
         generation.abandoned = BTreeSet::from_iter(abandoned).into_iter().collect();
         generation.retention = self.rule.map(Rule::encode).unwrap_or_default();
+        if self.catalog.generations.is_empty() {
+            EndMarker::default().write(self.volume, self.owner).await.map_err(failure)?;
+        }
         self.confirm_owner().await?;
         generation.write(self.volume).await.map_err(failure)?;
         // A run that claims the backup from here on finds this generation, and keeps its objects.
         self.confirm_owner().await?;
+        let marker = EndMarker { generation: generation.id().to_string(), ..EndMarker::default() };
+        marker.write(self.volume, self.owner).await.map_err(failure)?;
         self.summary.unpruned = self.prune(generation).await.err();
         if self.summary.problems.is_empty() {
             self.snapshot.complete().await;
