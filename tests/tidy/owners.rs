@@ -114,6 +114,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "crates/bucket/src/catalog.rs",
             "crates/bucket/src/descriptor.rs",
             "crates/bucket/src/generation.rs",
+            "crates/bucket/src/marker.rs",
             "proto/src/bulk/mod.rs",
             "proto/src/bulk/reader.rs",
             "proto/src/bulk/body.rs",
