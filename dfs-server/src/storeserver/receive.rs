@@ -26,6 +26,14 @@ impl FileStore {
     /// Sets space aside for an object, after garbage was collected if necessary. The announced
     /// length of a file has no limit, so it holds no space.
     async fn admit(&self, name: &Name, len: u64) -> Option<Admission> {
+        let limit = match name {
+            Name::Object(_) => STRIPE_UNIT,
+            Name::File(_) => self.objects.statfs().ok()?.total,
+        };
+        // History must not give way to a write that fails anyway.
+        if len > limit {
+            return None;
+        }
         let request = || match name {
             Name::Object(object) => Admission::request(&self.objects, *object, len),
             Name::File(_) => {

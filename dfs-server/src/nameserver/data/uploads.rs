@@ -55,13 +55,21 @@ impl UploadManager {
             let growth = bytes.saturating_sub(row.attr.blocks.saturating_mul(512));
             self.state.catalog.check_growth(&*self.state.store, &row.attr, growth.cast_signed())?;
         }
-        self.make_room(bytes).await;
-        let objects = &self.state.objects;
-        let space = if objects.bucket().is_some() { objects.space() } else { objects.statfs() };
-        if space?.available < bytes {
-            fail!(NoSpace, "{bytes} bytes do not fit on the file store");
-        }
+        require!(self.fits(bytes).await?, NoSpace, "{bytes} bytes do not fit on the file store");
         self.reserve_version(caller.sid, Some(guard.fence)).await
+    }
+
+    /// Whether an upload may fit. History gives way only where that can make room for it.
+    async fn fits(&self, bytes: u64) -> Result<bool> {
+        let objects = &self.state.objects;
+        if objects.is_shared() {
+            // It is spread over the file stores, and each admits its own objects.
+            return Ok(true);
+        }
+        if bytes <= objects.space()?.total {
+            self.make_room(bytes).await;
+        }
+        Ok(bytes <= objects.space()?.available)
     }
 
     /// Reserves a version number for a file that is not known yet, unless the session has many.

@@ -1,6 +1,7 @@
 //! Snapshots, automatic history and the trash over time, and who may read them.
 
 mod model;
+mod oversized;
 mod permissions;
 mod shared_directories;
 mod site;
