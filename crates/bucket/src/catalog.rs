@@ -3,7 +3,7 @@
 //! Every key carries its [`Owner`], so two processes never write the same key, and ownership needs
 //! no conditional write: a process adds a claim, and the highest claim wins.
 
-use crate::{EndMarker, Generation, Volume};
+use crate::{EndMarker, Generation, Volume, stored};
 use bytes::Bytes;
 use dfs_core::{Code, FsError, Result};
 use prost::Message;
@@ -156,6 +156,8 @@ pub struct Catalog {
     log: BTreeSet<LogPart>,
     /// A marker that was only listed names nothing, and a corrupt one is `None`.
     markers: BTreeMap<Owner, Option<EndMarker>>,
+    /// The keys whose values are too short to be intact.
+    truncated: BTreeSet<String>,
 }
 
 impl Catalog {
@@ -179,14 +181,17 @@ impl Catalog {
     async fn list(volume: &Volume, below: &str) -> Result<Catalog> {
         let mut catalog = Catalog::default();
         let add = |page: Vec<(String, u64)>| {
-            page.iter().for_each(|(key, _)| catalog.add(&format!("{below}{key}")));
+            page.iter().for_each(|(key, bytes)| catalog.add(&format!("{below}{key}"), *bytes));
             ready(Ok(()))
         };
         volume.list(&format!("{METADATA}{below}"), add).await?;
         Ok(catalog)
     }
 
-    fn add(&mut self, key: &str) {
+    fn add(&mut self, key: &str, bytes: u64) {
+        if bytes <= stored::HEADER as u64 {
+            self.truncated.insert(format!("{METADATA}{key}"));
+        }
         let claim = |[term, start, seq]: [u64; 3]| Claim { owner: Owner { term, start }, seq };
         let part = |[term, start, stream, segment, part, parts, seq]: [u64; 7]| LogPart {
             owner: Owner { term, start },
@@ -216,15 +221,16 @@ impl Catalog {
         self.claims.iter().copied().chain(log).chain(generations).chain(markers).max()
     }
 
-    /// Whether any end marker is intact. The first precedes the first generation.
-    pub fn has_marker(&self) -> bool {
-        self.markers.values().any(Option::is_some)
-    }
-
-    /// Whether an end marker names a generation that is newer than all that exist.
+    /// Whether there was a generation that is newer than all that exist.
     pub fn lacks_newest_generation(&self) -> bool {
         let written = self.markers.values().flatten().filter_map(EndMarker::generation_id);
-        written.max().as_ref() > self.generations.last()
+        // These keys are pruned only after a later owner has written a generation.
+        let is_superseded = |id: &GenerationId| {
+            !self.markers.contains_key(&id.owner)
+                && self.claims.iter().all(|it| it.owner != id.owner)
+        };
+        let last = self.generations.last();
+        written.max().as_ref() > last || last.is_some_and(is_superseded)
     }
 
     /// The owner that follows the last one.
@@ -281,10 +287,16 @@ impl Catalog {
         Ok((segments, loss))
     }
 
-    /// Whether a generation and all its packs exist.
+    /// Whether a generation and all its packs exist, and none of its values is truncated.
     pub fn has(&self, generation: &Generation) -> bool {
-        self.generations.contains(&generation.id())
-            && generation.pack_ids().all(|id| self.packs.contains(&id))
+        let (id, log) = (generation.id(), self.log_of(generation).map(LogPart::key));
+        self.generations.contains(&id)
+            && generation.pack_ids().all(|id| self.has_pack(id))
+            && log.chain([id.key(), marker_key(id.owner)]).all(|key| !self.truncated.contains(&key))
+    }
+
+    pub(crate) fn has_pack(&self, id: PackId) -> bool {
+        self.packs.contains(&id) && !self.truncated.contains(&pack_key(&id))
     }
 
     /// Deletes the listed keys that `kept` does not need. The caller must have confirmed after the

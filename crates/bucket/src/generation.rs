@@ -193,6 +193,8 @@ pub struct GenerationWriter<'a> {
     volume: &'a Volume,
     /// The packs that can be shared, by their digests.
     known: BTreeMap<Vec<u8>, Pack>,
+    /// The number of those that cannot, because they are missing or truncated.
+    lost: u64,
     /// The manifest so far. The caller completes and writes it.
     pub generation: Generation,
     /// Bytes of all packs, before compression.
@@ -209,18 +211,19 @@ impl<'a> GenerationWriter<'a> {
         catalog: &Catalog,
         previous: Option<&Generation>,
     ) -> GenerationWriter<'a> {
-        let exists = |pack: &&Pack| {
-            PackId::try_from(&pack.id[..]).is_ok_and(|id| catalog.packs.contains(&id))
-        };
-        let packs = previous.into_iter().flat_map(Generation::packs).filter(exists);
-        let known = packs.map(|pack| (pack.digest.clone(), pack.clone())).collect();
+        let exists =
+            |pack: &&Pack| PackId::try_from(&pack.id[..]).is_ok_and(|id| catalog.has_pack(id));
+        let (packs, lost): (Vec<_>, _) =
+            previous.into_iter().flat_map(Generation::packs).partition(exists);
+        let known = packs.into_iter().map(|pack| (pack.digest.clone(), pack.clone())).collect();
+        let lost = lost.len() as u64;
         let generation = Generation { id: id.to_string(), ..Generation::default() };
-        GenerationWriter { volume, known, generation, all_bytes: 0, new_bytes: 0 }
+        GenerationWriter { volume, known, lost, generation, all_bytes: 0, new_bytes: 0 }
     }
 
     /// Reads the packs that could be shared, and returns how many are corrupt. Those are not shared.
     pub async fn verify_shared(&mut self) -> Result<u64> {
-        let mut corrupt = 0;
+        let mut corrupt = self.lost;
         for (digest, pack) in std::mem::take(&mut self.known) {
             match read_pack(self.volume, &pack).await {
                 Ok(_) => drop(self.known.insert(digest, pack)),

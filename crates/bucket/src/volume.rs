@@ -22,8 +22,9 @@ const OUTDATED: &str = "has metadata that these keys cannot read, so `dfs-volume
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
     other lacks; nothing was changed. Move away `dfs-volume.*`, start this server with its last \
     key, move them back, and run `dfs-server rotate-key` from one key to the other";
-const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated: use the key file of this \
-    server's last start, and then repeat any later rotation";
+const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated";
+const LAST_KEY: &str =
+    "use the key file of this server's last start, and then repeat any later rotation";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
 const NO_VOLUME: &str = "holds neither a file system nor a backup";
@@ -105,10 +106,15 @@ impl Volume {
             || find_data(bucket, Some(copy.id)).await?.is_some();
         let current = if lacks_keys && is_its_prefix {
             found.require_included_in(&copy).map_err(|_| bucket.invalid(FORKED))?;
-            copy.keys(key_file).map_err(|why| bucket.invalid(&format!("{why}{ONLY_COPY}")))?;
+            copy.keys(key_file)
+                .map_err(|why| bucket.invalid(&format!("{why}{ONLY_COPY}: {LAST_KEY}")))?;
             Some(copy)
         } else {
-            found.current(key_file)?
+            let current = found.current(key_file)?;
+            if key_file.is_some() && !copy.keys.is_empty() && current.as_ref() == Some(&copy) {
+                copy.keys(key_file).map_err(|why| bucket.invalid(&format!("{why}: {LAST_KEY}")))?;
+            }
+            current
         };
         current.map(|descriptor| Volume::new(bucket, descriptor, key_file)).transpose()
     }

@@ -170,10 +170,11 @@ impl Reader {
 
     fn describe_loss(&self, of_log: Option<Loss>) -> Option<&'static str> {
         if self.wants_newest && self.catalog.lacks_newest_generation() {
-            return Some("the newest generation is missing, so this is an earlier one");
+            return Some(
+                "the newest generation is missing or unmarked, so this may be an older one",
+            );
         }
-        let lacks_marker = self.wants_newest && !self.catalog.has_marker();
-        of_log.or(lacks_marker.then_some(Loss::Marker)).map(|loss| match loss {
+        of_log.map(|loss| match loss {
             Loss::Segment => "a segment of the log is missing, so later changes are lost",
             Loss::Marker => "the end marker is missing or corrupt, so later changes may be lost",
         })
@@ -252,7 +253,11 @@ impl Reader {
 /// A server or a backup may delete a generation while it is read.
 fn replaced(error: FsError) -> FsError {
     let hint = match error.code {
-        Code::NotFound => "; if a server or a backup has just replaced this generation, try again",
+        Code::NotFound => {
+            "; if a server or a backup has just replaced this generation, try again. Otherwise \
+             `dfs backup --list` shows any others for --generation"
+        }
+        Code::BadChecksum => "; `dfs backup --list` shows any other generations for --generation",
         _ => "",
     };
     FsError::new(error.code, error.message + hint)

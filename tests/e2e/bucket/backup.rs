@@ -126,19 +126,19 @@ fn regression_restore_reports_the_loss_of_the_newest_generation() {
     world::run(LIMIT, |w| {
         let (site, server) = (Site::start(w), w.server_builder().start());
         site.sh(&server, &format!("dfs backup {BACKUP}; dfs mkdir /new; dfs backup {BACKUP}"));
-        site.s3.delete(&site.s3.keys("/generations/2.")[0]);
-        for command in ["restore {} new", "backup --verify {}", "backup {}"] {
-            let line = format!("dfs {}", command.replace("{}", BACKUP));
-            site.fails(&server, &line, "newest generation is missing");
+        for lost in ["/generations/2.", "/markers/2."] {
+            site.s3.delete(&site.s3.keys(lost)[0]);
+            for command in ["restore {} new", "backup --verify {}", "backup {}"] {
+                let line = format!("rm -rf new; dfs {}", command.replace("{}", BACKUP));
+                site.fails(&server, &line, "newest generation is missing");
+            }
         }
         let rule = "--keep-last 1 --keep-daily 0 --keep-weekly 0 --keep-monthly 0";
         site.sh(
             &server,
             &format!("dfs backup --force {rule} {BACKUP}; dfs backup --verify {BACKUP}"),
         );
-        site.s3.delete(&site.s3.keys("/markers/")[0]);
-        site.fails(&server, &format!("dfs backup --verify {BACKUP}"), "end marker is missing");
-        site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup --verify {BACKUP}"));
+        assert_eq!(site.s3.keys("/markers/").len(), 1);
     });
 }
 

@@ -249,3 +249,19 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         site.refused(&format!("{} {adopt}", start.replace(URL, "s3://test/typo")), "emptied");
     });
 }
+
+#[test]
+fn regression_stop_replaces_metadata_that_was_emptied() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        for kind in ["/packs/", "/generations/", "/log/", "/markers/"] {
+            let server = site.server("data").start();
+            until_copied(&server);
+            // It returns after the base of the start has been checked.
+            site.sh(&server, "dfs scrub");
+            site.s3.keys(kind).iter().for_each(|key| site.s3.put(key, b""));
+            assert!(server.stop().success());
+            site.sh(&server, &format!("dfs backup --verify {URL} --key-file key"));
+        }
+    });
+}

@@ -147,6 +147,7 @@ async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
         assert_eq!(descriptors(&memory), left, "only an owner writes");
         assert_eq!(volume.repair_descriptors().await, Ok(Repair::Done));
         assert_eq!(descriptors(&memory).len(), 2);
+        assert_refused(open(&old).await, "of this server's last start");
         assert_readable(&bucket, &new, &["a"]).await;
     }
     for at in 0..copy.len() {

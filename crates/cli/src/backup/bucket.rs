@@ -381,9 +381,6 @@ impl<'a> Update<'a> {
         let abandoned = abandoned.chain(self.catalog.unfinished_before(self.owner));
         generation.abandoned = BTreeSet::from_iter(abandoned).into_iter().collect();
         generation.retention = self.rule.map(Rule::encode).unwrap_or_default();
-        if self.catalog.generations.is_empty() {
-            EndMarker::default().write(self.volume, self.owner).await.map_err(failure)?;
-        }
         self.confirm_owner().await?;
         generation.write(self.volume).await.map_err(failure)?;
         // A run that claims the backup from here on finds this generation, and keeps its objects.
@@ -405,7 +402,8 @@ impl<'a> Update<'a> {
         let mut kept = vec![newest];
         let unreadable = |error| {
             let hint = "the new generation was written; nothing is deleted until the unreadable \
-                        one has expired, which a shorter retention speeds up";
+                        one has expired. If it is kept permanently, delete its key below \
+                        `metadata/generations/`";
             failure(error).hint(hint)
         };
         for id in &self.catalog.generations {
