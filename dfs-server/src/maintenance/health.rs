@@ -212,10 +212,14 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
     })
 }
 
-/// The space for metadata on a server with a bucket, where the check `space` describes the bucket.
+/// The space for metadata if the check `space` describes a bucket or file stores.
 fn disk(context: &Context<'_>) -> Option<HealthCheck> {
     let (objects, store) = (&context.server.objects, &context.server.store);
-    let bucket = objects.bucket()?;
+    let hint = "enlarge the disk of the data directory, or remove small files and purge them";
+    let Some(bucket) = objects.bucket() else {
+        let is_full = objects.is_shared() && objects.local().room() == Ok(0);
+        return is_full.then(|| failed("disk", "the disk of the name server is full".into(), hint));
+    };
     let evictable = bucket.sizes().1.saturating_sub(bucket.local_only().bytes);
     let (free, needed) = match (objects.local().room(), store.local_bytes()) {
         (Ok(room), Ok(needed)) => (room + evictable, needed),
@@ -224,7 +228,6 @@ fn disk(context: &Context<'_>) -> Option<HealthCheck> {
         }
     };
     let found = format!("{} free for metadata and small files", dfs_core::size::format(free));
-    let hint = "enlarge the disk of the data directory, or remove small files and purge them";
     Some(if free == 0 {
         failed("disk", found, hint)
     } else if free < needed {

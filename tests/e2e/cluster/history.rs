@@ -64,3 +64,19 @@ fn history_gives_way_when_a_store_is_full() {
         sh(w, &names, CHURN);
     });
 }
+
+#[test]
+fn regression_name_server_takes_files_larger_than_its_disk_and_reports_when_that_is_full() {
+    world::run(LIMIT, |w| {
+        let data = w.small_disk("disk", 40).join("data");
+        let names = w.server_builder().data(&data).arg("--role=name").start();
+        let _store = store(w, &names, "store");
+        let _mounts = [w.mount(&names, "a"), w.mount(&names, "b")];
+        let script = "
+            head -c 50000000 /dev/urandom >large; cp large a; sync a/large; cmp large b/large
+            fallocate -l $(($(df -k --output=avail disk | tail -1) - 256))K disk/filler
+            dfs health >report || true; rm disk/filler
+            grep 'FAILED.*the disk of the name server is full' report";
+        sh(w, &names, script);
+    });
+}

@@ -63,8 +63,9 @@ impl UploadManager {
     async fn fits(&self, bytes: u64) -> Result<bool> {
         let objects = &self.state.objects;
         if objects.is_shared() {
-            // It is spread over the file stores, and each admits its own objects.
-            return Ok(true);
+            // The file stores admit the objects. This disk only has to take their commit.
+            self.make_room(0).await;
+            return Ok(bytes.min(HEADROOM) <= objects.statfs()?.available);
         }
         if bytes <= objects.space()?.total {
             self.make_room(bytes).await;

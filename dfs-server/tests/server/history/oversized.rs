@@ -31,7 +31,7 @@ async fn announce_upload(mut client: Client) -> Option<Code> {
     let created = client.create("f").await.into_result().unwrap();
     let (ino, Grant { id: grant, fence, .. }) = (created.attr.unwrap().ino, created.grant.unwrap());
     let request = NewUploadReq { ino, grant, fence, size_hint_bytes: HUGE, ..Default::default() };
-    client.ask_code(request).await
+    Box::pin(client.ask_code(request)).await
 }
 
 #[tokio::test]
