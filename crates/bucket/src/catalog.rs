@@ -5,7 +5,7 @@
 
 use crate::{EndMarker, Generation, Volume, stored};
 use bytes::Bytes;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::Result;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -264,9 +264,9 @@ impl Catalog {
     }
 
     /// The complete segments that follow a generation up to the first gap, and why they may not be
-    /// the whole log. Fails with `NotFound` if they end before the generation is consistent.
-    pub fn segments(&self, generation: &Generation) -> Result<(Vec<Vec<LogPart>>, Option<Loss>)> {
-        let Some(range) = generation.log else { return Ok((Vec::new(), None)) };
+    /// the whole log. There are none if they end before [`through`](crate::LogRange::through).
+    pub fn segments(&self, generation: &Generation) -> (Vec<Vec<LogPart>>, Option<Loss>) {
+        let Some(range) = generation.log else { return (Vec::new(), None) };
         let parts = Vec::from_iter(self.log_of(generation));
         let complete = parts.chunk_by(|a, b| a.segment == b.segment).zip(range.first..).take_while(
             |(parts, number)| parts[0].segment == *number && parts[0].parts == parts.len() as u64,
@@ -274,8 +274,7 @@ impl Catalog {
         let segments = Vec::from_iter(complete.map(|(parts, _)| parts.to_vec()));
         let missing = range.first + segments.len() as u64;
         if missing <= range.through {
-            let text = format!("segment {missing} of the log of metadata changes is missing");
-            return Err(FsError::new(Code::NotFound, text));
+            return (Vec::new(), Some(Loss::Segment));
         }
         // An incomplete last segment that no marker names is an interrupted upload.
         let has_gap = parts.last().is_some_and(|last| last.segment > missing);
@@ -284,7 +283,7 @@ impl Catalog {
             Some(Some(marker)) => (marker.segments > missing).then_some(Loss::Segment),
             _ => Some(Loss::Marker),
         };
-        Ok((segments, loss))
+        (segments, loss)
     }
 
     /// Whether a generation and all its packs exist, and none of its values is truncated.

@@ -34,7 +34,8 @@ pub struct LogRange {
     /// Earlier segments have no change that the generation lacks.
     #[prost(uint64, tag = "2")]
     pub first: u64,
-    /// The generation may have changes up to this segment, so a replay must get that far.
+    /// The generation may have changes up to this segment, so a replay must get that far or not
+    /// begin.
     #[prost(uint64, tag = "3")]
     pub through: u64,
 }

@@ -133,10 +133,10 @@ async fn log_counts_up_to_its_first_gap() -> Result<()> {
     {
         let part = LogPart { segment, part, parts, seq: segment, ..LogPart::default() };
         volume.put(&part.key(), Bytes::new()).await?;
-        let segments = Catalog::read(&volume).await?.segments(&generation);
-        found.push(segments.ok().map(|(segments, loss)| (segments.len(), loss.is_some())));
+        let (segments, loss) = Catalog::read(&volume).await?.segments(&generation);
+        found.push((segments.len(), loss.is_some()));
     }
-    assert_eq!(found, [None, None, None, Some((2, false)), Some((2, false)), Some((2, true))]);
+    assert_eq!(found, [(0, true), (0, true), (0, true), (2, false), (2, false), (2, true)]);
     assert_eq!(Catalog::read(&volume).await?.head().map(|head| head.seq), Some(5));
     Ok(())
 }
@@ -155,7 +155,7 @@ async fn regression_loss_of_any_keys_of_the_log_is_detected() -> Result<()> {
     EndMarker { segments: 3, ..EndMarker::default() }.write(&volume, Owner::default()).await?;
     let all = memory.values.lock().clone();
     let loss =
-        async || Catalog::read_with_markers(&volume).await?.segments(&generation).map(|it| it.1);
+        async || Catalog::read_with_markers(&volume).await.map(|it| it.segments(&generation).1);
     for lost in (0..1 << all.len()).rev() {
         let kept = all.clone().into_iter().zip(0..).filter(|(_, bit)| lost >> bit & 1 == 0);
         *memory.values.lock() = kept.map(|(entry, _)| entry).collect();

@@ -148,5 +148,5 @@ impl Mirror {
 }
 
 fn is_complete(catalog: &Catalog, generation: &Generation) -> bool {
-    catalog.has(generation) && matches!(catalog.segments(generation), Ok((_, None)))
+    catalog.has(generation) && catalog.segments(generation).1.is_none()
 }

@@ -28,6 +28,7 @@ const WINDOW: usize = 16;
 const SEGMENT_WINDOW: usize = 4;
 /// Holds the objects of the stripe that is being extracted.
 const LIMITS: BucketLimits = BucketLimits { cache: 64 << 20, capacity: None };
+const CORRUPT_SEGMENT: &str = "a segment of the log is corrupt, so later changes are lost";
 
 /// A bucket that a command reads.
 #[derive(Clone, Debug)]
@@ -138,7 +139,7 @@ impl Reader {
     /// Creates the database `path` from the generation and its log. Also describes why it may
     /// lack changes that the bucket has had.
     pub async fn metadata(&self, path: &Path) -> Result<(SqliteStore, Option<&'static str>)> {
-        let (segments, loss) = self.catalog.segments(&self.generation).map_err(replaced)?;
+        let (mut segments, loss) = self.catalog.segments(&self.generation);
         self.generation.download(&self.volume, path).await.map_err(replaced)?;
         let store = SqliteStore::open(path)?;
         let commit = |rows: &Batch| {
@@ -146,13 +147,17 @@ impl Reader {
         };
         let through = self.generation.log.map_or(0, |log| log.through);
         let mut problem = self.describe_loss(loss);
+        // Only some of these would return parts of the snapshot to an earlier state.
+        if self.is_any_corrupt(segments.iter().filter(|parts| parts[0].segment <= through)).await? {
+            (segments, problem) = (Vec::new(), Some(CORRUPT_SEGMENT));
+        }
         let read =
             |parts: Vec<LogPart>| async move { (parts[0].segment, self.segment(parts).await) };
         let mut segments = stream::iter(segments).map(read).buffered(SEGMENT_WINDOW);
         while let Some((number, rows)) = segments.next().await {
             match rows {
                 Err(error) if error.code == Code::BadChecksum && number > through => {
-                    problem = Some("a segment of the log is corrupt, so later changes are lost");
+                    problem = Some(CORRUPT_SEGMENT);
                     break;
                 }
                 rows => commit(&rows.map_err(replaced)?)?,
@@ -166,6 +171,16 @@ impl Reader {
             commit(&Batch { numbers, ..Batch::default() })?;
         }
         Ok((store, problem))
+    }
+
+    async fn is_any_corrupt(&self, segments: impl Iterator<Item = &Vec<LogPart>>) -> Result<bool> {
+        for parts in segments {
+            match self.segment(parts.clone()).await {
+                Err(error) if error.code == Code::BadChecksum => return Ok(true),
+                rows => drop(rows.map_err(replaced)?),
+            }
+        }
+        Ok(false)
     }
 
     fn describe_loss(&self, of_log: Option<Loss>) -> Option<&'static str> {

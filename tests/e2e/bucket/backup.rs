@@ -159,3 +159,20 @@ fn regression_restore_reports_the_loss_of_the_end_of_the_log() {
         site.fails(&site.server("new").arg("--adopt=1").start(), "dfs health", "--accept-history");
     });
 }
+
+#[test]
+fn regression_base_is_restored_without_its_log() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        site.sh(&server, "seq 99999 >file; dfs put file /old; dfs scrub");
+        assert!(server.stop().success());
+        let (keys, restore) = (site.s3.keys("/log/"), format!("dfs restore {URL} --key-file key"));
+        keys.iter().for_each(|key| site.s3.put(key, b"junk"));
+        site.fails(&server, &format!("{restore} got --path /old"), "log is corrupt");
+        keys.iter().for_each(|key| site.s3.delete(key));
+        site.fails(&server, &format!("{restore} new"), "log is missing");
+        let new = site.server("new").arg("--adopt=1").start();
+        site.sh(&new, "cmp got file; dfs cat /old | cmp - file; dfs fsck");
+    });
+}
