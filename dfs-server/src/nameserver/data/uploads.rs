@@ -55,7 +55,7 @@ impl UploadManager {
             let growth = bytes.saturating_sub(row.attr.blocks.saturating_mul(512));
             self.state.catalog.check_growth(&*self.state.store, &row.attr, growth.cast_signed())?;
         }
-        require!(self.fits(bytes).await?, NoSpace, "{bytes} bytes do not fit on the file store");
+        require!(self.fits(bytes).await?, NoSpace, "{bytes} bytes do not fit on the server");
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
 

@@ -259,6 +259,20 @@ impl<S: MetaStore> Shared<S> {
         self.finish()
     }
 
+    /// Counts the inodes without a write, so that status and health work on a full disk.
+    fn count_inodes_unapplied(&self) -> Result<u64> {
+        let _alone = self.applying.lock();
+        let state = self.state.read();
+        let layers = state.in_flight.iter().map(|rows| &rows.1).chain([&state.fresh]);
+        let mut changed = std::collections::BTreeMap::new();
+        changed.extend(layers.flat_map(|it| &it.inodes).map(|(ino, row)| (*ino, row.is_some())));
+        drop(state);
+        changed.into_iter().try_fold(self.store.inodes()?, |count, (ino, exists)| {
+            let existed = self.store.inode(ino)?.is_some();
+            Ok((count + u64::from(exists)).saturating_sub(existed.into()))
+        })
+    }
+
     /// Applies all rows and closes the log, so that the store is complete without it.
     fn close_log(&self) -> Result<()> {
         self.apply()?;
@@ -393,8 +407,10 @@ impl<S: MetaStore + 'static> MetaStore for LoggedStore<S> {
     }
 
     fn inodes(&self) -> Result<u64> {
-        self.shared.apply()?;
-        self.shared.store.inodes()
+        match self.shared.apply() {
+            Err(error) if error.code == Code::NoSpace => self.shared.count_inodes_unapplied(),
+            applied => applied.and_then(|()| self.shared.store.inodes()),
+        }
     }
 
     fn commit(&self, epoch: u16, seq: Seq, batch: &Batch, durability: Durability) -> Result<()> {

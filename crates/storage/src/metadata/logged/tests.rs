@@ -258,7 +258,7 @@ fn logged_store_serves_while_the_store_behind_it_is_full() {
     store.commit(epoch, Seq(4), &gone, Durability::Strict).unwrap();
     let there = |ino| store.inode(Ino(ino)).unwrap().is_some();
     assert!(there(1) && !there(2) && there(3), "rows of all three layers");
-    assert_eq!(store.inodes().unwrap_err().code, Code::NoSpace);
+    assert_eq!(store.inodes(), Ok(2));
     store.shared.store.1.store(false, Ordering::Release);
     assert_eq!(store.inodes().unwrap(), 2);
     assert!(store.shared.store.0.inode(Ino(2)).unwrap().is_none(), "it is in the store");
