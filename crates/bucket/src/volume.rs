@@ -20,8 +20,9 @@ use tokio::runtime::Handle;
 const OUTDATED: &str = "has metadata that these keys cannot read, so `dfs-volume.*` may be from \
     before a rotation: repeat that rotation, or restart its server if it has one";
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
-    other lacks; nothing was changed. Move away `dfs-volume.*`, start this server with its last \
-    key, move them back, and run `dfs-server rotate-key` from one key to the other";
+    other lacks; nothing was changed. Move away `dfs-volume.*` and `dfs-*/dfs-volume.*`, start \
+    this server with its last key, move them back, and run `dfs-server rotate-key` from one key to \
+    the other";
 const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated";
 const LAST_KEY: &str =
     "use the key file of this server's last start, and then repeat any later rotation";

@@ -147,7 +147,7 @@ impl Reader {
         };
         let through = self.generation.log.map_or(0, |log| log.through);
         let mut problem = self.describe_loss(loss);
-        // Only some of these would return parts of the snapshot to an earlier state.
+        // Replaying only some of these would return parts of the snapshot to an earlier state.
         if self.is_any_corrupt(segments.iter().filter(|parts| parts[0].segment <= through)).await? {
             (segments, problem) = (Vec::new(), Some(CORRUPT_SEGMENT));
         }

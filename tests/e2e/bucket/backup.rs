@@ -111,6 +111,9 @@ fn regression_late_manifest_of_an_overtaken_backup_is_no_generation() {
         let key = site.s3.keys("/generations/").remove(0);
         let manifest = site.s3.get(&key).unwrap();
         site.s3.delete(&key);
+        site.fails(&server, &format!("dfs backup {BACKUP}"), "newest generation is missing");
+        // A run whose manifest is late has written no marker.
+        site.s3.delete(&site.s3.keys("/markers/")[0]);
         site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup {BACKUP}"));
         let list = || site.sh(&server, &format!("dfs backup --list {BACKUP}"));
         let before = list();

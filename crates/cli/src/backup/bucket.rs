@@ -215,16 +215,14 @@ impl<'a> Update<'a> {
     ) -> Result<Update<'a>> {
         Claim { owner, seq: 0 }.write(volume).await.map_err(failure)?;
         let (catalog, previous) = read_catalog(volume).await?;
-        let rule = match (&previous, catalog.generations.is_empty()) {
-            (_, true) => Some(Rule::DEFAULT),
-            (previous, false) => previous.as_ref().and_then(rule_of),
-        };
+        let is_new = catalog.generations.is_empty() && !catalog.lacks_newest_generation();
+        let rule = if is_new { Some(Rule::DEFAULT) } else { previous.as_ref().and_then(rule_of) };
         let objection = match &previous {
             Some(it) => {
                 let position = Position { start: it.start, seq: it.seq };
                 metadata.lacks(Identity { id: volume.file_system(), position })
             }
-            None => catalog.generations.last().map(|_| {
+            None => (!is_new).then(|| {
                 "its newest generation is missing or corrupt, or `dfs-volume.*` is from before a \
                  key rotation; in that case repeat the rotation"
                     .into()

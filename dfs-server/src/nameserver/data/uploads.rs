@@ -59,7 +59,7 @@ impl UploadManager {
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
 
-    /// Whether an upload may fit. History gives way only where that can make room for it.
+    /// Whether an upload may fit. History does not give way to one that exceeds the capacity.
     async fn fits(&self, bytes: u64) -> Result<bool> {
         let objects = &self.state.objects;
         if objects.is_shared() {
