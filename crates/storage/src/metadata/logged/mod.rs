@@ -196,7 +196,10 @@ impl<S: MetaStore> Shared<S> {
                 || self.space.may_grow(log.len()) && state.fresh.can_append(batch)
             {
                 let record = codec::encode(seq, batch, |of| state.stripe(of));
-                break (log, state.epoch, record);
+                let is_alone = state.fresh.is_empty() && state.in_flight.is_none();
+                if is_alone || self.space.is_minor(record.len() as u64) {
+                    break (log, state.epoch, record);
+                }
             }
             drop((state, log));
             self.apply()?;

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 const FULL_BYTES: u64 = 32 << 20;
 /// On a nearly full disk, that is this part of the free space.
 const FREE_SPACE_PART: u64 = 16;
-/// A record takes its space in this log, in that of the store, and in the store.
-const COPIES: u64 = 3;
+/// A record takes its space in this log, in that of the store, and in the store. As much again
+/// covers the overhead of pages, and the commits that free space afterwards.
+const COPIES: u64 = 6;
 /// A shorter log or record needs no look at the free space.
 const SMALL_BYTES: u64 = 256 << 10;
 
@@ -29,6 +30,11 @@ impl SpaceLimit {
     /// Whether a log of this length may grow.
     pub(super) fn may_grow(&self, len: u64) -> bool {
         len < FULL_BYTES && self.has_space(len, FREE_SPACE_PART)
+    }
+
+    /// Whether a record of this length leaves room for the earlier ones that are not applied.
+    pub(super) fn is_minor(&self, len: u64) -> bool {
+        self.has_space(len, FREE_SPACE_PART)
     }
 
     /// Fails with `NoSpace` if a record of this length could not be applied.
