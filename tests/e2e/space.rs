@@ -57,3 +57,88 @@ fn regression_upload_beyond_a_quota_leaves_the_trash_of_others() {
         sh(w, &on_small_disk(w), script);
     });
 }
+
+#[test]
+fn regression_upload_that_cannot_fit_beside_the_files_leaves_the_trash() {
+    for has_store in [false, true] {
+        world::run(LIMIT, move |w| {
+            let server = match has_store {
+                true => w.server_builder().arg("--role=name").start(),
+                false => on_small_disk(w),
+            };
+            let _store = has_store.then(|| {
+                w.small_disk("disk", DISK_MIB);
+                crate::cluster::store(w, &server, "disk/store")
+            });
+            let script = "
+                mkdir synced; head -c 20M /dev/urandom > part; cat part part > live
+                cat live live part > synced/large; cp part sparse; truncate -s 200M sparse
+                dfs put live /live; dfs put sparse /removed; dfs rm /removed; dfs mkdir /synced
+                is_reported() { dfs df --json | grep -Eq 'available_bytes.: *[1-6][0-9]{7}[^0-9]'; }
+                eventually is_reported
+                refused 'no space' dfs put synced/large /large
+                echo 'put synced/large /large' > changes; refused 'no space' dfs txn changes
+                refused 'no space' dfs sync --once synced --remote /synced
+                dfs trash restore /removed; dfs cat /removed | cmp - sparse
+                dfs rm /removed /live; head -c 70M synced/large > fits; dfs put fits /fits";
+            sh(w, &server, script);
+        });
+    }
+}
+
+#[test]
+fn regression_full_name_server_gives_up_only_the_small_files_in_the_trash() {
+    world::run(LIMIT, |w| {
+        let data = w.small_disk("disk", 64).join("data");
+        let names = w.server_builder().data(&data).arg("--role=name").start();
+        let _store = crate::cluster::store(w, &names, "store");
+        let script = "
+            mkdir dir small; head -c 6M /dev/urandom > dir/large; split -b 60000 dir/large small/
+            echo small > dir/small; dfs put dir /dir; dfs rm -r /dir
+            # The server releases its ballast, so the disk must be filled twice.
+            is_full() {
+                fallocate -l $(($(df -k --output=avail disk | tail -1) - 256))K disk/filler$try
+                refused 'no space' dfs mkdir /$try
+            }
+            eventually is_full; rm disk/filler*
+            dfs trash restore /dir; dfs get /dir got; diff -r dir got; dfs rm -r /dir
+            for n in $(seq 12); do dfs put small /small; dfs rm -r /small; done
+            dfs trash restore /dir; dfs cat /dir/large | cmp - dir/large
+            eventually dfs health; dfs fsck";
+        sh(w, &names, script);
+    });
+}
+
+#[test]
+fn regression_shared_data_and_replaced_files_do_not_count_as_free_space() {
+    world::run(LIMIT, |w| {
+        let script = "
+            head -c 10M /dev/urandom > part; cat part part part > half; cat half half > one
+            (echo; cat one) > other; dfs put part /removed; dfs rm /removed
+            printf 'put one /a\\nput one /b\\n' > changes; refused 'no space' dfs txn changes
+            dfs put one /f; refused 'no space' dfs put other /f
+            echo changed | dd of=one conv=notrunc; dfs put one /f
+            dfs cp /f /copy; dfs rm /copy; refused 'no space' dfs put other /new
+            dfs snapshot create / s; dfs rm /f; refused 'no space' dfs put other /new
+            dfs trash restore /removed
+            dfs snapshot delete / s; dfs put other /new
+            dfs rm /new; dfs trash purge /new; dfs put one /new; dfs cat /new | cmp - one";
+        sh(w, &on_small_disk(w), script);
+    });
+}
+
+#[test]
+fn regression_upload_that_would_be_refused_at_its_commit_leaves_the_trash() {
+    world::run(LIMIT, |w| {
+        let script = "
+            head -c 10M /dev/urandom > part; cat part part part part part part > large
+            chmod 644 large; dfs put large /removed; dfs rm /removed
+            dfs mkdir /closed /q; dfs chmod 755 /closed; dfs quota set /q --size 55M
+            refused quota dfs put large /q/f
+            echo 'put large /closed/f' > changes; refused denied as 1000 dfs txn changes
+            (echo 'if-exists /missing'; cat changes) > guarded; refused /missing dfs txn guarded
+            dfs trash restore /removed; dfs rm /removed
+            dfs txn changes; dfs cat /closed/f | cmp - large";
+        sh(w, &on_small_disk(w), script);
+    });
+}

@@ -333,8 +333,21 @@ impl NameServer {
 
     /// Frees space for a file store that is full, and whose disk is not visible here.
     pub async fn reclaim_for_store(&self) {
+        self.reclaim_for_write_to_store(0).await;
+    }
+
+    /// Gives up history if a copy of the metadata then fits on the local disk.
+    pub(crate) async fn reclaim_for_copy(&self) -> Result<()> {
+        self.state.reclaim_for_copy().await
+    }
+
+    /// Frees space for a write that lacks `missing` bytes on a file store.
+    pub(crate) async fn reclaim_for_write_to_store(&self, missing: u64) {
+        if !self.state.can_reclaim(|| missing, std::time::Duration::ZERO).await {
+            return;
+        }
         self.uploads.interrupted.clear();
-        let target = self.timeline.expendable() - FOR_FULL_STORE;
+        let target = self.timeline.expendable() - FOR_FULL_STORE.max(missing.cast_signed());
         self.reclaim_until(|| self.timeline.expendable() <= target).await;
     }
 

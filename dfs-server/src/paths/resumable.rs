@@ -32,6 +32,11 @@ pub trait ResumableSource: UploadSource {
     /// Describes the base to the client.
     fn offer(&mut self, base: Base) -> impl Future<Output = Result<()>> + Send;
 
+    /// The bytes of the file without its holes; 0 if unknown.
+    fn data_bytes(&self) -> u64 {
+        0
+    }
+
     /// The digest of the whole file, as the client has stated it at the end.
     fn file_digest(&self) -> &[u8];
 }
@@ -67,7 +72,7 @@ impl Paths {
             let mut stream = self.upload_to(&session, &target);
             // The client tries again, and must not send the file each time.
             let (file, refused) = ((size, how.mtime), prefix.as_ref().and_then(|it| it.refused));
-            refused.filter(|it| it.file == file).map_or(Ok(()), |it| stream.expect(it.bytes))?;
+            refused.filter(|it| it.file == file).map_or(Ok(()), |it| stream.precharge(it.bytes))?;
             stream.set_base(len, extents.clone());
             let digests = Digests::new(self, extents, len, block).for_reuse();
             let received = tokio::select! {
@@ -146,6 +151,7 @@ async fn receive(
     base: Base,
     stream: &mut UploadStream<'_>,
 ) -> Result<()> {
+    stream.check_replacement(client.data_bytes(), base.len).await?;
     Box::pin(client.offer(base)).await?;
     while Box::pin(client.feed(stream)).await? {}
     Ok(())

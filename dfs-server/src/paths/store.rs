@@ -59,7 +59,7 @@ pub trait UploadSource: Send {
 impl<S: Source> UploadSource for S {
     async fn feed(&mut self, stream: &mut UploadStream<'_>) -> Result<bool> {
         if let Some(len) = self.expected_len().filter(|_| stream.end() == 0) {
-            stream.expect(len)?;
+            stream.expect(len).await?;
         }
         let link = self.link();
         let Some(piece) = receive(&link, self.next()).await?? else { return Ok(false) };

@@ -20,7 +20,7 @@ use dfs_core::limits::{
 };
 use dfs_core::quota::Usage;
 use dfs_core::range::Range;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::link::Link;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -111,12 +111,36 @@ impl Paths {
     pub async fn transact(&self, user: &User, parts: &mut impl Parts) -> Result<u64> {
         let session = self.session(user)?;
         let mut gathered = TransactionParts::new(self, &session).await?;
-        let link = parts.link();
+        let (link, mut is_prechecked) = (parts.link(), false);
         while let Some(part) = receive(&link, parts.next()).await?? {
+            if matches!(part, Part::Data(_))
+                && !is_prechecked
+                && self.server.uploads.displaces_history(gathered.unchecked)
+            {
+                is_prechecked = true;
+                let (conditions, changes) = (gathered.conditions.clone(), gathered.changes.clone());
+                let so_far = self.assemble(&session, conditions, changes).await?;
+                if let Err(failed) = Box::pin(self.precheck(&session, &so_far)).await {
+                    return Err(self.describe_failure(user, parts, &so_far, failed).await);
+                }
+            }
             gathered.take(part).await?;
         }
         let upload = gathered.store_uploaded().await?;
         let TransactionParts { conditions, changes, .. } = gathered;
+        let transaction = self.assemble(&session, conditions, changes).await?;
+        match self.server.writer.transact(&session, upload, transaction.clone()).await {
+            Ok(bound) => Ok(bound),
+            Err(failed) => Err(self.describe_failure(user, parts, &transaction, failed).await),
+        }
+    }
+
+    async fn assemble(
+        &self,
+        session: &EphemeralSession,
+        conditions: Vec<Condition>,
+        changes: Vec<Change>,
+    ) -> Result<Transaction> {
         let places = conditions.iter().map(|condition| &condition.place);
         let number = |place: &Place| if let Place::File(ino) = place { Some(*ino) } else { None };
         let places = places.chain(changes.iter().flat_map(Change::places));
@@ -127,15 +151,36 @@ impl Paths {
         }
         let (conditions, changes) = (conditions.into(), changes.into());
         let recent = self.server.coherence.recent.clone();
-        let transaction = Transaction { conditions, changes, leased: Default::default(), recent };
-        let committed = self.server.writer.transact(&session, upload, transaction.clone()).await;
-        let TransactionError { error, part } = match committed {
-            Ok(bound) => return Ok(bound),
-            Err(failed) => failed,
-        };
+        Ok(Transaction { conditions, changes, leased: Default::default(), recent })
+    }
+
+    /// Refuses a transaction before its data arrives, so that no history gives way to it.
+    async fn precheck(
+        &self,
+        session: &EphemeralSession,
+        transaction: &Transaction,
+    ) -> Result<(), TransactionError> {
+        let (mutator, caller) = (&self.server.mutator, session.caller());
+        if mutator.precheck(&caller, transaction).await.is_ok() {
+            return Ok(());
+        }
+        // It may depend on changes that a mount has acknowledged but not sent.
+        self.server.coherence.recall_below(Ino::ROOT).await?;
+        let Err(error) = mutator.precheck(&caller, transaction).await else { return Ok(()) };
+        let part = mutator.failed_part(&caller, transaction.clone(), error.clone()).await;
+        Err(TransactionError { error, part })
+    }
+
+    async fn describe_failure(
+        &self,
+        user: &User,
+        parts: &mut impl Parts,
+        transaction: &Transaction,
+        TransactionError { error, part }: TransactionError,
+    ) -> FsError {
         part.into_iter().for_each(|part| parts.failed_at(part));
         let places = part.map_or(Vec::new(), |part| transaction.places_of(part));
-        Err(Box::pin(self.with_names(user, &places, error)).await)
+        Box::pin(self.with_names(user, &places, error)).await
     }
 }
 
@@ -164,6 +209,8 @@ struct TransactionParts<'a> {
     due: VecDeque<PendingFile>,
     /// Bytes that are stored inline in the metadata.
     inline: u64,
+    /// Other bytes that were announced since the last check of the free space.
+    unchecked: u64,
     /// All other file data, concatenated.
     upload: UploadStream<'a>,
     /// The range of `upload` that belongs to each change.
@@ -193,6 +240,7 @@ impl<'a> TransactionParts<'a> {
             budget: Budget::default(),
             due: VecDeque::new(),
             inline: 0,
+            unchecked: 0,
             upload,
             uploaded: Vec::new(),
         })
@@ -212,6 +260,7 @@ impl<'a> TransactionParts<'a> {
                     if !is_small && !self.server.catalog.tables().quotas.is_empty() {
                         self.charge(place.clone(), size).await?;
                     }
+                    self.unchecked = self.unchecked.saturating_add(if is_small { 0 } else { size });
                     let small = is_small.then(BytesMut::new);
                     let change = self.changes.len();
                     self.due.push_back(PendingFile { change, missing: size, small });
@@ -219,6 +268,7 @@ impl<'a> TransactionParts<'a> {
                 self.changes.push(change);
             }
             Part::Data(mut bytes) => {
+                self.upload.check_space(std::mem::take(&mut self.unchecked)).await?;
                 while !bytes.is_empty() {
                     self.receive(&mut bytes).await?;
                 }

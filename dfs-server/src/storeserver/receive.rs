@@ -43,7 +43,8 @@ impl FileStore {
         if let Some(admission) = request() {
             return Some(admission);
         }
-        self.local.reporter.request_space(self).await;
+        let missing = len.saturating_sub(self.objects.room().ok()?);
+        self.local.reporter.request_space(self, missing).await;
         request()
     }
 

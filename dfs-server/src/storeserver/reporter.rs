@@ -344,21 +344,25 @@ impl Reporter {
         Ok(own)
     }
 
-    /// Has the name server collect garbage, because a write does not fit on this store.
-    pub(super) async fn request_space(&self, store: &FileStore) {
+    /// Has the name server collect garbage, because a write lacks `missing` bytes on this store.
+    pub(super) async fn request_space(&self, store: &FileStore, missing: u64) {
         // Without a reply the write fails for lack of space, as it would have anyway.
-        let _ = Box::pin(self.heartbeat(store, true)).await;
+        let _ = Box::pin(self.heartbeat(store, Some(missing))).await;
     }
 
     /// Sends a heartbeat and returns the reply.
     pub(super) async fn send_heartbeat(&self, store: &FileStore) -> Result<v1::HeartBeatRep> {
-        self.heartbeat(store, false).await
+        Box::pin(self.heartbeat(store, None)).await
     }
 
     /// Fails with `Invalid` if the name server is of another file system.
-    async fn heartbeat(&self, store: &FileStore, needs_space: bool) -> Result<v1::HeartBeatRep> {
-        let request =
-            v1::HeartBeatReq { store: Some(store.local.heartbeat_info().await), needs_space };
+    async fn heartbeat(&self, store: &FileStore, missing: Option<u64>) -> Result<v1::HeartBeatRep> {
+        let (needs_space, missing_bytes) = (missing.is_some(), missing.unwrap_or(0));
+        let request = v1::HeartBeatReq {
+            store: Some(store.local.heartbeat_info().await),
+            needs_space,
+            missing_bytes,
+        };
         let limit = if needs_space { RECLAIM } else { TIMEOUT };
         let rep = self.call_leader(limit, request, |mut names, request| async move {
             names.heart_beat(request).await

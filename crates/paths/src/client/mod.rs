@@ -15,7 +15,9 @@ mod retries;
 
 pub use admin::Admin;
 pub use bandwidth::Bandwidth;
-pub use data::{Content, DELTA_MIN, Header, NewFile, Piece, Pieces, Transfers, local_digests};
+pub use data::{
+    Announcement, Content, DELTA_MIN, Header, NewFile, Piece, Pieces, Transfers, local_digests,
+};
 pub use history::{History, failure as history_failure};
 pub use maintenance::{Maintenance, Snapshot};
 pub use raw::{Watch, WatchUpdate};

@@ -6,7 +6,9 @@ use super::reading::{self, Version};
 use super::replace::{self, NewNode, PERMISSIONS, Replacement};
 use super::targets::{Overlap, Targets};
 use super::{CopyPool, PIECES_AHEAD, destination_kind, mtime};
-use crate::client::{Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries};
+use crate::client::{
+    Announcement, Client, Entry, Filter, Header, MAKE_PARENTS, Retries, with_grace_retries,
+};
 use crate::failure::{ErrorReporter, Failure, Result, joined};
 use crate::path::{self, DestinationKind, TreePath};
 use crate::progress::{Attempt, Progress};
@@ -353,8 +355,11 @@ async fn upload(
     retries: &Retries,
 ) -> dfs_core::Result<io::Result<Option<Attr>>> {
     let same = file.clone();
-    let version = match joined(tokio::task::spawn_blocking(move || Version::of(&same)).await) {
-        Ok(version) => version,
+    let examine = move || {
+        Version::of(&same).map(|version| (Announcement::new(same, version.status.len()), version))
+    };
+    let (announced, version) = match joined(tokio::task::spawn_blocking(examine).await) {
+        Ok(found) => found,
         Err(error) => return Ok(Err(error)),
     };
     let mode = version.status.mode() & bits;
@@ -368,7 +373,8 @@ async fn upload(
         });
         (sent, progress)
     });
-    let stored = client.transfers().store(to, header, read, retries).await;
+    let stored =
+        client.transfers().store_announced(to, header, Some(announced), read, retries).await;
     let (sent, progress) = joined(reading.await);
     progress.end(stored.is_ok());
     // Report a local error first: it is the cause of an incomplete upload.

@@ -101,6 +101,11 @@ impl Objects {
         self.replicated.is_some()
     }
 
+    /// Whether the local disk holds objects, other than as a cache.
+    pub fn are_on_local_disk(&self) -> bool {
+        self.bucket.is_none() && self.replicated.as_ref().is_none_or(|it| it.includes_local())
+    }
+
     /// How files are striped over the file stores; `None` for a single server.
     pub fn stripes(&self) -> Option<Stripes> {
         self.replicated.as_ref().map(|stores| stores.stripes())
@@ -118,6 +123,12 @@ impl Objects {
     /// Bytes available for new objects in the bucket, or else on the local disk.
     pub fn room(&self) -> Result<u64> {
         self.bucket.as_ref().map_or_else(|| self.local.room(), |it| Ok(it.space().available))
+    }
+
+    /// Bytes available on the local disk, including those that the cache of a bucket can give up.
+    pub fn room_for_metadata(&self) -> Result<u64> {
+        let evictable = |it: &BucketObjects| it.sizes().1.saturating_sub(it.local_only().bytes);
+        Ok(self.local.room()? + self.bucket.as_ref().map_or(0, evictable))
     }
 
     /// Sets space aside for an object; `None` if there is too little. A bucket and remote file

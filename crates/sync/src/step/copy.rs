@@ -10,7 +10,7 @@ use dfs_core::Code;
 use dfs_core::planted::{Fault, planted};
 use dfs_core::sync::{EntryContent, RemoteState, State, SyncedAttrs, above};
 use dfs_core::time::Timestamp;
-use dfs_paths::client::{Entry, Header, Retries};
+use dfs_paths::client::{Announcement, Entry, Header, Retries};
 use dfs_paths::path::split;
 use dfs_paths::transfer::PIECES_AHEAD;
 use dfs_paths::xattrs;
@@ -198,10 +198,18 @@ impl Sides {
     async fn send(
         &self,
         path: &[u8],
-        mut here: LocalEntry,
+        here: LocalEntry,
         header: Header,
     ) -> Result<(LocalEntry, u128, dfs_core::Result<Entry>), StepError> {
         let retries = Retries::default();
+        let measuring = self.host.blocking(async move {
+            // Reading the file reports the error.
+            (
+                here.location.open().ok().map(|file| Announcement::new(file.into(), header.size)),
+                here,
+            )
+        });
+        let (announced, mut here) = measuring.await;
         loop {
             let (pieces, read) = mpsc::channel(PIECES_AHEAD);
             let reading = self.host.blocking(async move {
@@ -210,7 +218,13 @@ impl Sides {
             let sent = self
                 .remote
                 .transfers()
-                .store(&self.remote.place(path), header, read, &retries)
+                .store_announced(
+                    &self.remote.place(path),
+                    header,
+                    announced.clone(),
+                    read,
+                    &retries,
+                )
                 .await;
             let sum;
             (sum, here) = reading.await;

@@ -144,11 +144,11 @@ impl NameServer for Services {
 
     async fn heart_beat(&self, req: Request<HeartBeatReq>) -> Answer<HeartBeatRep> {
         let work = async {
-            let HeartBeatReq { store, needs_space } = req.into_inner();
+            let HeartBeatReq { store, needs_space, missing_bytes } = req.into_inner();
             let rep = self.cluster()?.cluster.beat(store_of(store)?);
             if needs_space && rep.registered {
                 // The store checks its own disk afterwards.
-                self.server.reclaim_for_store().await;
+                self.server.reclaim_for_write_to_store(missing_bytes).await;
             }
             Ok(HeartBeatRep { trust: self.trust(), ..rep })
         };

@@ -118,6 +118,7 @@ impl References {
         }
         // Wait for a removal that may already be queued.
         self.state.flush().await?;
-        Ok(self.state.store.inode(ino)?.is_some_and(|row| row.attr.nlink == 0))
+        Ok(!self.state.is_postponed(ino)
+            && self.state.store.inode(ino)?.is_some_and(|row| row.attr.nlink == 0))
     }
 }

@@ -85,13 +85,28 @@ impl<'a> UploadStream<'a> {
 
     /// Announces `len` bytes without holes. Fails with `FileTooBig`, `QuotaExceeded` or `NoSpace` if
     /// they cannot be stored.
-    pub(crate) fn expect(&mut self, len: u64) -> Result<()> {
+    pub(crate) async fn expect(&mut self, len: u64) -> Result<()> {
         self.check_size(len)?;
-        // While no file store is known, the capacity is 0.
-        let exceeds = |total| (1..len).contains(&total);
-        if len > INLINE_MAX && self.state.objects.space().is_ok_and(|space| exceeds(space.total)) {
-            fail!(NoSpace, "{len} bytes exceed the capacity");
+        self.check_space(len).await?;
+        self.precharge(len)
+    }
+
+    /// Fails with `QuotaExceeded` or `NoSpace` if history would give way to `len` bytes in vain.
+    pub(crate) async fn check_space(&mut self, len: u64) -> Result<()> {
+        self.check_replacement(len, 0).await
+    }
+
+    /// The same for a file that may share `kept` of these bytes with its base.
+    pub(crate) async fn check_replacement(&mut self, len: u64, kept: u64) -> Result<()> {
+        if !self.uploads.displaces_history(len) {
+            return Ok(());
         }
+        self.precharge(len)?;
+        self.uploads.check_fits(len.saturating_sub(kept)).await
+    }
+
+    /// Fails with `QuotaExceeded` unless the quotas admit `len` bytes.
+    pub(crate) fn precharge(&mut self, len: u64) -> Result<()> {
         self.charge.as_mut().map_or(Ok(()), |charge| charge.reserve(&*self.state.store, len))
     }
 

@@ -8,6 +8,7 @@ use crate::nameserver::mutation::Guard;
 use crate::nameserver::state::{Expendable, State};
 use crate::storage::objects::Admission;
 use dfs_core::extent::ObjectName;
+use dfs_core::history::retention;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,7 +20,9 @@ const FOR_FULL_STORES: u64 = 32 << 20;
 /// The wait for their reports of the freed space, and its interval.
 const STORES_WAIT: Duration = Duration::from_secs(6);
 const STORES_POLL: Duration = Duration::from_millis(250);
-/// A write collects garbage first if it would leave less space than this.
+/// Checksums, headers and partly used blocks add at most this part to the size of large objects.
+const OVERHEAD_PART: u64 = 512;
+/// The space for the commit of an upload to the file stores.
 const HEADROOM: u64 = 1 << 20;
 
 /// Begins, checks and ends uploads.
@@ -55,22 +58,41 @@ impl UploadManager {
             let growth = bytes.saturating_sub(row.attr.blocks.saturating_mul(512));
             self.state.catalog.check_growth(&*self.state.store, &row.attr, growth.cast_signed())?;
         }
-        require!(self.fits(bytes).await?, NoSpace, "{bytes} bytes do not fit on the server");
+        if self.state.objects.is_shared() {
+            // The file stores admit the objects. This disk only has to take their commit.
+            self.state.reclaim_for_commits(|| HEADROOM).await;
+            let fits = bytes.min(HEADROOM) <= self.state.objects.statfs()?.available;
+            require!(fits, NoSpace, "the disk of the name server is full");
+        } else {
+            self.check_fits(bytes).await?;
+        }
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
 
-    /// Whether an upload may fit. History does not give way to one that exceeds the capacity.
-    async fn fits(&self, bytes: u64) -> Result<bool> {
+    /// Fails with `NoSpace` if an announced upload would not fit even without history. No history
+    /// gives way before the data arrives.
+    pub(crate) async fn check_fits(&self, bytes: u64) -> Result<()> {
+        let patience = if self.state.objects.is_shared() { STORES_WAIT } else { Duration::ZERO };
+        let fits = Box::pin(self.state.can_reclaim(|| self.missing_for(bytes), patience)).await;
+        require!(fits, NoSpace, "{bytes} bytes do not fit on the server");
+        Ok(())
+    }
+
+    /// Whether the objects of an upload would leave less than the headroom.
+    pub(crate) fn displaces_history(&self, bytes: u64) -> bool {
+        let headroom = || self.state.objects.space().map_or(0, |it| retention::headroom(it.total));
+        bytes > limits::INLINE_MAX && self.missing_for(bytes.saturating_add(headroom())) > 0
+    }
+
+    /// By how much `bytes` exceed the free space for file data; 0 if that is unknown.
+    pub(crate) fn missing_for(&self, bytes: u64) -> u64 {
         let objects = &self.state.objects;
-        if objects.is_shared() {
-            // The file stores admit the objects. This disk only has to take their commit.
-            self.make_room(0).await;
-            return Ok(bytes.min(HEADROOM) <= objects.statfs()?.available);
-        }
-        if bytes <= objects.space()?.total {
-            self.make_room(bytes).await;
-        }
-        Ok(bytes <= objects.space()?.available)
+        let room = match objects.is_shared() {
+            // While no file store is known, the capacity is 0.
+            true => objects.space().ok().filter(|it| it.total > 0).map(|it| it.available),
+            false => objects.room().ok(),
+        };
+        room.map_or(0, |room| bytes.saturating_add(bytes / OVERHEAD_PART).saturating_sub(room))
     }
 
     /// Reserves a version number for a file that is not known yet, unless the session has many.
@@ -186,13 +208,6 @@ impl UploadManager {
     pub async fn skip_versions(&self, floor: u64) -> Result<()> {
         self.state.lock().uploads.disown_up_to(floor);
         self.state.commit_work(Work::VersionsAbove(floor)).await.map(drop)
-    }
-
-    /// Collects garbage first if the local disk or the bucket is too full for `bytes` more.
-    pub async fn make_room(&self, bytes: u64) {
-        let needed = bytes.saturating_add(HEADROOM);
-        let has_room = || self.state.objects.room().map_or(true, |room| room >= needed);
-        self.state.reclaim_until(has_room).await;
     }
 
     /// Frees space until an object fits beside those being written. Keep the result until it is

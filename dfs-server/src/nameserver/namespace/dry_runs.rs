@@ -38,6 +38,18 @@ impl Mutator {
         .await
     }
 
+    /// See [`Transaction::precheck`].
+    pub(crate) async fn precheck(
+        self: &Arc<Self>,
+        caller: &Caller,
+        all: &Transaction,
+    ) -> Result<()> {
+        self.dry_run(all.is_large(), caller, all, |this, caller, all| {
+            all.precheck(&this.state.context(caller), &*this.state.store)
+        })
+        .await
+    }
+
     /// See [`Transaction::failed_part`].
     pub async fn failed_part(
         self: &Arc<Self>,

@@ -284,9 +284,8 @@ impl Mutator {
         running: RegisteredMutation,
         items: Vec<callback::Item>,
     ) -> Result<Applied> {
-        let has_room = || self.check_room(&*mutation.op, self.bytes_in_flight()).is_ok();
-        if !has_room() {
-            Box::pin(self.state.reclaim_until(has_room)).await;
+        if self.check_room(&*mutation.op, self.bytes_in_flight()).is_err() {
+            Box::pin(self.state.reclaim_for_commits(|| self.bytes_in_flight())).await;
             // The estimate makes history give way in time, but refuses nothing.
             self.check_room(&*mutation.op, 0)?;
         }

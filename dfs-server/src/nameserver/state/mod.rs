@@ -18,6 +18,7 @@ pub(crate) mod preallocated;
 pub(crate) mod queue;
 pub(crate) mod recall_pause;
 pub(crate) mod replay;
+mod space;
 pub(crate) mod timers;
 pub(crate) mod uploads;
 
@@ -38,35 +39,19 @@ use dfs_core::access::Credentials;
 use dfs_core::history::view::is_old;
 use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, grant, lock};
 use dfs_threads::IdleSignal;
-use futures_util::future::BoxFuture;
 use journal::{Continuation, Entry, Journal, Record, rows_of};
 use machines::Machines;
+pub use space::{Expendable, Shortage};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
-
-/// Longest time that a write on a full disk waits for removed files to be freed.
-const ORPHAN_WAIT: Duration = Duration::from_secs(8);
-
-/// The interval between collections meanwhile.
-const ORPHAN_POLL: Duration = Duration::from_millis(250);
-
-/// Bytes of history that a full disk gives up first. The amount doubles until there is room.
-const GIVE_WAY_FIRST: u64 = 1 << 20;
-const GIVE_WAY_MAX: u64 = 1 << 50;
 
 /// The origin of the server's own operations. No session has this ID.
 pub const NOBODY: SessionId = SessionId(0);
-
-/// Data that gives way on a full disk.
-pub trait Expendable: Send + Sync {
-    /// Gives up about this many bytes. Returns false if nothing was left.
-    fn free_space(&self, bytes: u64) -> BoxFuture<'_, bool>;
-}
 
 /// The state machines, and the stores and settings that every component uses.
 pub struct State {
@@ -96,7 +81,7 @@ pub struct State {
     /// What gives way before that: the data of uploads that may be resumed.
     pub(super) resumable: OnceLock<Weak<dyn Expendable>>,
     /// Unlinked inodes that could not be freed for lack of space.
-    postponed: Arc<Mutex<Vec<Ino>>>,
+    postponed: Arc<Mutex<BTreeSet<Ino>>>,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
     locked_time: TotalTime,
@@ -283,69 +268,28 @@ impl State {
             rows: Default::default(),
         };
         let postponed = self.postponed.clone();
-        self.committer.submit(work, move |done| match done {
-            Ok(_) => {}
-            Err(error) if error.code == Code::NoSpace => {
-                postponed.lock().expect("no panic under this lock").push(ino);
-            }
-            Err(error) => {
-                tracing::error!(inode = %ino, %error, "an unlinked inode could not be freed");
+        self.committer.submit(work, move |done| {
+            let mut postponed = postponed.lock().expect("no panic under this lock");
+            postponed.remove(&ino);
+            match done {
+                Ok(_) => {}
+                Err(error) if error.code == Code::NoSpace => drop(postponed.insert(ino)),
+                Err(error) => {
+                    tracing::error!(inode = %ino, %error, "an unlinked inode could not be freed");
+                }
             }
         });
     }
 
+    /// Whether an unlinked inode waits for space to be freed.
+    pub(super) fn is_postponed(&self, ino: Ino) -> bool {
+        self.postponed.lock().expect("no panic under this lock").contains(&ino)
+    }
+
     /// Frees the inodes whose last rows did not fit into history on a full disk.
     pub(super) fn free_postponed(&self) {
-        let inos = std::mem::take(&mut *self.postponed.lock().expect("no panic under this lock"));
+        let inos = self.postponed.lock().expect("no panic under this lock").clone();
         inos.into_iter().for_each(|ino| self.free_orphan(ino));
-    }
-
-    /// Collects garbage, and then gives up history, until `has_room`. Waits a few seconds at most
-    /// for files that were just removed, which are freed only after every client has renewed its session.
-    pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
-        let (began, mut step) = (Instant::now(), GIVE_WAY_FIRST);
-        while !has_room() {
-            let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
-            self.reclaim_unused().await;
-            if let Some(history) = self.expendable.get().and_then(Weak::upgrade)
-                && !has_room()
-                && step < GIVE_WAY_MAX
-                && history.free_space(step).await
-            {
-                step *= 2;
-                continue;
-            }
-            if has_room() || !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
-                return;
-            }
-            sleep(ORPHAN_POLL).await;
-        }
-    }
-
-    /// Frees the space that no file and no history needs.
-    pub(super) async fn reclaim_unused(&self) {
-        if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
-            uploads.free_space(u64::MAX).await;
-        }
-        if let Some(bucket) = self.objects.bucket()
-            && let Err(error) = bucket.trim_cache(0).await
-        {
-            tracing::warn!(%error, "cannot evict objects from the cache");
-        }
-        self.free_postponed();
-        // Orphans that were settled before are in the committer's queue.
-        if self.flush().await.is_ok() {
-            self.activity.reclaim_space().await;
-            self.shrink_metadata(GIVE_WAY_FIRST).await;
-        }
-    }
-
-    /// Returns the free space of the metadata store to the disk, if that is `at_least` so many bytes.
-    pub(super) async fn shrink_metadata(&self, at_least: u64) {
-        let Some(state) = self.me.upgrade() else { return };
-        if let Err(error) = state.read(move |state| state.store.shrink(at_least)).await {
-            tracing::warn!(%error, "cannot return the free space of the metadata store");
-        }
     }
 
     /// The total time since the start in each serialized section: the state machines for leases,

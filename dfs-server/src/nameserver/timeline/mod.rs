@@ -2,6 +2,7 @@
 //! (`docs/internals/design/history.md`). The committer records history, and `views` reads it.
 
 mod prune;
+mod reclaimable;
 mod retained;
 mod retention;
 mod snapshots;
@@ -14,7 +15,7 @@ pub use snapshots::SnapshotKind;
 
 use super::coherence::Coherence;
 use super::committer::Edit;
-use super::state::{Expendable, State};
+use super::state::{Expendable, Shortage, State};
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::records::{Settings, Stored, Table, Totals};
 use dfs_core::{BootTime, Code, Ino, Result};
@@ -158,15 +159,23 @@ impl Timeline {
             }
         }
     }
+
+    async fn free_for_write(&self, bytes: u64, shortage: Shortage) -> bool {
+        let freed = self.free(bytes, shortage, true).await;
+        freed.inspect_err(|error| tracing::warn!(%error, "cannot free history")).unwrap_or(false)
+    }
 }
 
 impl Expendable for Timeline {
     fn free_space(&self, bytes: u64) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let freed = self.free(bytes, true).await;
-            freed
-                .inspect_err(|error| tracing::warn!(%error, "cannot free history"))
-                .unwrap_or(false)
-        })
+        Box::pin(self.free_for_write(bytes, Shortage::Data))
+    }
+
+    fn measure(&self, shortage: Shortage, enough: u64) -> Result<u64> {
+        reclaimable::measure(&self.state, shortage, enough)
+    }
+
+    fn free_metadata(&self, bytes: u64) -> BoxFuture<'_, bool> {
+        Box::pin(self.free_for_write(bytes, Shortage::Metadata))
     }
 }

@@ -41,10 +41,8 @@ fn is_directory(row: &PastRow) -> bool {
 pub fn each_stripe_of_snapshots(store: &dyn Read, mut each: impl FnMut(Ino, Stripe)) -> Result<()> {
     let catalog = Catalog::load(store, Timestamp::default())?;
     Plan::each_past_row((store, &catalog), is_stripe, |plan, row, after| {
-        let is_retained =
-            plan.points.get(&row.point).is_some_and(|candidate| plan.needs_rows(candidate))
-                || plan.target(&row)?.is_some_and(|id| id > after);
-        if let (true, Some(Value::Stripe(extents))) = (is_retained, row.value) {
+        if let (true, Some(Value::Stripe(extents))) = (plan.is_in_snapshot(&row, after)?, row.value)
+        {
             each(row.key.ino(), extents);
         }
         Ok(())
@@ -110,6 +108,19 @@ impl<'a> Plan<'a> {
             let after = earlier.filter(|(key, _)| *key == row.key).map_or(0, |(_, point)| point);
             each(&mut plan, row, after)
         })
+    }
+
+    /// A plan in which only named snapshots retain rows.
+    pub fn for_named_snapshots(store: &'a dyn Read, catalog: &Catalog) -> Plan<'a> {
+        let mut plan = Plan { spares_only_snapshots: true, ..Plan::new(store, catalog) };
+        plan.points.values_mut().for_each(|point| point.dropped |= !is_named(point));
+        plan
+    }
+
+    /// Whether a snapshot retains a row that applies to the points that follow `after`.
+    pub fn is_in_snapshot(&mut self, row: &PastRow, after: u64) -> Result<bool> {
+        Ok(self.points.get(&row.point).is_some_and(|candidate| self.needs_rows(candidate))
+            || self.target(row)?.is_some_and(|id| id > after))
     }
 
     /// Plans a page of the pending work. The batch stays empty if there is none.

@@ -5,9 +5,12 @@ use super::{Timeline, trash};
 use crate::nameserver::catalog::Tables;
 use crate::nameserver::committer::Edit;
 use crate::nameserver::eras::{PROGRESS, TOLERANCE};
+use crate::nameserver::state::Shortage;
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::records::{self, Era, Point, Removal, Scan, Stored, Table, Totals};
+use dfs_core::attr::Kind;
 use dfs_core::history::retention::{self, BUDGET_GRACE, DAY};
+use dfs_core::limits::INLINE_MAX;
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -166,6 +169,33 @@ impl Timeline {
         self.write(batch, totals).await.map(|()| is_any)
     }
 
+    /// Removes the oldest entries of the trash whose data is in the metadata, until `bytes` are
+    /// freed. Returns whether there were any.
+    async fn forget_small_files(&self, wanted: i64) -> Result<bool> {
+        let selection = self.state.read(move |state| {
+            let mut bytes = wanted;
+            let (mut scan, mut ids) = (Scan::new(Table::Removal.key(&[])), BTreeSet::new());
+            while bytes > 0
+                && let page @ [_, ..] = &scan.page(&*state.store, PAGE)?[..]
+            {
+                for (key, value) in page {
+                    let removal = Removal::from_bytes(value)?;
+                    if bytes > 0 && removal.bytes <= INLINE_MAX {
+                        ids.insert(records::number_in(key, 0)?);
+                        // A directory stays while a large file needs it.
+                        if removal.inode_kind() != Kind::Directory {
+                            bytes -= removal.cost();
+                        }
+                    }
+                }
+            }
+            Ok((ids, bytes < wanted))
+        });
+        let (ids, has_files) = selection.await?;
+        // A concurrent write may remove the same files, which does not mean that none is left.
+        Ok(self.forget(ids).await? > 0 || has_files)
+    }
+
     /// Removes the entries of the trash that are too old.
     pub(super) async fn expire(&self) -> Result<()> {
         let Some(settings) = self.state.catalog.tables().settings else { return Ok(()) };
@@ -228,22 +258,37 @@ impl Timeline {
             self.prune().await?;
         }
         self.state.shrink_metadata(METADATA_SLACK).await;
-        if self.headroom_deficit()? == 0 || self.expendable() <= 0 {
+        self.keep_headroom(Shortage::Data).await?;
+        self.keep_headroom(Shortage::Metadata).await
+    }
+
+    async fn keep_headroom(&self, shortage: Shortage) -> Result<()> {
+        if self.headroom_deficit(shortage)? == 0 || self.expendable() <= 0 {
             return Ok(());
         }
         // That may already cover what is lacking.
         self.state.reclaim_unused().await;
-        if self.free(self.headroom_deficit()?, false).await? {
+        if self.free(self.headroom_deficit(shortage)?, shortage, false).await? {
             self.state.reclaim_unused().await;
         }
         Ok(())
     }
 
-    /// The bytes by which the space for writes is below the headroom.
-    fn headroom_deficit(&self) -> Result<u64> {
-        let space = self.state.objects.space()?;
-        let usable = self.state.usable(&space);
-        Ok(retention::headroom(space.total).saturating_sub(usable))
+    /// The bytes by which the space for writes is below the headroom, if history can help.
+    fn headroom_deficit(&self, shortage: Shortage) -> Result<u64> {
+        let (state, objects) = (&self.state, &self.state.objects);
+        Ok(match shortage {
+            Shortage::Data => {
+                let space = objects.space()?;
+                retention::headroom(space.total).saturating_sub(state.usable(&space))
+            }
+            Shortage::Metadata if objects.are_on_local_disk() => 0,
+            Shortage::Metadata => {
+                let headroom = retention::headroom(objects.statfs()?.total);
+                let deficit = headroom.saturating_sub(objects.room_for_metadata()?);
+                if deficit > 0 && state.has_local_metadata(deficit) { deficit } else { 0 }
+            }
+        })
     }
 
     /// The estimated bytes of all history.
@@ -254,13 +299,19 @@ impl Timeline {
 
     /// Gives up about `bytes`: automatic points first, then the trash, and `for_a_write` the
     /// snapshots that precede restores. Returns whether anything was left.
-    pub(super) async fn free(&self, bytes: u64, for_a_write: bool) -> Result<bool> {
+    pub(super) async fn free(
+        &self,
+        bytes: u64,
+        shortage: Shortage,
+        for_a_write: bool,
+    ) -> Result<bool> {
         if bytes == 0 || self.state.catalog.tables().settings.is_none() {
             return Ok(false);
         }
         self.thin().await?;
         let (was_pruned, mut is_any) = (self.prune().await?, false);
-        let target = self.expendable().saturating_sub_unsigned(bytes);
+        let (trash, target) =
+            (self.totals().trash, self.expendable().saturating_sub_unsigned(bytes));
         if self.totals().automatic > 0 {
             self.seal().await?;
         }
@@ -271,14 +322,24 @@ impl Timeline {
         });
         while self.expendable() > target
             && (self.drop_oldest(began).await?
-                || self.shrink_trash(began, self.expendable() - target).await?
+                || match shortage {
+                    Shortage::Metadata => {
+                        self.forget_small_files(self.expendable() - target).await?
+                    }
+                    Shortage::Data => self.shrink_trash(began, self.expendable() - target).await?,
+                }
                 || for_a_write && self.drop_where(undo).await?)
         {
             is_any = true;
             self.prune().await?;
         }
         if is_any {
-            tracing::warn!(bytes, "history gave way because the storage is nearly full");
+            let trash_bytes = (trash - self.totals().trash).max(0);
+            tracing::warn!(
+                bytes,
+                trash_bytes,
+                "history gave way because the storage is nearly full"
+            );
         }
         Ok(is_any || was_pruned)
     }

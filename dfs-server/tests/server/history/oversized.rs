@@ -64,3 +64,17 @@ async fn regression_upload_larger_than_a_file_store_leaves_the_trash_alone() {
         assert_eq!(count_trash(&names).await, Some(1), "{name:?} {path}");
     }
 }
+
+#[tokio::test]
+async fn regression_file_that_cannot_fit_on_a_file_store_leaves_the_trash_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (names, stores) = site::site(dir.path(), 3).await;
+    let version = site::put(&names, "/f", b"one").await.version;
+    fill_trash(&names).await;
+    let len = dfs_server::storage::disk::Space::of(dir.path()).unwrap().total;
+    let header =
+        Some(ObjectHeader { path: "/huge".into(), version, len, ..ObjectHeader::default() });
+    let piece = tokio_stream::iter([CreateObjectReq { header, ..CreateObjectReq::default() }]);
+    assert!(dfs_proto::objects::send(stores[0].channel(), piece).await.is_err());
+    assert_eq!(count_trash(&names).await, Some(1));
+}

@@ -18,7 +18,7 @@ pub use direct::DirectStores;
 pub use local_file::{Pieces, local_digests};
 pub use patch::DELTA_MIN;
 pub use piece::{Piece, check};
-pub use upload::Header;
+pub use upload::{Announcement, Header};
 
 use super::bandwidth::Pacers;
 use super::connection::Connection;

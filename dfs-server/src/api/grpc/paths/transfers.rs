@@ -44,6 +44,8 @@ struct Uploader<'a> {
     link: Link,
     inbox: Inbox,
     is_accepted: bool,
+    /// The announced bytes of the file without its holes.
+    data_bytes: u64,
     /// The bytes per block of a resumable upload.
     block_bytes: u64,
     /// Set once a resumable upload has begun. It then notices a disconnect by itself, and saves
@@ -61,6 +63,7 @@ impl ResumableSource for Uploader<'_> {
             block_bytes: self.block_bytes,
             base_bytes: len,
             resumed_bytes: resumed,
+            is_space_short: self.services.server.uploads.missing_for(self.data_bytes) > 0,
             upload: self.inbox.secret.clone(),
             ..UploadRep::default()
         };
@@ -70,6 +73,10 @@ impl ResumableSource for Uploader<'_> {
             self.reply(UploadRep { digests, ..UploadRep::default() }).await?;
         }
         Ok(())
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.data_bytes
     }
 
     fn file_digest(&self) -> &[u8] {
@@ -112,6 +119,7 @@ impl UploadSource for Uploader<'_> {
         if req.keep_bytes > 0 {
             Box::pin(stream.keep(req.keep_bytes)).await?;
         }
+        stream.check_space(req.data_bytes).await?;
         self.file_digest = req.digest;
         if req.object.is_some() || req.reserve_bytes > 0 {
             self.reply(rep).await?;
@@ -171,7 +179,7 @@ impl Services {
         replies: &ReplySender<UploadRep>,
         is_resuming: &AtomicBool,
     ) -> Result<UploadRep> {
-        let UploadReq { header, size, .. } = next(&mut requests).await?;
+        let UploadReq { header, size, data_bytes, .. } = next(&mut requests).await?;
         let (user, place, how) = store_options(header)?;
         let block = blocks::block_bytes(size).filter(|_| size > 0 && how.lock.is_none());
         if block.is_none() && !self.offers_stores() {
@@ -187,6 +195,7 @@ impl Services {
             link,
             inbox: self.inboxes.open()?,
             is_accepted: false,
+            data_bytes,
             block_bytes: block.unwrap_or_default(),
             is_resuming,
             file_digest: Bytes::new(),

@@ -64,6 +64,19 @@ impl Transaction {
         }
     }
 
+    /// Fails as a commit would now, apart from leases and data.
+    pub(crate) fn precheck(&self, cx: &Context<'_>, view: &dyn Read) -> Result<()> {
+        self.check_parts(cx, view).map(drop)
+    }
+
+    fn check_parts(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Footprint> {
+        for (n, condition) in self.conditions.iter().enumerate() {
+            condition.check(cx, view, &self.recent, n as u32)?;
+        }
+        let (footprint, played) = self.dry_run(cx, view);
+        played.map(|()| footprint)
+    }
+
     fn dry_run(&self, cx: &Context<'_>, view: &dyn Read) -> (Footprint, Result<()>) {
         let (mut batch, mut numbers, mut footprint) =
             (Batch::default(), DryRunNumbers::default(), Footprint::default());
@@ -163,11 +176,7 @@ impl Op for Transaction {
     }
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
-        for (n, condition) in self.conditions.iter().enumerate() {
-            condition.check(cx, view, &self.recent, n as u32)?;
-        }
-        let (footprint, played) = self.dry_run(cx, view);
-        played?;
+        let footprint = self.check_parts(cx, view)?;
         if footprint.written.iter().any(|ino| !self.leased.contains(ino)) {
             fail!(Fenced, "a file is written without its lease");
         }

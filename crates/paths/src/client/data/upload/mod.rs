@@ -1,7 +1,10 @@
 //! Sends a file to the server. A small one takes one round trip with `Paths.Store`. A larger one
 //! uses `Paths.Upload`, which can skip unchanged blocks, resume, and reach the file stores.
 
+mod announcement;
 mod delta;
+
+pub use announcement::Announcement;
 
 use super::Transfers;
 use super::direct::Upload;
@@ -49,13 +52,28 @@ impl Transfers {
         pieces: mpsc::Receiver<Piece>,
         retries: &Retries,
     ) -> Result<Entry> {
+        self.store_announced(path, header, None, pieces, retries).await
+    }
+
+    /// Like [`store`](Transfers::store). If an announced file cannot fit, it fails before the server
+    /// gives up any history.
+    pub async fn store_announced(
+        &self,
+        path: &TreePath,
+        header: Header,
+        announced: Option<Announcement>,
+        pieces: mpsc::Receiver<Piece>,
+        retries: &Retries,
+    ) -> Result<Entry> {
         let (size, header) = (header.size, self.store_header(path, header));
         let direct = self.direct.as_ref().filter(|direct| !direct.is_suspended());
         if size < DELTA_MIN && (size <= INLINE_MAX || direct.is_none()) {
             return entry_of(Box::pin(self.store_whole(header, pieces)).await?);
         }
         let size = if size < DELTA_MIN { 0 } else { size };
-        let first = UploadReq { header: Some(header.clone()), size, ..UploadReq::default() };
+        let data_bytes = announced.as_ref().map_or(0, |it| it.data_bytes);
+        let first =
+            UploadReq { header: Some(header.clone()), size, data_bytes, ..UploadReq::default() };
         let started = match Box::pin(Call::start(self.connection.paths(), first)).await {
             Err(error) if error.code == Code::TooOld => None,
             started => Some(started?),
@@ -73,7 +91,8 @@ impl Transfers {
         let upload = direct.filter(|_| has_stores).map(Upload::new);
         entry_of(match started.filter(|(_, accepted)| has_stores || accepted.block_bytes > 0) {
             Some((call, accepted)) => {
-                Box::pin(self.upload(call, accepted, upload, parts, pieces, retries)).await?
+                Box::pin(self.upload((call, accepted), announced, upload, parts, pieces, retries))
+                    .await?
             }
             None => Box::pin(self.store_whole(header, pieces)).await?,
         })
@@ -113,8 +132,8 @@ impl Transfers {
 
     async fn upload(
         &self,
-        mut call: Call,
-        accepted: UploadRep,
+        (mut call, accepted): (Call, UploadRep),
+        announced: Option<Announcement>,
         mut direct: Option<Upload>,
         mut parts: Option<Parts>,
         mut pieces: mpsc::Receiver<Piece>,
@@ -124,6 +143,9 @@ impl Transfers {
         if accepted.block_bytes > 0 {
             retries.reached(accepted.resumed_bytes);
             base = call.base(&accepted).await?;
+        }
+        if let Some(announced) = announced.filter(|_| accepted.is_space_short && !base.is_empty()) {
+            Box::pin(announced.send_changed(&mut call, base.clone(), accepted.block_bytes)).await?;
         }
         let (mut delta, mut is_complete) = (Delta::new(base, accepted.block_bytes), false);
         while !is_complete {

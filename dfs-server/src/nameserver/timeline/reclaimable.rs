@@ -1,0 +1,77 @@
+//! Measures the space that giving up all automatic history and the trash would free. Their totals
+//! do not tell, because they include data that a file or a named snapshot shares.
+
+use super::prune::Plan;
+use crate::nameserver::state::{Shortage, State};
+use crate::storage::metadata::past::{PastRow, RowKey, Value};
+use crate::storage::metadata::records::Scan;
+use dfs_core::extent::{ObjectName, Source};
+use dfs_core::{Ino, Result};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Past rows in one read.
+const PAGE: usize = 256;
+/// The space of a row beside its value: its key, its indexes and its part of an entry of the trash.
+const ROW_OVERHEAD: u64 = 256;
+
+/// The bytes that history can free. Reads past rows until it has found `enough`.
+pub(super) fn measure(state: &State, shortage: Shortage, enough: u64) -> Result<u64> {
+    let counts_rows = shortage == Shortage::Metadata || state.objects.are_on_local_disk();
+    let mut plan = Plan::for_named_snapshots(&*state.store, &state.catalog);
+    let mut scan = Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec());
+    let (mut bytes, mut previous, mut objects) = (0, None, SeenObjects::default());
+    while bytes < enough
+        && let page @ [_, ..] = &scan.page(&*state.store, PAGE)?[..]
+    {
+        for (key, value) in page {
+            let row = PastRow::decode(key, value)?;
+            let earlier = previous.replace((row.key.clone(), row.point));
+            let after = earlier.filter(|(key, _)| *key == row.key).map_or(0, |(_, point)| point);
+            if plan.is_in_snapshot(&row, after)? {
+                continue;
+            }
+            if counts_rows {
+                bytes += value.len() as u64 + ROW_OVERHEAD;
+            }
+            if shortage == Shortage::Data {
+                objects.add(&row);
+            }
+        }
+        bytes += objects.take_unshared(state)?;
+    }
+    Ok(bytes)
+}
+
+/// The objects that expendable rows refer to.
+#[derive(Default)]
+struct SeenObjects {
+    references: BTreeMap<ObjectName, i64>,
+    changed: BTreeSet<ObjectName>,
+}
+
+impl SeenObjects {
+    fn add(&mut self, row: &PastRow) {
+        let Some(Value::Stripe(extents)) = &row.value else { return };
+        for extent in extents.iter() {
+            if let Source::Object(name, _) = extent.source {
+                *self.references.entry(name).or_default() += 1;
+                self.changed.insert(name);
+            }
+        }
+    }
+
+    /// Removes those whose references were all seen, and returns their stored bytes.
+    fn take_unshared(&mut self, state: &State) -> Result<u64> {
+        let (names, mut bytes) = (Vec::from_iter(std::mem::take(&mut self.changed)), 0);
+        for (name, count) in names.iter().zip(state.store.counts(&names)?) {
+            if count.is_none_or(|count| count.refs <= self.references[name]) {
+                self.references.remove(name);
+                bytes += match state.objects.bucket() {
+                    Some(bucket) => bucket.size(*name)?,
+                    None => state.objects.stored_len(*name)?.unwrap_or(0),
+                };
+            }
+        }
+        Ok(bytes)
+    }
+}
