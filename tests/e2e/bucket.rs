@@ -3,6 +3,7 @@
 mod backup;
 mod faults;
 mod gateway;
+mod rotation;
 mod site;
 
 use dfs_fixtures::s3;
@@ -52,7 +53,7 @@ fn tree_comes_back_from_the_bucket_and_the_key_alone() {
 }
 
 #[test]
-fn wrong_settings_are_refused_with_their_cause_and_the_key_rotates() {
+fn wrong_settings_are_refused_with_their_cause() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);
         let server = site.server("data").start();
@@ -72,6 +73,12 @@ fn wrong_settings_are_refused_with_their_cause_and_the_key_rotates() {
             (start.replace(" --key-file key", ""), "pass --key-file"),
             (start.replace("a data", "a other"), "but the metadata is of file system"),
             (start.replace("//", &format!("//id:{}@", s3::SECRET_KEY)), "credentials belong in"),
+            (format!("{start} --old-key-file key"), "the same key"),
+            (start.replace(" key", " key2 --old-key-file gone"), "key file gone"),
+            (
+                start.replace("/fs --key-file", "/typo --key-file key2 --old-key-file"),
+                "does not hold",
+            ),
             ("--data data".into(), "pass --bucket"),
             ("--restore data --data copy".into(), "is in a bucket"),
         ] {
@@ -85,15 +92,6 @@ fn wrong_settings_are_refused_with_their_cause_and_the_key_rotates() {
             site.fails(&server, &format!("{variable} dfs-server {start} --log trace"), cause);
         }
         assert_eq!(site.s3.keys(""), keys);
-        site.sh(
-            &server,
-            &format!("dfs-server rotate-key --bucket {URL} --key-file key --new-key-file key2"),
-        );
-        site.refused(&start, "another key");
-        fs::rename(w.dir().join("key2"), w.dir().join("key")).unwrap();
-        site.sh(&server, "rm -r data/objects/??");
-        server.start();
-        site.sh(&server, "dfs cat /file | cmp - file; dfs put file /new; dfs scrub");
     });
 }
 

@@ -233,6 +233,21 @@ impl Catalog {
         written.max().as_ref() > last || last.is_some_and(is_superseded)
     }
 
+    /// Whether the end marker of `owner` exists, and is not known to be corrupt.
+    pub fn has_marker(&self, owner: Owner) -> bool {
+        self.markers.get(&owner).is_some_and(Option::is_some)
+    }
+
+    /// Whether a backup has never had a generation. Its first run writes an empty end marker before
+    /// any data, so data without a marker belongs to a generation that is lost.
+    pub fn is_new_backup(&self, has_objects: bool) -> bool {
+        let is_empty = |marker: &Option<EndMarker>| *marker == Some(EndMarker::default());
+        let has_data = has_objects || !self.packs.is_empty();
+        self.generations.is_empty()
+            && self.markers.values().all(is_empty)
+            && !(has_data && self.markers.is_empty())
+    }
+
     /// The owner that follows the last one.
     pub fn next_owner(&self, start: u64) -> Owner {
         Owner { term: self.head().map_or(0, |head| head.owner.term).saturating_add(1), start }

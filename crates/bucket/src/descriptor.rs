@@ -57,6 +57,9 @@ pub(crate) struct Descriptor {
     /// Their IDs in the same order, with the newest last.
     #[prost(fixed32, repeated, tag = "5")]
     pub(crate) key_ids: Vec<u32>,
+    /// The fingerprints of the key files that rotations have replaced.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub(crate) retired: Vec<u64>,
 }
 
 impl Descriptor {
@@ -70,10 +73,15 @@ impl Descriptor {
         self.name() == other || self.id == other.volume && self.key_ids.contains(&other.data_key)
     }
 
+    pub(crate) fn has_retired(&self, key_file: &KeyFile) -> bool {
+        self.retired.contains(&key_file.fingerprint(self.id))
+    }
+
     /// Authenticates the other fields along with the keys.
     fn context(&self) -> String {
         let key_ids = String::from_iter(self.key_ids.iter().map(|id| format!(" {id:08x}")));
-        format!("{:016x} {:016x} {}{key_ids}", self.id, self.file_system, self.is_backup)
+        let retired = String::from_iter(self.retired.iter().map(|key| format!(" {key:016x}")));
+        format!("{:016x} {:016x} {}{key_ids}{retired}", self.id, self.file_system, self.is_backup)
     }
 
     pub(crate) fn with_keys(&self, keys: &Keys, key_file: &KeyFile) -> Result<Descriptor> {

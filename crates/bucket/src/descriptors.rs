@@ -11,7 +11,7 @@ use std::future::ready;
 /// A rotation can delete a descriptor between the listing and the read.
 const LISTINGS_MAX: usize = 3;
 pub(crate) const OTHER_VOLUME: &str = "now holds another volume";
-const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its keys `dfs-volume.*`: \
+pub(crate) const LOST_DESCRIPTOR: &str = "has data of dfs, but has lost its keys `dfs-volume.*`: \
     restore them, start its server if it has one, or use a new prefix";
 
 /// One key of a descriptor.
@@ -39,6 +39,12 @@ impl<'a> Descriptors<'a> {
             }
             listings += 1;
         }
+    }
+
+    /// Treats one that is not in the bucket as one of them.
+    pub(crate) fn add(&mut self, copy: Descriptor) {
+        let (name, [key, _]) = (copy.name(), copy.name().keys());
+        self.entries.push(Entry { key, name, value: Ok(copy) });
     }
 
     pub(crate) fn intact(&self) -> impl Iterator<Item = &Descriptor> {
@@ -74,10 +80,7 @@ impl<'a> Descriptors<'a> {
         };
         let advice = match other.includes(own.name()) {
             true => "was rotated to another key file: use that, or repeat that rotation",
-            false => {
-                "was also rotated to another key: keep both, and run `dfs-server rotate-key` from \
-                 one to the other"
-            }
+            false => "was also rotated to another key: keep both, and rotate from one to the other",
         };
         let [key, copy] = other.name().keys();
         Err(self.bucket.invalid(&format!(

@@ -45,9 +45,24 @@ impl KeyFile {
         Ok(KeyFile { path: path.into(), secret: secret.into() })
     }
 
+    /// Fails with `Invalid` if `other` has the same key.
+    pub fn require_different(&self, other: &KeyFile) -> Result<()> {
+        match self.secret == other.secret {
+            true => Err(FsError::new(Code::Invalid, "both key files hold the same key")),
+            false => Ok(()),
+        }
+    }
+
     /// Whether the file now has another key or none.
     pub(crate) fn has_changed(&self) -> bool {
         !KeyFile::read(&self.path).is_ok_and(|now| now.secret == self.secret)
+    }
+
+    /// Identifies the key within one volume, and does not reveal it.
+    pub(crate) fn fingerprint(&self, volume: u64) -> u64 {
+        let message = format!("dfs fingerprint 1 {volume:016x}");
+        let key = hmac::Key::new(hmac::HMAC_SHA512, &self.secret);
+        hmac::sign(&key, message.as_bytes()).as_ref().get_u64_le()
     }
 
     pub(crate) fn keys(&self) -> Keys {

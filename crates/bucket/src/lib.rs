@@ -17,6 +17,7 @@ mod keys;
 mod location;
 mod marker;
 pub mod memory;
+mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
 #[cfg(not(feature = "s3"))]

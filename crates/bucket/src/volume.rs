@@ -4,9 +4,9 @@
 //! keys are below that ID, so no key of another program can be mistaken for one of them.
 
 use crate::descriptor::{Descriptor, directory};
-use crate::descriptors::{self, Descriptors, OTHER_VOLUME, find_data};
+use crate::descriptors::{self, Descriptors, LOST_DESCRIPTOR, OTHER_VOLUME, find_data};
 use crate::keys::{KeyFile, Keys, random};
-use crate::{Bucket, Catalog, Generation, stored};
+use crate::{Bucket, Claim, Owner, stored};
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
 use dfs_core::identity::FileSystemId;
@@ -17,21 +17,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-const OUTDATED: &str = "has metadata that these keys cannot read, so `dfs-volume.*` may be from \
-    before a rotation: repeat that rotation, or restart its server if it has one";
 const FORKED: &str = "was rotated separately from this server, so each has a data key that the \
-    other lacks; nothing was changed. Move away `dfs-volume.*` and `dfs-*/dfs-volume.*`, start \
-    this server with its last key, move them back, and run `dfs-server rotate-key` from one key to \
-    the other";
+    other lacks; nothing was changed. Pass one key as --key-file and the other as --old-key-file";
 const ONLY_COPY: &str = ". Its `dfs-volume.*` is lost or outdated";
 const LAST_KEY: &str =
-    "use the key file of this server's last start, and then repeat any later rotation";
+    "use the key file of this server's last start, or pass that as --old-key-file to replace it";
 const CORRUPT_COPY: &str = "cannot be compared with the corrupt `bucket-volume` in the data \
     directory: move that file away, and keep it";
-const NO_VOLUME: &str = "holds neither a file system nor a backup";
-const KEY_FILE_CHANGED: &str = "has lost all `dfs-volume.*`, and cannot be restored. They are not \
-    written again, because the key file no longer has the key of this server's start: put that key \
-    back, and then repeat any rotation. If it is gone, run `dfs backup` before this server stops";
+pub(crate) const NO_VOLUME: &str = "holds neither a file system nor a backup";
 /// The name under which a copy of the descriptor is checksummed.
 const COPY: &str = "bucket-volume";
 const OBJECTS: &str = "objects/";
@@ -54,6 +47,8 @@ pub enum Repair {
     Unneeded,
     /// A descriptor was written again.
     Done,
+    /// Nothing was written, because this later owner may have replaced the key.
+    Superseded(Owner),
 }
 
 /// A volume with its keys. Its methods fail as [`Backend`](crate::Backend), and with `BadChecksum`
@@ -61,7 +56,7 @@ pub enum Repair {
 #[derive(Clone)]
 pub struct Volume {
     bucket: Bucket,
-    descriptor: Descriptor,
+    pub(crate) descriptor: Descriptor,
     keys: Arc<Keys>,
     key_file: Option<KeyFile>,
     pub(crate) threads: Threads,
@@ -74,7 +69,11 @@ impl Volume {
         current.map(|descriptor| Volume::new(bucket, descriptor, key_file)).transpose()
     }
 
-    fn new(bucket: &Bucket, descriptor: Descriptor, key_file: Option<&KeyFile>) -> Result<Volume> {
+    pub(crate) fn new(
+        bucket: &Bucket,
+        descriptor: Descriptor,
+        key_file: Option<&KeyFile>,
+    ) -> Result<Volume> {
         let keys = descriptor.keys(key_file).map_err(|why| bucket.invalid(&why))?.into();
         let key_file = key_file.cloned();
         Ok(Volume { bucket: bucket.clone(), descriptor, keys, key_file, threads: Threads::Many })
@@ -94,11 +93,9 @@ impl Volume {
         copy: &[u8],
         may_be_empty: bool,
     ) -> Result<Option<Volume>> {
-        if copy.is_empty() {
+        let Some(copy) = parse_copy(bucket, copy)? else {
             return Volume::open(bucket, key_file).await;
-        }
-        let copy = Descriptor::open(COPY, Bytes::copy_from_slice(copy));
-        let copy = copy.map_err(|_| bucket.invalid(CORRUPT_COPY))?;
+        };
         let found = Descriptors::read(bucket, Some(copy.id)).await?;
         let lacks_keys = !found.are_foreign_to(copy.id)
             && !found.intact().any(|descriptor| descriptor.includes(copy.name()));
@@ -154,61 +151,25 @@ impl Volume {
         Err(FsError::new(Code::Unavailable, text))
     }
 
-    /// Encrypts the data keys with `new`, and adds one for later values. Can be repeated after an
-    /// interruption, and merges concurrent rotations to these two keys.
-    pub async fn rotate_key(bucket: &Bucket, old: &KeyFile, new: &KeyFile) -> Result<()> {
-        if old.keys() == new.keys() {
-            return Err(FsError::new(Code::Invalid, "both key files hold the same key"));
-        }
-        let found = Descriptors::read(bucket, None).await?;
-        let newest = found.newest()?.ok_or_else(|| bucket.invalid(NO_VOLUME))?;
-        if newest.keys(Some(new)).is_err() || found.require_included_in(&newest).is_err() {
-            let open = |it: &Descriptor| it.keys(Some(new)).or_else(|_| it.keys(Some(old)));
-            let earlier = Vec::from_iter(found.intact().flat_map(open));
-            if let (Err(why), []) = (open(&newest), &earlier[..]) {
-                return Err(bucket.invalid(&why));
-            }
-            let next = newest.with_keys(&Keys::rotated(&earlier, new)?, new)?;
-            if let Err(refusal) = found.require_included_in(&next) {
-                // `next` does not exist, so the advice for the old key fits better.
-                return found.current(Some(old)).and(Err(refusal));
-            }
-            let next = Volume::new(bucket, next, Some(new))?.for_command();
-            next.require_readable_metadata().await?;
-            next.descriptor.write(&next.bucket).await?;
-        }
-        // Of two concurrent rotations to different keys, at least one sees the other here.
-        Volume::open_existing(bucket, Some(new)).await?.repair_descriptors().await.map(drop)
-    }
-
-    async fn require_readable_metadata(&self) -> Result<()> {
-        let Some(newest) = Catalog::read(self).await?.generations.pop_last() else { return Ok(()) };
-        match Generation::read(self, newest).await {
-            Err(error) if error.code == Code::BadChecksum => Err(self.bucket.invalid(OUTDATED)),
-            // A server may just have replaced it.
-            Err(error) if error.code == Code::NotFound => Ok(()),
-            read => read.map(drop),
-        }
-    }
-
-    /// Writes the newest descriptor, from the bucket or from memory, if a key of it is lost.
-    /// Deletes those that earlier key files open. Fails with `Invalid` if the prefix now holds
-    /// another volume or a concurrent rotation, or if all descriptors are lost and the key file has
-    /// changed.
-    pub async fn repair_descriptors(&self) -> Result<Repair> {
+    /// Writes the newest descriptor again if a key of it is lost, and deletes those that earlier key
+    /// files open. Only the `server` that owns the volume knows of every rotation, so only it writes
+    /// one that the bucket lacks altogether. Fails with `Invalid` if the prefix now holds another
+    /// volume or a concurrent rotation.
+    pub async fn repair_descriptors(&self, server: Option<Owner>) -> Result<Repair> {
         let own = &self.descriptor;
         let found = Descriptors::read(&self.bucket, Some(own.id)).await?;
         if found.are_foreign_to(own.id) {
             return Err(self.bucket.invalid(OTHER_VOLUME));
         }
-        if found.intact().next().is_none()
-            && self.key_file.as_ref().is_some_and(KeyFile::has_changed)
-        {
-            // A rotation may have revoked the old key, and the new one may be a mistake.
-            return Err(self.bucket.invalid(KEY_FILE_CHANGED));
-        }
         let newer = found.intact().filter(|descriptor| descriptor.includes(own.name()));
-        let newest = newer.max_by_key(|descriptor| descriptor.key_ids.len()).unwrap_or(own);
+        let newest = match (newer.max_by_key(|descriptor| descriptor.key_ids.len()), server) {
+            (Some(newest), _) => newest,
+            (None, None) => return Err(self.bucket.invalid(LOST_DESCRIPTOR)),
+            (None, Some(server)) => match Claim::current(self).await? {
+                Some(owner) if owner > server => return Ok(Repair::Superseded(owner)),
+                _ => own,
+            },
+        };
         let was_lost = found.complete(newest).await?;
         found.delete_older_than(own).await?;
         found.require_included_in(newest)?;
@@ -229,6 +190,21 @@ impl Volume {
     /// The random ID, which is never 0.
     pub fn id(&self) -> u64 {
         self.descriptor.id
+    }
+
+    /// The ID of the data key for new values; 0 without encryption.
+    pub fn data_key(&self) -> u32 {
+        self.keys.current()
+    }
+
+    /// Whether it has the data key with this ID.
+    pub fn has_data_key(&self, id: u64) -> bool {
+        u32::try_from(id).is_ok_and(|id| self.keys.get(id).is_some())
+    }
+
+    /// Whether the key file with which it was opened now has another key or none.
+    pub fn has_key_file_changed(&self) -> bool {
+        self.key_file.as_ref().is_some_and(KeyFile::has_changed)
     }
 
     /// The file system whose data it holds.
@@ -309,6 +285,12 @@ impl Volume {
         let done = self.threads.blocking(&Handle::current(), async move { work() }).await;
         done.map_err(|_| FsError::new(Code::Unavailable, "the process is stopping"))
     }
+}
+
+/// Parses the result of [`Volume::descriptor`]; `None` if there is no copy.
+pub(crate) fn parse_copy(bucket: &Bucket, copy: &[u8]) -> Result<Option<Descriptor>> {
+    let parsed = (!copy.is_empty()).then(|| Descriptor::open(COPY, Bytes::copy_from_slice(copy)));
+    parsed.transpose().map_err(|_| bucket.invalid(CORRUPT_COPY))
 }
 
 /// The key of an object in a volume.

@@ -7,11 +7,15 @@ pub struct LastOwner {
     pub term: u64,
     /// The last checkpoint of its start that the bucket has.
     pub seq: u64,
+    /// Whether its end marker shows that the bucket has lost no later checkpoint.
+    pub is_end_known: bool,
 }
 
 /// A server that starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
+    /// Whether its metadata has owned the bucket in any place.
+    pub is_bound: bool,
     /// Whether its metadata has owned the bucket in its present place, and so is not a copy.
     pub is_at_home: bool,
     /// The last checkpoint in its history of the last owner's start.
@@ -33,12 +37,19 @@ pub enum Ownership {
 
 /// A server succeeds the last owner only with the same metadata, or by an administrator's decision.
 pub fn ownership(last: Option<LastOwner>, candidate: Candidate) -> Ownership {
-    let Some(last) = last else { return Ownership::Claim };
+    let Some(last) = last else {
+        // A copy proves that there was an owner, which may still run. Its term is lost.
+        return match (candidate.is_bound && !candidate.is_at_home, candidate.adopt) {
+            (false, _) => Ownership::Claim,
+            (true, Some(_)) => Ownership::ClaimRolledBack,
+            (true, None) => Ownership::ReadOnly,
+        };
+    };
     let is_current = candidate.checkpoint.is_some_and(|seq| seq >= last.seq);
     let is_adopted = candidate.adopt == Some(last.term);
     match (is_current, is_adopted) {
-        (true, _) if is_adopted || candidate.is_at_home => Ownership::Claim,
-        (false, true) => Ownership::ClaimRolledBack,
+        (true, _) if candidate.is_at_home || is_adopted && last.is_end_known => Ownership::Claim,
+        (_, true) => Ownership::ClaimRolledBack,
         _ => Ownership::ReadOnly,
     }
 }
@@ -46,14 +57,29 @@ pub fn ownership(last: Option<LastOwner>, candidate: Candidate) -> Ownership {
 #[test]
 fn copy_or_older_state_needs_the_term_of_the_last_owner() {
     use Ownership::{Claim, ClaimRolledBack, ReadOnly};
-    let last = Some(LastOwner { term: 3, seq: 7 });
+    let last = Some(LastOwner { term: 3, seq: 7, is_end_known: true });
     for (is_at_home, checkpoint, expected) in [
         (true, Some(7), [Claim, Claim, Claim]),
         (false, Some(8), [ReadOnly, ReadOnly, Claim]),
         (true, Some(6), [ReadOnly, ReadOnly, ClaimRolledBack]),
         (true, None, [ReadOnly, ReadOnly, ClaimRolledBack]),
     ] {
-        let decide = |adopt| ownership(last, Candidate { is_at_home, checkpoint, adopt });
+        let decide =
+            |adopt| ownership(last, Candidate { is_bound: true, is_at_home, checkpoint, adopt });
         assert_eq!([None, Some(2), Some(3)].map(decide), expected);
+    }
+}
+
+#[test]
+fn copy_deletes_nothing_if_the_end_of_the_last_owner_is_lost() {
+    use Ownership::{Claim, ClaimRolledBack, ReadOnly};
+    for last in [None, Some(LastOwner { term: 3, seq: 7, is_end_known: false })] {
+        for (is_at_home, expected) in [(true, [Claim, Claim]), (false, [ReadOnly, ClaimRolledBack])]
+        {
+            let candidate =
+                Candidate { is_bound: true, is_at_home, checkpoint: Some(7), adopt: None };
+            let decide = |adopt| ownership(last, Candidate { adopt, ..candidate });
+            assert_eq!([None, Some(3)].map(decide), expected);
+        }
     }
 }

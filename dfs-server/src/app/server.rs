@@ -148,7 +148,8 @@ async fn start(
     if options.cluster.oracle.is_some() {
         fitness.check_disk(&objects, tasks);
     }
-    let leading = Box::pin(election::lead(options, data, &standby, &fitness, tasks)).await?;
+    let election = Box::pin(election::lead(options, data, &standby, &fitness, tasks));
+    let leading = Box::pin(Connection::follow_until(election, &mut bucket, &fitness, data)).await?;
     let settings = Settings {
         durability: options.durability,
         root_squash: options.root_squash,

@@ -3,32 +3,24 @@
 //! The snapshot is taken at no particular point of the log. Segments hold whole rows, so replaying
 //! all from before the snapshot until after it gives a state that the server has had.
 
-use super::{DESCRIPTORS_REPAIRED, Mirror, REPEAT_ROTATION};
+use super::{DESCRIPTORS_REPAIRED, Mirror, binding};
 use dfs_bucket::{Catalog, Generation, GenerationId, GenerationWriter, LogRange, Owner, Repair};
 use dfs_core::{Code, FsError, Result};
-
-/// The bases of this server.
-#[derive(Default)]
-pub(super) struct Base {
-    /// How many it has begun.
-    begun: u64,
-    /// The last complete one.
-    last: Option<Generation>,
-}
 
 impl Mirror {
     /// Sends a base, and deletes the earlier ones. With `verify`, it reads the packs that it shares
     /// with the previous one, and returns how many of those were corrupt.
     pub(crate) async fn send_base(&self, verify: bool) -> Result<u64> {
-        let (mut base, owner) = (self.base.lock().await, self.claim()?.owner);
+        let (mut begun, owner) = (self.bases.lock().await, self.claim()?.owner);
         let catalog = Catalog::read(&self.volume).await?;
-        let previous = match (&base.last, catalog.generations.last()) {
+        let last = self.last_base.lock().clone();
+        let previous = match (last, catalog.generations.last()) {
             (None, Some(id)) => self.readable_generation(*id).await?,
-            (last, _) => last.clone(),
+            (last, _) => last,
         };
-        base.begun += 1;
+        *begun += 1;
         let time_s = self.server.clock.wall().seconds.try_into().unwrap_or(0);
-        let id = GenerationId { owner, number: base.begun, time_s };
+        let id = GenerationId { owner, number: *begun, time_s };
         let mut writer = GenerationWriter::new(&self.volume, id, &catalog, previous.as_ref());
         let corrupt = if verify { writer.verify_shared().await? } else { 0 };
         let (stream, first) = {
@@ -51,10 +43,11 @@ impl Mirror {
         }
         log.marker.generation = id.to_string();
         log.marker.write(&self.volume, owner).await?;
+        *self.last_base.lock() = Some(generation.clone());
         (log.base_bytes, self.progress.lock().without_base) = (all_bytes, None);
         drop(log);
         tracing::info!(all_bytes, new_bytes, "the metadata was copied to the bucket");
-        self.prune(owner, base.last.insert(generation)).await.map(|()| corrupt)
+        self.prune(owner, &generation).await.map(|()| corrupt)
     }
 
     async fn readable_generation(&self, id: GenerationId) -> Result<Option<Generation>> {
@@ -79,6 +72,7 @@ impl Mirror {
             Err(error) if error.code == Code::NoSpace => {
                 self.objects.trim_cache(u64::MAX).await?;
                 self.server.blocking(|server| server.store.shrink(0)).await?;
+                Box::pin(self.server.reclaim_for_copy()).await?;
                 copy().await?
             }
             copied => copied?,
@@ -88,26 +82,30 @@ impl Mirror {
 
     /// After a rollback, the earlier generations may hold the newer metadata, and stay.
     async fn prune(&self, owner: Owner, kept: &Generation) -> Result<()> {
-        if self.server.history.is_deletion_suspended() {
-            return Ok(());
-        }
         let catalog = Catalog::read(&self.volume).await?;
         self.confirm_owner().await?;
         if !is_complete(&catalog, kept) {
             self.lose_base();
             fail!(Io, "the bucket does not list the metadata that was just written to it");
         }
+        if self.server.history.is_deletion_suspended() {
+            return Ok(());
+        }
         catalog.prune(&self.volume, owner, std::slice::from_ref(kept)).await
     }
 
     /// A descriptor that cannot be repaired is a failure of the mirror, because a restore needs it.
     pub(crate) async fn repair_descriptors(&self) -> Result<()> {
-        let repaired = self.volume.repair_descriptors().await;
+        let repaired = self.volume.repair_descriptors(Some(self.claim()?.owner)).await;
+        if let Ok(Repair::Superseded(owner)) = repaired {
+            binding::refuse_changes(&self.server, &self.volume, owner);
+            return self.claim().map(drop);
+        }
         let mut progress = self.progress.lock();
         match &repaired {
             Ok(Repair::Unneeded) => progress.failures.remove("descriptor"),
             Ok(Repair::Done) => {
-                tracing::error!("{DESCRIPTORS_REPAIRED}; {REPEAT_ROTATION}");
+                tracing::error!("{DESCRIPTORS_REPAIRED}");
                 progress.has_repaired_descriptors = true;
                 progress.failures.remove("descriptor")
             }
@@ -120,7 +118,7 @@ impl Mirror {
         repaired.map(drop)
     }
 
-    /// Whether this server has written a lost descriptor again, which may have undone a rotation.
+    /// Whether this server has written a lost descriptor again.
     pub(crate) fn has_repaired_descriptors(&self) -> bool {
         self.progress.lock().has_repaired_descriptors
     }
@@ -131,19 +129,27 @@ impl Mirror {
         if self.claim().is_ok() {
             self.repair_descriptors().await?;
         }
-        // A base that is being sent is checked at its end.
-        let Ok(base) = self.base.try_lock() else { return Ok(()) };
-        let last = base.last.clone().filter(|_| self.require_base().is_ok());
-        let Some(mut generation) = last else { return Ok(()) };
-        let (stream, through) = self.progress.lock().sent;
-        generation.log = generation.log.map(|log| LogRange { stream, through, ..log });
-        if !is_complete(&Catalog::read(&self.volume).await?, &generation) {
-            // A later owner deletes this base.
+        while let Some(generation) = self.restorable_base() {
+            if is_complete(&Catalog::read(&self.volume).await?, &generation) {
+                break;
+            }
+            // A later owner deletes this base, and so does the next base of this server.
             self.confirm_owner().await?;
-            tracing::error!("the metadata in the bucket is incomplete and is copied again");
-            self.lose_base();
+            if self.restorable_base().is_some_and(|now| now.id() == generation.id()) {
+                tracing::error!("the metadata in the bucket is incomplete and is copied again");
+                self.lose_base();
+            }
         }
         Ok(())
+    }
+
+    /// The base that a restore should find, with all segments that were sent.
+    fn restorable_base(&self) -> Option<Generation> {
+        self.require_base().ok()?;
+        let mut generation = self.last_base.lock().clone()?;
+        let (stream, through) = self.progress.lock().sent;
+        generation.log = generation.log.map(|log| LogRange { stream, through, ..log });
+        Some(generation)
     }
 }
 

@@ -3,7 +3,9 @@
 use super::Mirror;
 use crate::nameserver::NameServer;
 use crate::nameserver::namespace::history;
-use crate::storage::metadata::number_names::{BUCKET_FILLED, BUCKET_HOME, BUCKET_VOLUME};
+use crate::storage::metadata::number_names::{
+    BUCKET_FILLED, BUCKET_HOME, BUCKET_KEY, BUCKET_VOLUME,
+};
 use crate::storage::metadata::{Batch, MetaStore};
 use crate::storage::objects::BucketObjects;
 use dfs_bucket::{Bucket, Catalog, Claim, Contents, Owner, Repair, Volume};
@@ -13,6 +15,8 @@ use std::sync::Arc;
 
 pub(crate) const WRONG_PLACE: &str = "does not hold the file data of this file system: check the \
     name, the prefix and AWS_ENDPOINT_URL";
+const LACKS_KEY: &str = "has lost the last rotation of its key, or that was interrupted: pass its \
+    new key as --key-file and its old one as --old-key-file";
 const IS_BACKUP: &str = "holds a backup: `dfs restore` reads it, and a server needs its own prefix";
 
 /// Fails with `Invalid` unless `store` may be served with this bucket, or without one. `volume` is
@@ -25,6 +29,7 @@ pub(crate) fn check(
     let id = history::stored_id(store)?;
     // Empty metadata may have no tables to read.
     let bound = if id.is_some() { number(store, BUCKET_VOLUME)? } else { None };
+    let data_key = if bound.is_some() { number(store, BUCKET_KEY)? } else { None };
     let Some(location) = bucket.map(Bucket::location) else {
         require!(
             bound.is_none(),
@@ -43,6 +48,9 @@ pub(crate) fn check(
             )
         }
         (volume, _) if bound.is_some() && bound != volume.map(Volume::id) => WRONG_PLACE.into(),
+        (Some(volume), _) if data_key.is_some_and(|id| !volume.has_data_key(id)) => {
+            LACKS_KEY.into()
+        }
         _ => return Ok(()),
     };
     fail!(Invalid, "{location} {why}; nothing was changed")
@@ -89,6 +97,46 @@ fn number(store: &dyn MetaStore, name: &str) -> Result<Option<u64>> {
     Ok(store.number(name)?.filter(|number| *number != 0))
 }
 
+fn decide(
+    server: &NameServer,
+    catalog: &Catalog,
+    home: u64,
+    adopt: Option<u64>,
+) -> Result<Ownership> {
+    let (head, store) = (catalog.head(), &*server.store);
+    let checkpoint =
+        head.map(|head| server.history.last_checkpoint(head.owner.start)).transpose()?;
+    let candidate = Candidate {
+        is_bound: number(store, BUCKET_VOLUME)?.is_some(),
+        is_at_home: number(store, BUCKET_HOME)? == Some(home),
+        checkpoint: checkpoint.flatten(),
+        adopt,
+    };
+    let last = head.map(|Claim { owner, seq }| LastOwner {
+        term: owner.term,
+        seq,
+        is_end_known: catalog.has_marker(owner),
+    });
+    Ok(ownership(last, candidate))
+}
+
+/// Fails with `Invalid` if [`attach`] would not claim the volume, whose key is to be replaced.
+pub(crate) async fn require_ownership(
+    server: &NameServer,
+    volume: &Volume,
+    home: u64,
+    adopt: Option<u64>,
+) -> Result<()> {
+    let catalog = Catalog::read_with_markers(volume).await?;
+    require!(
+        decide(server, &catalog, home, adopt)? != Ownership::ReadOnly,
+        Invalid,
+        "only the owner can replace the key: {}",
+        describe_owner(volume, catalog.head().unwrap_or_default().owner)
+    );
+    Ok(())
+}
+
 /// Attaches the volume and claims it if that is safe. Otherwise the file system is read-only.
 /// `home` identifies the place of the metadata, and `adopt` is the term that `--adopt` names.
 pub async fn attach(
@@ -99,33 +147,29 @@ pub async fn attach(
 ) -> Result<Arc<Mirror>> {
     let objects = server.objects.bucket().ok_or(FsError::from(Code::NotSupported))?.clone();
     let (catalog, store) = (Catalog::read_with_markers(&volume).await?, &*server.store);
-    let head = catalog.head();
-    let checkpoint =
-        head.map(|head| server.history.last_checkpoint(head.owner.start)).transpose()?;
-    let candidate = Candidate {
-        is_at_home: number(store, BUCKET_HOME)? == Some(home),
-        checkpoint: checkpoint.flatten(),
-        adopt,
-    };
-    let last = head.map(|head| LastOwner { term: head.owner.term, seq: head.seq });
-    match ownership(last, candidate) {
+    match decide(server, &catalog, home, adopt)? {
         Ownership::Claim => {}
         Ownership::ClaimRolledBack => {
-            let reason = "the bucket has changes that the adopted metadata lacks";
+            let reason = "the bucket may have changes that the adopted metadata lacks";
             server.history.suspend_deletion(reason).await?;
         }
         Ownership::ReadOnly => {
-            refuse_changes(server, &volume, head.unwrap_or_default().owner);
+            refuse_changes(server, &volume, catalog.head().unwrap_or_default().owner);
             objects.attach(volume, number(store, BUCKET_FILLED)?.is_none());
             return Mirror::new(server.clone(), objects, None).map(Arc::new);
         }
     }
-    let numbers = [(BUCKET_VOLUME.into(), volume.id()), (BUCKET_HOME.into(), home)].into();
+    let data_key = volume.data_key().into();
+    let is_key_new = number(store, BUCKET_KEY)?.is_some_and(|last| last != data_key);
+    let numbers = [(BUCKET_VOLUME, volume.id()), (BUCKET_HOME, home), (BUCKET_KEY, data_key)];
+    let numbers = numbers.map(|(name, value)| (name.into(), value)).into();
     Box::pin(server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
     let position = server.history.identity().position;
     let claim = Claim { owner: catalog.next_owner(position.start), seq: position.seq };
-    if volume.repair_descriptors().await? == Repair::Done {
-        tracing::warn!("{}", super::DESCRIPTORS_REPAIRED);
+    match volume.repair_descriptors(Some(claim.owner)).await? {
+        Repair::Superseded(_) => fail!(Unavailable, "another server has just claimed the bucket"),
+        Repair::Done if !is_key_new => tracing::warn!("{}", super::DESCRIPTORS_REPAIRED),
+        Repair::Done | Repair::Unneeded => {}
     }
     claim.write(&volume).await?;
     objects.attach(volume, false);
@@ -135,10 +179,14 @@ pub async fn attach(
 
 /// Makes the file system read-only, because `owner` may change and delete its objects.
 pub(super) fn refuse_changes(server: &NameServer, volume: &Volume, owner: Owner) {
-    server.history.refuse_changes(format!(
+    server.history.refuse_changes(describe_owner(volume, owner));
+}
+
+fn describe_owner(volume: &Volume, owner: Owner) -> String {
+    format!(
         "{} belongs to another copy of this file system; if that is gone for good, restart this \
          server with `--adopt {}`",
         volume.bucket().location(),
         owner.term
-    ));
+    )
 }

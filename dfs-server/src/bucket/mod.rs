@@ -11,7 +11,7 @@ mod schedule;
 
 use crate::nameserver::NameServer;
 use crate::storage::objects::BucketObjects;
-use dfs_bucket::{Claim, Owner, Volume};
+use dfs_bucket::{Claim, Generation, Owner, Volume};
 use dfs_core::planted::{Fault, planted};
 use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
@@ -22,8 +22,6 @@ use tokio::time::Instant;
 
 pub(crate) const DESCRIPTORS_REPAIRED: &str =
     "`dfs-volume.*` was missing or outdated, and was written again";
-pub(crate) const REPEAT_ROTATION: &str =
-    "if the key was rotated since this server started, keep both keys and repeat the rotation";
 
 /// Keeps the copy of the metadata in the bucket current, and guards all deletions there.
 pub struct Mirror {
@@ -33,7 +31,10 @@ pub struct Mirror {
     /// `None` if this server has never owned the bucket.
     claim: Option<Claim>,
     log: AsyncMutex<log::Log>,
-    base: AsyncMutex<base::Base>,
+    /// How many bases were begun. Locked while one is sent.
+    bases: AsyncMutex<u64>,
+    /// The last complete base.
+    last_base: Mutex<Option<Generation>>,
     progress: Mutex<Progress>,
     base_wanted: Notify,
     listing_wanted: Notify,
@@ -66,7 +67,8 @@ impl Mirror {
             objects,
             claim,
             log: Default::default(),
-            base: Default::default(),
+            bases: Default::default(),
+            last_base: Default::default(),
             progress: Mutex::new(Progress { without_base, ..Progress::default() }),
             base_wanted: Notify::new(),
             listing_wanted: Notify::new(),

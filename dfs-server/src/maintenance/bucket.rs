@@ -48,8 +48,8 @@ pub enum Action {
     Restore(PathBuf),
     /// Copies a path of the file system to a new local path.
     Extract(PathBuf, PathBuf),
-    /// Replaces the key with the one in this file.
-    RotateKey(PathBuf),
+    /// Replaces the key with those in these files, one after the other.
+    RotateKey(Vec<PathBuf>),
 }
 
 /// Executes a command and prints its result. Returns whether everything is intact.
@@ -68,13 +68,16 @@ pub fn run(source: &Source, action: &Action) -> Result<bool> {
         Action::Verify => Ok(runtime.block_on(Box::pin(open()?.verify()))?.print("were verified")),
         Action::Restore(to) => restore(&runtime, source, &open()?, to),
         Action::Extract(path, to) => extract_path(&runtime, &open()?, path, to),
-        Action::RotateKey(new) => {
-            let old =
-                key_file.as_ref().ok_or(FsError::new(Code::Invalid, "--key-file is missing"))?;
-            runtime.block_on(Volume::rotate_key(&bucket, old, &KeyFile::read(new)?))?;
+        Action::RotateKey(later) => {
+            let (Some(old), [between @ .., new]) = (&key_file, &later[..]) else {
+                fail!(Invalid, "a rotation needs --key-file and --new-key-file");
+            };
+            let between = between.iter().map(|it| KeyFile::read(it)).collect::<Result<Vec<_>>>()?;
+            let last = KeyFile::read(new)?;
+            let rotation = Volume::rotate_key_through(&bucket, old, &between, &last);
+            runtime.block_on(rotation)?.require_retired(old)?;
             let (location, new) = (&source.location, new.display());
-            println!("{location} now needs {new}: give it to its servers or backup jobs");
-            println!("restart its servers; keep the old key until then, and for other prefixes");
+            println!("{location} now needs {new}; keep the old key if other prefixes use it");
             Ok(true)
         }
     }

@@ -2,7 +2,7 @@
 //! the command prints whatever the server reports.
 
 use super::availability::{Affected, Monitor, Report, Scan};
-use crate::bucket::{DESCRIPTORS_REPAIRED, REPEAT_ROTATION};
+use crate::bucket::DESCRIPTORS_REPAIRED;
 use crate::cluster::Cluster;
 use crate::coordination::{Key, Oracle};
 use crate::gc::Collector;
@@ -199,13 +199,20 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
     Some(match failure {
         Some(error) => failed("bucket", format!("{}; {found}", error.message), hint),
         None if age > BUCKET_AGE_MAX => failed("bucket", found, hint),
+        None if mirror.volume.has_key_file_changed() => failed(
+            "bucket",
+            format!("the key file no longer has the key of the bucket; {found}"),
+            "put that key back, or restart with it as --old-key-file. If it is gone, run \
+             `dfs backup` before this server stops",
+        ),
         None if local.objects > 0 || !has_base => {
             let hint = "keep the server's disk until the upload has ended".into();
             HealthCheck { warning: true, hint, ..passed("bucket", found) }
         }
         None if mirror.has_repaired_descriptors() => {
             let found = format!("{found}; {DESCRIPTORS_REPAIRED}");
-            let hint = format!("{REPEAT_ROTATION}; a restart ends this warning");
+            let hint =
+                "check the lifecycle rules of the bucket; a restart ends this warning".into();
             HealthCheck { warning: true, hint, ..passed("bucket", found) }
         }
         None => passed("bucket", found),
@@ -216,13 +223,12 @@ fn bucket(context: &Context<'_>) -> Option<HealthCheck> {
 fn disk(context: &Context<'_>) -> Option<HealthCheck> {
     let (objects, store) = (&context.server.objects, &context.server.store);
     let hint = "enlarge the disk of the data directory, or remove small files and purge them";
-    let Some(bucket) = objects.bucket() else {
+    if objects.bucket().is_none() {
         let is_full = objects.is_shared() && objects.local().room() == Ok(0);
         return is_full.then(|| failed("disk", "the disk of the name server is full".into(), hint));
-    };
-    let evictable = bucket.sizes().1.saturating_sub(bucket.local_only().bytes);
-    let (free, needed) = match (objects.local().room(), store.local_bytes()) {
-        (Ok(room), Ok(needed)) => (room + evictable, needed),
+    }
+    let (free, needed) = match (objects.room_for_metadata(), store.local_bytes()) {
+        (Ok(free), Ok(needed)) => (free, needed),
         (Err(error), _) | (_, Err(error)) => {
             return Some(failed("disk", error.message, "check the disk and the server's log"));
         }

@@ -1,7 +1,8 @@
 //! `dfs backup` into a bucket, and of a server with a bucket.
 
-use super::site::{LIMIT, Site, URL, until_copied};
-use dfs_tests::world;
+use super::gateway::Mode;
+use super::site::{LIMIT, STEP, Site, URL, until_copied};
+use dfs_tests::{wait, world};
 
 const BACKUP: &str = "s3://test/backup --key-file key";
 
@@ -108,12 +109,14 @@ fn regression_late_manifest_of_an_overtaken_backup_is_no_generation() {
     world::run(LIMIT, |w| {
         let (site, server) = (Site::start(w), w.server_builder().start());
         site.sh(&server, &format!("dfs backup {BACKUP}"));
-        let key = site.s3.keys("/generations/").remove(0);
-        let manifest = site.s3.get(&key).unwrap();
+        let with_value = |key: String| (site.s3.get(&key).unwrap(), key);
+        let earlier = Vec::from_iter(site.s3.keys("/metadata/").into_iter().map(with_value));
+        site.sh(&server, &format!("dfs backup {BACKUP}"));
+        let (manifest, key) = with_value(site.s3.keys("/generations/2.").remove(0));
+        // A run whose manifest is late has written no marker, and has pruned nothing.
         site.s3.delete(&key);
-        site.fails(&server, &format!("dfs backup {BACKUP}"), "newest generation is missing");
-        // A run whose manifest is late has written no marker.
-        site.s3.delete(&site.s3.keys("/markers/")[0]);
+        site.delete("/markers/");
+        earlier.iter().for_each(|(value, key)| site.s3.put(key, value));
         site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup {BACKUP}"));
         let list = || site.sh(&server, &format!("dfs backup --list {BACKUP}"));
         let before = list();
@@ -121,6 +124,41 @@ fn regression_late_manifest_of_an_overtaken_backup_is_no_generation() {
         assert_eq!(list(), before);
         site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup --verify {BACKUP}"));
         assert!(site.s3.get(&key).is_none());
+    });
+}
+
+#[test]
+fn regression_backup_without_manifests_is_new_only_after_an_interrupted_first_run() {
+    world::run(LIMIT, |w| {
+        let (site, server) = (Site::start(w), w.server_builder().start());
+        site.sh(&server, "seq 99999 >file; dfs put file /file");
+        site.gateway.set(Mode::LoseRequests("/generations/"));
+        site.sh(&server, &format!("timeout 120 dfs backup {BACKUP} >log 2>&1 & echo $! >pid"));
+        wait::until_true(STEP, "the data arrives", || !site.s3.keys("/packs/").is_empty());
+        site.sh(&server, "kill $(cat pid)");
+        site.gateway.set(Mode::Forward);
+        site.sh(&server, &format!("dfs backup {BACKUP}; dfs rm /file; dfs trash purge /file"));
+        for lost in ["/generations/", "/markers/", "/metadata/"] {
+            site.delete(lost);
+            site.fails(&server, &format!("dfs backup {BACKUP}"), "newest generation is missing");
+        }
+        assert_eq!(site.s3.keys("/objects/").len(), 1);
+    });
+}
+
+#[test]
+fn regression_copy_deletes_nothing_after_the_loss_of_the_end_marker_or_all_claims() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        assert!(server.stop().success());
+        site.sh(&server, &format!("dfs restore {URL} one --key-file key; cp -a one two"));
+        site.delete("/markers/");
+        let one = site.server("one").arg("--adopt=1").start();
+        site.fails(&one, "dfs health", "--accept-history");
+        one.stop();
+        site.delete("/metadata/");
+        site.fails(&site.server("two").start(), "dfs mkdir /new", "ead-only");
     });
 }
 

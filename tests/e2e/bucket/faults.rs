@@ -175,7 +175,7 @@ fn damaged_objects_are_never_served_and_are_repaired_from_the_cache() {
 }
 
 #[test]
-fn regression_health_reports_a_full_disk_and_a_purge_lets_the_copy_resume() {
+fn regression_health_reports_a_full_disk_and_a_removal_lets_the_copy_resume() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);
         w.small_disk("disk", 128);
@@ -195,7 +195,7 @@ fn regression_health_reports_a_full_disk_and_a_purge_lets_the_copy_resume() {
         server.kill();
         server.start();
         wait::until_true(STEP, "the copy fails", || metric(&server, "dfs_bucket_failing") == 1);
-        site.sh(&server, "dfs rm -r /s; dfs trash purge /s");
+        site.sh(&server, "dfs rm -r /s");
         until_copied(&server);
     });
 }
@@ -208,11 +208,10 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         let server = site.server("disk/data").arg("--bucket-capacity=30M").start();
         site.sh(&server, "dfs health");
         site.sh(&server, "mkdir -p want/tree; seq 99999 >want/tree/f; dfs put -r want/tree /tree");
-        let delete = |text| site.s3.keys(text).iter().for_each(|key| site.s3.delete(key));
         let lose_metadata = || {
             until_copied(&server);
-            delete("/packs/");
-            delete("/dfs-volume");
+            site.delete("/packs/");
+            site.delete("/dfs-volume");
         };
         lose_metadata();
         site.sh(&server, "dfs health");
@@ -220,20 +219,21 @@ fn missing_metadata_is_sent_again_from_a_small_disk_and_a_stop_reports_an_outage
         site.sh(&server, "dfs health >report; grep 'warning.*written again' report");
         assert_bucket_has_everything(&site, &server);
         site.sh(&server, "cp key right; seq 99 >wrong; cp wrong key");
-        delete("/dfs-volume");
+        site.delete("/dfs-volume");
         site.fails(&server, "dfs health >&2", "put that key back");
-        assert!(site.s3.keys("/dfs-volume").is_empty());
+        site.fails(&server, &format!("dfs backup --list {URL} --key-file wrong"), "another key");
+        site.sh(&server, &format!("dfs backup --list {URL} --key-file right"));
         site.sh(&server, "cp right key; dfs health");
         lose_metadata();
-        delete("/objects/");
+        site.delete("/objects/");
         assert!(server.stop().success());
         site.sh(&server, &format!("dfs backup --verify {URL} --key-file key"));
-        delete("/dfs-volume");
+        site.delete("/dfs-volume");
         site.fails(&server, &format!("dfs backup --verify {URL} --key-file key"), "has lost");
         server.start();
         assert_bucket_has_everything(&site, &server);
         assert!(server.stop().success());
-        delete("fs/");
+        site.delete("fs/");
         let start = format!("--data=disk/data --bucket={URL} --key-file=key");
         let refusal = site.refused(&start, "if it was emptied");
         let adopt = refusal.split('`').find(|text| text.starts_with("--adopt")).unwrap();
@@ -263,5 +263,21 @@ fn regression_stop_replaces_metadata_that_was_emptied() {
             assert!(server.stop().success());
             site.sh(&server, &format!("dfs backup --verify {URL} --key-file key"));
         }
+    });
+}
+
+#[test]
+fn regression_stop_reports_lost_metadata_while_a_base_is_being_sent() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        site.sh(&server, "echo small >file; dfs put file /file; dfs rm /file");
+        until_copied(&server);
+        let packs = site.s3.keys("/packs/");
+        site.gateway.set(Mode::LoseRequests("/generations/"));
+        site.sh(&server, "dfs trash purge /file");
+        wait::until_true(STEP, "the next base begins", || site.s3.keys("/packs/") != packs);
+        site.delete("/generations/");
+        assert_eq!(server.stop().code(), Some(1));
     });
 }

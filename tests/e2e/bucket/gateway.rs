@@ -9,6 +9,8 @@ pub enum Mode {
     Forward,
     /// Requests take effect, and their connections are closed instead of a reply.
     LoseReplies,
+    /// Requests that contain this text are lost with their connections.
+    LoseRequests(&'static str),
     /// Requests get this status and error code.
     Refuse(u16, &'static str),
 }
@@ -50,15 +52,26 @@ fn serve(mut near: TcpStream, target: SocketAddr, mode: Arc<Mutex<Mode>>) -> io:
     }
     let far = TcpStream::connect(target)?;
     let (from, to, of_replies) = (far.try_clone()?, near.try_clone()?, mode.clone());
-    std::thread::spawn(move || forward(from, to, || *of_replies.lock().unwrap() == Mode::Forward));
-    forward(near, far, || !matches!(*mode.lock().unwrap(), Mode::Refuse(..)))
+    let passes_reply = move |_: &[u8]| {
+        matches!(*of_replies.lock().unwrap(), Mode::Forward | Mode::LoseRequests(_))
+    };
+    std::thread::spawn(move || forward(from, to, passes_reply));
+    forward(near, far, |bytes| match *mode.lock().unwrap() {
+        Mode::Forward | Mode::LoseReplies => true,
+        Mode::LoseRequests(text) => !String::from_utf8_lossy(bytes).contains(text),
+        Mode::Refuse(..) => false,
+    })
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, is_open: impl Fn() -> bool) -> io::Result<()> {
+fn forward(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    passes: impl Fn(&[u8]) -> bool,
+) -> io::Result<()> {
     let mut buffer = vec![0; 1 << 18];
     to.set_nodelay(true)?;
     while let Ok(len @ 1..) = from.read(&mut buffer) {
-        if !is_open() || to.write_all(&buffer[..len]).is_err() {
+        if !passes(&buffer[..len]) || to.write_all(&buffer[..len]).is_err() {
             break;
         }
     }

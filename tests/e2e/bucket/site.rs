@@ -48,8 +48,12 @@ impl<'w> Site<'w> {
 
     /// A server with the smallest cache, whose data directory has this name.
     pub fn server(&self, name: &str) -> ServerBuilder<'w> {
+        self.server_with_key(name, "key")
+    }
+
+    pub fn server_with_key(&self, name: &str, key: &str) -> ServerBuilder<'w> {
         let builder = self.w.server_builder().data(&self.w.dir().join(name)).env(TIMERS);
-        let key = format!("--key-file={}", self.w.dir().join("key").display());
+        let key = format!("--key-file={}", self.w.dir().join(key).display());
         let builder = builder.args(["--bucket", URL, &key, "--cache-size=16M"]);
         let variables = s3::environment(self.gateway.address);
         variables.iter().fold(builder, |builder, (name, value)| builder.env((name, value)))
@@ -68,6 +72,11 @@ impl<'w> Site<'w> {
             directory.display()
         );
         shell::script(STEP, &want, &script);
+    }
+
+    /// Deletes the keys that contain `text`.
+    pub fn delete(&self, text: &str) {
+        self.s3.keys(text).iter().for_each(|key| self.s3.delete(key));
     }
 
     /// Describes the tree as a new mount sees it.

@@ -3,6 +3,17 @@
 use super::*;
 use std::path::Path;
 
+const SERVER: Option<Owner> = Some(Owner { term: 1, start: 1 });
+
+async fn create_backup(bucket: &Bucket, key: Option<&KeyFile>) -> Volume {
+    Volume::create(bucket, key, Contents::Backup, FileSystemId(7)).await.unwrap()
+}
+
+async fn rotate_as_server(bucket: &Bucket, old: &KeyFile, new: &KeyFile, copy: &[u8]) {
+    let volume = Volume::open_rotated(bucket, old, new, copy).await.unwrap();
+    volume.repair_descriptors(SERVER).await.unwrap();
+}
+
 fn install_key(path: &Path, secret: &str) -> KeyFile {
     std::fs::write(path, format!("{secret:x<32}\n")).unwrap();
     KeyFile::read(path).unwrap()
@@ -52,7 +63,7 @@ async fn create_rotated(
     let bucket = bucket(memory);
     create(&bucket, Some(old)).await;
     let earlier = descriptors(memory);
-    Volume::rotate_key(&bucket, old, new).await.unwrap();
+    rotate_as_server(&bucket, old, new, &[]).await;
     write(&bucket, new, "a").await;
     earlier
 }
@@ -76,7 +87,7 @@ fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
 async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
     let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
     let bucket = bucket(&memory);
-    let before = create(&bucket, Some(&old)).await;
+    let before = create_backup(&bucket, Some(&old)).await;
     write(&bucket, &old, "a").await;
     let foreign = format!("{}.bak", descriptors(&memory)[0].0);
     memory.values.lock().insert(foreign.clone(), "foreign".into());
@@ -88,8 +99,8 @@ async fn rotation_keeps_old_values_and_locks_the_old_key_out() {
     for (key, _) in descriptors(&memory) {
         memory.values.lock().insert(key, "corrupt".into());
         assert_readable(&bucket, &new, &["a"]).await;
-        // A server that still runs with the old key must not undo the rotation.
-        assert_eq!(before.repair_descriptors().await, Ok(Repair::Done));
+        // A process that still runs with the old key must not undo the rotation.
+        assert_eq!(before.repair_descriptors(SERVER).await, Ok(Repair::Done));
     }
     assert_refused(Volume::open(&bucket, Some(&old)).await, "another key than");
     assert_refused(Volume::open(&bucket, None).await, "pass --key-file");
@@ -103,7 +114,7 @@ async fn regression_loss_of_the_keys_beside_the_data_does_not_undo_a_rotation() 
     let bucket = bucket(&memory);
     let running = create(&bucket, Some(&old)).await;
     write(&bucket, &old, "a").await;
-    Volume::rotate_key(&bucket, &old, &new).await.unwrap();
+    rotate_as_server(&bucket, &old, &new, &[]).await;
     let copy = running.descriptor().unwrap();
     memory.values.lock().retain(|key, _| !key.starts_with("p/dfs-volume."));
     for repair in [Repair::Done, Repair::Unneeded] {
@@ -111,7 +122,7 @@ async fn regression_loss_of_the_keys_beside_the_data_does_not_undo_a_rotation() 
         assert!(Volume::open_with(&bucket, Some(&new), &copy, false).await.unwrap().is_some());
         assert_refused(Volume::open_with(&bucket, Some(&old), &copy, false).await, "another key");
         assert_refused(Volume::open(&bucket, Some(&old)).await, "another key");
-        assert_eq!(running.repair_descriptors().await, Ok(repair));
+        assert_eq!(running.repair_descriptors(SERVER).await, Ok(repair));
     }
 }
 
@@ -123,14 +134,61 @@ async fn regression_no_key_gains_access_if_descriptors_are_lost_while_the_key_fi
     write(&bucket, &key, "a").await;
     replace_descriptors(&memory, &[]);
     let wrong = install_key(&key.path, "wrong");
-    assert_refused(running.repair_descriptors().await, "put that key back");
-    std::fs::remove_file(&key.path).unwrap();
-    assert_refused(running.repair_descriptors().await, "put that key back");
-    assert_eq!(descriptors(&memory), []);
-    install_key(&key.path, "right");
-    assert_eq!(running.repair_descriptors().await, Ok(Repair::Done));
+    assert!(running.has_key_file_changed());
+    assert_eq!(running.repair_descriptors(SERVER).await, Ok(Repair::Done));
     assert_readable(&bucket, &key, &["a"]).await;
     assert_refused(Volume::open(&bucket, Some(&wrong)).await, "another key than");
+}
+
+#[tokio::test]
+async fn regression_key_of_a_server_is_not_replaced_without_it() {
+    let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
+    let bucket = bucket(&memory);
+    create(&bucket, Some(&old)).await;
+    let before = descriptors(&memory);
+    assert_refused(Volume::rotate_key(&bucket, &old, &new).await, "--old-key-file");
+    Volume::open_rotated(&bucket, &old, &new, &[]).await.unwrap();
+    assert_eq!(descriptors(&memory), before);
+}
+
+#[tokio::test]
+async fn regression_only_the_owner_writes_a_descriptor_from_memory() {
+    let (memory, [old, new]) = (Memory::new(|| ANSWERED), ["old", "new"].map(key_file));
+    let bucket = bucket(&memory);
+    let former = create(&bucket, Some(&old)).await;
+    rotate_as_server(&bucket, &old, &new, &[]).await;
+    let owner = Owner { term: 2, start: 2 };
+    let rotated = Volume::open_existing(&bucket, Some(&new)).await.unwrap();
+    Claim { owner, seq: 0 }.write(&rotated).await.unwrap();
+    replace_descriptors(&memory, &[]);
+    assert_eq!(former.repair_descriptors(SERVER).await, Ok(Repair::Superseded(owner)));
+    assert_refused(former.repair_descriptors(None).await, "has lost");
+    assert_eq!(descriptors(&memory), []);
+    assert_eq!(rotated.repair_descriptors(Some(owner)).await, Ok(Repair::Done));
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_or_standby_completes_a_rotation_that_was_interrupted_at_any_request() {
+    let [old, new] = ["old", "new"].map(key_file);
+    for (limit, is_standby) in (0..24).flat_map(|ms| [(ms, false), (ms, true)]) {
+        let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
+        let before = create(&bucket, Some(&old)).await.descriptor().unwrap();
+        write(&bucket, &old, "a").await;
+        let first = Volume::open_rotated(&bucket, &old, &new, &before).await.unwrap();
+        let limit = Duration::from_millis(limit);
+        let _ = tokio::time::timeout(limit, first.repair_descriptors(SERVER)).await;
+        let second = match is_standby {
+            true => Volume::open_rotated(&bucket, &old, &new, &before).await.map(Some),
+            false => {
+                Volume::open_with(&bucket, Some(&new), &first.descriptor().unwrap(), false).await
+            }
+        };
+        let second = second.unwrap().unwrap();
+        assert_eq!(second.data_key(), first.data_key());
+        second.repair_descriptors(SERVER).await.unwrap();
+        assert_readable(&bucket, &new, &["a"]).await;
+        assert_refused(Volume::open(&bucket, Some(&old)).await, "another key than");
+    }
 }
 
 #[tokio::test]
@@ -145,7 +203,7 @@ async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
         assert_refused(open(&old).await, "of this server's last start");
         let volume = open(&new).await.unwrap().unwrap();
         assert_eq!(descriptors(&memory), left, "only an owner writes");
-        assert_eq!(volume.repair_descriptors().await, Ok(Repair::Done));
+        assert_eq!(volume.repair_descriptors(SERVER).await, Ok(Repair::Done));
         assert_eq!(descriptors(&memory).len(), 2);
         assert_refused(open(&old).await, "of this server's last start");
         assert_readable(&bucket, &new, &["a"]).await;
@@ -157,8 +215,12 @@ async fn copy_of_a_server_replaces_outdated_and_lost_descriptors() {
         assert_refused(opened, "corrupt `bucket-volume`");
     }
     replace_descriptors(&memory, &earlier);
-    Volume::rotate_key(&bucket, &old, &key_file("other")).await.unwrap();
+    let other = key_file("other");
+    rotate_as_server(&bucket, &old, &other, &[]).await;
+    write(&bucket, &other, "b").await;
     assert_refused(open(&new).await, "rotated separately");
+    rotate_as_server(&bucket, &other, &new, &copy).await;
+    assert_readable(&bucket, &new, &["a", "b"]).await;
     replace_descriptors(&memory, &[]);
     let second = Volume::create(&bucket, None, Contents::Backup, FileSystemId(8)).await;
     assert_refused(second, "has lost");
@@ -181,13 +243,35 @@ async fn repeating_a_lost_rotation_recovers_its_data_key() {
     assert_readable(&bucket, &new, &["a"]).await;
 }
 
+#[tokio::test]
+async fn regression_several_lost_rotations_can_be_repeated() {
+    let (memory, [old, new, last]) =
+        (Memory::new(|| ANSWERED), ["old", "new", "last"].map(key_file));
+    let bucket = bucket(&memory);
+    let earlier = create_rotated(&memory, &old, &new).await;
+    let between = [new.clone()];
+    let repeat = || Volume::rotate_key_through(&bucket, &old, &between, &last);
+    assert_refused(repeat().await, "--old-key-file");
+    rotate_as_server(&bucket, &new, &last, &[]).await;
+    write(&bucket, &last, "b").await;
+    let volume = Volume::open_existing(&bucket, Some(&last)).await.unwrap();
+    let writer = GenerationWriter::new(&volume, GenerationId::default(), &Catalog::default(), None);
+    writer.generation.write(&volume).await.unwrap();
+    replace_descriptors(&memory, &earlier);
+    assert_refused(Volume::rotate_key(&bucket, &old, &new).await, "for each later key");
+    for _repeated in 0..2 {
+        repeat().await.unwrap();
+        assert_readable(&bucket, &last, &["a", "b"]).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn concurrent_rotations_to_different_keys_never_both_succeed_and_can_be_merged() {
     let [old, one, other] = ["old", "one", "other"].map(key_file);
     for slow in pairs(22) {
         let memory = Memory::new(|| ANSWERED);
         let bucket = bucket(&memory);
-        create(&bucket, Some(&old)).await;
+        create_backup(&bucket, Some(&old)).await;
         let rotate = async |link: Bucket, new, text: &'static str| {
             let is_done = Volume::rotate_key(&link, &old, new).await.is_ok();
             // Someone uses the key whatever the result.
@@ -213,7 +297,7 @@ async fn rotation_that_is_interrupted_at_any_request_can_be_repeated() {
     let [old, new] = ["old", "new"].map(key_file);
     for limit in (0..50).map(Duration::from_millis) {
         let bucket = bucket(&Memory::new(|| Fate::Answered(Duration::from_millis(2))));
-        create(&bucket, Some(&old)).await;
+        create_backup(&bucket, Some(&old)).await;
         write(&bucket, &old, "a").await;
         let _ = tokio::time::timeout(limit, Volume::rotate_key(&bucket, &old, &new)).await;
         Volume::rotate_key(&bucket, &old, &new).await.unwrap();
@@ -228,7 +312,7 @@ async fn regression_late_requests_of_two_rotations_destroy_no_later_data_key() {
     for slow in pairs(22) {
         let memory = Memory::new(|| ANSWERED);
         let bucket = bucket(&memory);
-        create(&bucket, Some(&old)).await;
+        create_backup(&bucket, Some(&old)).await;
         let rotate = async |slow, delay_s| {
             Volume::rotate_key(&slow_link(&memory, slow, delay_s), &old, &new).await
         };
@@ -242,7 +326,7 @@ async fn regression_late_requests_of_two_rotations_destroy_no_later_data_key() {
         assert_readable(&bucket, &last, &["a", "b"]).await;
         assert_refused(Volume::open(&bucket, Some(&new)).await, "another key");
         let owner = Volume::open_existing(&bucket, Some(&last)).await.unwrap();
-        owner.repair_descriptors().await.unwrap();
+        owner.repair_descriptors(SERVER).await.unwrap();
         assert_eq!(descriptors(&memory).len(), 2, "requests {slow:?} were slow");
     }
 }
@@ -258,7 +342,7 @@ async fn regression_slow_creation_never_replaces_a_volume_that_was_created_meanw
         let links = (slow_link(&memory, slow.0, 1), slow_link(&memory, slow.1, 2));
         let (first, second) = tokio::join!(create(links.0), create(links.1));
         let found = Volume::open_existing(&bucket(&memory), None).await.unwrap();
-        found.repair_descriptors().await.unwrap();
+        found.repair_descriptors(SERVER).await.unwrap();
         for created in [first, second] {
             let result = created.map(|volume| volume.id()).map_err(|error| error.code);
             assert!([Ok(found.id()), Err(Code::Unavailable)].contains(&result), "{slow:?}");
@@ -277,7 +361,7 @@ async fn regression_descriptor_of_an_unused_volume_does_not_hide_the_loss_of_the
     replace_descriptors(&memory, &descriptors(&raced));
     assert_refused(Volume::open(&bucket, Some(&key)).await, "has lost");
     assert_refused(Volume::rotate_key(&bucket, &key, &key_file("new")).await, "has lost");
-    assert_eq!(running.repair_descriptors().await, Ok(Repair::Done));
+    assert_eq!(running.repair_descriptors(SERVER).await, Ok(Repair::Done));
     assert_readable(&bucket, &key, &["a"]).await;
 }
 

@@ -183,6 +183,16 @@ async fn next_owner(volume: Option<&Volume>) -> Result<Owner> {
     Ok(catalog.next_owner(now.as_nanos() as u64))
 }
 
+async fn list_objects(volume: &Volume) -> Result<BTreeSet<ObjectName>> {
+    let mut objects = BTreeSet::new();
+    let listed = volume.list_objects(|page| {
+        objects.extend(page.into_iter().map(|(object, _)| object));
+        ready(Ok(()))
+    });
+    listed.await.map_err(failure)?;
+    Ok(objects)
+}
+
 fn rule_of(generation: &Generation) -> Option<Rule> {
     Rule::decode(generation.retention.as_bytes())
 }
@@ -215,7 +225,11 @@ impl<'a> Update<'a> {
     ) -> Result<Update<'a>> {
         Claim { owner, seq: 0 }.write(volume).await.map_err(failure)?;
         let (catalog, previous) = read_catalog(volume).await?;
-        let is_new = catalog.generations.is_empty() && !catalog.lacks_newest_generation();
+        let existing = list_objects(volume).await?;
+        let is_new = catalog.is_new_backup(!existing.is_empty());
+        if is_new {
+            EndMarker::default().write(volume, owner).await.map_err(failure)?;
+        }
         let rule = if is_new { Some(Rule::DEFAULT) } else { previous.as_ref().and_then(rule_of) };
         let objection = match &previous {
             Some(it) => {
@@ -232,7 +246,7 @@ impl<'a> Update<'a> {
             Some(previous) => previous.preserved.iter().filter_map(|id| id.parse().ok()).collect(),
             None => catalog.generations.clone(),
         };
-        let (rule, (existing, summary)) = (options.keep.apply(rule), Default::default());
+        let (rule, summary) = (options.keep.apply(rule), Summary::default());
         let mut update = Update {
             volume,
             snapshot,
@@ -252,12 +266,7 @@ impl<'a> Update<'a> {
             }
             update.preserve();
         }
-        volume.repair_descriptors().await.map_err(failure)?;
-        let listed = volume.list_objects(|page| {
-            update.existing.extend(page.into_iter().map(|(object, _)| object));
-            ready(Ok(()))
-        });
-        listed.await.map_err(failure)?;
+        volume.repair_descriptors(None).await.map_err(failure)?;
         Ok(update)
     }
 

@@ -38,5 +38,7 @@ pub const LAST_SCRUB: &str = "last_scrub_s";
 pub const BUCKET_VOLUME: &str = "bucket_volume";
 /// Identifies the place in which this metadata has owned its bucket; 0 in a restored copy.
 pub const BUCKET_HOME: &str = "bucket_home";
+/// The ID of the newest data key of that volume; 0 without encryption.
+pub const BUCKET_KEY: &str = "bucket_key";
 /// 1 once the objects from before the bucket were uploaded.
 pub const BUCKET_FILLED: &str = "bucket_filled";

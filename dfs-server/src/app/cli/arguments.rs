@@ -223,18 +223,18 @@ enum Task {
         #[arg(long)]
         allow_partial: bool,
     },
-    /// Replace the key of a bucket
+    /// Replace the key of a backup in a bucket
     #[command(mut_args = command::allow_hyphens)]
     RotateKey {
-        /// s3://NAME/PREFIX of a server or a backup
+        /// s3://NAME/PREFIX of the backup; a server takes --old-key-file instead
         #[arg(long, value_name = "URL")]
         bucket: String,
         /// The present key
         #[arg(long, value_name = "FILE")]
         key_file: PathBuf,
-        /// The new key
-        #[arg(long, value_name = "FILE")]
-        new_key_file: PathBuf,
+        /// The new key; several repeat rotations that the bucket has lost
+        #[arg(long, value_name = "FILE", required = true)]
+        new_key_file: Vec<PathBuf>,
     },
     /// Discard corrupt metadata and keep the rest
     #[command(mut_args = command::allow_hyphens)]

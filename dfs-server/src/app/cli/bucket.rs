@@ -15,6 +15,8 @@ const SIZE_MIN: u64 = 16 << 20;
 pub struct BucketOptions {
     pub(crate) location: Location,
     pub(crate) key_file: Option<PathBuf>,
+    /// The key that `key_file` replaces, unless that has happened.
+    pub(crate) old_key_file: Option<PathBuf>,
     pub(crate) limits: BucketLimits,
     /// The term of the owner that this server may replace.
     pub(crate) adopt: Option<u64>,
@@ -28,6 +30,9 @@ pub(super) struct BucketArguments {
     /// Encrypt everything in the bucket with the key in this file
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Replace this key of the bucket with the one in --key-file
+    #[arg(long, value_name = "FILE", requires_all = ["bucket", "key_file"])]
+    old_key_file: Option<PathBuf>,
     /// Cache this much file data of the bucket in the data directory [default: 10G]
     #[arg(long, value_name = "SIZE", requires = "bucket")]
     cache_size: Option<String>,
@@ -62,8 +67,8 @@ impl BucketArguments {
             cache: size("--cache-size", self.cache_size)?.unwrap_or(CACHE_DEFAULT),
             capacity: size("--bucket-capacity", self.bucket_capacity)?,
         };
-        let (key_file, adopt) = (self.key_file, self.adopt);
-        Ok(Some(BucketOptions { location: url.parse()?, key_file, limits, adopt }))
+        let BucketArguments { key_file, old_key_file, adopt, .. } = self;
+        Ok(Some(BucketOptions { location: url.parse()?, key_file, old_key_file, limits, adopt }))
     }
 }
 

@@ -24,7 +24,7 @@ pub struct Fitness {
 
 enum DatabaseProbe {
     /// A connection for this purpose.
-    Standby(PostgresStore),
+    Standby(Arc<PostgresStore>),
     /// The store that the leader serves from.
     Leader(PostgresControl),
 }
@@ -32,8 +32,16 @@ enum DatabaseProbe {
 impl Fitness {
     /// Watches the database through a store that serves nothing.
     pub fn of(store: PostgresStore) -> Fitness {
-        let database = Arc::new(Mutex::new(Some(DatabaseProbe::Standby(store))));
+        let database = Arc::new(Mutex::new(Some(DatabaseProbe::Standby(store.into()))));
         Fitness { database, ..Fitness::default() }
+    }
+
+    /// That store, until this server leads.
+    pub(super) fn standby_store(&self) -> Option<Arc<PostgresStore>> {
+        match self.database.lock().as_ref()? {
+            DatabaseProbe::Standby(store) => Some(store.clone()),
+            DatabaseProbe::Leader(_) => None,
+        }
     }
 
     /// Watches the leader's store from now on.

@@ -8,7 +8,7 @@ use super::{CORRUPTION_HINT, SqliteStore, failed, read, records, schema, tables}
 use crate::disk::Space;
 use crate::metadata::codec::stripe;
 use crate::metadata::logged;
-use crate::metadata::number_names::{BUCKET_FILLED, BUCKET_HOME, BUCKET_VOLUME};
+use crate::metadata::number_names::{BUCKET_FILLED, BUCKET_HOME, BUCKET_KEY, BUCKET_VOLUME};
 use crate::metadata::rows::Row;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
@@ -113,7 +113,8 @@ pub(super) fn copy(store: &SqliteStore, to: &Path, each: &mut dyn FnMut(ObjectNa
 
 /// Unties a copy from the bucket of its original, for a backup that holds all objects itself.
 pub fn forget_bucket(copy: &Path) -> Result<()> {
-    let (conn, names) = (connect(copy, CACHE_KIB)?, [BUCKET_VOLUME, BUCKET_HOME, BUCKET_FILLED]);
-    let deleted = conn.execute("DELETE FROM number WHERE name IN (?1, ?2, ?3)", names);
+    let conn = connect(copy, CACHE_KIB)?;
+    let names = [BUCKET_VOLUME, BUCKET_HOME, BUCKET_KEY, BUCKET_FILLED];
+    let deleted = conn.execute("DELETE FROM number WHERE name IN (?1, ?2, ?3, ?4)", names);
     deleted.map(drop).map_err(|e| failed("prepare the copy of the metadata", &e))
 }
