@@ -137,6 +137,7 @@ fn regression_upload_that_would_be_refused_at_its_commit_leaves_the_trash() {
             refused quota dfs put large /q/f
             echo 'put large /closed/f' > changes; refused denied as 1000 dfs txn changes
             (echo 'if-exists /missing'; cat changes) > guarded; refused /missing dfs txn guarded
+            (cat changes; echo 'mv /closed /q/dir') > moving; refused quota dfs txn moving
             dfs trash restore /removed; dfs rm /removed
             dfs txn changes; dfs cat /closed/f | cmp - large";
         sh(w, &on_small_disk(w), script);

@@ -14,7 +14,7 @@ use crate::request_memory::receive;
 use bytes::{Bytes, BytesMut};
 use dfs_core::access::Credentials;
 use dfs_core::attr::S_ISGID;
-use dfs_core::extent::{self, Extent, Source};
+use dfs_core::extent::{self, Extent, ObjectName, Source};
 use dfs_core::limits::{
     INLINE_MAX, STRIPE_UNIT, TXN_COMPONENT_COST, TXN_INLINE_MAX, TXN_NAMES_MAX, TXN_PARTS,
 };
@@ -24,6 +24,9 @@ use dfs_core::{Code, FsError, Ino, Result};
 use dfs_proto::link::Link;
 use std::collections::VecDeque;
 use std::sync::Arc;
+
+/// Bounds the memory of a dry run. That is 256 GiB of large files.
+const PLACEHOLDERS_MAX: usize = 1 << 16;
 
 /// One element of a transaction's request stream.
 #[derive(Clone)]
@@ -118,8 +121,8 @@ impl Paths {
                 && self.server.uploads.displaces_history(gathered.unchecked)
             {
                 is_prechecked = true;
-                let (conditions, changes) = (gathered.conditions.clone(), gathered.changes.clone());
-                let so_far = self.assemble(&session, conditions, changes).await?;
+                let changes = with_placeholders(gathered.changes.clone());
+                let so_far = self.assemble(&session, gathered.conditions.clone(), changes).await?;
                 if let Err(failed) = Box::pin(self.precheck(&session, &so_far)).await {
                     return Err(self.describe_failure(user, parts, &so_far, failed).await);
                 }
@@ -182,6 +185,21 @@ impl Paths {
         let places = part.map_or(Vec::new(), |part| transaction.places_of(part));
         Box::pin(self.with_names(user, &places, error)).await
     }
+}
+
+/// Gives the files extents that count towards quotas like their data, for a dry run.
+fn with_placeholders(mut changes: Vec<Change>) -> Vec<Change> {
+    let mut left = PLACEHOLDERS_MAX;
+    for change in &mut changes {
+        let Change::Store { content: Content { size, extents, .. }, .. } = change else { continue };
+        let stripe = |start| Extent {
+            range: Range::of_len(start, STRIPE_UNIT.min(*size - start)),
+            source: Source::Object(ObjectName { ino: Ino::ROOT, born: 1, n: 0 }, 0),
+        };
+        *extents = (0..*size).step_by(STRIPE_UNIT as usize).take(left).map(stripe).collect();
+        left -= extents.len();
+    }
+    changes
 }
 
 /// The quotas that a file at `place` would be charged to. `None` if the caller cannot reach it now,

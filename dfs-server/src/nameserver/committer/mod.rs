@@ -38,6 +38,7 @@ use dfs_core::seq::Sequencer;
 use dfs_core::{OpId, Result, SessionId};
 use dfs_threads::{Service, Threads};
 use numbers::Numbers;
+pub(super) use recorder::check_quotas;
 use serial::TotalTime;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};

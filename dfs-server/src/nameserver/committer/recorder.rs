@@ -7,9 +7,10 @@ use super::counts::ReplacedStripes;
 use super::diff::{Diff, linked};
 use super::homes::Homes;
 use super::{Edit, Setup};
+use crate::nameserver::catalog::Catalog;
 use crate::nameserver::resolve::lineage;
 use crate::storage::metadata::records::{self, Era, Removal, Stored, Table, Totals};
-use crate::storage::metadata::{Batch, Overlay, Read};
+use crate::storage::metadata::{Batch, MetaStore, Overlay, Read};
 use dfs_core::quota::{Account, Enforcement, Usage};
 use dfs_core::{Ino, Result};
 
@@ -164,4 +165,21 @@ impl Recorder {
             setup.catalog.apply(batch, capture::is_visible(batch).then_some(self.now));
         }
     }
+}
+
+/// Fails with `QuotaExceeded` if the `rows` of a dry run could not be committed now.
+pub(crate) fn check_quotas(
+    store: &dyn MetaStore,
+    catalog: &Catalog,
+    mut rows: Batch,
+) -> Result<()> {
+    let mut diff = Diff::new(store, &rows, Ino(u64::MAX))?;
+    Homes::new().assign(
+        store,
+        &Overlay { store, batch: &Batch::default() },
+        &mut rows,
+        &mut diff,
+    )?;
+    let trees = Trees { store, before: store, after: &Overlay { store, batch: &rows } };
+    Accounts::new().count(trees, &diff, catalog, Enforcement::Exact)
 }

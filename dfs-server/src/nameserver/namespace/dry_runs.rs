@@ -2,6 +2,7 @@
 
 use super::mutate::Mutator;
 use crate::nameserver::Caller;
+use crate::nameserver::committer::check_quotas;
 use crate::nameserver::op::{Op, Transaction};
 use crate::nameserver::replies::stopping;
 use dfs_core::{FsError, Ino, Result};
@@ -38,14 +39,19 @@ impl Mutator {
         .await
     }
 
-    /// See [`Transaction::precheck`].
+    /// Like [`Transaction::precheck`], with the quotas.
     pub(crate) async fn precheck(
         self: &Arc<Self>,
         caller: &Caller,
         all: &Transaction,
     ) -> Result<()> {
-        self.dry_run(all.is_large(), caller, all, |this, caller, all| {
-            all.precheck(&this.state.context(caller), &*this.state.store)
+        self.dry_run(true, caller, all, |this, caller, all| {
+            let (store, catalog) = (&*this.state.store, &this.state.catalog);
+            let rows = all.precheck(&this.state.context(caller), store)?;
+            if catalog.tables().quotas.is_empty() {
+                return Ok(());
+            }
+            check_quotas(store, catalog, rows)
         })
         .await
     }

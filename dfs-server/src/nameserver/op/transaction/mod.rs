@@ -64,20 +64,21 @@ impl Transaction {
         }
     }
 
-    /// Fails as a commit would now, apart from leases and data.
-    pub(crate) fn precheck(&self, cx: &Context<'_>, view: &dyn Read) -> Result<()> {
-        self.check_parts(cx, view).map(drop)
+    /// Fails as a commit would now, apart from leases and quotas. Returns the rows, with placeholder
+    /// numbers.
+    pub(crate) fn precheck(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Batch> {
+        self.check_parts(cx, view).map(|(_, rows)| rows)
     }
 
-    fn check_parts(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Footprint> {
+    fn check_parts(&self, cx: &Context<'_>, view: &dyn Read) -> Result<(Footprint, Batch)> {
         for (n, condition) in self.conditions.iter().enumerate() {
             condition.check(cx, view, &self.recent, n as u32)?;
         }
         let (footprint, played) = self.dry_run(cx, view);
-        played.map(|()| footprint)
+        played.map(|rows| (footprint, rows))
     }
 
-    fn dry_run(&self, cx: &Context<'_>, view: &dyn Read) -> (Footprint, Result<()>) {
+    fn dry_run(&self, cx: &Context<'_>, view: &dyn Read) -> (Footprint, Result<Batch>) {
         let (mut batch, mut numbers, mut footprint) =
             (Batch::default(), DryRunNumbers::default(), Footprint::default());
         for condition in &*self.conditions {
@@ -86,7 +87,7 @@ impl Transaction {
         let now = Timestamp::default();
         let mut txn = Txn { store: view, batch: &mut batch, numbers: &mut numbers, now };
         let played = self.run_changes(cx, &mut txn, &mut footprint);
-        (footprint, played)
+        (footprint, played.map(|()| batch))
     }
 
     /// Executes the changes and records what they touch, including the one that fails.
@@ -176,7 +177,7 @@ impl Op for Transaction {
     }
 
     fn check(&self, cx: &Context<'_>, view: &dyn Read) -> Result<Verdict> {
-        let footprint = self.check_parts(cx, view)?;
+        let (footprint, _) = self.check_parts(cx, view)?;
         if footprint.written.iter().any(|ino| !self.leased.contains(ino)) {
             fail!(Fenced, "a file is written without its lease");
         }
