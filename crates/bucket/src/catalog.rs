@@ -309,6 +309,10 @@ impl Catalog {
             && log.chain([id.key(), marker_key(id.owner)]).all(|key| !self.truncated.contains(&key))
     }
 
+    pub(crate) fn is_truncated(&self, key: &str) -> bool {
+        self.truncated.contains(key)
+    }
+
     pub(crate) fn has_pack(&self, id: PackId) -> bool {
         self.packs.contains(&id) && !self.truncated.contains(&pack_key(&id))
     }

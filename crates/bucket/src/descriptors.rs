@@ -89,10 +89,15 @@ impl<'a> Descriptors<'a> {
         )))
     }
 
-    /// Writes `descriptor` unless both its keys are intact, and returns whether it did.
-    pub(crate) async fn complete(&self, descriptor: &Descriptor) -> Result<bool> {
+    /// Whether both keys of `descriptor` are intact.
+    pub(crate) fn is_complete(&self, descriptor: &Descriptor) -> bool {
         let is_intact = |key| self.entries.iter().any(|it| it.key == key && it.value.is_ok());
-        if descriptor.name().keys().into_iter().all(is_intact) {
+        descriptor.name().keys().into_iter().all(is_intact)
+    }
+
+    /// Writes `descriptor` unless it is complete, and returns whether it did.
+    pub(crate) async fn complete(&self, descriptor: &Descriptor) -> Result<bool> {
+        if self.is_complete(descriptor) {
             return Ok(false);
         }
         descriptor.write(self.bucket).await.map(|()| true)

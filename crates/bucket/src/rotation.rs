@@ -8,7 +8,7 @@ use crate::descriptor::Descriptor;
 use crate::descriptors::{Descriptors, OTHER_VOLUME};
 use crate::keys::{KeyFile, Keys};
 use crate::volume::{NO_VOLUME, parse_copy};
-use crate::{Bucket, Catalog, Generation, Volume};
+use crate::{Bucket, Catalog, Generation, Volume, stored};
 use dfs_core::{Code, Result};
 use std::collections::BTreeSet;
 
@@ -84,6 +84,24 @@ impl Volume {
         }
         let volume = Volume::new(bucket, next_descriptor(bucket, &found, old, new)?, Some(new))?;
         volume.require_readable_metadata().await.map(|()| volume)
+    }
+
+    /// Fails with `Invalid` if the newest generation has a data key of a later rotation. New data
+    /// would then be written with a retired key. `catalog` has the end markers.
+    pub async fn require_current_keys(&self, catalog: &Catalog) -> Result<()> {
+        // A readable marker of the same writer shows that an unknown key ID is only corruption.
+        let newest = catalog.generations.last().filter(|id| !catalog.has_marker(id.owner));
+        let Some(id) = newest.filter(|id| self.data_key() != 0 && !catalog.is_truncated(&id.key()))
+        else {
+            return Ok(());
+        };
+        let start =
+            match self.bucket().get(&self.full(&id.key()), Some(stored::HEADER as u64)).await {
+                Err(error) if error.code == Code::NotFound => return Ok(()),
+                start => start?,
+            };
+        let is_known = stored::data_key(&start).is_none_or(|key| self.has_data_key(key.into()));
+        is_known.then_some(()).ok_or_else(|| self.bucket().invalid(OUTDATED))
     }
 
     async fn require_readable_metadata(&self) -> Result<()> {

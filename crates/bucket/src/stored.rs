@@ -50,6 +50,11 @@ pub(crate) fn content_len(start: &[u8]) -> Result<u64, &'static str> {
     Ok(header(start)?.len as u64)
 }
 
+/// The ID of the data key, from the unverified start of a value.
+pub(crate) fn data_key(start: &[u8]) -> Option<u32> {
+    Some(header(start).ok()?.key)
+}
+
 /// Compresses content if that saves an eighth, and encrypts it if there is a key.
 pub(crate) fn seal(keys: &Keys, context: &str, content: &[u8]) -> Result<Bytes> {
     if content.len() > LENGTH_MAX {

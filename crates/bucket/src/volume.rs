@@ -176,6 +176,12 @@ impl Volume {
         Ok(if was_lost { Repair::Done } else { Repair::Unneeded })
     }
 
+    /// Whether both keys of its descriptor, or of a later one, are intact.
+    pub async fn has_both_descriptors(&self) -> Result<bool> {
+        let found = Descriptors::read(&self.bucket, Some(self.id())).await?;
+        Ok(found.intact().any(|it| it.includes(self.descriptor.name()) && found.is_complete(it)))
+    }
+
     /// Makes requests outlast an outage, because no client repeats them.
     pub fn for_command(mut self) -> Volume {
         self.bucket.set_retry_time(COMMAND_RETRY_TIME);
@@ -274,7 +280,7 @@ impl Volume {
         self.list(OBJECTS, |page| each(page.into_iter().filter_map(parse).collect())).await
     }
 
-    fn full(&self, key: &str) -> String {
+    pub(crate) fn full(&self, key: &str) -> String {
         directory(self.id()) + key
     }
 

@@ -150,6 +150,7 @@ pub async fn attach(
     match decide(server, &catalog, home, adopt)? {
         Ownership::Claim => {}
         Ownership::ClaimRolledBack => {
+            volume.require_current_keys(&catalog).await?;
             let reason = "the bucket may have changes that the adopted metadata lacks";
             server.history.suspend_deletion(reason).await?;
         }

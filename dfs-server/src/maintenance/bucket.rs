@@ -28,6 +28,8 @@ const WINDOW: usize = 16;
 const SEGMENT_WINDOW: usize = 4;
 /// Holds the objects of the stripe that is being extracted.
 const LIMITS: BucketLimits = BucketLimits { cache: 64 << 20, capacity: None };
+const ONE_DESCRIPTOR: &str = "one of the two `dfs-volume.*` is missing or corrupt; the next backup or \
+    `dfs health` of its server replaces it";
 const CORRUPT_SEGMENT: &str = "a segment of the log is corrupt, so later changes are lost";
 
 /// A bucket that a command reads.
@@ -132,6 +134,9 @@ impl Reader {
         let (catalog, location) =
             (Catalog::read_with_markers(&volume).await?, volume.bucket().location());
         let wants_newest = id.is_none();
+        if wants_newest {
+            volume.require_current_keys(&catalog).await?;
+        }
         let Some(id) = id.or(catalog.generations.last().copied()) else {
             fail!(NotFound, "{location} has no complete copy of the metadata");
         };
@@ -225,6 +230,8 @@ impl Reader {
     async fn verify(self) -> Result<Restored> {
         let temp = private_directory()?;
         let (store, problem) = self.metadata(&temp.path().join(datadir::META)).await?;
+        let is_complete = self.volume.has_both_descriptors().await?;
+        let problem = problem.or((!is_complete).then_some(ONE_DESCRIPTOR));
         let (_, objects) = self.objects(temp.path())?;
         examine(&store, problem, Storage::Bucket(objects), Depth::Content).await
     }

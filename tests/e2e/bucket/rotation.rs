@@ -106,3 +106,32 @@ fn regression_standby_without_the_new_key_stops_before_it_is_needed() {
         wait::until_true(STEP, "the standby stops", || !forgotten.is_alive());
     });
 }
+
+#[test]
+fn regression_outdated_descriptors_let_no_retired_key_encrypt_new_data() {
+    world::run(LIMIT, |w| {
+        let (site, backup) = (Site::start(w), "dfs backup s3://test/b --key-file");
+        let rotate = "dfs-server rotate-key --bucket s3://test/b --key-file old --new-key-file key";
+        let server = site.server("data").start();
+        site.sh(&server, &format!("{backup} key"));
+        assert!(server.stop().success());
+        let with_value = |key: String| (site.s3.get(&key).unwrap(), key);
+        let earlier = Vec::from_iter(site.s3.keys("/dfs-volume").into_iter().map(with_value));
+        let undo = || {
+            site.delete("/dfs-volume");
+            earlier.iter().for_each(|(value, key)| site.s3.put(key, value));
+        };
+        site.sh(&server, &format!("cp -a data copy; {NEW_KEY}; {rotate}"));
+        let server = site.server("data").arg(old_key_option(&site)).start();
+        site.sh(&server, &format!("{backup} key"));
+        undo();
+        site.fails(&server, &format!("{backup} old --force"), "from before a rotation");
+        site.sh(&server, &format!("{rotate}; {backup} key --verify"));
+        site.delete(".copy");
+        site.fails(&server, &format!("{backup} key --verify"), "one of the two");
+        assert!(server.stop().success());
+        undo();
+        let adopt = format!("--data copy --bucket {URL} --key-file old --adopt 2");
+        site.refused(&adopt, "from before a rotation");
+    });
+}

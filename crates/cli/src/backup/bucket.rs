@@ -225,6 +225,7 @@ impl<'a> Update<'a> {
     ) -> Result<Update<'a>> {
         Claim { owner, seq: 0 }.write(volume).await.map_err(failure)?;
         let (catalog, previous) = read_catalog(volume).await?;
+        volume.require_current_keys(&catalog).await.map_err(failure)?;
         let existing = list_objects(volume).await?;
         let is_new = catalog.is_new_backup(!existing.is_empty());
         if is_new {
@@ -236,11 +237,7 @@ impl<'a> Update<'a> {
                 let position = Position { start: it.start, seq: it.seq };
                 metadata.lacks(Identity { id: volume.file_system(), position })
             }
-            None => (!is_new).then(|| {
-                "its newest generation is missing or corrupt, or `dfs-volume.*` is from before a \
-                 key rotation; in that case repeat the rotation"
-                    .into()
-            }),
+            None => (!is_new).then(|| "its newest generation is missing or corrupt".into()),
         };
         let preserved = match &previous {
             Some(previous) => previous.preserved.iter().filter_map(|id| id.parse().ok()).collect(),
