@@ -135,6 +135,7 @@ fn regression_upload_that_would_be_refused_at_its_commit_leaves_the_trash() {
             chmod 644 large; dfs put large /removed; dfs rm /removed
             dfs mkdir /closed /q; dfs chmod 755 /closed; dfs quota set /q --size 55M
             refused quota dfs put large /q/f
+            dfs mkdir /one /one/dir; dfs quota set /one --inodes 1; refused quota dfs put large /one/f
             echo 'put large /closed/f' > changes; refused denied as 1000 dfs txn changes
             (echo 'if-exists /missing'; cat changes) > guarded; refused /missing dfs txn guarded
             (cat changes; echo 'mv /closed /q/dir') > moving; refused quota dfs txn moving

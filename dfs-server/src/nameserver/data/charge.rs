@@ -1,9 +1,9 @@
 //! Charges an upload to the quotas of its file while it grows, so that it cannot fill the disk
 //! before its commit is refused (`docs/internals/design/quotas.md`).
 
-use crate::nameserver::catalog::{Catalog, accounts_of};
+use crate::nameserver::catalog::{Catalog, accounts_of, exceeded};
 use crate::storage::metadata::Read;
-use dfs_core::quota::{Account, Usage};
+use dfs_core::quota::{Account, Enforcement, Usage};
 use dfs_core::{Ino, Result};
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ pub(crate) struct Charge {
     of: (Ino, u32, u32),
     /// Found with the first charge.
     accounts: Vec<Account>,
-    /// The bytes of the replaced file.
-    replaced: i64,
+    /// The usage of the replaced file; none for a new one.
+    replaced: Usage,
     /// The stored bytes, including those that were refused.
     pub(super) received: u64,
     charged: i64,
@@ -26,7 +26,7 @@ pub(crate) struct Charge {
 impl Charge {
     /// For a file with this directory, owner and group, which has the `present` usage.
     pub(crate) fn new(catalog: &Arc<Catalog>, of: (Ino, u32, u32), present: Usage) -> Charge {
-        let (catalog, replaced) = (catalog.clone(), present.bytes);
+        let (catalog, replaced) = (catalog.clone(), present);
         let (accounts, received, charged, is_in_transaction) = Default::default();
         Charge { catalog, of, accounts, replaced, received, charged, is_in_transaction }
     }
@@ -38,6 +38,22 @@ impl Charge {
         self.reserve(store, size).map(|()| self)
     }
 
+    /// Fails with `QuotaExceeded` if the file is new and a quota has no room for its inode.
+    pub(super) fn check_inode(&self, store: &dyn Read) -> Result<()> {
+        if self.replaced.inodes > 0 || self.catalog.tables().quotas.is_empty() {
+            return Ok(());
+        }
+        let accounts = accounts_of(store, self.of.0, self.of.1, self.of.2)?;
+        let (tables, inode) = (self.catalog.tables(), Usage { inodes: 1, ..Usage::default() });
+        let is_full = |account: &Account| {
+            let quota = tables.quotas.get(account);
+            quota.is_some_and(|it| {
+                !it.limits.admit(it.usage, it.usage.plus(inode), Enforcement::Exact)
+            })
+        };
+        accounts.into_iter().find(is_full).map_or(Ok(()), |account| Err(exceeded(account)))
+    }
+
     /// Adds stored bytes. Fails with `QuotaExceeded`.
     pub(super) fn grow(&mut self, store: &dyn Read, bytes: u64) -> Result<()> {
         self.received = self.received.saturating_add(bytes);
@@ -46,7 +62,7 @@ impl Charge {
 
     /// Charges `more` bytes before they are stored. Fails with `QuotaExceeded`.
     pub(super) fn reserve(&mut self, store: &dyn Read, more: u64) -> Result<()> {
-        let lacking = (-self.replaced - self.charged)
+        let lacking = (-self.replaced.bytes - self.charged)
             .saturating_add_unsigned(self.received.saturating_add(more));
         if lacking <= 0 || self.catalog.tables().quotas.is_empty() {
             return Ok(());

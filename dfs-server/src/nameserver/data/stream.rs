@@ -101,6 +101,7 @@ impl<'a> UploadStream<'a> {
         if !self.uploads.displaces_history(len) {
             return Ok(());
         }
+        self.charge.iter().try_for_each(|charge| charge.check_inode(&*self.state.store))?;
         self.precharge(len)?;
         self.uploads.check_fits(len.saturating_sub(kept)).await
     }
