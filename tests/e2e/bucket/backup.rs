@@ -52,6 +52,24 @@ fn generations_in_a_bucket_are_restored_verified_repaired_and_expired() {
 }
 
 #[test]
+fn regression_repair_does_not_claim_to_replace_the_metadata_of_an_earlier_generation() {
+    world::run(LIMIT, |w| {
+        let (site, server) = (Site::start(w), w.server_builder().start());
+        site.sh(&server, &format!("dfs backup {BACKUP}"));
+        site.s3.keys("/packs/").iter().for_each(|key| site.s3.put(key, &[7; 1000]));
+        let rule = "--keep-last 0 --keep-daily 0 --keep-weekly 0 --keep-monthly 0";
+        let said = site.sh(
+            &server,
+            &format!("dfs backup --repair {rule} {BACKUP}; dfs backup --verify {BACKUP}"),
+        );
+        assert!(
+            said.contains("previous generation is corrupt") && !said.contains("replaced"),
+            "{said}"
+        );
+    });
+}
+
+#[test]
 fn backup_of_a_server_with_a_bucket_needs_no_bucket() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);

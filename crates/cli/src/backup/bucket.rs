@@ -108,7 +108,7 @@ impl Target {
         let mut writer =
             GenerationWriter::new(&volume, update.next_id(), &update.catalog, previous.as_ref());
         if options.repair {
-            update.summary.repaired += writer.verify_shared().await.map_err(failure)?;
+            update.summary.corrupt_packs += writer.verify_shared().await.map_err(failure)?;
         }
         // The objects of an unreadable generation may have a data key that is lost.
         let is_unreadable = update.previous.is_none() && !update.catalog.generations.is_empty();

@@ -39,6 +39,8 @@ pub struct Summary {
     pub new_bytes: u64,
     /// Corrupt objects of the backup that were replaced.
     pub repaired: u64,
+    /// Corrupt parts of the previous metadata in a bucket, which the new generation does not share.
+    pub corrupt_packs: u64,
     /// Where the previous backup was kept.
     pub previous: Option<PathBuf>,
     /// Everything that the server could not supply intact.
