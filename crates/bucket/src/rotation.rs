@@ -7,12 +7,14 @@
 use crate::descriptor::Descriptor;
 use crate::descriptors::{Descriptors, OTHER_VOLUME};
 use crate::keys::{KeyFile, Keys};
-use crate::volume::{NO_VOLUME, parse_copy};
+use crate::volume::{NO_VOLUME, object_key, parse_copy};
 use crate::{Bucket, Catalog, Generation, Volume, stored};
+use dfs_core::extent::ObjectName;
 use dfs_core::{Code, Result};
 use std::collections::BTreeSet;
+use std::future::ready;
 
-const OUTDATED: &str = "has metadata that these keys cannot read, so `dfs-volume.*` may be from \
+const OUTDATED: &str = "has data that these keys cannot read, so `dfs-volume.*` may be from \
     before a rotation: restart its server with the key of its last start, or run `dfs-server \
     rotate-key` with one --new-key-file for each later key, in their order";
 const SWAPPED: &str = "check whether the two key files are swapped; nothing was changed";
@@ -86,22 +88,38 @@ impl Volume {
         volume.require_readable_metadata().await.map(|()| volume)
     }
 
-    /// Fails with `Invalid` if the newest generation has a data key of a later rotation. New data
-    /// would then be written with a retired key. `catalog` has the end markers.
+    /// Fails with `Invalid` if the newest generation, or without one the newest object, has a data
+    /// key of a later rotation. New data would then be written with a retired key. `catalog` has the
+    /// end markers.
     pub async fn require_current_keys(&self, catalog: &Catalog) -> Result<()> {
-        // A readable marker of the same writer shows that an unknown key ID is only corruption.
-        let newest = catalog.generations.last().filter(|id| !catalog.has_marker(id.owner));
-        let Some(id) = newest.filter(|id| self.data_key() != 0 && !catalog.is_truncated(&id.key()))
-        else {
+        // A readable marker of the last writer shows that an unknown key ID is only corruption.
+        let newest = catalog.generations.last();
+        let writer = newest.map(|id| id.owner).or(catalog.head().map(|head| head.owner));
+        if self.data_key() == 0 || writer.is_some_and(|owner| catalog.has_marker(owner)) {
             return Ok(());
+        }
+        let key = match newest.map(|id| id.key()).filter(|key| !catalog.is_truncated(key)) {
+            None => self.newest_object().await?.map(object_key),
+            manifest => manifest,
         };
-        let start =
-            match self.bucket().get(&self.full(&id.key()), Some(stored::HEADER as u64)).await {
-                Err(error) if error.code == Code::NotFound => return Ok(()),
-                start => start?,
-            };
-        let is_known = stored::data_key(&start).is_none_or(|key| self.has_data_key(key.into()));
-        is_known.then_some(()).ok_or_else(|| self.bucket().invalid(OUTDATED))
+        let Some(key) = key.map(|key| self.full(&key)) else { return Ok(()) };
+        let start = match self.bucket().get(&key, Some(stored::HEADER as u64)).await {
+            Err(error) if error.code == Code::NotFound => return Ok(()),
+            start => start?,
+        };
+        let is_known = stored::data_key(&start).is_none_or(|id| self.has_data_key(id.into()));
+        let why = format!("{OUTDATED}. If there was no rotation, `{key}` is corrupt");
+        is_known.then_some(()).ok_or_else(|| self.bucket().invalid(&why))
+    }
+
+    async fn newest_object(&self) -> Result<Option<ObjectName>> {
+        let mut newest = None;
+        self.list_objects(|page| {
+            newest = page.into_iter().map(|(name, _)| name).chain(newest).max_by_key(|it| it.born);
+            ready(Ok(()))
+        })
+        .await?;
+        Ok(newest)
     }
 
     async fn require_readable_metadata(&self) -> Result<()> {

@@ -22,6 +22,8 @@ pub struct Candidate {
     pub checkpoint: Option<u64>,
     /// The term of the owner that an administrator has given up.
     pub adopt: Option<u64>,
+    /// Whether an administrator has given up an owner of which the bucket has no trace.
+    pub adopts_unowned: bool,
 }
 
 /// The result of [`ownership`].
@@ -39,10 +41,10 @@ pub enum Ownership {
 pub fn ownership(last: Option<LastOwner>, candidate: Candidate) -> Ownership {
     let Some(last) = last else {
         // A copy proves that there was an owner, which may still run. Its term is lost.
-        return match (candidate.is_bound && !candidate.is_at_home, candidate.adopt) {
+        return match (candidate.is_bound && !candidate.is_at_home, candidate.adopts_unowned) {
             (false, _) => Ownership::Claim,
-            (true, Some(_)) => Ownership::ClaimRolledBack,
-            (true, None) => Ownership::ReadOnly,
+            (true, true) => Ownership::ClaimRolledBack,
+            (true, false) => Ownership::ReadOnly,
         };
     };
     let is_current = candidate.checkpoint.is_some_and(|seq| seq >= last.seq);
@@ -64,8 +66,12 @@ fn copy_or_older_state_needs_the_term_of_the_last_owner() {
         (true, Some(6), [ReadOnly, ReadOnly, ClaimRolledBack]),
         (true, None, [ReadOnly, ReadOnly, ClaimRolledBack]),
     ] {
-        let decide =
-            |adopt| ownership(last, Candidate { is_bound: true, is_at_home, checkpoint, adopt });
+        let decide = |adopt| {
+            ownership(
+                last,
+                Candidate { is_bound: true, is_at_home, checkpoint, adopt, adopts_unowned: true },
+            )
+        };
         assert_eq!([None, Some(2), Some(3)].map(decide), expected);
     }
 }
@@ -73,13 +79,17 @@ fn copy_or_older_state_needs_the_term_of_the_last_owner() {
 #[test]
 fn copy_deletes_nothing_if_the_end_of_the_last_owner_is_lost() {
     use Ownership::{Claim, ClaimRolledBack, ReadOnly};
-    for last in [None, Some(LastOwner { term: 3, seq: 7, is_end_known: false })] {
-        for (is_at_home, expected) in [(true, [Claim, Claim]), (false, [ReadOnly, ClaimRolledBack])]
-        {
-            let candidate =
-                Candidate { is_bound: true, is_at_home, checkpoint: Some(7), adopt: None };
-            let decide = |adopt| ownership(last, Candidate { adopt, ..candidate });
-            assert_eq!([None, Some(3)].map(decide), expected);
-        }
+    let unmarked = Some(LastOwner { term: 3, seq: 7, is_end_known: false });
+    for (last, is_at_home, expected) in [
+        (unmarked, true, [Claim, Claim, Claim]),
+        (unmarked, false, [ReadOnly, ClaimRolledBack, ReadOnly]),
+        (None, true, [Claim, Claim, Claim]),
+        (None, false, [ReadOnly, ReadOnly, ClaimRolledBack]),
+    ] {
+        let (is_bound, checkpoint) = (true, Some(7));
+        let decide = |(adopt, adopts_unowned)| {
+            ownership(last, Candidate { is_bound, is_at_home, checkpoint, adopt, adopts_unowned })
+        };
+        assert_eq!([(None, false), (Some(3), false), (Some(99), true)].map(decide), expected);
     }
 }

@@ -97,20 +97,35 @@ fn number(store: &dyn MetaStore, name: &str) -> Result<Option<u64>> {
     Ok(store.number(name)?.filter(|number| *number != 0))
 }
 
-fn decide(
-    server: &NameServer,
-    catalog: &Catalog,
-    home: u64,
-    adopt: Option<u64>,
-) -> Result<Ownership> {
+/// The server that asks for a volume.
+#[derive(Clone, Copy, Default)]
+pub struct Claimant {
+    /// Identifies the place of its metadata.
+    pub home: u64,
+    /// The number that `--adopt` names.
+    pub adopt: Option<u64>,
+    /// The number that adopts a bucket which has lost all claims.
+    pub number: u64,
+    /// The same at its next start.
+    pub next_number: u64,
+}
+
+impl Claimant {
+    fn number_to_adopt(self, catalog: &Catalog) -> u64 {
+        catalog.head().map_or(self.next_number, |head| head.owner.term)
+    }
+}
+
+fn decide(server: &NameServer, catalog: &Catalog, claimant: Claimant) -> Result<Ownership> {
     let (head, store) = (catalog.head(), &*server.store);
     let checkpoint =
         head.map(|head| server.history.last_checkpoint(head.owner.start)).transpose()?;
     let candidate = Candidate {
         is_bound: number(store, BUCKET_VOLUME)?.is_some(),
-        is_at_home: number(store, BUCKET_HOME)? == Some(home),
+        is_at_home: number(store, BUCKET_HOME)? == Some(claimant.home),
         checkpoint: checkpoint.flatten(),
-        adopt,
+        adopt: claimant.adopt,
+        adopts_unowned: claimant.adopt == Some(claimant.number),
     };
     let last = head.map(|Claim { owner, seq }| LastOwner {
         term: owner.term,
@@ -124,30 +139,31 @@ fn decide(
 pub(crate) async fn require_ownership(
     server: &NameServer,
     volume: &Volume,
-    home: u64,
-    adopt: Option<u64>,
+    claimant: Claimant,
 ) -> Result<()> {
     let catalog = Catalog::read_with_markers(volume).await?;
     require!(
-        decide(server, &catalog, home, adopt)? != Ownership::ReadOnly,
+        decide(server, &catalog, claimant)? != Ownership::ReadOnly,
         Invalid,
         "only the owner can replace the key: {}",
-        describe_owner(volume, catalog.head().unwrap_or_default().owner)
+        describe_owner(volume, claimant.number_to_adopt(&catalog))
     );
     Ok(())
 }
 
 /// Attaches the volume and claims it if that is safe. Otherwise the file system is read-only.
-/// `home` identifies the place of the metadata, and `adopt` is the term that `--adopt` names.
 pub async fn attach(
     server: &Arc<NameServer>,
     volume: Volume,
-    home: u64,
-    adopt: Option<u64>,
+    claimant: Claimant,
 ) -> Result<Arc<Mirror>> {
     let objects = server.objects.bucket().ok_or(FsError::from(Code::NotSupported))?.clone();
     let (catalog, store) = (Catalog::read_with_markers(&volume).await?, &*server.store);
-    match decide(server, &catalog, home, adopt)? {
+    match decide(server, &catalog, claimant)? {
+        // A later owner may have rotated the key before the claims were lost.
+        Ownership::Claim if catalog.head().is_none() => {
+            volume.require_current_keys(&catalog).await?
+        }
         Ownership::Claim => {}
         Ownership::ClaimRolledBack => {
             volume.require_current_keys(&catalog).await?;
@@ -155,14 +171,16 @@ pub async fn attach(
             server.history.suspend_deletion(reason).await?;
         }
         Ownership::ReadOnly => {
-            refuse_changes(server, &volume, catalog.head().unwrap_or_default().owner);
+            let adopt = claimant.number_to_adopt(&catalog);
+            server.history.refuse_changes(describe_owner(&volume, adopt));
             objects.attach(volume, number(store, BUCKET_FILLED)?.is_none());
             return Mirror::new(server.clone(), objects, None).map(Arc::new);
         }
     }
     let data_key = volume.data_key().into();
     let is_key_new = number(store, BUCKET_KEY)?.is_some_and(|last| last != data_key);
-    let numbers = [(BUCKET_VOLUME, volume.id()), (BUCKET_HOME, home), (BUCKET_KEY, data_key)];
+    let numbers =
+        [(BUCKET_VOLUME, volume.id()), (BUCKET_HOME, claimant.home), (BUCKET_KEY, data_key)];
     let numbers = numbers.map(|(name, value)| (name.into(), value)).into();
     Box::pin(server.commit_rows(Batch { numbers, ..Batch::default() })).await?;
     let position = server.history.identity().position;
@@ -180,14 +198,13 @@ pub async fn attach(
 
 /// Makes the file system read-only, because `owner` may change and delete its objects.
 pub(super) fn refuse_changes(server: &NameServer, volume: &Volume, owner: Owner) {
-    server.history.refuse_changes(describe_owner(volume, owner));
+    server.history.refuse_changes(describe_owner(volume, owner.term));
 }
 
-fn describe_owner(volume: &Volume, owner: Owner) -> String {
+fn describe_owner(volume: &Volume, adopt: u64) -> String {
     format!(
         "{} belongs to another copy of this file system; if that is gone for good, restart this \
-         server with `--adopt {}`",
-        volume.bucket().location(),
-        owner.term
+         server with `--adopt {adopt}`",
+        volume.bucket().location()
     )
 }

@@ -281,3 +281,19 @@ fn regression_stop_reports_lost_metadata_while_a_base_is_being_sent() {
         assert_eq!(server.stop().code(), Some(1));
     });
 }
+
+#[test]
+fn regression_outdated_number_does_not_adopt_a_bucket_without_claims() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let original = site.server("data").start();
+        assert!(original.stop().success());
+        site.sh(&original, "cp -a data copy");
+        site.delete("/metadata/");
+        let copy = site.server("copy").arg("--adopt=1").start();
+        site.fails(&copy, "dfs mkdir /new", "read-only");
+        let adopt = site.sh(&copy, "(dfs health || :) | grep -om1 -e '--adopt [0-9]*' | tr ' ' =");
+        copy.stop();
+        site.sh(&site.server("copy").arg(adopt.trim()).start(), "dfs mkdir /new");
+    });
+}

@@ -135,3 +135,23 @@ fn regression_outdated_descriptors_let_no_retired_key_encrypt_new_data() {
         site.refused(&adopt, "from before a rotation");
     });
 }
+
+#[test]
+fn regression_loss_of_all_metadata_lets_no_former_owner_restore_a_retired_key() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let former = site.server("data").start();
+        site.sh(&former, "seq 99999 >file; dfs put file /old");
+        assert!(former.stop().success());
+        site.sh(&former, &format!("cp -a data copy; {NEW_KEY}"));
+        let owner = site.server("copy").args(["--adopt=1", &old_key_option(&site)]).start();
+        site.sh(&owner, "dfs put file /new");
+        assert!(owner.stop().success());
+        site.delete("/dfs-volume");
+        site.delete("/metadata/");
+        site.refused(&format!("--data data --bucket {URL} --key-file old"), "before a rotation");
+        assert!(site.s3.keys("/dfs-volume").is_empty());
+        owner.start();
+        site.sh(&owner, "dfs cat /new | cmp - file; dfs put file /later");
+    });
+}

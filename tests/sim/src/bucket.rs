@@ -60,7 +60,8 @@ pub async fn attach(server: &Arc<NameServer>, memory: &Arc<Memory>) -> Result<Ar
                 Volume::open(&bucket, None).await?.expect("it was just created")
             }
         };
-        binding::attach(server, volume.on(machine::THREADS), 1, None).await
+        let claimant = binding::Claimant { home: 1, ..Default::default() };
+        binding::attach(server, volume.on(machine::THREADS), claimant).await
     };
     let mirror = loop {
         match attach().await {

@@ -3,7 +3,8 @@
 use super::extend_start;
 use super::fitness::Fitness;
 use crate::app::cli::{BucketOptions, Options, Role};
-use crate::bucket::{Mirror, binding};
+use crate::bucket::Mirror;
+use crate::bucket::binding::{self, Claimant};
 use crate::nameserver::NameServer;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
@@ -35,8 +36,8 @@ pub(super) struct Connection {
     is_rotated: bool,
     /// The data directory's copy of the descriptor; empty if it has none.
     descriptor: Vec<u8>,
-    /// What `--adopt` must name to fill an empty prefix: the checksum of that copy. Each start
-    /// replaces its salt, so a forgotten option cannot accept a wrong prefix later.
+    /// What `--adopt` must name if the prefix is empty or has no claim: the checksum of that copy.
+    /// Each start replaces its salt, so a forgotten option has no effect later.
     number_for_empty_bucket: u64,
 }
 
@@ -55,9 +56,7 @@ impl Connection {
             bucket,
             volume: None,
             is_rotated: false,
-            number_for_empty_bucket: descriptor
-                .last_chunk()
-                .map_or(0, |it| u32::from_le_bytes(*it).into()),
+            number_for_empty_bucket: checksum_of(&descriptor),
             descriptor,
         };
         (this.volume, this.is_rotated) = match datadir::uses_bucket(&options.data) {
@@ -212,14 +211,17 @@ impl Connection {
             None => data.fingerprint()?,
         };
         let volume = patiently(|| self.open_or_create(server)).await?;
-        let adopt = self.options.adopt;
+        let number = self.number_for_empty_bucket;
+        let claimant = Claimant { home, adopt: self.options.adopt, number, next_number: number };
         if self.is_rotated {
-            patiently(|| binding::require_ownership(server, &volume, home, adopt)).await?;
+            patiently(|| binding::require_ownership(server, &volume, claimant)).await?;
         }
         data.set_uses_bucket()?;
         // Before the bucket, so that a lost descriptor never comes back with an earlier key.
-        datadir::replace(data.path(), datadir::BUCKET_VOLUME, &volume.descriptor()?)?;
-        let mirror = patiently(|| binding::attach(server, volume.clone(), home, adopt)).await?;
+        let copy = volume.descriptor()?;
+        datadir::replace(data.path(), datadir::BUCKET_VOLUME, &copy)?;
+        let claimant = Claimant { next_number: checksum_of(&copy), ..claimant };
+        let mirror = patiently(|| binding::attach(server, volume.clone(), claimant)).await?;
         if self.is_rotated {
             server.history.may_change()?;
             tracing::info!("the key of the bucket was replaced with the one in --key-file");
@@ -242,6 +244,10 @@ impl Connection {
             None => Volume::create(&self.bucket, key_file.as_ref(), Contents::FileSystem, id).await,
         }
     }
+}
+
+fn checksum_of(descriptor: &[u8]) -> u64 {
+    descriptor.last_chunk().map_or(0, |it| u32::from_le_bytes(*it).into())
 }
 
 /// Whether objects of this file system may be on other machines.
