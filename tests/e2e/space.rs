@@ -1,7 +1,7 @@
 //! Space returns on a small disk, and one user cannot take it from the others.
 
 use crate::history::sh;
-use dfs_tests::server::Server;
+use dfs_tests::server::{Server, free_address};
 use dfs_tests::sizes;
 use dfs_tests::world::{self, World};
 use std::time::Duration;
@@ -142,5 +142,52 @@ fn regression_upload_that_would_be_refused_at_its_commit_leaves_the_trash() {
             dfs trash restore /removed; dfs rm /removed
             dfs txn changes; dfs cat /closed/f | cmp - large";
         sh(w, &on_small_disk(w), script);
+    });
+}
+
+#[test]
+fn regression_full_name_server_keeps_the_history_that_cannot_make_room() {
+    world::run(LIMIT, |w| {
+        let data = w.small_disk("disk", 64).join("data");
+        let names = w.server_builder().data(&data).arg("--role=name").start();
+        let (_store, _a) = (crate::cluster::store(w, &names, "store"), w.mount(&names, "a"));
+        let script = "
+            mkdir small; head -c 6M /dev/urandom > large; split -b 60000 large small/
+            for n in 1 2 3; do dfs put small /live$n; done
+            dfs mkdir /dir; dfs snapshot create /dir empty; dfs put large /dir/undone
+            dfs snapshot restore /dir empty; dfs snapshot list /dir > snapshots
+            dfs put large /linked; ln a/linked a/dir/link; rm a/dir/link a/linked
+            dfs put small/aa /removed; dfs rm /removed
+            is_full() {
+                fallocate -l $(($(df -k --output=avail disk | tail -1) - 256))K disk/filler$try
+                refused 'no space' dfs mkdir /$try
+            }
+            eventually is_full; rm disk/filler*; dfs trash restore /removed
+            for n in $(seq 12); do dfs put small /new$n || break; done
+            dfs snapshot list /dir | diff - snapshots; dfs trash list /dir | grep link";
+        sh(w, &names, script);
+    });
+}
+
+#[test]
+fn regression_uploads_that_do_not_fit_together_leave_the_trash() {
+    world::run(LIMIT, |w| {
+        let script = "
+            head -c 10M /dev/urandom > part; cat part part part part part part part > large
+            dfs put part /removed; dfs rm /removed
+            (cat part; eventually test -e go; tail -c 60M large) | curl -fsS -T - \\
+                -H Transfer-Encoding: -H \"Content-Length: $((70 << 20))\" $http/v1/files/one &
+            has_begun() { test $(du -sm disk/data/objects | cut -f1) -ge 14; }
+            eventually has_begun; refused 'no space' dfs put large /other
+            dfs put part /fits; touch go; wait $!
+            dfs cat /one | cmp - large; dfs trash restore /removed
+            dfs rm /one; dfs put large /other";
+        let (data, http) = (w.small_disk("disk", DISK_MIB).join("data"), free_address());
+        let server = w
+            .server_builder()
+            .data(&data)
+            .args(["--root-mode=777", &format!("--http-listen={http}")])
+            .start();
+        sh(w, &server, &format!("http={http}{script}"));
     });
 }

@@ -83,7 +83,7 @@ impl Failure {
             Code::Unavailable => failure.fatal().hint("`dfs health` checks the server"),
             Code::TooOld => failure.fatal().hint("dfs and dfs-server have different versions"),
             Code::NoSpace => {
-                failure.fatal().hint("`dfs df` shows the free space, `dfs du` what uses it")
+                failure.fatal().hint("`dfs df` shows the free space, `dfs du` what uses it; running uploads reserve more")
             }
             Code::QuotaExceeded => failure.hint("`dfs quota list` shows the limits"),
             Code::Grace(_) => {

@@ -72,7 +72,7 @@ impl Mirror {
             Err(error) if error.code == Code::NoSpace => {
                 self.objects.trim_cache(u64::MAX).await?;
                 self.server.blocking(|server| server.store.shrink(0)).await?;
-                Box::pin(self.server.reclaim_for_copy()).await?;
+                Box::pin(self.server.reclaim_for_copy()).await;
                 copy().await?
             }
             copied => copied?,

@@ -337,13 +337,17 @@ impl NameServer {
     }
 
     /// Gives up history if a copy of the metadata then fits on the local disk.
-    pub(crate) async fn reclaim_for_copy(&self) -> Result<()> {
-        self.state.reclaim_for_copy().await
+    pub(crate) async fn reclaim_for_copy(&self) {
+        self.state.reclaim_for_copy().await;
     }
 
     /// Frees space for a write that lacks `missing` bytes on a file store.
     pub(crate) async fn reclaim_for_write_to_store(&self, missing: u64) {
-        if !self.state.can_reclaim(|| missing, std::time::Duration::ZERO).await {
+        let can_help = self.state.can_reclaim(|| missing, std::time::Duration::ZERO).await;
+        if !can_help
+            .inspect_err(|error| tracing::warn!(%error, "cannot measure history"))
+            .unwrap_or(false)
+        {
             return;
         }
         self.uploads.interrupted.clear();

@@ -151,7 +151,7 @@ async fn receive(
     base: Base,
     stream: &mut UploadStream<'_>,
 ) -> Result<()> {
-    stream.check_replacement(client.data_bytes(), base.len).await?;
+    stream.reserve_replacement(client.data_bytes(), base.len).await?;
     Box::pin(client.offer(base)).await?;
     while Box::pin(client.feed(stream)).await? {}
     Ok(())

@@ -286,7 +286,7 @@ impl<'a> TransactionParts<'a> {
                 self.changes.push(change);
             }
             Part::Data(mut bytes) => {
-                self.upload.check_space(std::mem::take(&mut self.unchecked)).await?;
+                self.upload.reserve_space(std::mem::take(&mut self.unchecked)).await?;
                 while !bytes.is_empty() {
                     self.receive(&mut bytes).await?;
                 }

@@ -7,6 +7,7 @@ use super::{FileStore, Guard, Peers};
 use crate::auth::LOGIN_HINT;
 use crate::timers::timers;
 use dfs_core::extent::ObjectName;
+use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Code, FsError, Result};
 use dfs_oracle::LeaderLookup;
 use dfs_proto::call::{Reply, answer};
@@ -25,6 +26,9 @@ use tokio_stream::wrappers::ReceiverStream;
 /// The heartbeat interval. It is far below the store timeout, so that a new leader is found
 /// quickly.
 const HEARTBEAT: Duration = Duration::from_secs(2);
+/// A heartbeat is sent early once new replicas have taken this part of the free space, because the
+/// name server admits uploads by that figure.
+const UNREPORTED_PART: u64 = 64;
 /// The request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a registration, which lists all replicas.
@@ -83,6 +87,8 @@ struct PendingReport {
     is_registered: bool,
     /// ZooKeeper has changed since the last heartbeat.
     is_beat_due: bool,
+    /// The free space in the last heartbeat.
+    free_bytes: u64,
 }
 
 impl Reporter {
@@ -358,11 +364,9 @@ impl Reporter {
     /// Fails with `Invalid` if the name server is of another file system.
     async fn heartbeat(&self, store: &FileStore, missing: Option<u64>) -> Result<v1::HeartBeatRep> {
         let (needs_space, missing_bytes) = (missing.is_some(), missing.unwrap_or(0));
-        let request = v1::HeartBeatReq {
-            store: Some(store.local.heartbeat_info().await),
-            needs_space,
-            missing_bytes,
-        };
+        let info = store.local.heartbeat_info().await;
+        self.0.pending.lock().free_bytes = info.free_bytes;
+        let request = v1::HeartBeatReq { store: Some(info), needs_space, missing_bytes };
         let limit = if needs_space { RECLAIM } else { TIMEOUT };
         let rep = self.call_leader(limit, request, |mut names, request| async move {
             names.heart_beat(request).await
@@ -414,7 +418,8 @@ impl Reporter {
     /// Sends queued reports until a heartbeat is due. A request is never cancelled. If one fails,
     /// the next registration reports its replica.
     async fn send_reports(&self, due: Instant) -> Result<()> {
-        while Instant::now() < due {
+        let mut bytes_left = (self.0.pending.lock().free_bytes / UNREPORTED_PART).max(STRIPE_UNIT);
+        while Instant::now() < due && bytes_left > 0 {
             let next = {
                 let mut pending = self.0.pending.lock();
                 require!(!pending.is_lost, NoMemory, "the report queue overflowed");
@@ -424,7 +429,10 @@ impl Reporter {
                 pending.copies.pop_front()
             };
             match next {
-                Some(copy) => self.add(copy, false, TIMEOUT).await?,
+                Some(copy) => {
+                    bytes_left = bytes_left.saturating_sub(copy.len);
+                    self.add(copy, false, TIMEOUT).await?;
+                }
                 None => drop(timeout_at(due, self.0.more.notified()).await),
             }
         }

@@ -4,7 +4,7 @@
 
 use super::content::HeldObjects;
 use crate::nameserver::resolve::Place;
-use crate::nameserver::state::Expendable;
+use crate::nameserver::state::{Expendable, Shortage};
 use crate::tasks::Tasks;
 use crate::timers::timers;
 use dfs_core::Ino;
@@ -137,7 +137,7 @@ impl InterruptedUploads {
 }
 
 impl Expendable for InterruptedUploads {
-    fn free_space(&self, _: u64) -> BoxFuture<'_, bool> {
+    fn free_space(&self, _: u64, _: Shortage) -> BoxFuture<'_, bool> {
         self.clear();
         Box::pin(std::future::ready(false))
     }

@@ -14,6 +14,7 @@ pub(crate) mod guards;
 pub(crate) mod interrupted;
 pub(crate) mod packed;
 pub(crate) mod references;
+mod reservation;
 pub(crate) mod snapshot;
 pub(crate) mod stream;
 pub(crate) mod uploads;

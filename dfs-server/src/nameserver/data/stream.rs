@@ -2,6 +2,7 @@
 
 use super::charge::Charge;
 use super::guards::UploadGuard;
+use super::reservation::Reservation;
 use super::uploads::UploadManager;
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use crate::nameserver::state::State;
@@ -53,6 +54,8 @@ pub struct UploadStream<'a> {
     base: (u64, Arc<[Extent]>),
     has_kept: bool,
     charge: Option<Charge>,
+    /// The announced bytes that are still to come.
+    space: Option<Reservation<'a>>,
 }
 
 impl<'a> UploadStream<'a> {
@@ -75,6 +78,7 @@ impl<'a> UploadStream<'a> {
             base: (0, Arc::default()),
             has_kept: false,
             charge: None,
+            space: None,
         }
     }
 
@@ -87,23 +91,28 @@ impl<'a> UploadStream<'a> {
     /// they cannot be stored.
     pub(crate) async fn expect(&mut self, len: u64) -> Result<()> {
         self.check_size(len)?;
-        self.check_space(len).await?;
+        self.reserve_space(len).await?;
         self.precharge(len)
     }
 
-    /// Fails with `QuotaExceeded` or `NoSpace` if history would give way to `len` bytes in vain.
-    pub(crate) async fn check_space(&mut self, len: u64) -> Result<()> {
-        self.check_replacement(len, 0).await
+    /// Reserves quota and space for the next `len` bytes, so that history does not give way to them
+    /// in vain. Fails with `QuotaExceeded` or `NoSpace`.
+    pub(crate) async fn reserve_space(&mut self, len: u64) -> Result<()> {
+        self.reserve_replacement(len, 0).await
     }
 
     /// The same for a file that may share `kept` of these bytes with its base.
-    pub(crate) async fn check_replacement(&mut self, len: u64, kept: u64) -> Result<()> {
-        if !self.uploads.displaces_history(len) {
+    pub(crate) async fn reserve_replacement(&mut self, len: u64, kept: u64) -> Result<()> {
+        if len <= INLINE_MAX {
             return Ok(());
         }
         self.charge.iter().try_for_each(|charge| charge.check_inode(&*self.state.store))?;
         self.precharge(len)?;
-        self.uploads.check_fits(len.saturating_sub(kept)).await
+        self.space = None;
+        if len > kept {
+            self.space = Some(self.uploads.reserve_space(len - kept).await?);
+        }
+        Ok(())
     }
 
     /// Fails with `QuotaExceeded` unless the quotas admit `len` bytes.
@@ -266,6 +275,9 @@ impl<'a> UploadStream<'a> {
             }
         };
         Box::pin(self.uploads.make_room_at_stores()).await?;
+        if let Some(space) = &mut self.space {
+            space.release(range.len());
+        }
         let count = self.extents.len() as u32;
         let name = self.uploads.object_name(self.ino, born, count, range.start)?;
         self.add_extent(Extent { range, source: extent::Source::Object(name, 0) })?;
@@ -303,7 +315,7 @@ impl<'a> UploadStream<'a> {
         }
         self.written().await?;
         // The commit follows and is exact. Until the stream is dropped, the data would count twice.
-        self.charge = None;
+        (self.charge, self.space) = (None, None);
         Ok(UploadedData {
             size,
             extents: std::mem::take(&mut self.extents),

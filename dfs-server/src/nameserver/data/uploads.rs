@@ -2,15 +2,17 @@
 //! objects that are named after it until they are committed or the upload ends.
 
 use super::interrupted::InterruptedUploads;
+use super::reservation::{Reservation, Reservations};
 use crate::nameserver::Caller;
 use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Guard;
-use crate::nameserver::state::{Expendable, State};
+use crate::nameserver::state::{Expendable, Shortage, State};
 use crate::storage::objects::Admission;
 use dfs_core::extent::ObjectName;
 use dfs_core::history::retention;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -30,13 +32,14 @@ pub struct UploadManager {
     state: Arc<State>,
     /// The data of uploads that may be resumed.
     pub interrupted: Arc<InterruptedUploads>,
+    reservations: Reservations,
 }
 
 impl UploadManager {
     pub(in crate::nameserver) fn new(state: &Arc<State>) -> UploadManager {
         let interrupted = Arc::<InterruptedUploads>::default();
         state.resumable.get_or_init(|| Arc::downgrade(&interrupted) as Weak<dyn Expendable>);
-        UploadManager { state: state.clone(), interrupted }
+        UploadManager { state: state.clone(), interrupted, reservations: Reservations::default() }
     }
 
     /// Reserves a version number for objects that a commit will name.
@@ -64,28 +67,53 @@ impl UploadManager {
             let fits = bytes.min(HEADROOM) <= self.state.objects.statfs()?.available;
             require!(fits, NoSpace, "the disk of the name server is full");
         } else {
-            self.check_fits(bytes).await?;
+            // A mount has already accepted this data, so it need not respect reservations.
+            self.check_fits(bytes, || 0).await?;
         }
         self.reserve_version(caller.sid, Some(guard.fence)).await
     }
 
-    /// Fails with `NoSpace` if an announced upload would not fit even without history. No history
-    /// gives way before the data arrives.
-    pub(crate) async fn check_fits(&self, bytes: u64) -> Result<()> {
+    /// Reserves space for an announced upload. Fails with `NoSpace` if it would not fit beside the
+    /// other reservations even without history. No history gives way before the data arrives.
+    pub(super) async fn reserve_space(&self, bytes: u64) -> Result<Reservation<'_>> {
+        let checked = AtomicU64::new(0);
+        let others = || {
+            let total = self.reservations.total();
+            checked.store(total, Ordering::Relaxed);
+            total
+        };
+        loop {
+            self.check_fits(bytes, others).await?;
+            if let Some(added) = self.reservations.add(bytes, checked.load(Ordering::Relaxed)) {
+                return Ok(added);
+            }
+        }
+    }
+
+    async fn check_fits(&self, bytes: u64, others: impl Fn() -> u64) -> Result<()> {
         let patience = if self.state.objects.is_shared() { STORES_WAIT } else { Duration::ZERO };
-        let fits = Box::pin(self.state.can_reclaim(|| self.missing_for(bytes), patience)).await;
-        require!(fits, NoSpace, "{bytes} bytes do not fit on the server");
+        let missing = || self.missing_for(bytes.saturating_add(others()));
+        let fits = Box::pin(self.state.can_reclaim(missing, patience)).await?;
+        if !fits {
+            let beside = if others() > 0 { " beside the uploads in progress" } else { "" };
+            fail!(NoSpace, "{bytes} bytes do not fit on the server{beside}");
+        }
         Ok(())
     }
 
     /// Whether the objects of an upload would leave less than the headroom.
     pub(crate) fn displaces_history(&self, bytes: u64) -> bool {
         let headroom = || self.state.objects.space().map_or(0, |it| retention::headroom(it.total));
-        bytes > limits::INLINE_MAX && self.missing_for(bytes.saturating_add(headroom())) > 0
+        bytes > limits::INLINE_MAX && self.is_space_short(bytes.saturating_add(headroom()))
+    }
+
+    /// Whether `bytes` exceed the space that is free and not reserved.
+    pub(crate) fn is_space_short(&self, bytes: u64) -> bool {
+        self.missing_for(bytes.saturating_add(self.reservations.total())) > 0
     }
 
     /// By how much `bytes` exceed the free space for file data; 0 if that is unknown.
-    pub(crate) fn missing_for(&self, bytes: u64) -> u64 {
+    fn missing_for(&self, bytes: u64) -> u64 {
         let objects = &self.state.objects;
         let room = match objects.is_shared() {
             // While no file store is known, the capacity is 0.
@@ -228,7 +256,7 @@ impl UploadManager {
         // Only once: the stores report their space too late to tell when it is enough.
         let history = state.expendable.get().and_then(Weak::upgrade);
         if let Some(history) = history {
-            history.free_space(FOR_FULL_STORES).await;
+            history.free_space(FOR_FULL_STORES, Shortage::Data).await;
         }
         while state.objects.are_stores_full() {
             require!(began.elapsed() <= STORES_WAIT, NoSpace, "the file stores are full");

@@ -3,8 +3,7 @@
 use super::State;
 use dfs_core::Result;
 use futures_util::future::BoxFuture;
-use std::future::ready;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -23,85 +22,84 @@ const GIVE_WAY_MAX: u64 = 1 << 50;
 pub enum Shortage {
     /// The disk, file stores or bucket with the file data.
     Data,
-    /// A disk that has only metadata, where a large file takes almost no space.
+    /// A disk that has only metadata, where a large file takes almost no space. Large files
+    /// therefore stay in the trash, and so do the snapshots before restores.
     Metadata,
 }
 
 /// Data that gives way on a full disk.
 pub trait Expendable: Send + Sync {
     /// Gives up about this many bytes. Returns false if nothing was left.
-    fn free_space(&self, bytes: u64) -> BoxFuture<'_, bool>;
+    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, bool>;
 
     /// The bytes that it can free, or at least `enough` of them. Blocks on the metadata store.
     fn measure(&self, _shortage: Shortage, _enough: u64) -> Result<u64> {
         Ok(0)
     }
-
-    /// Like [`free_space`](Self::free_space), for a disk that has metadata but no file data.
-    fn free_metadata(&self, _bytes: u64) -> BoxFuture<'_, bool> {
-        Box::pin(ready(false))
-    }
-}
-
-/// What may be deleted for a write. Each includes the ones before it.
-#[derive(Clone, Copy)]
-enum Scope {
-    Garbage,
-    HistoryInMetadata,
-    History,
 }
 
 impl State {
     /// Collects garbage, and then gives up history, until `has_room`. Waits a few seconds at most
     /// for files that were just removed, which are freed only after every client has renewed its session.
     pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
-        self.reclaim(|| (!has_room()).then_some(Scope::History)).await;
+        self.reclaim(Shortage::Data, || (!has_room()).then_some(0)).await;
     }
 
     /// Frees space on the local disk until it has its reserve and a `margin` for commits.
     pub(crate) async fn reclaim_for_commits(&self, margin: impl Fn() -> u64) {
-        self.reclaim(|| {
+        let (objects, reserve) = (&self.objects, self.settings.reserve_bytes);
+        let shortage =
+            if objects.are_on_local_disk() { Shortage::Data } else { Shortage::Metadata };
+        self.reclaim(shortage, || {
             // Freeing space does not help a disk that fails.
-            let available = self.objects.statfs().ok()?.available;
-            match self.settings.reserve_bytes.saturating_add(margin()).saturating_sub(available) {
-                0 => None,
-                _ if self.objects.are_on_local_disk() => Some(Scope::History),
-                missing if self.has_local_metadata(missing) => Some(Scope::HistoryInMetadata),
-                _ => Some(Scope::Garbage),
-            }
+            let available = objects.statfs().ok()?.available;
+            (available < reserve.saturating_add(margin()))
+                .then(|| reserve.saturating_sub(available))
         })
         .await;
     }
 
-    /// Whether the metadata takes this much of the local disk. If not, history cannot free as much.
-    pub(crate) fn has_local_metadata(&self, bytes: u64) -> bool {
-        self.store.local_bytes().is_ok_and(|all| bytes <= all)
+    /// Gives up history if a copy of the metadata then fits on the local disk.
+    pub(crate) async fn reclaim_for_copy(&self) {
+        self.reclaim(Shortage::Metadata, || {
+            let (copy, room) = (self.store.local_bytes().ok()?, self.objects.local().room().ok()?);
+            // Each freed byte also leaves the copy.
+            (room < copy + self.settings.reserve_bytes).then(|| copy.saturating_sub(room) / 2)
+        })
+        .await;
     }
 
-    /// See [`Expendable::measure`]. An error counts as `enough`, so that the write itself decides.
-    async fn reclaimable(self: &Arc<Self>, shortage: Shortage, enough: u64) -> u64 {
-        let Some(history) = self.expendable.get().and_then(Weak::upgrade) else { return 0 };
-        let measured = self.read(move |_| history.measure(shortage, enough)).await;
-        measured
-            .inspect_err(|error| tracing::warn!(%error, "cannot measure history"))
-            .unwrap_or(enough)
+    /// See [`Expendable::measure`].
+    async fn reclaimable(&self, shortage: Shortage, enough: u64) -> Result<u64> {
+        let history = self.expendable.get().and_then(Weak::upgrade);
+        let Some((state, history)) = self.me.upgrade().zip(history) else { return Ok(0) };
+        state.read(move |_| history.measure(shortage, enough)).await
+    }
+
+    /// Whether history may give way to a shortage of `bytes`. A disk with only metadata is often
+    /// filled by something else, which history cannot make up for.
+    pub(crate) async fn may_give_way(&self, shortage: Shortage, bytes: u64) -> Result<bool> {
+        let bytes = bytes.max(1);
+        Ok(shortage == Shortage::Data
+            || bytes <= self.store.local_bytes()?
+                && bytes <= self.reclaimable(shortage, bytes).await?)
     }
 
     /// Whether garbage and history can cover the `missing` bytes of file data. Collects garbage, and
     /// keeps all history. Repeats its check for at least the time of `patience`.
     pub(crate) async fn can_reclaim(
-        self: &Arc<Self>,
+        &self,
         missing: impl Fn() -> u64,
         patience: Duration,
-    ) -> bool {
+    ) -> Result<bool> {
         let began = Instant::now();
         while missing() > 0 {
             let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
-            // The removals in the committer's queue add to history. A failure shows in the write.
-            let _ = self.flush().await;
+            // The removals in the committer's queue add to history.
+            self.flush().await?;
             // Before the collection, so that history which expires meanwhile counts in either.
             let wanted = missing();
-            let history = self.reclaimable(Shortage::Data, wanted).await;
+            let history = self.reclaimable(Shortage::Data, wanted).await?;
             if wanted <= history {
                 break;
             }
@@ -111,42 +109,30 @@ impl State {
             }
             if began.elapsed() >= if is_more_coming { ORPHAN_WAIT.max(patience) } else { patience }
             {
-                return false;
+                return Ok(false);
             }
             sleep(ORPHAN_POLL).await;
         }
-        true
+        Ok(true)
     }
 
-    /// Gives up history if a copy of the metadata then fits on the local disk.
-    pub(crate) async fn reclaim_for_copy(self: &Arc<Self>) -> Result<()> {
-        let missing = self.store.local_bytes()?.saturating_sub(self.objects.local().room()?);
-        // Each freed byte also leaves the copy.
-        if self.reclaimable(Shortage::Metadata, missing / 2).await >= missing / 2 {
-            let copy = || self.store.local_bytes().unwrap_or(0) + self.settings.reserve_bytes;
-            self.reclaim_for_commits(copy).await;
-        }
-        Ok(())
-    }
-
-    /// `shortage` returns `None` once there is room.
-    async fn reclaim(&self, shortage: impl Fn() -> Option<Scope>) {
+    /// `missing` returns the fewest bytes that would help, and `None` once there is room.
+    async fn reclaim(&self, shortage: Shortage, missing: impl Fn() -> Option<u64>) {
         let (began, mut step) = (Instant::now(), GIVE_WAY_FIRST);
-        while shortage().is_some() {
+        while missing().is_some() {
             let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
             self.reclaim_unused().await;
-            let history = self.expendable.get().and_then(Weak::upgrade);
-            let has_freed = match (shortage(), history.filter(|_| step < GIVE_WAY_MAX)) {
-                (None, _) => return,
-                (Some(Scope::History), Some(history)) => history.free_space(step).await,
-                (Some(Scope::HistoryInMetadata), Some(history)) => {
-                    history.free_metadata(step).await
-                }
-                _ => false,
-            };
-            if has_freed {
+            let Some(bytes) = missing() else { return };
+            let may_give_way = Box::pin(self.may_give_way(shortage, bytes))
+                .await
+                .inspect_err(|error| tracing::warn!(%error, "cannot measure history"));
+            if may_give_way.unwrap_or(false)
+                && step < GIVE_WAY_MAX
+                && let Some(history) = self.expendable.get().and_then(Weak::upgrade)
+                && history.free_space(step, shortage).await
+            {
                 step *= 2;
-            } else if shortage().is_none() || !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
+            } else if missing().is_none() || !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
                 return;
             } else {
                 sleep(ORPHAN_POLL).await;
@@ -157,7 +143,7 @@ impl State {
     /// Frees the space that no file and no history needs.
     pub(in crate::nameserver) async fn reclaim_unused(&self) {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
-            uploads.free_space(u64::MAX).await;
+            uploads.free_space(u64::MAX, Shortage::Data).await;
         }
         if let Some(bucket) = self.objects.bucket()
             && let Err(error) = bucket.trim_cache(0).await

@@ -159,23 +159,19 @@ impl Timeline {
             }
         }
     }
-
-    async fn free_for_write(&self, bytes: u64, shortage: Shortage) -> bool {
-        let freed = self.free(bytes, shortage, true).await;
-        freed.inspect_err(|error| tracing::warn!(%error, "cannot free history")).unwrap_or(false)
-    }
 }
 
 impl Expendable for Timeline {
-    fn free_space(&self, bytes: u64) -> BoxFuture<'_, bool> {
-        Box::pin(self.free_for_write(bytes, Shortage::Data))
+    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let freed = self.free(bytes, shortage, true).await;
+            freed
+                .inspect_err(|error| tracing::warn!(%error, "cannot free history"))
+                .unwrap_or(false)
+        })
     }
 
     fn measure(&self, shortage: Shortage, enough: u64) -> Result<u64> {
         reclaimable::measure(&self.state, shortage, enough)
-    }
-
-    fn free_metadata(&self, bytes: u64) -> BoxFuture<'_, bool> {
-        Box::pin(self.free_for_write(bytes, Shortage::Metadata))
     }
 }

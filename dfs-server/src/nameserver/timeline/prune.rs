@@ -97,7 +97,7 @@ impl<'a> Plan<'a> {
         if catalog.tables().snapshots().next().is_none() {
             return Ok(());
         }
-        let mut plan = Plan { spares_only_snapshots: true, ..Plan::new(store, catalog) };
+        let mut plan = Plan::for_snapshots(store, catalog);
         let mut previous: Option<(RowKey, u64)> = None;
         Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec()).each(store, |key, value| {
             if !is_wanted(&key) {
@@ -110,9 +110,14 @@ impl<'a> Plan<'a> {
         })
     }
 
+    /// A plan in which only snapshots retain rows.
+    pub fn for_snapshots(store: &'a dyn Read, catalog: &Catalog) -> Plan<'a> {
+        Plan { spares_only_snapshots: true, ..Plan::new(store, catalog) }
+    }
+
     /// A plan in which only named snapshots retain rows.
     pub fn for_named_snapshots(store: &'a dyn Read, catalog: &Catalog) -> Plan<'a> {
-        let mut plan = Plan { spares_only_snapshots: true, ..Plan::new(store, catalog) };
+        let mut plan = Plan::for_snapshots(store, catalog);
         plan.points.values_mut().for_each(|point| point.dropped |= !is_named(point));
         plan
     }

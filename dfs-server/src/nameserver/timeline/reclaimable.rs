@@ -3,9 +3,12 @@
 
 use super::prune::Plan;
 use crate::nameserver::state::{Shortage, State};
-use crate::storage::metadata::past::{PastRow, RowKey, Value};
+use crate::storage::metadata::Read;
+use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
 use crate::storage::metadata::records::Scan;
 use dfs_core::extent::{ObjectName, Source};
+use dfs_core::limits::INLINE_MAX;
+use dfs_core::quota::Usage;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +20,10 @@ const ROW_OVERHEAD: u64 = 256;
 /// The bytes that history can free. Reads past rows until it has found `enough`.
 pub(super) fn measure(state: &State, shortage: Shortage, enough: u64) -> Result<u64> {
     let counts_rows = shortage == Shortage::Metadata || state.objects.are_on_local_disk();
-    let mut plan = Plan::for_named_snapshots(&*state.store, &state.catalog);
+    let mut plan = match shortage {
+        Shortage::Data => Plan::for_named_snapshots(&*state.store, &state.catalog),
+        Shortage::Metadata => Plan::for_snapshots(&*state.store, &state.catalog),
+    };
     let mut scan = Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec());
     let (mut bytes, mut previous, mut objects) = (0, None, SeenObjects::default());
     while bytes < enough
@@ -27,7 +33,10 @@ pub(super) fn measure(state: &State, shortage: Shortage, enough: u64) -> Result<
             let row = PastRow::decode(key, value)?;
             let earlier = previous.replace((row.key.clone(), row.point));
             let after = earlier.filter(|(key, _)| *key == row.key).map_or(0, |(_, point)| point);
-            if plan.is_in_snapshot(&row, after)? {
+            let stays_in_trash = shortage == Shortage::Metadata
+                && row.point == FINAL
+                && is_large(&*state.store, row.key.ino())?;
+            if stays_in_trash || plan.is_in_snapshot(&row, after)? {
                 continue;
             }
             if counts_rows {
@@ -40,6 +49,12 @@ pub(super) fn measure(state: &State, shortage: Shortage, enough: u64) -> Result<
         bytes += objects.take_unshared(state)?;
     }
     Ok(bytes)
+}
+
+/// Whether a live or removed file has more data than the metadata stores inline.
+pub(super) fn is_large(store: &dyn Read, ino: Ino) -> Result<bool> {
+    let last = At { store, point: FINAL }.inode(ino)?;
+    Ok(last.is_some_and(|row| Usage::of(&row.attr).bytes.cast_unsigned() > INLINE_MAX))
 }
 
 /// The objects that expendable rows refer to.

@@ -1,6 +1,7 @@
 //! Decides which points and entries of the trash end: by age, by budget, and on a full disk.
 
 use super::prune::Plan;
+use super::reclaimable::is_large;
 use super::{Timeline, trash};
 use crate::nameserver::catalog::Tables;
 use crate::nameserver::committer::Edit;
@@ -10,7 +11,6 @@ use crate::storage::metadata::Batch;
 use crate::storage::metadata::records::{self, Era, Point, Removal, Scan, Stored, Table, Totals};
 use dfs_core::attr::Kind;
 use dfs_core::history::retention::{self, BUDGET_GRACE, DAY};
-use dfs_core::limits::INLINE_MAX;
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -169,8 +169,8 @@ impl Timeline {
         self.write(batch, totals).await.map(|()| is_any)
     }
 
-    /// Removes the oldest entries of the trash whose data is in the metadata, until `bytes` are
-    /// freed. Returns whether there were any.
+    /// Removes the oldest entries of the trash whose data is in the metadata, until `wanted` bytes
+    /// are freed. Returns whether there were any.
     async fn forget_small_files(&self, wanted: i64) -> Result<bool> {
         let selection = self.state.read(move |state| {
             let mut bytes = wanted;
@@ -180,7 +180,7 @@ impl Timeline {
             {
                 for (key, value) in page {
                     let removal = Removal::from_bytes(value)?;
-                    if bytes > 0 && removal.bytes <= INLINE_MAX {
+                    if bytes > 0 && !is_large(&*state.store, Ino(removal.ino))? {
                         ids.insert(records::number_in(key, 0)?);
                         // A directory stays while a large file needs it.
                         if removal.inode_kind() != Kind::Directory {
@@ -263,19 +263,19 @@ impl Timeline {
     }
 
     async fn keep_headroom(&self, shortage: Shortage) -> Result<()> {
-        if self.headroom_deficit(shortage)? == 0 || self.expendable() <= 0 {
+        if self.expendable() <= 0 || self.headroom_deficit(shortage).await? == 0 {
             return Ok(());
         }
         // That may already cover what is lacking.
         self.state.reclaim_unused().await;
-        if self.free(self.headroom_deficit(shortage)?, shortage, false).await? {
+        if self.free(self.headroom_deficit(shortage).await?, shortage, false).await? {
             self.state.reclaim_unused().await;
         }
         Ok(())
     }
 
     /// The bytes by which the space for writes is below the headroom, if history can help.
-    fn headroom_deficit(&self, shortage: Shortage) -> Result<u64> {
+    async fn headroom_deficit(&self, shortage: Shortage) -> Result<u64> {
         let (state, objects) = (&self.state, &self.state.objects);
         Ok(match shortage {
             Shortage::Data => {
@@ -286,7 +286,11 @@ impl Timeline {
             Shortage::Metadata => {
                 let headroom = retention::headroom(objects.statfs()?.total);
                 let deficit = headroom.saturating_sub(objects.room_for_metadata()?);
-                if deficit > 0 && state.has_local_metadata(deficit) { deficit } else { 0 }
+                if deficit > 0 && state.may_give_way(shortage, deficit).await? {
+                    deficit
+                } else {
+                    0
+                }
             }
         })
     }
@@ -297,8 +301,8 @@ impl Timeline {
         automatic.saturating_add(snapshots).saturating_add(trash)
     }
 
-    /// Gives up about `bytes`: automatic points first, then the trash, and `for_a_write` the
-    /// snapshots that precede restores. Returns whether anything was left.
+    /// Gives up about `bytes`: automatic points first, then the trash, and `for_a_write` of
+    /// file data the snapshots that precede restores. Returns whether anything was left.
     pub(super) async fn free(
         &self,
         bytes: u64,
@@ -326,9 +330,11 @@ impl Timeline {
                     Shortage::Metadata => {
                         self.forget_small_files(self.expendable() - target).await?
                     }
-                    Shortage::Data => self.shrink_trash(began, self.expendable() - target).await?,
-                }
-                || for_a_write && self.drop_where(undo).await?)
+                    Shortage::Data => {
+                        self.shrink_trash(began, self.expendable() - target).await?
+                            || for_a_write && self.drop_where(undo).await?
+                    }
+                })
         {
             is_any = true;
             self.prune().await?;

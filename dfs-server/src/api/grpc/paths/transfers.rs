@@ -63,7 +63,7 @@ impl ResumableSource for Uploader<'_> {
             block_bytes: self.block_bytes,
             base_bytes: len,
             resumed_bytes: resumed,
-            is_space_short: self.services.server.uploads.missing_for(self.data_bytes) > 0,
+            is_space_short: self.services.server.uploads.is_space_short(self.data_bytes),
             upload: self.inbox.secret.clone(),
             ..UploadRep::default()
         };
@@ -119,7 +119,7 @@ impl UploadSource for Uploader<'_> {
         if req.keep_bytes > 0 {
             Box::pin(stream.keep(req.keep_bytes)).await?;
         }
-        stream.check_space(req.data_bytes).await?;
+        stream.reserve_space(req.data_bytes).await?;
         self.file_digest = req.digest;
         if req.object.is_some() || req.reserve_bytes > 0 {
             self.reply(rep).await?;
