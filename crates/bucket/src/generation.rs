@@ -194,8 +194,8 @@ pub struct GenerationWriter<'a> {
     volume: &'a Volume,
     /// The packs that can be shared, by their digests.
     known: BTreeMap<Vec<u8>, Pack>,
-    /// The number of those that cannot, because they are missing or truncated.
-    lost: u64,
+    /// Those that are missing or corrupt. Uploading one again also repairs the earlier generations.
+    corrupt: BTreeMap<Vec<u8>, Pack>,
     /// The manifest so far. The caller completes and writes it.
     pub generation: Generation,
     /// Bytes of all packs, before compression.
@@ -212,29 +212,33 @@ impl<'a> GenerationWriter<'a> {
         catalog: &Catalog,
         previous: Option<&Generation>,
     ) -> GenerationWriter<'a> {
-        let exists =
-            |pack: &&Pack| PackId::try_from(&pack.id[..]).is_ok_and(|id| catalog.has_pack(id));
-        let (packs, lost): (Vec<_>, _) =
-            previous.into_iter().flat_map(Generation::packs).partition(exists);
-        let known = packs.into_iter().map(|pack| (pack.digest.clone(), pack.clone())).collect();
-        let lost = lost.len() as u64;
+        let exists = |(_, pack): &(_, Pack)| {
+            PackId::try_from(&pack.id[..]).is_ok_and(|id| catalog.has_pack(id))
+        };
+        let packs = previous.into_iter().flat_map(Generation::packs);
+        let (known, corrupt) =
+            packs.map(|pack| (pack.digest.clone(), pack.clone())).partition(exists);
         let generation = Generation { id: id.to_string(), ..Generation::default() };
-        GenerationWriter { volume, known, lost, generation, all_bytes: 0, new_bytes: 0 }
+        GenerationWriter { volume, known, corrupt, generation, all_bytes: 0, new_bytes: 0 }
     }
 
-    /// Reads the packs that could be shared, and returns how many are corrupt. Those are not shared.
+    /// Reads the packs that could be shared, and returns how many are corrupt.
     pub async fn verify_shared(&mut self) -> Result<u64> {
-        let mut corrupt = self.lost;
         for (digest, pack) in std::mem::take(&mut self.known) {
             match read_pack(self.volume, &pack).await {
-                Ok(_) => drop(self.known.insert(digest, pack)),
+                Ok(_) => self.known.insert(digest, pack),
                 Err(error) if matches!(error.code, Code::BadChecksum | Code::NotFound) => {
-                    corrupt += 1
+                    self.corrupt.insert(digest, pack)
                 }
                 Err(error) => return Err(error),
-            }
+            };
         }
-        Ok(corrupt)
+        Ok(self.corrupt_packs())
+    }
+
+    /// The number of corrupt packs of the previous generation that were not uploaded again.
+    pub fn corrupt_packs(&self) -> u64 {
+        self.corrupt.len() as u64
     }
 
     /// Adds the rows of a database file that does not change.
@@ -276,7 +280,8 @@ impl<'a> GenerationWriter<'a> {
             self.all_bytes += content.len() as u64;
             self.new_bytes += if known.is_none() { content.len() as u64 } else { 0 };
             index += 1;
-            let id = vec![term, start, number, index];
+            let repaired = self.corrupt.remove(&digest).map(|pack| pack.id);
+            let id = repaired.unwrap_or_else(|| vec![term, start, number, index]);
             async move {
                 match known {
                     Some(pack) => Ok(pack),

@@ -70,6 +70,20 @@ fn regression_repair_does_not_claim_to_replace_the_metadata_of_an_earlier_genera
 }
 
 #[test]
+fn regression_update_shares_no_corrupt_metadata() {
+    world::run(LIMIT, |w| {
+        let (site, server) = (Site::start(w), w.server_builder().start());
+        site.sh(&server, &format!("seq 99999 >file; dfs put file /file; dfs backup {BACKUP}"));
+        // The last pack lists the objects, which do not change.
+        let pack = site.s3.keys("/packs/").pop().unwrap();
+        site.s3.put(&pack, &[7; 1000]);
+        let said = site.sh(&server, &format!("dfs backup {BACKUP}; dfs backup --verify {BACKUP}"));
+        assert!(said.contains("1 corrupt objects"), "{said}");
+        assert_ne!(site.s3.get(&pack).unwrap(), [7; 1000]);
+    });
+}
+
+#[test]
 fn backup_of_a_server_with_a_bucket_needs_no_bucket() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);

@@ -107,15 +107,16 @@ impl Target {
         let previous = update.previous.clone();
         let mut writer =
             GenerationWriter::new(&volume, update.next_id(), &update.catalog, previous.as_ref());
-        if options.repair {
-            update.summary.corrupt_packs += writer.verify_shared().await.map_err(failure)?;
-        }
+        // Also without `--repair`, because one corrupt pack makes the whole generation unusable.
+        let corrupt = writer.verify_shared().await.map_err(failure)?;
         // The objects of an unreadable generation may have a data key that is lost.
         let is_unreadable = update.previous.is_none() && !update.catalog.generations.is_empty();
         update.upload_objects(&files, options.repair || is_unreadable).await?;
         let (objects, defects) = update.assess(&files);
         writer.add_database(&path).await.map_err(failure)?;
         writer.add_objects(&objects).await.map_err(failure)?;
+        update.summary.corrupt_packs = writer.corrupt_packs();
+        update.summary.repaired += corrupt - writer.corrupt_packs();
         update.summary.all_bytes = files.iter().map(|file| file.bytes).sum();
         update.summary.new_bytes += writer.new_bytes;
         let (mut generation, position) = (writer.generation, metadata.identity().position);
