@@ -60,7 +60,7 @@ fn regression_repair_does_not_claim_to_replace_the_metadata_of_an_earlier_genera
         let rule = "--keep-last 0 --keep-daily 0 --keep-weekly 0 --keep-monthly 0";
         let said = site.sh(
             &server,
-            &format!("dfs backup --repair {rule} {BACKUP}; dfs backup --verify {BACKUP}"),
+            &format!("! dfs backup --repair {rule} {BACKUP} 2>&1 && dfs backup --verify {BACKUP}"),
         );
         assert!(
             said.contains("previous generation is corrupt") && !said.contains("replaced"),

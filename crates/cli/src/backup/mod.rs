@@ -119,14 +119,13 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
     if let Some(failure) = summary.unpruned {
         complaints.add(failure)?;
     }
+    if summary.corrupt_packs > 0 {
+        let failure = Failure::line("the metadata of the previous generation is corrupt");
+        complaints.add(failure.hint("the new generation was written, and does not need it"))?;
+    }
     let mut out = Output::default();
     if let Some(previous) = summary.previous {
         out.line(&format!("the previous backup is kept in {}", text::shown(&previous)))?;
-    }
-    if summary.corrupt_packs > 0 {
-        out.line(
-            "the metadata of the previous generation is corrupt; the new one does not need it",
-        )?;
     }
     if summary.repaired > 0 {
         out.line(&format!("{} corrupt objects in the backup were replaced", summary.repaired))?;
