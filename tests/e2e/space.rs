@@ -14,6 +14,23 @@ fn on_small_disk(w: &World) -> Server {
     w.server_builder().data(&data).args(["--root-mode", "777"]).start()
 }
 
+/// Runs a script on a single server and with a file store. `$http` is the address of the HTTP API.
+fn with_and_without_store(script: &'static str) {
+    for has_store in [false, true] {
+        world::run(LIMIT, move |w| {
+            let (disk, http) = (w.small_disk("disk", DISK_MIB), free_address());
+            let builder =
+                w.server_builder().args(["--root-mode=777", &format!("--http-listen={http}")]);
+            let server = match has_store {
+                true => builder.arg("--role=name").start(),
+                false => builder.data(&disk.join("data")).start(),
+            };
+            let _store = has_store.then(|| crate::cluster::store(w, &server, "disk/data"));
+            sh(w, &server, &format!("http={http}{script}"));
+        });
+    }
+}
+
 #[test]
 fn regression_churn_of_mixed_sizes_never_fills_the_disk() {
     /// The data of one call of `round`, most of which is stored in the metadata.
@@ -60,30 +77,18 @@ fn regression_upload_beyond_a_quota_leaves_the_trash_of_others() {
 
 #[test]
 fn regression_upload_that_cannot_fit_beside_the_files_leaves_the_trash() {
-    for has_store in [false, true] {
-        world::run(LIMIT, move |w| {
-            let server = match has_store {
-                true => w.server_builder().arg("--role=name").start(),
-                false => on_small_disk(w),
-            };
-            let _store = has_store.then(|| {
-                w.small_disk("disk", DISK_MIB);
-                crate::cluster::store(w, &server, "disk/store")
-            });
-            let script = "
-                mkdir synced; head -c 20M /dev/urandom > part; cat part part > live
-                cat live live part > synced/large; cp part sparse; truncate -s 200M sparse
-                dfs put live /live; dfs put sparse /removed; dfs rm /removed; dfs mkdir /synced
-                is_reported() { dfs df --json | grep -Eq 'available_bytes.: *[1-6][0-9]{7}[^0-9]'; }
-                eventually is_reported
-                refused 'no space' dfs put synced/large /large
-                echo 'put synced/large /large' > changes; refused 'no space' dfs txn changes
-                refused 'no space' dfs sync --once synced --remote /synced
-                dfs trash restore /removed; dfs cat /removed | cmp - sparse
-                dfs rm /removed /live; head -c 70M synced/large > fits; dfs put fits /fits";
-            sh(w, &server, script);
-        });
-    }
+    let script = "
+        mkdir synced; head -c 20M /dev/urandom > part; cat part part > live
+        cat live live part > synced/large; cp part sparse; truncate -s 200M sparse
+        dfs put live /live; dfs put sparse /removed; dfs rm /removed; dfs mkdir /synced
+        is_reported() { dfs df --json | grep -Eq 'available_bytes.: *[1-6][0-9]{7}[^0-9]'; }
+        eventually is_reported
+        refused 'no space' dfs put synced/large /large
+        echo 'put synced/large /large' > changes; refused 'no space' dfs txn changes
+        refused 'no space' dfs sync --once synced --remote /synced
+        dfs trash restore /removed; dfs cat /removed | cmp - sparse
+        dfs rm /removed /live; head -c 70M synced/large > fits; dfs put fits /fits";
+    with_and_without_store(script);
 }
 
 #[test]
@@ -171,23 +176,27 @@ fn regression_full_name_server_keeps_the_history_that_cannot_make_room() {
 
 #[test]
 fn regression_uploads_that_do_not_fit_together_leave_the_trash() {
-    world::run(LIMIT, |w| {
-        let script = "
-            head -c 10M /dev/urandom > part; cat part part part part part part part > large
-            dfs put part /removed; dfs rm /removed
-            (cat part; eventually test -e go; tail -c 60M large) | curl -fsS -T - \\
-                -H Transfer-Encoding: -H \"Content-Length: $((70 << 20))\" $http/v1/files/one &
-            has_begun() { test $(du -sm disk/data/objects | cut -f1) -ge 14; }
-            eventually has_begun; refused 'no space' dfs put large /other
-            dfs put part /fits; touch go; wait $!
-            dfs cat /one | cmp - large; dfs trash restore /removed
-            dfs rm /one; dfs put large /other";
-        let (data, http) = (w.small_disk("disk", DISK_MIB).join("data"), free_address());
-        let server = w
-            .server_builder()
-            .data(&data)
-            .args(["--root-mode=777", &format!("--http-listen={http}")])
-            .start();
-        sh(w, &server, &format!("http={http}{script}"));
-    });
+    let script = r#"
+        head -c 10M /dev/urandom > part; cat part part part part part part part > large
+        dfs put part /removed; dfs rm /removed
+        (cat part; eventually test -e go; tail -c 60M large) | curl -fsS -T - \
+            -H Transfer-Encoding: -H "Content-Length: $((70 << 20))" $http/v1/files/one &
+        has_begun() { test $(du -sm disk/data/objects | cut -f1) -ge 14; }
+        eventually has_begun; refused 'no space' dfs put large /other
+        dfs put part /fits; touch go; wait $!
+        dfs cat /one | cmp - large; dfs trash restore /removed
+        dfs rm /one; curl -fsS -T large $http/v1/files/other"#;
+    with_and_without_store(script);
+}
+
+#[test]
+fn regression_purged_space_is_used_before_the_trash_gives_way() {
+    let script = "
+        head -c 10M /dev/urandom > part; cat part part part part part part part > large
+        dfs put part /removed; dfs rm /removed; dfs put large /a
+        dfs rm /a; dfs trash purge /a; dfs put large /b
+        dfs rm /b; dfs trash purge /b; cat large | curl -fsS -T - $http/v1/files/c
+        dfs df --json | grep -Eq 'available_bytes.: *[2-9][0-9]{7}'
+        dfs trash restore /removed";
+    with_and_without_store(script);
 }

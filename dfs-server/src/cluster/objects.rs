@@ -17,7 +17,11 @@ use dfs_proto::replication::Quorum;
 use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
+/// The longest wait for the next heartbeat of every store, and its interval.
+const REPORT_WAIT: Duration = Duration::from_secs(3);
+const REPORT_POLL: Duration = Duration::from_millis(100);
 /// Longest time for a file store to hash one stripe.
 const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,6 +57,15 @@ impl Replicated for Replicas {
 
     fn stripes(&self) -> Stripes {
         self.plan.stripes
+    }
+
+    fn await_space_reports(&self) -> BoxFuture<'_, ()> {
+        let (deleted, began) = (self.registry().last_deletion, Instant::now());
+        Box::pin(async move {
+            while !self.registry().have_reported_since(deleted) && began.elapsed() < REPORT_WAIT {
+                sleep(REPORT_POLL).await;
+            }
+        })
     }
 
     fn is_full(&self) -> bool {

@@ -66,6 +66,8 @@ pub struct StoreRegistry {
     registering: BTreeMap<String, BootTime>,
     /// What unregistered stores report about their disks.
     faults: BTreeMap<String, String>,
+    /// When garbage was last deleted.
+    pub(super) last_deletion: BootTime,
     /// The replication factor.
     pub(super) replicas: usize,
 }

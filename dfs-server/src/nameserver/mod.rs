@@ -89,8 +89,8 @@ use namespace::reads::Reader;
 use session::Sessions;
 pub use session::control::StoresFor;
 use session::traffic::Traffic;
-use state::State;
 pub use state::outbox::Message;
+use state::{Expendable, Shortage, State};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +98,7 @@ use timeline::Timeline;
 use tokio::task::JoinHandle;
 
 /// Bytes of history that give way when a file store is full.
-const FOR_FULL_STORE: i64 = 256 << 20;
+const FOR_FULL_STORE: u64 = 256 << 20;
 
 /// The session, operation ID and credentials of a request.
 #[derive(Clone, Debug)]
@@ -333,7 +333,7 @@ impl NameServer {
 
     /// Frees space for a file store that is full, and whose disk is not visible here.
     pub async fn reclaim_for_store(&self) {
-        self.reclaim_for_write_to_store(0).await;
+        self.reclaim_for_write_to_store(0, || false).await;
     }
 
     /// Gives up history if a copy of the metadata then fits on the local disk.
@@ -342,17 +342,23 @@ impl NameServer {
     }
 
     /// Frees space for a write that lacks `missing` bytes on a file store.
-    pub(crate) async fn reclaim_for_write_to_store(&self, missing: u64) {
-        let can_help = self.state.can_reclaim(|| missing, std::time::Duration::ZERO).await;
-        if !can_help
-            .inspect_err(|error| tracing::warn!(%error, "cannot measure history"))
-            .unwrap_or(false)
-        {
+    pub(crate) async fn reclaim_for_write_to_store(
+        &self,
+        missing: u64,
+        has_room: impl Fn() -> bool,
+    ) {
+        self.state.refresh_space().await;
+        if has_room() {
             return;
         }
-        self.uploads.interrupted.clear();
-        let target = self.timeline.expendable() - FOR_FULL_STORE.max(missing.cast_signed());
-        self.reclaim_until(|| self.timeline.expendable() <= target).await;
+        let can_help = self.state.can_reclaim(|| missing, std::time::Duration::ZERO).await;
+        let failed = |error: &_| tracing::warn!(%error, "cannot measure history");
+        if can_help.inspect_err(failed).unwrap_or(false) {
+            let target = self.timeline.expendable().saturating_sub_unsigned(missing.max(1));
+            self.timeline.free_space(FOR_FULL_STORE.max(missing), Shortage::Data).await;
+            self.reclaim_until(|| self.timeline.expendable() <= target).await;
+            self.state.reclaim_unused().await;
+        }
     }
 
     /// Sets the limits of an account. Changes that clients have acknowledged arrive first.

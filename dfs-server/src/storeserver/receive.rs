@@ -40,11 +40,17 @@ impl FileStore {
                 self.objects.room().map_or(true, |room| room >= len).then(Admission::default)
             }
         };
-        if let Some(admission) = request() {
-            return Some(admission);
+        // The first request may only collect garbage, whose space other writes can take.
+        for _ in 0..2 {
+            if let Some(admission) = request() {
+                return Some(admission);
+            }
+            let room = self.objects.room().ok()?;
+            self.local.reporter.request_space(self, len.saturating_sub(room)).await;
+            if self.objects.room().ok()? == room {
+                break;
+            }
         }
-        let missing = len.saturating_sub(self.objects.room().ok()?);
-        self.local.reporter.request_space(self, missing).await;
         request()
     }
 

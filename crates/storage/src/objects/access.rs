@@ -46,6 +46,10 @@ pub trait Replicated: Send + Sync {
     fn is_full(&self) -> bool {
         false
     }
+    /// Waits a few seconds at most until [`space`](Self::space) includes all deletions so far.
+    fn await_space_reports(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// All objects of the file system. Clones share them.
@@ -94,6 +98,14 @@ impl Objects {
     #[doc(hidden)]
     pub fn are_stores_full(&self) -> bool {
         self.replicated.as_ref().is_some_and(|stores| stores.is_full())
+    }
+
+    /// See [`Replicated::await_space_reports`].
+    #[doc(hidden)]
+    pub async fn await_space_reports(&self) {
+        if let Some(stores) = &self.replicated {
+            stores.await_space_reports().await;
+        }
     }
 
     /// Whether file stores in other processes hold objects.

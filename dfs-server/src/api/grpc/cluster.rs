@@ -145,10 +145,21 @@ impl NameServer for Services {
     async fn heart_beat(&self, req: Request<HeartBeatReq>) -> Answer<HeartBeatRep> {
         let work = async {
             let HeartBeatReq { store, needs_space, missing_bytes } = req.into_inner();
-            let rep = self.cluster()?.cluster.beat(store_of(store)?);
+            let (cluster, store) = (&self.cluster()?.cluster, store_of(store)?);
+            let rep = cluster.beat(store.clone());
             if needs_space && rep.registered {
                 // The store checks its own disk afterwards.
-                self.server.reclaim_for_write_to_store(missing_bytes).await;
+                let wanted = store
+                    .free_bytes
+                    .saturating_add(missing_bytes.max(dfs_core::limits::STRIPE_UNIT));
+                let has_room = || {
+                    cluster
+                        .known()
+                        .stores
+                        .iter()
+                        .any(|it| it.address == store.address && it.free_bytes >= wanted)
+                };
+                Box::pin(self.server.reclaim_for_write_to_store(missing_bytes, has_room)).await;
             }
             Ok(HeartBeatRep { trust: self.trust(), ..rep })
         };

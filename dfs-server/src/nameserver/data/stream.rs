@@ -110,7 +110,7 @@ impl<'a> UploadStream<'a> {
         self.precharge(len)?;
         self.space = None;
         if len > kept {
-            self.space = Some(self.uploads.reserve_space(len - kept).await?);
+            self.space = Some(Box::pin(self.uploads.reserve_space(len - kept)).await?);
         }
         Ok(())
     }
@@ -286,12 +286,7 @@ impl<'a> UploadStream<'a> {
 
     async fn start_write(&mut self, name: ObjectName, bytes: Bytes) -> Result<()> {
         self.written().await?;
-        let admission = self.uploads.admit(name, bytes.len() as u64).await;
-        let objects = self.state.objects.clone();
-        self.writing = Some(tokio::spawn(async move {
-            let _admission = admission;
-            objects.write(name, bytes).await
-        }));
+        self.writing = Some(Box::pin(self.uploads.start_write(name, bytes)).await);
         Ok(())
     }
 

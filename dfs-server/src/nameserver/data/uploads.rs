@@ -8,6 +8,7 @@ use crate::nameserver::committer::Work;
 use crate::nameserver::mutation::Guard;
 use crate::nameserver::state::{Expendable, Shortage, State};
 use crate::storage::objects::Admission;
+use bytes::Bytes;
 use dfs_core::extent::ObjectName;
 use dfs_core::history::retention;
 use dfs_core::range::Range;
@@ -15,10 +16,13 @@ use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 /// Bytes of history that give way when the file stores are full.
 const FOR_FULL_STORES: u64 = 32 << 20;
+/// How often a write is repeated if they have become full since its start.
+const FULL_STORES_RETRIES: usize = 3;
 /// The wait for their reports of the freed space, and its interval.
 const STORES_WAIT: Duration = Duration::from_secs(6);
 const STORES_POLL: Duration = Duration::from_millis(250);
@@ -249,26 +253,52 @@ impl UploadManager {
 
     /// Makes history give way if the file stores are full. Fails with `NoSpace` if they stay so.
     pub(super) async fn make_room_at_stores(&self) -> Result<()> {
-        let (state, began) = (&self.state, Instant::now());
-        if !state.objects.are_stores_full() {
-            return Ok(());
-        }
-        // Only once: the stores report their space too late to tell when it is enough.
-        let history = state.expendable.get().and_then(Weak::upgrade);
-        if let Some(history) = history {
-            history.free_space(FOR_FULL_STORES, Shortage::Data).await;
-        }
-        while state.objects.are_stores_full() {
-            require!(began.elapsed() <= STORES_WAIT, NoSpace, "the file stores are full");
-            state.reclaim_unused().await;
-            // No event signals the next report of a store.
-            sleep(STORES_POLL).await;
-        }
-        Ok(())
+        make_room_at_stores(&self.state).await
+    }
+
+    /// Starts to write an object, after freeing space for it.
+    pub(super) async fn start_write(
+        &self,
+        name: ObjectName,
+        bytes: Bytes,
+    ) -> JoinHandle<Result<()>> {
+        let (admission, state) = (self.admit(name, bytes.len() as u64).await, self.state.clone());
+        tokio::spawn(async move {
+            let _admission = admission;
+            for _ in 0..FULL_STORES_RETRIES {
+                match state.objects.write(name, bytes.clone()).await {
+                    Err(_) if state.objects.are_stores_full() => {
+                        make_room_at_stores(&state).await?
+                    }
+                    written => return written,
+                }
+            }
+            state.objects.write(name, bytes).await
+        })
     }
 
     /// Ends an upload of any session.
     pub fn end_of_any_session(&self, ver: u64) {
         self.state.lock().uploads.end(ver);
     }
+}
+
+async fn make_room_at_stores(state: &State) -> Result<()> {
+    if state.objects.are_stores_full() {
+        state.refresh_space().await;
+    }
+    // Only once: another program may have filled the stores.
+    if state.objects.are_stores_full()
+        && let Some(history) = state.expendable.get().and_then(Weak::upgrade)
+    {
+        history.free_space(FOR_FULL_STORES, Shortage::Data).await;
+    }
+    let began = Instant::now();
+    while state.objects.are_stores_full() {
+        require!(began.elapsed() <= STORES_WAIT, NoSpace, "the file stores are full");
+        state.reclaim_unused().await;
+        // No event signals the next report of a store.
+        sleep(STORES_POLL).await;
+    }
+    Ok(())
 }

@@ -284,8 +284,9 @@ impl Mutator {
         running: RegisteredMutation,
         items: Vec<callback::Item>,
     ) -> Result<Applied> {
-        if self.check_room(&*mutation.op, self.bytes_in_flight()).is_err() {
-            Box::pin(self.state.reclaim_for_commits(|| self.bytes_in_flight())).await;
+        if self.check_room(&*mutation.op, self.bytes_in_flight()).is_err()
+            && !Box::pin(self.state.reclaim_for_commits(|| self.bytes_in_flight())).await
+        {
             // The estimate makes history give way in time, but refuses nothing.
             self.check_room(&*mutation.op, 0)?;
         }

@@ -82,6 +82,8 @@ pub struct State {
     pub(super) resumable: OnceLock<Weak<dyn Expendable>>,
     /// Unlinked inodes that could not be freed for lack of space.
     postponed: Arc<Mutex<BTreeSet<Ino>>>,
+    /// When a file was last purged before it was freed.
+    orphan_purged: Mutex<Option<Instant>>,
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
     locked_time: TotalTime,
@@ -124,6 +126,7 @@ impl State {
             read_only: OnceLock::new(),
             resumable: OnceLock::new(),
             postponed: Arc::default(),
+            orphan_purged: Mutex::default(),
             machines,
             locked_time: TotalTime::default(),
             journal: Mutex::default(),
@@ -158,10 +161,11 @@ impl State {
         found.ok().flatten().map(|entry| entry.ino)
     }
 
-    /// The bytes of the `space` for file data that writes may use. A bucket has no reserve.
+    /// The bytes of the `space` for file data that writes may use. A bucket has no reserve, and file
+    /// stores have already subtracted theirs.
     pub fn usable(&self, space: &crate::storage::disk::Space) -> u64 {
-        let reserve = self.objects.bucket().map_or(self.settings.reserve_bytes, |_| 0);
-        space.available.saturating_sub(reserve)
+        let is_local = self.objects.bucket().is_none() && !self.objects.is_shared();
+        space.available.saturating_sub(if is_local { self.settings.reserve_bytes } else { 0 })
     }
 
     /// Fires expired timers and writes the journal.

@@ -1,8 +1,9 @@
 //! Frees space for writes: garbage first, and history only where that can help.
 
 use super::State;
-use dfs_core::Result;
+use dfs_core::{Ino, Result};
 use futures_util::future::BoxFuture;
+use std::future::ready;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -36,6 +37,11 @@ pub trait Expendable: Send + Sync {
     fn measure(&self, _shortage: Shortage, _enough: u64) -> Result<u64> {
         Ok(0)
     }
+
+    /// Deletes what it has already given up.
+    fn release_unused(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(ready(Ok(())))
+    }
 }
 
 impl State {
@@ -45,8 +51,9 @@ impl State {
         self.reclaim(Shortage::Data, || (!has_room()).then_some(0)).await;
     }
 
-    /// Frees space on the local disk until it has its reserve and a `margin` for commits.
-    pub(crate) async fn reclaim_for_commits(&self, margin: impl Fn() -> u64) {
+    /// Frees space on the local disk until it has its reserve and a `margin` for commits. Returns
+    /// whether it had.
+    pub(crate) async fn reclaim_for_commits(&self, margin: impl Fn() -> u64) -> bool {
         let (objects, reserve) = (&self.objects, self.settings.reserve_bytes);
         let shortage =
             if objects.are_on_local_disk() { Shortage::Data } else { Shortage::Metadata };
@@ -56,7 +63,7 @@ impl State {
             (available < reserve.saturating_add(margin()))
                 .then(|| reserve.saturating_sub(available))
         })
-        .await;
+        .await
     }
 
     /// Gives up history if a copy of the metadata then fits on the local disk.
@@ -103,7 +110,7 @@ impl State {
             if wanted <= history {
                 break;
             }
-            self.reclaim_unused().await;
+            self.refresh_space().await;
             if missing() <= history {
                 break;
             }
@@ -116,13 +123,14 @@ impl State {
         Ok(true)
     }
 
-    /// `missing` returns the fewest bytes that would help, and `None` once there is room.
-    async fn reclaim(&self, shortage: Shortage, missing: impl Fn() -> Option<u64>) {
+    /// `missing` returns the fewest bytes that would help, and `None` once there is room. Returns
+    /// whether there was.
+    async fn reclaim(&self, shortage: Shortage, missing: impl Fn() -> Option<u64>) -> bool {
         let (began, mut step) = (Instant::now(), GIVE_WAY_FIRST);
         while missing().is_some() {
             let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
             self.reclaim_unused().await;
-            let Some(bytes) = missing() else { return };
+            let Some(bytes) = missing() else { return true };
             let may_give_way = Box::pin(self.may_give_way(shortage, bytes))
                 .await
                 .inspect_err(|error| tracing::warn!(%error, "cannot measure history"));
@@ -132,16 +140,34 @@ impl State {
                 && history.free_space(step, shortage).await
             {
                 step *= 2;
-            } else if missing().is_none() || !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
-                return;
+            } else if !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
+                return missing().is_none();
             } else {
                 sleep(ORPHAN_POLL).await;
             }
         }
+        true
+    }
+
+    /// Makes a shortage wait for those of these purged files that are not freed yet.
+    pub(in crate::nameserver) fn note_purged(&self, files: &[Ino]) {
+        if files.iter().any(|ino| self.lock().hub.is_orphan(*ino)) {
+            *self.orphan_purged.lock().expect("no panic under this lock") = Some(Instant::now());
+        }
+    }
+
+    /// Like [`reclaim_unused`](Self::reclaim_unused), and waits until file stores report the result.
+    pub(in crate::nameserver) async fn refresh_space(&self) {
+        Box::pin(self.reclaim_unused()).await;
+        self.objects.await_space_reports().await;
     }
 
     /// Frees the space that no file and no history needs.
     pub(in crate::nameserver) async fn reclaim_unused(&self) {
+        let purged = *self.orphan_purged.lock().expect("no panic under this lock");
+        while purged.is_some_and(|at| at.elapsed() < ORPHAN_WAIT) && self.lock().hub.has_orphans() {
+            sleep(ORPHAN_POLL).await;
+        }
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
             uploads.free_space(u64::MAX, Shortage::Data).await;
         }
@@ -153,6 +179,11 @@ impl State {
         self.free_postponed();
         // Orphans that were settled before are in the committer's queue.
         if self.flush().await.is_ok() {
+            if let Some(history) = self.expendable.get().and_then(Weak::upgrade)
+                && let Err(error) = history.release_unused().await
+            {
+                tracing::warn!(%error, "cannot delete expired history");
+            }
             self.activity.reclaim_space().await;
             self.shrink_metadata(GIVE_WAY_FIRST).await;
         }

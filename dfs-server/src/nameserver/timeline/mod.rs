@@ -171,6 +171,15 @@ impl Expendable for Timeline {
         })
     }
 
+    fn release_unused(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            if self.state.catalog.settings().is_ok() {
+                self.prune().await?;
+            }
+            Ok(())
+        })
+    }
+
     fn measure(&self, shortage: Shortage, enough: u64) -> Result<u64> {
         reclaimable::measure(&self.state, shortage, enough)
     }

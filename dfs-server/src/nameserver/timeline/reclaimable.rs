@@ -12,8 +12,8 @@ use dfs_core::quota::Usage;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Past rows in one read.
-const PAGE: usize = 256;
+/// Past rows in one read. Each can have 64 KiB of data, and every waiting upload reads its own.
+const PAGE: usize = 32;
 /// The space of a row beside its value: its key, its indexes and its part of an entry of the trash.
 const ROW_OVERHEAD: u64 = 256;
 

@@ -11,6 +11,7 @@ use crate::storage::metadata::Batch;
 use crate::storage::metadata::records::{self, Era, Point, Removal, Scan, Stored, Table, Totals};
 use dfs_core::attr::Kind;
 use dfs_core::history::retention::{self, BUDGET_GRACE, DAY};
+use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -267,7 +268,7 @@ impl Timeline {
             return Ok(());
         }
         // That may already cover what is lacking.
-        self.state.reclaim_unused().await;
+        self.state.refresh_space().await;
         if self.free(self.headroom_deficit(shortage).await?, shortage, false).await? {
             self.state.reclaim_unused().await;
         }
@@ -316,6 +317,8 @@ impl Timeline {
         let (was_pruned, mut is_any) = (self.prune().await?, false);
         let (trash, target) =
             (self.totals().trash, self.expendable().saturating_sub_unsigned(bytes));
+        // Callers may ask for far more than the write needs.
+        let for_one_object = self.expendable().saturating_sub_unsigned(STRIPE_UNIT);
         if self.totals().automatic > 0 {
             self.seal().await?;
         }
@@ -332,7 +335,9 @@ impl Timeline {
                     }
                     Shortage::Data => {
                         self.shrink_trash(began, self.expendable() - target).await?
-                            || for_a_write && self.drop_where(undo).await?
+                            || for_a_write
+                                && self.expendable() > for_one_object
+                                && self.drop_where(undo).await?
                     }
                 })
         {
@@ -347,6 +352,7 @@ impl Timeline {
                 "history gave way because the storage is nearly full"
             );
         }
-        Ok(is_any || was_pruned)
+        // A concurrent call may have done the work.
+        Ok(is_any || was_pruned || self.expendable() <= target)
     }
 }

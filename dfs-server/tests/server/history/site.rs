@@ -133,7 +133,8 @@ impl Site {
     /// Writes a file as a user.
     pub async fn write(&self, uid: u32, path: &str, data: &[u8]) -> Result<Attr> {
         let how = StoreOptions { mode: 0o644, ..StoreOptions::default() };
-        self.paths.store(&user(uid), &place(path), how, &mut Data(Some(data.into()))).await
+        Box::pin(self.paths.store(&user(uid), &place(path), how, &mut Data(Some(data.into()))))
+            .await
     }
 
     pub async fn maintain(&self) {
