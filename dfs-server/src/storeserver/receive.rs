@@ -34,15 +34,17 @@ impl FileStore {
         if len > limit {
             return None;
         }
-        let request = || match name {
-            Name::Object(object) => Admission::request(&self.objects, *object, len),
-            Name::File(_) => {
-                self.objects.room().map_or(true, |room| room >= len).then(Admission::default)
+        let request = || async {
+            match name {
+                Name::Object(object) => Admission::acquire(&self.objects, *object, len).await,
+                Name::File(_) => {
+                    self.objects.room().map_or(true, |room| room >= len).then(Admission::default)
+                }
             }
         };
         // The first request may only collect garbage, whose space other writes can take.
         for _ in 0..2 {
-            if let Some(admission) = request() {
+            if let Some(admission) = request().await {
                 return Some(admission);
             }
             let room = self.objects.room().ok()?;
@@ -51,7 +53,7 @@ impl FileStore {
                 break;
             }
         }
-        request()
+        request().await
     }
 
     /// Receives `first` and the stream, and returns once the data is durable on the whole chain.

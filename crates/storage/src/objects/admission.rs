@@ -3,6 +3,12 @@
 
 use super::ObjectStore;
 use dfs_core::extent::ObjectName;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The longest wait for admitted objects to be written, and its interval.
+const WRITES_WAIT: Duration = Duration::from_secs(2);
+const WRITES_POLL: Duration = Duration::from_millis(20);
 
 /// Space for one object. Until it is dropped, that object is not refused because of the reserve,
 /// which absorbs what else has grown meanwhile. The default holds no space.
@@ -23,6 +29,19 @@ impl Admission {
         }
         admitted.push((name, len));
         Some(Admission(Some((store.clone(), (name, len)))))
+    }
+
+    /// Like [`request`](Self::request), but waits briefly if only the admitted objects are in the
+    /// way. Their written part counts twice, which must not make history give way.
+    pub async fn acquire(store: &ObjectStore, name: ObjectName, len: u64) -> Option<Admission> {
+        let began = Instant::now();
+        loop {
+            let admission = Admission::request(store, name, len);
+            if admission.is_some() || store.room().ok()? < len || began.elapsed() >= WRITES_WAIT {
+                return admission;
+            }
+            sleep(WRITES_POLL).await;
+        }
     }
 }
 

@@ -381,3 +381,16 @@ fn regression_admitted_object_keeps_its_space() {
     assert_eq!(put(&store, other, &content(600_000)).unwrap_err().code, Code::NoSpace);
     put(&store, NAME, &content(600_000)).unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn regression_admission_waits_for_an_object_that_counts_twice() {
+    let disk = TinyDisk::new(2 << 20);
+    let options = Options { reserve: 1 << 20, ..STRICT };
+    let (store, _) = ObjectStore::open(disk.path(), options).unwrap();
+    let other = ObjectName { n: 2, ..NAME };
+    let first = Admission::request(&store, other, 400_000).unwrap();
+    put(&store, other, &content(400_000)).unwrap();
+    assert!(Admission::acquire(&store, NAME, 400_000).await.is_none());
+    let second = Admission::acquire(&store, NAME, 400_000);
+    assert!(tokio::join!(second, async { drop(first) }).0.is_some());
+}

@@ -245,6 +245,11 @@ impl UploadManager {
     /// Frees space until an object fits beside those being written. Keep the result until it is
     /// written. If too little can be freed, the write itself decides whether it fits.
     pub(crate) async fn admit(&self, name: ObjectName, len: u64) -> Admission {
+        if self.state.objects.are_on_local_disk()
+            && let Some(admission) = Admission::acquire(self.state.objects.local(), name, len).await
+        {
+            return admission;
+        }
         let admission = OnceLock::new();
         let request = || self.state.objects.admit(name, len).map(|it| admission.get_or_init(|| it));
         self.state.reclaim_until(|| admission.get().or_else(request).is_some()).await;
