@@ -25,8 +25,12 @@ pub fn of_status(status: &StatusRep) -> [HealthCheck; 3] {
         ),
         check(
             "changes",
-            !status.recovering,
-            if status.recovering { "waiting for clients to reconnect" } else { "accepted" }.into(),
+            !status.recovering && !status.read_only,
+            match (status.read_only, status.recovering) {
+                (true, _) => "refused, because the server is read-only".into(),
+                (false, true) => "waiting for clients to reconnect".into(),
+                (false, false) => "accepted".into(),
+            },
             status.recovering.then_some("the grace period after a restart ends within 15 s"),
         ),
         check(

@@ -113,6 +113,7 @@ fn copies_beside_the_original_change_nothing() {
             site.sh(&copy, "dfs cat /old | cmp - file; dfs gc --purge-quarantine || true");
             site.fails(&copy, "dfs rm /old", "ead-only");
             site.fails(&copy, "dfs health", "--adopt 1");
+            site.fails(&copy, "dfs health >&2", "refused, because the server is read-only");
             let written = fs::write(w.mount(&copy, &format!("{name}-mount")).at("new"), "x");
             assert_eq!(written.unwrap_err().raw_os_error(), Some(nix::libc::EROFS));
             assert_eq!(metric(&copy, "dfs_bucket_requests_total{op=\"put\"}"), 0);

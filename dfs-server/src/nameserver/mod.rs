@@ -256,6 +256,7 @@ impl NameServer {
             relaxed: self.state.settings.durability == Durability::Relaxed,
             root_squash: self.state.settings.root_squash,
             recovering,
+            read_only: self.history.may_change().is_err(),
             total_bytes: space.total,
             available_bytes: self.state.usable(&space),
             inodes: self.store.inodes()?,
