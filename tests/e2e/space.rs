@@ -2,8 +2,8 @@
 
 use crate::history::sh;
 use dfs_tests::server::{Server, free_address};
-use dfs_tests::sizes;
 use dfs_tests::world::{self, World};
+use dfs_tests::{admin, sizes};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(900);
@@ -16,6 +16,11 @@ fn on_small_disk(w: &World) -> Server {
 
 /// Runs a script on a single server and with a file store. `$http` is the address of the HTTP API.
 fn with_and_without_store(script: &'static str) {
+    on_each_server(script, false);
+}
+
+/// The same, and `with_mount` the mount `a`, whose process is `$daemon`.
+fn on_each_server(script: &'static str, with_mount: bool) {
     for has_store in [false, true] {
         world::run(LIMIT, move |w| {
             let (disk, http) = (w.small_disk("disk", DISK_MIB), free_address());
@@ -26,7 +31,9 @@ fn with_and_without_store(script: &'static str) {
                 false => builder.data(&disk.join("data")).start(),
             };
             let _store = has_store.then(|| crate::cluster::store(w, &server, "disk/data"));
-            sh(w, &server, &format!("http={http}{script}"));
+            let mount = with_mount.then(|| w.mount(&server, "a"));
+            let daemon = mount.as_ref().map_or(String::new(), |it| it.daemon().pid().to_string());
+            sh(w, &server, &format!("daemon={daemon} http={http}{script}"));
         });
     }
 }
@@ -199,4 +206,53 @@ fn regression_purged_space_is_used_before_the_trash_gives_way() {
         dfs df --json | grep -Eq 'available_bytes.: *[2-9][0-9]{7}'
         dfs trash restore /removed";
     with_and_without_store(script);
+}
+
+#[test]
+fn regression_only_the_oldest_trash_gives_way_to_a_mount() {
+    let script = "
+        head -c 10M /dev/urandom > part; head -c 70M /dev/urandom > large; head -c 50M large > old
+        dfs put old part /; dfs rm /old; dfs rm /part
+        dd if=large of=a/large bs=1M conv=fsync; dfs cat /large | cmp - large
+        dfs trash restore /part; cmp part a/part";
+    on_each_server(script, true);
+}
+
+#[test]
+fn regression_trash_stays_while_a_frozen_mount_delays_a_purge() {
+    let script = "
+        head -c 10M /dev/urandom > part; cat part part part part part part part > large
+        dfs mkdir /d; dfs chmod 777 /d; dfs put part large /d; dfs rm /d/part
+        kill -STOP $daemon; trap 'kill -CONT $daemon' EXIT
+        dfs rm /d/large; dfs trash purge /d/large
+        upload() { cat large | curl -fsS -T - $http/v1/files/d/new; }
+        upload || { kill -CONT $daemon; upload; }
+        dfs trash restore /d/part; dfs cat /d/new | cmp - large";
+    on_each_server(script, true);
+}
+
+#[test]
+fn regression_replacement_reserves_space_beside_its_old_version() {
+    let script = "
+        head -c 70M /dev/urandom > large; head -c 30M large > old; tail -c 30M large > new
+        head -c 5M large > part; dfs put part old /; dfs rm /part
+        touch -d yesterday new; dfs put --bwlimit 4M new /old &
+        has_begun() { test $(du -sm disk/data/objects | cut -f1) -ge 39; }
+        eventually has_begun; kill -STOP $!; trap 'kill -CONT $! || :' EXIT
+        refused 'no space' dfs put large /large; kill -CONT $!; wait $!
+        dfs cat /old | cmp - new; dfs trash restore /part";
+    with_and_without_store(script);
+}
+
+#[test]
+fn regression_only_the_oldest_trash_gives_way_to_the_store_of_a_single_server() {
+    world::run(LIMIT, |w| {
+        let server = on_small_disk(w);
+        let fill = "
+            head -c 50M /dev/urandom > old; head -c 10M old > new
+            dfs put old new /; dfs rm /old; dfs rm /new";
+        sh(w, &server, fill);
+        admin::write_to_store(&server, "/large", vec![1; 70 << 20]);
+        sh(w, &server, "dfs trash restore /new");
+    });
 }

@@ -1,11 +1,14 @@
-//! Admin and lock RPCs that tests send to the server without a mount.
+//! RPCs that tests send to the server without a mount.
 
 use crate::server::Server;
 use dfs_client::config::Address;
 use dfs_client::transport::Channels;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::locks_client::LocksClient;
-use dfs_proto::v1::{Fail, GrantsReq, LockIdReq, LockInfo, LocksReq, UnlockIdReq, User};
+use dfs_proto::v1::{
+    DoCreateReq, Fail, GrantsReq, LockIdReq, LockInfo, LocksReq, ObjectHeader, UnlockIdReq, User,
+};
+use dfs_server::storeserver::Peers;
 
 /// Lists the held record locks, followed by the waiting requests.
 pub fn locks(server: &Server) -> Vec<LockInfo> {
@@ -37,6 +40,19 @@ pub fn lock_file(server: &Server, file_id: u64, lock: bool) -> Option<Fail> {
             locks.unlock(request).await.expect("an answer").into_inner().fail
         }
     })
+}
+
+/// Writes a whole file to the first file store that the server names.
+pub fn write_to_store(server: &Server, path: &str, content: Vec<u8>) {
+    run(Box::pin(async {
+        let peers = Peers::new(None);
+        let mut names = peers.names(&server.address().to_string()).expect("a valid address");
+        let place = names.do_create(DoCreateReq { path: path.into() }).await.expect("a reply");
+        let (version, store) = (place.get_ref().version, &place.get_ref().stores[0]);
+        let header = ObjectHeader { path: path.into(), version, ..ObjectHeader::default() };
+        let store = peers.to(store).expect("a valid address");
+        dfs_proto::objects::create(store, header, content.into()).await.expect("the file fits");
+    }));
 }
 
 /// With authentication, it uses the identity of the data directory's owner.

@@ -21,6 +21,7 @@ mod registry;
 mod renewal;
 mod repair;
 mod replica_map;
+pub(crate) mod space;
 mod storage;
 mod store_client;
 mod store_lists;

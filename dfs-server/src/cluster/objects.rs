@@ -17,11 +17,7 @@ use dfs_proto::replication::Quorum;
 use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
-/// The longest wait for the next heartbeat of every store, and its interval.
-const REPORT_WAIT: Duration = Duration::from_secs(3);
-const REPORT_POLL: Duration = Duration::from_millis(100);
 /// Longest time for a file store to hash one stripe.
 const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -59,13 +55,19 @@ impl Replicated for Replicas {
         self.plan.stripes
     }
 
-    fn await_space_reports(&self) -> BoxFuture<'_, ()> {
-        let (deleted, began) = (self.registry().last_deletion, Instant::now());
-        Box::pin(async move {
-            while !self.registry().have_reported_since(deleted) && began.elapsed() < REPORT_WAIT {
-                sleep(REPORT_POLL).await;
+    fn refresh_space(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            // It shares its disk with the metadata, which may have shrunk.
+            if let Some(own) = self.own.get() {
+                let measured = own.measure().await;
+                self.registry().record_deletion(&own.address, Some(measured));
             }
+            self.registry().is_space_current()
         })
+    }
+
+    fn is_space_partial(&self) -> bool {
+        self.absent_count() > 0
     }
 
     fn is_full(&self) -> bool {

@@ -21,11 +21,26 @@ struct Member {
     /// When its condition was last healthy.
     healthy: BootTime,
     is_unresponsive: bool,
+    /// Whether `info` includes all deletions.
+    is_current: bool,
 }
 
 impl Member {
     fn new(info: StoreInfo, now: BootTime) -> Member {
-        Member { info, seen: now, healthy: now, is_unresponsive: false }
+        Member { info, seen: now, healthy: now, is_unresponsive: false, is_current: true }
+    }
+
+    fn update(&mut self, info: StoreInfo) {
+        if info.measurement < self.info.measurement {
+            return;
+        }
+        self.is_current = true;
+        if info.condition() == StoreCondition::Failed {
+            // It cannot measure its usage.
+            (self.info.condition, self.info.fault) = (info.condition, info.fault);
+        } else {
+            self.info = info;
+        }
     }
 
     fn condition(&self) -> StoreCondition {
@@ -66,8 +81,6 @@ pub struct StoreRegistry {
     registering: BTreeMap<String, BootTime>,
     /// What unregistered stores report about their disks.
     faults: BTreeMap<String, String>,
-    /// When garbage was last deleted.
-    pub(super) last_deletion: BootTime,
     /// The replication factor.
     pub(super) replicas: usize,
 }
@@ -189,16 +202,26 @@ impl StoreRegistry {
             return false;
         };
         member.seen = now;
-        if info.condition() == StoreCondition::Failed {
-            // It cannot measure its usage.
-            (member.info.condition, member.info.fault) = (info.condition, info.fault);
-        } else {
-            member.info = info;
-        }
+        member.update(info);
         if member.condition() == StoreCondition::Healthy {
             member.healthy = now;
         }
         true
+    }
+
+    /// Records a store's figures after a deletion. Earlier releases send none before their next
+    /// heartbeat.
+    pub(super) fn record_deletion(&mut self, address: &str, after: Option<StoreInfo>) {
+        let Some(member) = self.members.get_mut(address) else { return };
+        match after.filter(|info| info.instance == member.info.instance) {
+            Some(info) => member.update(info),
+            None => member.is_current = false,
+        }
+    }
+
+    /// Whether the figures of all stores include all deletions.
+    pub(super) fn is_space_current(&self) -> bool {
+        self.members.values().all(|member| member.is_current)
     }
 
     /// Marks the stores that are `unreachable` or whose heartbeats are late. The store of the name

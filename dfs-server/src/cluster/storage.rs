@@ -84,9 +84,6 @@ impl Storage for Arc<Cluster> {
             let left = join_all(deletions.collect::<Vec<_>>()).await;
             let left: BTreeSet<_> = left.into_iter().flatten().collect();
             names.retain(|name| !left.contains(name));
-            if !names.is_empty() {
-                self.registry().last_deletion = self.now();
-            }
             Ok(names)
         })
     }

@@ -68,7 +68,9 @@ impl StoreClient {
                 target: self.target(store),
                 ..v1::DeleteCopyReq::default()
             };
-            self.replicas.reply_of(store, DELETE_TIMEOUT, client.delete(request)).await?;
+            let reply =
+                self.replicas.reply_of(store, DELETE_TIMEOUT, client.delete(request)).await?;
+            self.replicas.registry().record_deletion(store, reply.store);
             self.replicas.table.remove(store, names)?;
         }
         Ok(())

@@ -19,6 +19,8 @@ use std::time::Duration;
 pub(super) struct Pass {
     pub(super) removed: Totals,
     pub(super) waiting: Totals,
+    /// The number of objects whose deletion has failed.
+    pub(super) failed: usize,
     /// The shortest remaining delay of the waiting objects; zero if one is held or failed.
     pub(super) next_due: Option<Duration>,
 }
@@ -82,7 +84,7 @@ impl Collector {
         }
         let deleted = match dry_run || due.is_empty() {
             true => due.iter().map(|(name, _)| *name).collect(),
-            false => self.delete(due.iter().map(|(name, _)| *name).collect()).await?,
+            false => self.delete(due.iter().map(|(name, _)| *name).collect(), pass).await?,
         };
         for (name, bytes) in due {
             match deleted.binary_search(&name) {
@@ -94,7 +96,7 @@ impl Collector {
     }
 
     /// Deletes those of these sorted objects that are still garbage, and returns them.
-    async fn delete(&self, names: Vec<ObjectName>) -> Result<Vec<ObjectName>> {
+    async fn delete(&self, names: Vec<ObjectName>, pass: &mut Pass) -> Result<Vec<ObjectName>> {
         self.checkpoint().await?;
         let holds = self.server.references.holds(names.clone()).await?;
         if !self.may_delete() {
@@ -103,7 +105,9 @@ impl Collector {
         let free = names.into_iter().zip(holds).filter(|(_, holds)| {
             holds.usage != Usage::Held && holds.count.is_some_and(|count| count.is_garbage())
         });
-        let deleted = self.storage.delete(free.map(|(name, _)| name).collect()).await?;
+        let free = Vec::from_iter(free.map(|(name, _)| name));
+        let (due, deleted) = (free.len(), self.storage.delete(free).await?);
+        pass.failed += due - deleted.len();
         self.server.references.edit_counts(CountEdit::Forget(deleted.clone())).await?;
         Ok(deleted)
     }

@@ -1,5 +1,6 @@
 //! The background tasks of the collector: when it checkpoints, collects and audits.
 
+use super::garbage::Pass;
 use super::{Collector, Counts, Report, Request};
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
@@ -32,6 +33,7 @@ impl Collector {
     pub async fn run(self: Arc<Self>) {
         let (activity, now) = (&self.server.activity, Instant::now());
         let mut requests = activity.space_requests();
+        let mut served = *requests.borrow();
         let review = now + timers().audit();
         // In a cluster, the first repair pass requests the first audit.
         let audit = if self.server.objects.is_shared() { review } else { now };
@@ -50,12 +52,13 @@ impl Collector {
             }
         }
         loop {
-            let is_urgent = requests.has_changed().unwrap_or(false);
             let requested = *requests.borrow_and_update();
-            if let Err(error) = Box::pin(self.step(&mut schedule, is_urgent)).await {
-                log(&error);
+            let is_urgent = requested > std::mem::replace(&mut served, requested);
+            let pass = Box::pin(self.step(&mut schedule, is_urgent)).await.inspect_err(log);
+            if is_urgent {
+                activity.note_collected(pass.and_then(|pass| self.held_bytes(pass)));
+                activity.serve_space_requests(requested);
             }
-            activity.serve_space_requests(requested);
             // Waiting garbage is due early when space becomes short.
             let recheck = schedule.garbage.map(|_| Instant::now() + RECHECK);
             let periodic = schedule.audit.min(schedule.review);
@@ -76,7 +79,20 @@ impl Collector {
         }
     }
 
-    async fn step(&self, schedule: &mut Schedule, is_urgent: bool) -> Result<()> {
+    /// The garbage that an urgent pass has left to its readers. Fails if it has left any other.
+    fn held_bytes(&self, pass: Pass) -> Result<u64> {
+        if let Some((cause, remedy)) = self.obstacle() {
+            fail!(NotPermitted, "{cause}; {remedy}");
+        }
+        // A file store may return.
+        let code = if self.server.objects.is_shared() { Code::Unavailable } else { Code::Io };
+        match pass.failed {
+            0 => Ok(pass.waiting.bytes),
+            _ => Err(FsError::new(code, "a deletion has failed; see the log of the server")),
+        }
+    }
+
+    async fn step(&self, schedule: &mut Schedule, is_urgent: bool) -> Result<Pass> {
         let (activity, began) = (&self.server.activity, Instant::now());
         let mut suspects = self.state.lock().await;
         if activity.take_garbage() {
@@ -92,11 +108,12 @@ impl Collector {
         self.is_ready()?;
         self.queue_abandoned(&self.server.uploads.take_ended_uploads()).await?;
         let is_short = schedule.garbage.is_some() && self.storage.is_space_short();
+        let mut pass = Pass::default();
         if !self.may_delete() {
             // Whatever allows deletion again requests a collection.
             schedule.garbage = None;
         } else if is_urgent || is_short || schedule.garbage.is_some_and(|due| due <= began) {
-            let pass = self.collect_garbage(is_urgent || is_short, false).await?;
+            pass = self.collect_garbage(is_urgent || is_short, false).await?;
             let pause = (began.elapsed() * DUTY).min(timers().collection).max(RECHECK);
             if self.mirror().is_some() && pass.removed.objects > 0 {
                 schedule.garbage_earliest = Instant::now() + timers().bucket_deletions();
@@ -121,7 +138,7 @@ impl Collector {
             schedule.review = began + timers().audit();
             self.review_quarantine(Request::default(), &mut Report::default()).await?;
         }
-        Ok(())
+        Ok(pass)
     }
 }
 

@@ -90,14 +90,14 @@ use session::Sessions;
 pub use session::control::StoresFor;
 use session::traffic::Traffic;
 pub use state::outbox::Message;
-use state::{Expendable, Shortage, State};
+use state::{Shortage, State};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use timeline::Timeline;
 use tokio::task::JoinHandle;
 
-/// Bytes of history that give way when a file store is full.
+/// Bytes of history that [`NameServer::reclaim_for_store`] gives up.
 const FOR_FULL_STORE: u64 = 256 << 20;
 
 /// The session, operation ID and credentials of a request.
@@ -329,37 +329,30 @@ impl NameServer {
 
     /// Collects garbage until `has_room`, for a few seconds at most.
     pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
-        self.state.reclaim_until(has_room).await;
+        // The caller's write reports a lack of space.
+        let _ = self.state.reclaim(Shortage::Data, || (!has_room()).then_some(0)).await;
     }
 
     /// Frees space for a file store that is full, and whose disk is not visible here.
     pub async fn reclaim_for_store(&self) {
-        self.reclaim_for_write_to_store(0, || false).await;
+        let target = self.timeline.expendable().saturating_sub_unsigned(FOR_FULL_STORE);
+        self.reclaim_until(|| self.timeline.expendable() <= target).await;
+        self.activity.reclaim_space().await;
     }
 
     /// Gives up history if a copy of the metadata then fits on the local disk.
     pub(crate) async fn reclaim_for_copy(&self) {
-        self.state.reclaim_for_copy().await;
+        // The copy reports a lack of space.
+        let _ = self.state.reclaim_for_copy().await;
     }
 
-    /// Frees space for a write that lacks `missing` bytes on a file store.
-    pub(crate) async fn reclaim_for_write_to_store(
+    /// Frees the `missing` bytes of file data, if there are that many. Returns whether it has.
+    pub(crate) async fn reclaim_if_enough(
         &self,
-        missing: u64,
-        has_room: impl Fn() -> bool,
-    ) {
-        self.state.refresh_space().await;
-        if has_room() {
-            return;
-        }
-        let can_help = self.state.can_reclaim(|| missing, std::time::Duration::ZERO).await;
-        let failed = |error: &_| tracing::warn!(%error, "cannot measure history");
-        if can_help.inspect_err(failed).unwrap_or(false) {
-            let target = self.timeline.expendable().saturating_sub_unsigned(missing.max(1));
-            self.timeline.free_space(FOR_FULL_STORE.max(missing), Shortage::Data).await;
-            self.reclaim_until(|| self.timeline.expendable() <= target).await;
-            self.state.reclaim_unused().await;
-        }
+        missing: impl Fn() -> Option<u64>,
+    ) -> Result<bool> {
+        Ok(self.state.can_reclaim(|| missing().unwrap_or(0), Duration::ZERO).await?
+            && self.state.reclaim(Shortage::Data, missing).await?)
     }
 
     /// Sets the limits of an account. Changes that clients have acknowledged arrive first.

@@ -37,6 +37,9 @@ pub trait ResumableSource: UploadSource {
         0
     }
 
+    /// Makes the offer ask the client how many bytes differ from the base.
+    fn note_space_short(&mut self) {}
+
     /// The digest of the whole file, as the client has stated it at the end.
     fn file_digest(&self) -> &[u8];
 }
@@ -151,7 +154,9 @@ async fn receive(
     base: Base,
     stream: &mut UploadStream<'_>,
 ) -> Result<()> {
-    stream.reserve_replacement(client.data_bytes(), base.len).await?;
+    if !stream.reserve_replacement(client.data_bytes(), base.len).await? {
+        client.note_space_short();
+    }
     Box::pin(client.offer(base)).await?;
     while Box::pin(client.feed(stream)).await? {}
     Ok(())

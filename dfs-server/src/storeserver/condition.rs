@@ -25,6 +25,7 @@ impl LocalReplicas {
     /// The usage and the condition of this store.
     pub(super) async fn heartbeat_info(self: &Arc<Self>) -> StoreInfo {
         let (mut info, mut condition) = (self.reporter.store().clone(), self.condition());
+        info.measurement = self.reporter.next_measurement();
         if condition.0 != StoreCondition::Failed {
             let counted = self.spawn_blocking(|local| {
                 Ok((

@@ -214,6 +214,11 @@ impl FileStore {
         done.await
     }
 
+    /// The current figures and condition of this store.
+    pub(crate) async fn measure(&self) -> v1::StoreInfo {
+        Box::pin(self.local.heartbeat_info()).await
+    }
+
     /// Copies a replica from another store. Fails with `NotFound`, `BadChecksum` or that store's
     /// error.
     pub async fn copy(self: &Arc<Self>, name: Name, from: &str, version: u64) -> Result<()> {

@@ -5,7 +5,7 @@ use super::names::{Name, VERSION_MAX, object_of};
 use super::{FileStore, copy_of, interrupted};
 use crate::storage::objects::Admission;
 use bytes::{Bytes, BytesMut};
-use dfs_core::limits::STRIPE_UNIT;
+use dfs_core::limits::{GRACE_RETRY, STRIPE_UNIT};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::bulk::MessageReader;
 use dfs_proto::convert::object_from;
@@ -23,37 +23,40 @@ use tokio_stream::wrappers::ReceiverStream;
 const QUEUE: usize = 4;
 
 impl FileStore {
-    /// Sets space aside for an object, after garbage was collected if necessary. The announced
-    /// length of a file has no limit, so it holds no space.
-    async fn admit(&self, name: &Name, len: u64) -> Option<Admission> {
+    /// Sets space aside for an object, and has the name server free some if necessary. If it cannot,
+    /// the write decides whether it fits. The announced length of a file has no limit, so it holds
+    /// no space.
+    async fn admit(&self, name: &Name, len: u64) -> Result<Admission> {
         let limit = match name {
             Name::Object(_) => STRIPE_UNIT,
-            Name::File(_) => self.objects.statfs().ok()?.total,
+            Name::File(_) => self.objects.statfs().map_or(0, |space| space.total),
         };
         // History must not give way to a write that fails anyway.
-        if len > limit {
-            return None;
+        if !(1..=limit).contains(&len) {
+            return Ok(Admission::default());
         }
-        let request = || async {
-            match name {
-                Name::Object(object) => Admission::acquire(&self.objects, *object, len).await,
-                Name::File(_) => {
-                    self.objects.room().map_or(true, |room| room >= len).then(Admission::default)
-                }
-            }
+        let len = match name {
+            Name::Object(_) => len,
+            // With its checksums, and the growth of the index and the metadata meanwhile.
+            Name::File(_) => len + len / 512 + STRIPE_UNIT,
         };
-        // The first request may only collect garbage, whose space other writes can take.
-        for _ in 0..2 {
-            if let Some(admission) = request().await {
-                return Some(admission);
+        loop {
+            let admission = match name {
+                Name::Object(object) => Admission::acquire(&self.objects, *object, len).await,
+                Name::File(_) => (self.objects.shortfall(len) == 0).then(Admission::default),
+            };
+            if let Some(admission) = admission {
+                return Ok(admission);
             }
-            let room = self.objects.room().ok()?;
-            self.local.reporter.request_space(self, len.saturating_sub(room)).await;
-            if self.objects.room().ok()? == room {
-                break;
+            match self.local.reporter.request_space(self, len).await {
+                Ok(true) => {}
+                // A writer would take `Unavailable` for a fault of this store.
+                Err(error) if error.code.is_repeated() => {
+                    return Err(FsError::new(Code::Retry(GRACE_RETRY), error.message));
+                }
+                Ok(false) | Err(_) => return Ok(Admission::default()),
             }
         }
-        request().await
     }
 
     /// Receives `first` and the stream, and returns once the data is durable on the whole chain.
@@ -64,7 +67,7 @@ impl FileStore {
     ) -> Result<()> {
         let header = first.header.clone().unwrap_or_default();
         let name = name_of(&header)?;
-        let _admission = self.admit(&name, header.len).await;
+        let _admission = Box::pin(self.admit(&name, header.len)).await?;
         let version = header.version.max(1);
         let (is_file, passed_on) = (matches!(name, Name::File(_)), header.passed_on);
         let mut writing = ReplicaWriter::start(&self.local, name, header.len, version, 0)?;

@@ -89,6 +89,7 @@ struct PendingReport {
     is_beat_due: bool,
     /// The free space in the last heartbeat.
     free_bytes: u64,
+    measurements: u64,
 }
 
 impl Reporter {
@@ -103,6 +104,13 @@ impl Reporter {
     /// The address, failure domain and instance number of the store.
     pub(super) fn store(&self) -> &v1::StoreInfo {
         &self.0.store
+    }
+
+    /// The number of a measurement that is about to begin.
+    pub(super) fn next_measurement(&self) -> u64 {
+        let mut pending = self.0.pending.lock();
+        pending.measurements += 1;
+        pending.measurements
     }
 
     /// The random number of this process.
@@ -350,10 +358,9 @@ impl Reporter {
         Ok(own)
     }
 
-    /// Has the name server collect garbage, because a write lacks `missing` bytes on this store.
-    pub(super) async fn request_space(&self, store: &FileStore, missing: u64) {
-        // Without a reply the write fails for lack of space, as it would have anyway.
-        let _ = Box::pin(self.heartbeat(store, Some(missing))).await;
+    /// Has the name server free space for a write of `len` bytes. Returns whether it could.
+    pub(super) async fn request_space(&self, store: &FileStore, len: u64) -> Result<bool> {
+        Ok(Box::pin(self.heartbeat(store, Some(len))).await?.has_room)
     }
 
     /// Sends a heartbeat and returns the reply.
@@ -362,16 +369,18 @@ impl Reporter {
     }
 
     /// Fails with `Invalid` if the name server is of another file system.
-    async fn heartbeat(&self, store: &FileStore, missing: Option<u64>) -> Result<v1::HeartBeatRep> {
-        let (needs_space, missing_bytes) = (missing.is_some(), missing.unwrap_or(0));
+    async fn heartbeat(&self, store: &FileStore, write: Option<u64>) -> Result<v1::HeartBeatRep> {
+        let (needs_space, write_bytes) = (write.is_some(), write.unwrap_or(0));
         let info = store.local.heartbeat_info().await;
         self.0.pending.lock().free_bytes = info.free_bytes;
-        let request = v1::HeartBeatReq { store: Some(info), needs_space, missing_bytes };
+        let missing_bytes = write.map_or(0, |len| store.objects.shortfall(len));
+        let request =
+            v1::HeartBeatReq { store: Some(info), needs_space, missing_bytes, write_bytes };
         let limit = if needs_space { RECLAIM } else { TIMEOUT };
         let rep = self.call_leader(limit, request, |mut names, request| async move {
             names.heart_beat(request).await
         });
-        let mut rep = rep.await.inspect_err(|error| {
+        let mut rep = Box::pin(rep).await.inspect_err(|error| {
             if error.code == Code::NotPermitted {
                 self.0.guard.revoke();
             }

@@ -297,3 +297,22 @@ fn regression_outdated_number_does_not_adopt_a_bucket_without_claims() {
         site.sh(&site.server("copy").arg(adopt.trim()).start(), "dfs mkdir /new");
     });
 }
+
+#[test]
+fn regression_full_bucket_keeps_the_trash_through_an_outage() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").arg("--bucket-capacity=40M").start();
+        let fill = "head -c 26M /dev/urandom >old; head -c 11M old >new; head -c 24M old >large
+            dfs put old new /; dfs rm /old; dfs rm /new";
+        site.sh(&server, fill);
+        let (a, dir) = (w.mount(&server, "a"), w.dir().to_owned());
+        site.gateway.set(Mode::Refuse(503, "SlowDown"));
+        let write = format!("dd if=large of={:?} bs=1M conv=fsync", a.at("large"));
+        let writer = wait::start("a write", move || shell::script(LIMIT, &dir, &write));
+        writer.must_wait(2 * SHORT);
+        site.gateway.set(Mode::Forward);
+        writer.within(STEP);
+        site.sh(&server, "dfs cat /large | cmp - large; dfs trash restore /new");
+    });
+}

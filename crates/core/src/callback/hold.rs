@@ -213,8 +213,17 @@ impl Holds {
     /// Removes `ino` and returns true if it is an orphan past its grace period without holds.
     pub fn free(&mut self, now: BootTime, ino: Ino) -> bool {
         let due = self.orphans.get(&ino).is_some_and(|free_at| *free_at <= now);
-        let held = self.open.claimed(ino) || self.weak.values().any(|w| w.inos.contains(&ino));
-        due && !held && self.orphans.remove(&ino).is_some()
+        due && !self.is_held(ino) && self.orphans.remove(&ino).is_some()
+    }
+
+    /// The orphans that are not known to stay open.
+    pub fn expiring_orphans(&self, now: BootTime) -> Vec<Ino> {
+        let expiring = self.orphans.iter().filter(|(ino, at)| **at > now || !self.is_held(**ino));
+        expiring.map(|(ino, _)| *ino).collect()
+    }
+
+    fn is_held(&self, ino: Ino) -> bool {
+        self.open.claimed(ino) || self.weak.values().any(|weak| weak.inos.contains(&ino))
     }
 
     /// Counts of open holds, weak holds and orphans.

@@ -162,6 +162,11 @@ impl CallbackManager {
         self.holds.has_unsettled_orphans(now)
     }
 
+    /// The orphans that are not known to stay open.
+    pub fn expiring_orphans(&self, now: BootTime) -> Vec<Ino> {
+        self.holds.expiring_orphans(now)
+    }
+
     /// Whether inodes without links wait to be freed.
     pub fn has_orphans(&self) -> bool {
         self.holds.has_orphans()

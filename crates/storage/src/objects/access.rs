@@ -46,9 +46,13 @@ pub trait Replicated: Send + Sync {
     fn is_full(&self) -> bool {
         false
     }
-    /// Waits a few seconds at most until [`space`](Self::space) includes all deletions so far.
-    fn await_space_reports(&self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
+    /// Measures the local store. Returns whether [`space`](Self::space) includes all deletions.
+    fn refresh_space(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
+    }
+    /// Whether [`space`](Self::space) omits a store that is expected back.
+    fn is_space_partial(&self) -> bool {
+        false
     }
 }
 
@@ -100,12 +104,19 @@ impl Objects {
         self.replicated.as_ref().is_some_and(|stores| stores.is_full())
     }
 
-    /// See [`Replicated::await_space_reports`].
+    /// See [`Replicated::refresh_space`].
     #[doc(hidden)]
-    pub async fn await_space_reports(&self) {
-        if let Some(stores) = &self.replicated {
-            stores.await_space_reports().await;
+    pub async fn refresh_space(&self) -> bool {
+        match &self.replicated {
+            Some(stores) => stores.refresh_space().await,
+            None => true,
         }
+    }
+
+    /// See [`Replicated::is_space_partial`].
+    #[doc(hidden)]
+    pub fn is_space_partial(&self) -> bool {
+        self.replicated.as_ref().is_some_and(|stores| stores.is_space_partial())
     }
 
     /// Whether file stores in other processes hold objects.
@@ -143,14 +154,18 @@ impl Objects {
         Ok(self.local.room()? + self.bucket.as_ref().map_or(0, evictable))
     }
 
-    /// Sets space aside for an object; `None` if there is too little. A bucket and remote file
-    /// stores keep their own accounts.
-    pub fn admit(&self, name: ObjectName, len: u64) -> Option<Admission> {
-        match (&self.bucket, &self.replicated) {
-            (Some(bucket), _) => (bucket.space().available >= len).then(Admission::default),
-            (None, Some(stores)) if !stores.includes_local() => Some(Admission::default()),
-            (None, _) => Admission::request(&self.local, name, len),
+    /// The bytes that must be freed for an object. Remote file stores ask for theirs.
+    pub fn shortfall(&self, len: u64) -> u64 {
+        match &self.bucket {
+            Some(bucket) => len.saturating_sub(bucket.space().available),
+            None if self.are_on_local_disk() => self.local.shortfall(len),
+            None => 0,
         }
+    }
+
+    /// Sets space aside for an object; `None` if there is a [`shortfall`](Self::shortfall).
+    pub async fn admit(&self, name: ObjectName, len: u64) -> Option<Admission> {
+        Admission::acquire_where(&self.local, (name, len), |len| self.shortfall(len) == 0).await
     }
 
     /// Capacity of the local disk, which also holds the metadata of a single server.

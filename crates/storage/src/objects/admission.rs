@@ -4,11 +4,10 @@
 use super::ObjectStore;
 use dfs_core::extent::ObjectName;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
-/// The longest wait for admitted objects to be written, and its interval.
-const WRITES_WAIT: Duration = Duration::from_secs(2);
-const WRITES_POLL: Duration = Duration::from_millis(20);
+/// Admitted objects count as stalled if none begins or ends for this long.
+const STALL: Duration = Duration::from_secs(2);
 
 /// Space for one object. Until it is dropped, that object is not refused because of the reserve,
 /// which absorbs what else has grown meanwhile. The default holds no space.
@@ -17,31 +16,48 @@ const WRITES_POLL: Duration = Duration::from_millis(20);
 pub struct Admission(Option<(ObjectStore, (ObjectName, u64))>);
 
 impl Admission {
-    /// Admits an object of `len` bytes if it fits beside the admitted ones. Those count in full
-    /// even if they are partly written.
-    pub fn request(store: &ObjectStore, name: ObjectName, len: u64) -> Option<Admission> {
-        // Locked first: an object that ends in between would be in neither figure.
-        let mut admitted = store.inner.admitted.lock();
-        // Freeing space does not help a disk that fails. The write reports the error.
-        let Ok(room) = store.room() else { return Some(Admission::default()) };
-        if room.saturating_sub(admitted.iter().map(|(_, len)| len).sum()) < len {
-            return None;
-        }
-        admitted.push((name, len));
-        Some(Admission(Some((store.clone(), (name, len)))))
+    /// Admits an object of `len` bytes if it fits, and waits if only the admitted objects are in the
+    /// way. Their written part counts twice, which must not make history give way. Two chains of
+    /// file stores can wait for each other, so one object at a time passes stalled ones.
+    pub async fn acquire(store: &ObjectStore, name: ObjectName, len: u64) -> Option<Admission> {
+        Admission::acquire_where(store, (name, len), |len| store.shortfall(len) == 0).await
     }
 
-    /// Like [`request`](Self::request), but waits briefly if only the admitted objects are in the
-    /// way. Their written part counts twice, which must not make history give way.
-    pub async fn acquire(store: &ObjectStore, name: ObjectName, len: u64) -> Option<Admission> {
-        let began = Instant::now();
+    /// Like [`acquire`](Self::acquire), for any storage that tells whether so many bytes `fit`.
+    pub(super) async fn acquire_where(
+        store: &ObjectStore,
+        (name, len): (ObjectName, u64),
+        fit: impl Fn(u64) -> bool,
+    ) -> Option<Admission> {
+        let mut stalled = None;
         loop {
-            let admission = Admission::request(store, name, len);
-            if admission.is_some() || store.room().ok()? < len || began.elapsed() >= WRITES_WAIT {
-                return admission;
+            let ended = store.inner.admission_ended.notified();
+            match Admission::admit(store, (name, len), stalled.as_deref(), &fit) {
+                Ok(admission) => return Some(admission),
+                Err(_) if !fit(len) => return None,
+                Err(others) => stalled = timeout(STALL, ended).await.is_err().then_some(others),
             }
-            sleep(WRITES_POLL).await;
         }
+    }
+
+    /// Ignores the admitted objects if they are exactly the `stalled` ones. A refusal returns them.
+    fn admit(
+        store: &ObjectStore,
+        (name, len): (ObjectName, u64),
+        stalled: Option<&[(ObjectName, u64)]>,
+        fit: impl Fn(u64) -> bool,
+    ) -> Result<Admission, Vec<(ObjectName, u64)>> {
+        // Locked first: an object that ends in between would be in neither figure.
+        let mut admitted = store.inner.admitted.lock();
+        let others = match stalled == Some(&admitted) {
+            true => 0,
+            false => admitted.iter().map(|(_, len)| len).sum(),
+        };
+        if !fit(len.saturating_add(others)) {
+            return Err(admitted.clone());
+        }
+        admitted.push((name, len));
+        Ok(Admission(Some((store.clone(), (name, len)))))
     }
 }
 
@@ -52,5 +68,6 @@ impl Drop for Admission {
         if let Some(index) = admitted.iter().position(|entry| entry == own) {
             admitted.swap_remove(index);
         }
+        store.inner.admission_ended.notify_waiters();
     }
 }

@@ -106,6 +106,7 @@ struct Inner {
     recent_reads: recent_reads::RecentReads,
     /// The name and length of each [`Admission`].
     admitted: Mutex<Vec<(ObjectName, u64)>>,
+    admission_ended: tokio::sync::Notify,
     /// Held from the check that a name is free until the rename that creates it.
     sealing: Mutex<()>,
     /// Leaf directories known to be durable.
@@ -145,6 +146,7 @@ impl ObjectStore {
             buffers: direct::Pool::default(),
             recent_reads: recent_reads::RecentReads::new(),
             admitted: Mutex::new(Vec::new()),
+            admission_ended: Default::default(),
             sealing: Mutex::new(()),
             durable_leaves: Mutex::new(vec![false; usize::from(name::LEAVES)]),
             flushing: Mutex::new(()),
@@ -230,6 +232,17 @@ impl ObjectStore {
     /// Bytes available for new objects. Fails with `Io`.
     pub fn room(&self) -> Result<u64> {
         Ok(self.statfs()?.available.saturating_sub(self.inner.options.reserve))
+    }
+
+    /// The bytes that must be freed for `len` more to fit beside the reserve. This is 0 for a disk
+    /// that fails: freeing space does not help it, and the write reports the error.
+    pub fn shortfall(&self, len: u64) -> u64 {
+        let needed = len.saturating_add(self.inner.options.reserve);
+        self.statfs().map_or(0, |space| needed.saturating_sub(space.available))
+    }
+
+    fn is_admitted(&self, name: ObjectName, len: u64) -> bool {
+        self.inner.admitted.lock().contains(&(name, len))
     }
 
     /// The capacity of the underlying file system. Fails with `Io`.

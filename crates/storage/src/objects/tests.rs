@@ -367,16 +367,18 @@ fn reserve_is_kept_free() {
     assert_eq!(temps(&store), 0);
 }
 
-#[test]
-fn regression_admitted_object_keeps_its_space() {
+#[tokio::test(start_paused = true)]
+async fn regression_admitted_object_keeps_its_space() {
     let disk = TinyDisk::new(2 << 20);
     let options = Options { reserve: 1 << 20, ..STRICT };
     let (store, _) = ObjectStore::open(disk.path(), options).unwrap();
     let other = ObjectName { n: 2, ..NAME };
-    let first = Admission::request(&store, other, 600_000).unwrap();
-    assert!(Admission::request(&store, NAME, 600_000).is_none());
+    let first = Admission::acquire(&store, other, 600_000).await.unwrap();
+    assert!(
+        futures_util::FutureExt::now_or_never(Admission::acquire(&store, NAME, 600_000)).is_none()
+    );
     drop(first);
-    let _second = Admission::request(&store, NAME, 600_000).unwrap();
+    let _second = Admission::acquire(&store, NAME, 600_000).await.unwrap();
     fs::write(disk.path().join("metadata"), content(600_000)).unwrap();
     assert_eq!(put(&store, other, &content(600_000)).unwrap_err().code, Code::NoSpace);
     put(&store, NAME, &content(600_000)).unwrap();
@@ -388,9 +390,14 @@ async fn regression_admission_waits_for_an_object_that_counts_twice() {
     let options = Options { reserve: 1 << 20, ..STRICT };
     let (store, _) = ObjectStore::open(disk.path(), options).unwrap();
     let other = ObjectName { n: 2, ..NAME };
-    let first = Admission::request(&store, other, 400_000).unwrap();
+    let first = Admission::acquire(&store, other, 400_000).await.unwrap();
     put(&store, other, &content(400_000)).unwrap();
-    assert!(Admission::acquire(&store, NAME, 400_000).await.is_none());
-    let second = Admission::acquire(&store, NAME, 400_000);
-    assert!(tokio::join!(second, async { drop(first) }).0.is_some());
+    let acquire = || Admission::acquire(&store, NAME, 400_000);
+    let began = tokio::time::Instant::now();
+    assert!(Admission::acquire(&store, NAME, 700_000).await.is_none());
+    let second = tokio::join!(acquire(), async { drop(first) }).0;
+    assert!(second.is_some() && began.elapsed().is_zero());
+    // A stalled object is passed by one at a time.
+    assert!(matches!(tokio::join!(acquire(), acquire()), (Some(_), Some(_))));
+    assert_eq!(began.elapsed().as_secs(), 4);
 }

@@ -65,8 +65,7 @@ impl Writer {
         }
         let available = store.statfs()?.available;
         let reserve = store.inner.options.reserve;
-        let is_admitted = || store.inner.admitted.lock().contains(&(name, len));
-        if available < len.saturating_add(reserve) && !is_admitted() {
+        if available < len.saturating_add(reserve) && !store.is_admitted(name, len) {
             let text = format!(
                 "object {} of {len} bytes: {available} are available, {reserve} are reserved",
                 name::text(name)

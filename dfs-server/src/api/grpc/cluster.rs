@@ -1,6 +1,7 @@
 //! The `NameServer` service: reports from file stores, and replica lookup for clients.
 
 use super::{Answer, ClusterState, NOBODY, Services};
+use crate::cluster::space::make_room;
 use crate::storeserver::names::Name;
 use bytes::Bytes;
 use dfs_core::extent::ObjectName;
@@ -144,24 +145,13 @@ impl NameServer for Services {
 
     async fn heart_beat(&self, req: Request<HeartBeatReq>) -> Answer<HeartBeatRep> {
         let work = async {
-            let HeartBeatReq { store, needs_space, missing_bytes } = req.into_inner();
+            let HeartBeatReq { store, needs_space, missing_bytes, write_bytes } = req.into_inner();
             let (cluster, store) = (&self.cluster()?.cluster, store_of(store)?);
             let rep = cluster.beat(store.clone());
-            if needs_space && rep.registered {
-                // The store checks its own disk afterwards.
-                let wanted = store
-                    .free_bytes
-                    .saturating_add(missing_bytes.max(dfs_core::limits::STRIPE_UNIT));
-                let has_room = || {
-                    cluster
-                        .known()
-                        .stores
-                        .iter()
-                        .any(|it| it.address == store.address && it.free_bytes >= wanted)
-                };
-                Box::pin(self.server.reclaim_for_write_to_store(missing_bytes, has_room)).await;
-            }
-            Ok(HeartBeatRep { trust: self.trust(), ..rep })
+            let has_room = needs_space
+                && rep.registered
+                && Box::pin(make_room(cluster, &store, write_bytes, missing_bytes)).await?;
+            Ok(HeartBeatRep { trust: self.trust(), has_room, ..rep })
         };
         self.answer("store_beat", NOBODY, work).await
     }

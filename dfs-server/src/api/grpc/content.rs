@@ -37,7 +37,7 @@ impl Services {
         }
         self.server.uploads.may_upload(&caller, name)?;
         self.server.uploads.note_stored(name);
-        let _admission = self.server.uploads.admit(name, header.len).await;
+        let _admission = self.server.uploads.admit(name, header.len).await?;
         let counts = self.server.traffic.session(caller.sid);
         counts.call();
         let (tx, rx) = mpsc::channel(QUEUE);

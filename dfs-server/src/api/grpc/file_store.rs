@@ -199,10 +199,10 @@ pub async fn delete(store: &Arc<FileStore>, req: DeleteCopyReq) -> Result<Delete
     if !req.unused.is_empty() {
         let names = req.unused.iter().map(|name| Name::parse(name)).collect::<Result<_>>()?;
         store.drop_unused(names, req.leader, req.target).await?;
-        return Ok(DeleteCopyRep { fail: None, removed: true });
+        return Ok(DeleteCopyRep { fail: None, removed: true, store: Some(store.measure().await) });
     }
     let removed = store.delete(Name::parse(&req.name)?, req.version, req.born).await?;
-    Ok(DeleteCopyRep { fail: None, removed })
+    Ok(DeleteCopyRep { fail: None, removed, store: None })
 }
 
 /// See `FileStore.CopyFile`.

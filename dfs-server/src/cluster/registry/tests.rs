@@ -72,6 +72,24 @@ fn regression_stores_with_nearly_equal_free_space_have_equal_weights() {
     assert_eq!(Vec::from_iter(registry.stores().iter().map(|store| store.weight)), [8, 8, 6]);
 }
 
+#[test]
+fn free_space_after_a_deletion_is_current_or_known_to_be_outdated() {
+    let measured = |measurement, free_bytes| StoreInfo {
+        measurement,
+        free_bytes,
+        ..reporting("a", StoreCondition::Healthy)
+    };
+    let mut registry = StoreRegistry::default();
+    registry.enter(measured(0, 1), seconds(0));
+    registry.record_deletion("a", None);
+    assert!(!registry.is_space_current());
+    registry.record_heartbeat(measured(0, 2), seconds(1));
+    assert!(registry.is_space_current());
+    registry.record_deletion("a", Some(measured(2, 9)));
+    assert!(registry.record_heartbeat(measured(1, 2), seconds(2)));
+    assert_eq!((registry.infos()[0].free_bytes, registry.is_space_current()), (9, true));
+}
+
 fn seconds(count: u64) -> BootTime {
     BootTime(Duration::from_secs(count))
 }

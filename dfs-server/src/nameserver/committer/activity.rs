@@ -4,13 +4,14 @@ use super::change_log::ChangeLog;
 use super::feed::Feed;
 use crate::storage::metadata::Batch;
 use dfs_core::extent::ObjectName;
+use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Longest time that a write waits for the collector before it fails for lack of space.
-const RECLAIM_WAIT: Duration = Duration::from_secs(3);
+/// Longest time that a write waits for the collector.
+const RECLAIM_WAIT: Duration = Duration::from_secs(8);
 /// Most changes of reference counts that are remembered.
 const RECOUNTED_MAX: usize = 500_000;
 
@@ -29,6 +30,8 @@ pub struct Activity {
     requested: watch::Sender<u64>,
     /// The number of those requests that the collector has served.
     served: watch::Sender<u64>,
+    /// The result of its last pass for them.
+    collected: Mutex<Option<Result<u64>>>,
     /// The objects whose reference counts have changed; `None` if that is not known.
     recounted: Mutex<Option<Vec<ObjectName>>>,
     wake: Notify,
@@ -75,6 +78,13 @@ impl Activity {
 
     /// Has the collector delete all garbage now, whatever its age, and waits for that.
     pub async fn reclaim_space(&self) {
+        // The collector logs its failures.
+        let _ = self.collect_all().await;
+    }
+
+    /// Like [`reclaim_space`](Self::reclaim_space). Returns the bytes of garbage that readers hold,
+    /// and fails unless all other garbage is deleted.
+    pub(crate) async fn collect_all(&self) -> Result<u64> {
         let mut request = 0;
         self.requested.send_modify(|count| {
             *count += 1;
@@ -82,9 +92,17 @@ impl Activity {
         });
         if self.requested.receiver_count() > 0 {
             let mut served = self.served.subscribe();
-            // After a timeout the write fails for lack of space, as it would have anyway.
-            let _ = tokio::time::timeout(RECLAIM_WAIT, served.wait_for(|n| *n >= request)).await;
+            tokio::time::timeout(RECLAIM_WAIT, served.wait_for(|n| *n >= request))
+                .await
+                .map(drop)
+                .map_err(|_| FsError::new(Code::Unavailable, "the collection has not finished"))?;
         }
+        self.collected.lock().clone().unwrap_or(Ok(0))
+    }
+
+    /// Sets the result of [`collect_all`](Self::collect_all) for the requests that are served next.
+    pub(crate) fn note_collected(&self, result: Result<u64>) {
+        *self.collected.lock() = Some(result);
     }
 
     /// Receives the number of requests for space.

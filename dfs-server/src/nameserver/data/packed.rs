@@ -81,7 +81,7 @@ impl Packer {
             }
             let name = self.uploads.object_name(commit.ino, ver, count, stripe[0].range.start)?;
             let (data, packed) = extent::pack(name, stripe);
-            let _admission = self.uploads.admit(name, data.len() as u64).await;
+            let _admission = self.uploads.admit(name, data.len() as u64).await?;
             self.objects.write(name, data).await?;
             let others = stripe.iter().filter(|it| !matches!(it.source, Source::Inline(_)));
             all.extend(others.cloned().chain(packed));

@@ -56,6 +56,8 @@ pub struct UploadStream<'a> {
     charge: Option<Charge>,
     /// The announced bytes that are still to come.
     space: Option<Reservation<'a>>,
+    /// Whether those include the bytes that turn out to be kept.
+    is_base_reserved: bool,
 }
 
 impl<'a> UploadStream<'a> {
@@ -79,6 +81,7 @@ impl<'a> UploadStream<'a> {
             has_kept: false,
             charge: None,
             space: None,
+            is_base_reserved: false,
         }
     }
 
@@ -98,21 +101,24 @@ impl<'a> UploadStream<'a> {
     /// Reserves quota and space for the next `len` bytes, so that history does not give way to them
     /// in vain. Fails with `QuotaExceeded` or `NoSpace`.
     pub(crate) async fn reserve_space(&mut self, len: u64) -> Result<()> {
-        self.reserve_replacement(len, 0).await
+        self.reserve_replacement(len, 0).await.map(drop)
     }
 
-    /// The same for a file that may share `kept` of these bytes with its base.
-    pub(crate) async fn reserve_replacement(&mut self, len: u64, kept: u64) -> Result<()> {
+    /// The same for a file that may share `kept` of these bytes with its base. Returns false if
+    /// space is short and only the others are reserved: the client must then announce what differs.
+    pub(crate) async fn reserve_replacement(&mut self, len: u64, kept: u64) -> Result<bool> {
         if len <= INLINE_MAX {
-            return Ok(());
+            return Ok(true);
         }
         self.charge.iter().try_for_each(|charge| charge.check_inode(&*self.state.store))?;
         self.precharge(len)?;
         self.space = None;
-        if len > kept {
+        self.space = self.uploads.reserve_if_ample(len);
+        self.is_base_reserved = kept > 0 && self.space.is_some();
+        if self.space.is_none() && len > kept {
             self.space = Some(Box::pin(self.uploads.reserve_space(len - kept)).await?);
         }
-        Ok(())
+        Ok(kept == 0 || self.is_base_reserved)
     }
 
     /// Fails with `QuotaExceeded` unless the quotas admit `len` bytes.
@@ -157,6 +163,9 @@ impl<'a> UploadStream<'a> {
                     let buffered = self.segmenter.flush();
                     self.write(buffered).await?;
                     self.segmenter.skip(extent.range.len());
+                    if let Some(space) = self.space.as_mut().filter(|_| self.is_base_reserved) {
+                        space.release(extent.range.len());
+                    }
                     self.add_extent(extent)?;
                 }
             }
@@ -286,7 +295,7 @@ impl<'a> UploadStream<'a> {
 
     async fn start_write(&mut self, name: ObjectName, bytes: Bytes) -> Result<()> {
         self.written().await?;
-        self.writing = Some(Box::pin(self.uploads.start_write(name, bytes)).await);
+        self.writing = Some(Box::pin(self.uploads.start_write(name, bytes)).await?);
         Ok(())
     }
 

@@ -14,16 +14,12 @@ use dfs_core::history::retention;
 use dfs_core::range::Range;
 use dfs_core::{Code, Fence, FsError, Ino, Result, SessionId, limits};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// Bytes of history that give way when the file stores are full.
-const FOR_FULL_STORES: u64 = 32 << 20;
-/// How often a write is repeated if they have become full since its start.
-const FULL_STORES_RETRIES: usize = 3;
-/// The wait for their reports of the freed space, and its interval.
+/// The wait for full file stores to report space that something else has freed, and its interval.
 const STORES_WAIT: Duration = Duration::from_secs(6);
 const STORES_POLL: Duration = Duration::from_millis(250);
 /// Checksums, headers and partly used blocks add at most this part to the size of large objects.
@@ -67,9 +63,9 @@ impl UploadManager {
         }
         if self.state.objects.is_shared() {
             // The file stores admit the objects. This disk only has to take their commit.
-            self.state.reclaim_for_commits(|| HEADROOM).await;
+            let reclaimed = self.state.reclaim_for_commits(|| HEADROOM).await;
             let fits = bytes.min(HEADROOM) <= self.state.objects.statfs()?.available;
-            require!(fits, NoSpace, "the disk of the name server is full");
+            require!(fits || reclaimed?, NoSpace, "the disk of the name server is full");
         } else {
             // A mount has already accepted this data, so it need not respect reservations.
             self.check_fits(bytes, || 0).await?;
@@ -94,6 +90,19 @@ impl UploadManager {
         }
     }
 
+    /// Reserves space that an upload may not need, if that leaves as much free for others.
+    pub(super) fn reserve_if_ample(&self, bytes: u64) -> Option<Reservation<'_>> {
+        loop {
+            let checked = self.reservations.total();
+            if self.missing_for(bytes.saturating_mul(2).saturating_add(checked)) > 0 {
+                return None;
+            }
+            if let Some(added) = self.reservations.add(bytes, checked) {
+                return Some(added);
+            }
+        }
+    }
+
     async fn check_fits(&self, bytes: u64, others: impl Fn() -> u64) -> Result<()> {
         let patience = if self.state.objects.is_shared() { STORES_WAIT } else { Duration::ZERO };
         let missing = || self.missing_for(bytes.saturating_add(others()));
@@ -112,7 +121,7 @@ impl UploadManager {
     }
 
     /// Whether `bytes` exceed the space that is free and not reserved.
-    pub(crate) fn is_space_short(&self, bytes: u64) -> bool {
+    fn is_space_short(&self, bytes: u64) -> bool {
         self.missing_for(bytes.saturating_add(self.reservations.total())) > 0
     }
 
@@ -244,16 +253,18 @@ impl UploadManager {
 
     /// Frees space until an object fits beside those being written. Keep the result until it is
     /// written. If too little can be freed, the write itself decides whether it fits.
-    pub(crate) async fn admit(&self, name: ObjectName, len: u64) -> Admission {
-        if self.state.objects.are_on_local_disk()
-            && let Some(admission) = Admission::acquire(self.state.objects.local(), name, len).await
-        {
-            return admission;
+    pub(crate) async fn admit(&self, name: ObjectName, len: u64) -> Result<Admission> {
+        Box::pin(self.make_room_at_stores()).await?;
+        let objects = &self.state.objects;
+        let missing = || Some(objects.shortfall(len)).filter(|bytes| *bytes > 0);
+        loop {
+            if let Some(admission) = objects.admit(name, len).await {
+                return Ok(admission);
+            }
+            if !self.state.reclaim(Shortage::Data, missing).await? {
+                return Ok(Admission::default());
+            }
         }
-        let admission = OnceLock::new();
-        let request = || self.state.objects.admit(name, len).map(|it| admission.get_or_init(|| it));
-        self.state.reclaim_until(|| admission.get().or_else(request).is_some()).await;
-        admission.into_inner().unwrap_or_default()
     }
 
     /// Makes history give way if the file stores are full. Fails with `NoSpace` if they stay so.
@@ -266,20 +277,20 @@ impl UploadManager {
         &self,
         name: ObjectName,
         bytes: Bytes,
-    ) -> JoinHandle<Result<()>> {
-        let (admission, state) = (self.admit(name, bytes.len() as u64).await, self.state.clone());
-        tokio::spawn(async move {
+    ) -> Result<JoinHandle<Result<()>>> {
+        let (admission, state) = (self.admit(name, bytes.len() as u64).await?, self.state.clone());
+        Ok(tokio::spawn(async move {
             let _admission = admission;
-            for _ in 0..FULL_STORES_RETRIES {
+            loop {
                 match state.objects.write(name, bytes.clone()).await {
+                    // Other writes have taken the space.
                     Err(_) if state.objects.are_stores_full() => {
                         make_room_at_stores(&state).await?
                     }
                     written => return written,
                 }
             }
-            state.objects.write(name, bytes).await
-        })
+        }))
     }
 
     /// Ends an upload of any session.
@@ -289,20 +300,9 @@ impl UploadManager {
 }
 
 async fn make_room_at_stores(state: &State) -> Result<()> {
-    if state.objects.are_stores_full() {
-        state.refresh_space().await;
-    }
-    // Only once: another program may have filled the stores.
-    if state.objects.are_stores_full()
-        && let Some(history) = state.expendable.get().and_then(Weak::upgrade)
-    {
-        history.free_space(FOR_FULL_STORES, Shortage::Data).await;
-    }
-    let began = Instant::now();
-    while state.objects.are_stores_full() {
+    let (began, missing) = (Instant::now(), || state.objects.are_stores_full().then_some(0));
+    while !state.reclaim(Shortage::Data, missing).await? {
         require!(began.elapsed() <= STORES_WAIT, NoSpace, "the file stores are full");
-        state.reclaim_unused().await;
-        // No event signals the next report of a store.
         sleep(STORES_POLL).await;
     }
     Ok(())

@@ -285,10 +285,11 @@ impl Mutator {
         items: Vec<callback::Item>,
     ) -> Result<Applied> {
         if self.check_room(&*mutation.op, self.bytes_in_flight()).is_err()
-            && !Box::pin(self.state.reclaim_for_commits(|| self.bytes_in_flight())).await
+            && let reclaimed @ (Ok(false) | Err(_)) =
+                Box::pin(self.state.reclaim_for_commits(|| self.bytes_in_flight())).await
         {
             // The estimate makes history give way in time, but refuses nothing.
-            self.check_room(&*mutation.op, 0)?;
+            self.check_room(&*mutation.op, 0).map_err(|full| reclaimed.err().unwrap_or(full))?;
         }
         let _growing = mutation.op.grows().then(|| self.growing.clone());
         self.state.lock().holds(caller, mutation)?;

@@ -41,6 +41,7 @@ use dfs_core::{Code, Fence, FsError, GrantId, Ino, Result, Seq, SessionId, grant
 use dfs_threads::IdleSignal;
 use journal::{Continuation, Entry, Journal, Record, rows_of};
 use machines::Machines;
+pub(super) use space::Attempt;
 pub use space::{Expendable, Shortage};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -82,8 +83,9 @@ pub struct State {
     pub(super) resumable: OnceLock<Weak<dyn Expendable>>,
     /// Unlinked inodes that could not be freed for lack of space.
     postponed: Arc<Mutex<BTreeSet<Ino>>>,
-    /// When a file was last purged before it was freed.
-    orphan_purged: Mutex<Option<Instant>>,
+    /// Held while history gives way to a shortage of each kind. They have separate locks, because a
+    /// deletion from a bucket waits for the copy of the metadata.
+    giving_way: [tokio::sync::Mutex<()>; 2],
     machines: Mutex<Machines>,
     /// Total time for which `machines` was locked.
     locked_time: TotalTime,
@@ -126,7 +128,7 @@ impl State {
             read_only: OnceLock::new(),
             resumable: OnceLock::new(),
             postponed: Arc::default(),
-            orphan_purged: Mutex::default(),
+            giving_way: Default::default(),
             machines,
             locked_time: TotalTime::default(),
             journal: Mutex::default(),

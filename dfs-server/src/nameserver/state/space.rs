@@ -1,18 +1,24 @@
 //! Frees space for writes: garbage first, and history only where that can help.
+//!
+//! Every shortage goes through [`State::give_way`]. It deletes history only if space is still
+//! missing once everything that was given up before is deleted. A timeout is never that evidence.
 
 use super::State;
-use dfs_core::{Ino, Result};
+use crate::storage::metadata::records::{Scan, Table};
+use dfs_core::limits::{GRACE_RETRY, INLINE_MAX};
+use dfs_core::quota::Usage;
+use dfs_core::{Code, FsError, Result};
 use futures_util::future::BoxFuture;
 use std::future::ready;
 use std::sync::Weak;
-use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// Longest time that a write on a full disk waits for removed files to be freed.
-const ORPHAN_WAIT: Duration = Duration::from_secs(8);
+/// Longest time that a write waits for space that is about to be freed.
+const PATIENCE: Duration = Duration::from_secs(8);
 
-/// The interval between collections meanwhile.
-const ORPHAN_POLL: Duration = Duration::from_millis(250);
+/// The interval between attempts meanwhile. No event signals that a disk has more free space.
+const POLL: Duration = Duration::from_millis(250);
 
 /// Bytes of history that a full disk gives up first. The amount doubles until there is room.
 const GIVE_WAY_FIRST: u64 = 1 << 20;
@@ -33,6 +39,12 @@ pub trait Expendable: Send + Sync {
     /// Gives up about this many bytes. Returns false if nothing was left.
     fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, bool>;
 
+    /// Gives up the oldest snapshot that precedes a restore, if all of them can free this many
+    /// bytes. Returns whether it has.
+    fn drop_undo_snapshot(&self, _bytes: u64) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(ready(Ok(false)))
+    }
+
     /// The bytes that it can free, or at least `enough` of them. Blocks on the metadata store.
     fn measure(&self, _shortage: Shortage, _enough: u64) -> Result<u64> {
         Ok(0)
@@ -44,16 +56,30 @@ pub trait Expendable: Send + Sync {
     }
 }
 
-impl State {
-    /// Collects garbage, and then gives up history, until `has_room`. Waits a few seconds at most
-    /// for files that were just removed, which are freed only after every client has renewed its session.
-    pub async fn reclaim_until(&self, has_room: impl Fn() -> bool) {
-        self.reclaim(Shortage::Data, || (!has_room()).then_some(0)).await;
-    }
+/// The result of one attempt to free space.
+pub(in crate::nameserver) enum Attempt {
+    /// Nothing is missing.
+    HasRoom,
+    /// Some history was given up.
+    GaveWay,
+    /// Space is about to be freed. The error is for a write that cannot wait any longer.
+    Pending(FsError),
+    /// No history is left that could help.
+    Exhausted,
+}
 
+fn not_yet(cause: &str) -> FsError {
+    FsError::new(Code::Retry(GRACE_RETRY), format!("the storage is full, and {cause}"))
+}
+
+fn no_space(cause: &str) -> FsError {
+    FsError::new(Code::NoSpace, format!("the storage is full, and {cause}"))
+}
+
+impl State {
     /// Frees space on the local disk until it has its reserve and a `margin` for commits. Returns
     /// whether it had.
-    pub(crate) async fn reclaim_for_commits(&self, margin: impl Fn() -> u64) -> bool {
+    pub(crate) async fn reclaim_for_commits(&self, margin: impl Fn() -> u64) -> Result<bool> {
         let (objects, reserve) = (&self.objects, self.settings.reserve_bytes);
         let shortage =
             if objects.are_on_local_disk() { Shortage::Data } else { Shortage::Metadata };
@@ -67,13 +93,13 @@ impl State {
     }
 
     /// Gives up history if a copy of the metadata then fits on the local disk.
-    pub(crate) async fn reclaim_for_copy(&self) {
+    pub(crate) async fn reclaim_for_copy(&self) -> Result<bool> {
         self.reclaim(Shortage::Metadata, || {
             let (copy, room) = (self.store.local_bytes().ok()?, self.objects.local().room().ok()?);
             // Each freed byte also leaves the copy.
             (room < copy + self.settings.reserve_bytes).then(|| copy.saturating_sub(room) / 2)
         })
-        .await;
+        .await
     }
 
     /// See [`Expendable::measure`].
@@ -83,13 +109,10 @@ impl State {
         state.read(move |_| history.measure(shortage, enough)).await
     }
 
-    /// Whether history may give way to a shortage of `bytes`. A disk with only metadata is often
-    /// filled by something else, which history cannot make up for.
-    pub(crate) async fn may_give_way(&self, shortage: Shortage, bytes: u64) -> Result<bool> {
-        let bytes = bytes.max(1);
-        Ok(shortage == Shortage::Data
-            || bytes <= self.store.local_bytes()?
-                && bytes <= self.reclaimable(shortage, bytes).await?)
+    /// Whether all history together could free this many bytes.
+    pub(crate) async fn history_covers(&self, shortage: Shortage, bytes: u64) -> Result<bool> {
+        Ok((shortage == Shortage::Data || bytes <= self.store.local_bytes()?)
+            && bytes <= self.reclaimable(shortage, bytes).await?)
     }
 
     /// Whether garbage and history can cover the `missing` bytes of file data. Collects garbage, and
@@ -110,83 +133,156 @@ impl State {
             if wanted <= history {
                 break;
             }
-            self.refresh_space().await;
+            let released = Box::pin(self.reclaim_unused(Shortage::Data)).await;
             if missing() <= history {
                 break;
             }
-            if began.elapsed() >= if is_more_coming { ORPHAN_WAIT.max(patience) } else { patience }
-            {
-                return Ok(false);
+            let is_more_coming =
+                is_more_coming || released.as_ref().is_err_and(|error| error.code.is_repeated());
+            if began.elapsed() >= if is_more_coming { PATIENCE.max(patience) } else { patience } {
+                return released.map(|_| false);
             }
-            sleep(ORPHAN_POLL).await;
+            sleep(POLL).await;
         }
         Ok(true)
     }
 
-    /// `missing` returns the fewest bytes that would help, and `None` once there is room. Returns
-    /// whether there was.
-    async fn reclaim(&self, shortage: Shortage, missing: impl Fn() -> Option<u64>) -> bool {
-        let (began, mut step) = (Instant::now(), GIVE_WAY_FIRST);
+    /// Frees space for a write. `missing` returns the fewest bytes that would help, and `None` once
+    /// there is room. Returns whether there was. Fails with `Retry` while space is being freed,
+    /// and with `NoSpace` if garbage cannot be deleted.
+    pub(in crate::nameserver) async fn reclaim(
+        &self,
+        shortage: Shortage,
+        missing: impl Fn() -> Option<u64>,
+    ) -> Result<bool> {
+        let (mut progressed, mut step) = (Instant::now(), GIVE_WAY_FIRST);
         while missing().is_some() {
             let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
-            self.reclaim_unused().await;
-            let Some(bytes) = missing() else { return true };
-            let may_give_way = Box::pin(self.may_give_way(shortage, bytes))
-                .await
-                .inspect_err(|error| tracing::warn!(%error, "cannot measure history"));
-            if may_give_way.unwrap_or(false)
-                && step < GIVE_WAY_MAX
-                && let Some(history) = self.expendable.get().and_then(Weak::upgrade)
-                && history.free_space(step, shortage).await
-            {
-                step *= 2;
-            } else if !is_more_coming || began.elapsed() >= ORPHAN_WAIT {
-                return missing().is_none();
-            } else {
-                sleep(ORPHAN_POLL).await;
+            let outcome = match Box::pin(self.give_way(shortage, Some(step), &missing)).await? {
+                Attempt::HasRoom => break,
+                Attempt::GaveWay if step < GIVE_WAY_MAX => {
+                    (progressed, step) = (Instant::now(), step * 2);
+                    continue;
+                }
+                Attempt::Pending(error) => Err(error),
+                Attempt::Exhausted if is_more_coming => Ok(false),
+                Attempt::Exhausted | Attempt::GaveWay => return Ok(missing().is_none()),
+            };
+            if progressed.elapsed() >= PATIENCE {
+                return outcome;
             }
+            sleep(POLL).await;
         }
-        true
+        Ok(true)
     }
 
-    /// Makes a shortage wait for those of these purged files that are not freed yet.
-    pub(in crate::nameserver) fn note_purged(&self, files: &[Ino]) {
-        if files.iter().any(|ino| self.lock().hub.is_orphan(*ino)) {
-            *self.orphan_purged.lock().expect("no panic under this lock") = Some(Instant::now());
+    /// Deletes what is unused, and then gives up history for what is still `missing`. For a write,
+    /// that is at least `write_step` bytes, and in the end a snapshot that precedes a restore.
+    pub(in crate::nameserver) async fn give_way(
+        &self,
+        shortage: Shortage,
+        write_step: Option<u64>,
+        missing: impl Fn() -> Option<u64>,
+    ) -> Result<Attempt> {
+        let _giving_way = self.giving_way[shortage as usize].lock().await;
+        if missing().is_none() {
+            return Ok(Attempt::HasRoom);
         }
+        // Before the collection, so that a file which is freed meanwhile counts in either.
+        let expiring = self.expiring_bytes(shortage).await?;
+        let released = Box::pin(self.reclaim_unused(shortage)).await;
+        let Some(bytes) = missing().map(|bytes| bytes.max(1)) else { return Ok(Attempt::HasRoom) };
+        let held = match released {
+            Err(error) if error.code.is_repeated() => return Ok(Attempt::Pending(error)),
+            held => held?,
+        };
+        if bytes <= expiring {
+            return Ok(Attempt::Pending(not_yet("a mount may still have removed files open")));
+        }
+        let bytes @ 1.. = (bytes - expiring).saturating_sub(held) else {
+            return Ok(Attempt::Pending(no_space(match shortage {
+                Shortage::Data => "a running backup or check holds the deleted data",
+                Shortage::Metadata => "file data has yet to move to the bucket",
+            })));
+        };
+        let Some(history) = self.expendable.get().and_then(Weak::upgrade) else {
+            return Ok(Attempt::Exhausted);
+        };
+        let can_help = match shortage {
+            // Such a disk is often filled by something else, which history cannot make up for.
+            Shortage::Metadata => self.history_covers(shortage, bytes).await?,
+            Shortage::Data if self.objects.are_on_local_disk() => true,
+            // Small files take no space in file stores or a bucket.
+            Shortage::Data => self.history_covers(shortage, 1).await?,
+        };
+        let may_drop_undo = shortage == Shortage::Data && write_step.is_some();
+        let gave_way = can_help
+            && (history.free_space(bytes.max(write_step.unwrap_or(0)), shortage).await
+                || may_drop_undo && history.drop_undo_snapshot(bytes).await?);
+        Ok(if gave_way { Attempt::GaveWay } else { Attempt::Exhausted })
     }
 
-    /// Like [`reclaim_unused`](Self::reclaim_unused), and waits until file stores report the result.
-    pub(in crate::nameserver) async fn refresh_space(&self) {
-        Box::pin(self.reclaim_unused()).await;
-        self.objects.await_space_reports().await;
+    /// The bytes of the removed files outside the trash that are freed once every mount has
+    /// reported its open files.
+    async fn expiring_bytes(&self, shortage: Shortage) -> Result<u64> {
+        let orphans = self.lock().hub.expiring_orphans(self.clock.now());
+        let Some(state) = self.me.upgrade() else { return Ok(0) };
+        let counting = state.read(move |state| {
+            let (store, mut sum) = (&*state.store, 0u64);
+            for ino in orphans {
+                if Scan::new(Table::RemovalOf.key(&[ino.0])).page(store, 1)?.is_empty()
+                    && let Some(row) = store.inode(ino)?
+                    && let bytes = Usage::of(&row.attr).bytes.cast_unsigned()
+                    && (state.objects.are_on_local_disk()
+                        || (bytes > INLINE_MAX) == (shortage == Shortage::Data))
+                {
+                    sum = sum.saturating_add(bytes);
+                }
+            }
+            Ok(sum)
+        });
+        counting.await
     }
 
-    /// Frees the space that no file and no history needs.
-    pub(in crate::nameserver) async fn reclaim_unused(&self) {
-        let purged = *self.orphan_purged.lock().expect("no panic under this lock");
-        while purged.is_some_and(|at| at.elapsed() < ORPHAN_WAIT) && self.lock().hub.has_orphans() {
-            sleep(ORPHAN_POLL).await;
-        }
+    /// Frees the space that no file and no history needs. Returns the bytes that are freed only
+    /// after a long operation. Fails if the free space may not include all the rest.
+    pub(in crate::nameserver) async fn reclaim_unused(&self, shortage: Shortage) -> Result<u64> {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
             uploads.free_space(u64::MAX, Shortage::Data).await;
         }
-        if let Some(bucket) = self.objects.bucket()
+        let bucket = self.objects.bucket();
+        if let Some(bucket) = bucket
             && let Err(error) = bucket.trim_cache(0).await
         {
             tracing::warn!(%error, "cannot evict objects from the cache");
         }
         self.free_postponed();
         // Orphans that were settled before are in the committer's queue.
-        if self.flush().await.is_ok() {
-            if let Some(history) = self.expendable.get().and_then(Weak::upgrade)
-                && let Err(error) = history.release_unused().await
-            {
-                tracing::warn!(%error, "cannot delete expired history");
-            }
-            self.activity.reclaim_space().await;
-            self.shrink_metadata(GIVE_WAY_FIRST).await;
+        self.flush().await?;
+        let pruned = match self.expendable.get().and_then(Weak::upgrade) {
+            Some(history) => history.release_unused().await,
+            None => Ok(()),
+        };
+        let held = match shortage {
+            Shortage::Data => self.collect_garbage().await,
+            Shortage::Metadata => Ok(bucket.map_or(0, |bucket| bucket.local_only().bytes)),
+        };
+        self.shrink_metadata(GIVE_WAY_FIRST).await;
+        pruned.and(held)
+    }
+
+    /// Returns the bytes of garbage that a backup holds. What other readers hold is in use like an
+    /// open file, and does not keep history from freeing space.
+    async fn collect_garbage(&self) -> Result<u64> {
+        let were_all_held = self.lock().uploads.are_all_held();
+        let held = self.activity.collect_all().await.map_err(|error| {
+            let cause = format!("garbage cannot be deleted: {}", error.message);
+            if error.code.is_repeated() { not_yet(&cause) } else { no_space(&cause) }
+        })?;
+        if !self.objects.refresh_space().await {
+            return Err(not_yet("a file store has yet to report its free space"));
         }
+        Ok(if were_all_held || self.lock().uploads.are_all_held() { held } else { 0 })
     }
 
     /// Returns the free space of the metadata store to the disk, if that is `at_least` so many bytes.

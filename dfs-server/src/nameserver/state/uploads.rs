@@ -165,6 +165,11 @@ impl Uploads {
         self.snapshots.insert(reader, if first { u64::MAX } else { self.next });
     }
 
+    /// Whether a reader holds all objects.
+    pub(crate) fn are_all_held(&self) -> bool {
+        !self.snapshots.is_empty()
+    }
+
     /// Records that a path API client will upload a file under this version.
     pub fn expect(&mut self, born: u64, now: BootTime) {
         self.written.retain(|_, since| now.since(*since) < WRITTEN_WITHIN);

@@ -164,10 +164,22 @@ impl Timeline {
 impl Expendable for Timeline {
     fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let freed = self.free(bytes, shortage, true).await;
+            let freed = self.free(bytes, shortage).await;
             freed
                 .inspect_err(|error| tracing::warn!(%error, "cannot free history"))
                 .unwrap_or(false)
+        })
+    }
+
+    fn drop_undo_snapshot(&self, bytes: u64) -> BoxFuture<'_, Result<bool>> {
+        let tables = self.state.catalog.tables();
+        let oldest = tables.snapshots().find(|(.., it)| it.expires != 0).map(|(id, ..)| id);
+        Box::pin(async move {
+            if oldest.is_none() || !self.state.history_covers(Shortage::Data, bytes).await? {
+                return Ok(false);
+            }
+            tracing::warn!(bytes, "the snapshot before a restore gives way to a write");
+            self.drop_where(|_| Vec::from_iter(oldest)).await
         })
     }
 

@@ -6,12 +6,11 @@ use super::{Timeline, trash};
 use crate::nameserver::catalog::Tables;
 use crate::nameserver::committer::Edit;
 use crate::nameserver::eras::{PROGRESS, TOLERANCE};
-use crate::nameserver::state::Shortage;
+use crate::nameserver::state::{Attempt, Shortage};
 use crate::storage::metadata::Batch;
 use crate::storage::metadata::records::{self, Era, Point, Removal, Scan, Stored, Table, Totals};
 use dfs_core::attr::Kind;
 use dfs_core::history::retention::{self, BUDGET_GRACE, DAY};
-use dfs_core::limits::STRIPE_UNIT;
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -264,35 +263,35 @@ impl Timeline {
     }
 
     async fn keep_headroom(&self, shortage: Shortage) -> Result<()> {
-        if self.expendable() <= 0 || self.headroom_deficit(shortage).await? == 0 {
+        let (state, deficit) = (&self.state, self.headroom_deficit(shortage)?);
+        if self.expendable() <= 0
+            || deficit == 0
+            || shortage == Shortage::Metadata && !state.history_covers(shortage, deficit).await?
+        {
             return Ok(());
         }
-        // That may already cover what is lacking.
-        self.state.refresh_space().await;
-        if self.free(self.headroom_deficit(shortage).await?, shortage, false).await? {
-            self.state.reclaim_unused().await;
-        }
+        let missing = || self.headroom_deficit(shortage).ok().filter(|bytes| *bytes > 0);
+        let freed = match Box::pin(state.give_way(shortage, None, missing)).await {
+            Ok(Attempt::GaveWay) => Box::pin(state.reclaim_unused(shortage)).await.map(drop),
+            other => other.map(drop),
+        };
+        // The rest of the maintenance goes on, and `dfs health` reports what stops the collector.
+        freed.unwrap_or_else(|error| tracing::debug!(%error, "cannot free space"));
         Ok(())
     }
 
-    /// The bytes by which the space for writes is below the headroom, if history can help.
-    async fn headroom_deficit(&self, shortage: Shortage) -> Result<u64> {
+    /// The bytes by which the space for writes is known to be below the headroom.
+    fn headroom_deficit(&self, shortage: Shortage) -> Result<u64> {
         let (state, objects) = (&self.state, &self.state.objects);
         Ok(match shortage {
+            Shortage::Data if objects.is_space_partial() => 0,
             Shortage::Data => {
                 let space = objects.space()?;
                 retention::headroom(space.total).saturating_sub(state.usable(&space))
             }
             Shortage::Metadata if objects.are_on_local_disk() => 0,
-            Shortage::Metadata => {
-                let headroom = retention::headroom(objects.statfs()?.total);
-                let deficit = headroom.saturating_sub(objects.room_for_metadata()?);
-                if deficit > 0 && state.may_give_way(shortage, deficit).await? {
-                    deficit
-                } else {
-                    0
-                }
-            }
+            Shortage::Metadata => retention::headroom(objects.statfs()?.total)
+                .saturating_sub(objects.room_for_metadata()?),
         })
     }
 
@@ -302,43 +301,27 @@ impl Timeline {
         automatic.saturating_add(snapshots).saturating_add(trash)
     }
 
-    /// Gives up about `bytes`: automatic points first, then the trash, and `for_a_write` of
-    /// file data the snapshots that precede restores. Returns whether anything was left.
-    pub(super) async fn free(
-        &self,
-        bytes: u64,
-        shortage: Shortage,
-        for_a_write: bool,
-    ) -> Result<bool> {
+    /// Gives up about `bytes`: automatic points first, then the trash. Returns whether anything was
+    /// left.
+    pub(super) async fn free(&self, bytes: u64, shortage: Shortage) -> Result<bool> {
         if bytes == 0 || self.state.catalog.tables().settings.is_none() {
             return Ok(false);
         }
-        self.thin().await?;
-        let (was_pruned, mut is_any) = (self.prune().await?, false);
         let (trash, target) =
             (self.totals().trash, self.expendable().saturating_sub_unsigned(bytes));
-        // Callers may ask for far more than the write needs.
-        let for_one_object = self.expendable().saturating_sub_unsigned(STRIPE_UNIT);
+        self.thin().await?;
+        let (was_pruned, mut is_any) = (self.prune().await?, false);
         if self.totals().automatic > 0 {
             self.seal().await?;
         }
-        let (began, undo) = (self.now() + TOLERANCE, |tables: &Tables| {
-            Vec::from_iter(
-                tables.snapshots().find(|(.., snapshot)| snapshot.expires != 0).map(|(id, ..)| id),
-            )
-        });
+        let began = self.now() + TOLERANCE;
         while self.expendable() > target
             && (self.drop_oldest(began).await?
                 || match shortage {
                     Shortage::Metadata => {
                         self.forget_small_files(self.expendable() - target).await?
                     }
-                    Shortage::Data => {
-                        self.shrink_trash(began, self.expendable() - target).await?
-                            || for_a_write
-                                && self.expendable() > for_one_object
-                                && self.drop_where(undo).await?
-                    }
+                    Shortage::Data => self.shrink_trash(began, self.expendable() - target).await?,
                 })
         {
             is_any = true;

@@ -263,7 +263,6 @@ impl Timeline {
             (erased, spared) = counts;
             self.write(batch, totals).await?;
             drop(editing);
-            self.state.note_purged(&files);
             let is_affected = |point: &Point| keep == Keep::Nothing || !is_named(point);
             self.coherence.invalidate_in_views(&dirs, &files, is_affected).await?;
         }

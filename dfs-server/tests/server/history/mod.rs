@@ -4,6 +4,7 @@ mod model;
 mod oversized;
 mod permissions;
 mod shared_directories;
+mod shortage;
 mod site;
 mod users_model;
 

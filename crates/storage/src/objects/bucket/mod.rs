@@ -197,7 +197,7 @@ impl BucketObjects {
                     Err(_) => {}
                 }
             }
-            if this.space().available < len {
+            if this.space().available < len && !this.0.local.is_admitted(name, len) {
                 return Err(FsError::new(
                     Code::NoSpace,
                     "the bucket has reached --bucket-capacity",

@@ -46,6 +46,7 @@ struct Uploader<'a> {
     is_accepted: bool,
     /// The announced bytes of the file without its holes.
     data_bytes: u64,
+    is_space_short: bool,
     /// The bytes per block of a resumable upload.
     block_bytes: u64,
     /// Set once a resumable upload has begun. It then notices a disconnect by itself, and saves
@@ -63,7 +64,7 @@ impl ResumableSource for Uploader<'_> {
             block_bytes: self.block_bytes,
             base_bytes: len,
             resumed_bytes: resumed,
-            is_space_short: self.services.server.uploads.is_space_short(self.data_bytes),
+            is_space_short: self.is_space_short,
             upload: self.inbox.secret.clone(),
             ..UploadRep::default()
         };
@@ -77,6 +78,10 @@ impl ResumableSource for Uploader<'_> {
 
     fn data_bytes(&self) -> u64 {
         self.data_bytes
+    }
+
+    fn note_space_short(&mut self) {
+        self.is_space_short = true;
     }
 
     fn file_digest(&self) -> &[u8] {
@@ -195,6 +200,7 @@ impl Services {
             link,
             inbox: self.inboxes.open()?,
             is_accepted: false,
+            is_space_short: false,
             data_bytes,
             block_bytes: block.unwrap_or_default(),
             is_resuming,
