@@ -23,7 +23,8 @@ const PAGE: usize = 2048;
 pub(super) struct Stored {
     /// Its size in the bucket.
     pub(super) bytes: u64,
-    /// The length of its content, which a listing does not show.
+    /// The length of its content, which a listing does not show. Without it, the content is not
+    /// known to be intact.
     pub(super) len: Option<u64>,
 }
 
@@ -72,7 +73,7 @@ impl Inventory {
         row(&self.database.lock(), name).map_err(failed)
     }
 
-    /// Confirms objects, or with `None` removes them. A known length is kept.
+    /// Confirms objects, or with `None` removes them. A known length is kept unless the size differs.
     pub(super) fn update(
         &self,
         objects: impl IntoIterator<Item = (ObjectName, Option<Stored>)>,
@@ -90,7 +91,8 @@ impl Inventory {
                     continue;
                 };
                 bytes += new.bytes;
-                let len = new.len.or(old.and_then(|old| old.len)).map(u64::cast_signed);
+                let same = old.filter(|old| old.bytes == new.bytes);
+                let len = new.len.or(same.and_then(|old| old.len)).map(u64::cast_signed);
                 let mut insert =
                     txn.prepare_cached("REPLACE INTO object VALUES (?1, ?2, ?3, ?4)")?;
                 insert.execute((key, new.bytes.cast_signed(), len, listing))?;
@@ -100,6 +102,12 @@ impl Inventory {
         update().map_err(failed)?;
         self.bytes.store(bytes, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Forgets the length of an object whose content is corrupt.
+    pub(super) fn distrust(&self, name: ObjectName) -> Result<()> {
+        let update = "UPDATE object SET len = NULL WHERE name = ?1";
+        self.database.lock().execute(update, [ObjectStore::text(name)]).map(drop).map_err(failed)
     }
 
     pub(super) fn begin_listing(&self) {

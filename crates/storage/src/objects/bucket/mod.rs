@@ -113,7 +113,7 @@ impl BucketObjects {
 
     /// The configured capacity, and how much of it is free.
     pub fn space(&self) -> Space {
-        let used = self.0.inventory.bytes() + self.local_only().bytes;
+        let used = self.0.inventory.bytes() + self.0.findings.lock().unlisted_bytes;
         let total = self.0.capacity.unwrap_or(used + UNLIMITED_FREE);
         let free = total.saturating_sub(used);
         Space { total, free, available: free }
@@ -157,6 +157,10 @@ impl BucketObjects {
         let noted = match &content {
             Ok(content) => self.confirm(name, None, content.len() as u64).await,
             Err(error) if error.code == Code::NotFound => self.forget(name).await,
+            Err(error) if error.code == Code::BadChecksum => {
+                self.0.cache.pin(name);
+                self.on_disk(move |shared| shared.inventory.distrust(name)).await
+            }
             Err(_) => Ok(()),
         };
         if let Err(error) = noted {

@@ -127,3 +127,39 @@ async fn quarantine_survives_a_listing_and_keeps_the_object() {
         (Ok(vec![]), Ok(content(1)))
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn regression_intact_copy_is_not_evicted_in_favor_of_a_corrupt_one() {
+    let it = Fixture::new().await;
+    // Object 1 is from a restored backup, and a check finds object 2 corrupt.
+    it.write([1, 2]).await;
+    it.bucket.forget(name(1)).await.unwrap();
+    for (_, value) in it.memory.values.lock().iter_mut().filter(|it| it.0.contains("objects/")) {
+        let mut flipped = value.to_vec();
+        *flipped.last_mut().unwrap() ^= 1;
+        *value = flipped.into();
+    }
+    assert_eq!(it.bucket.download(name(2)).await.unwrap_err().code, Code::BadChecksum);
+    it.bucket.list(false).await.unwrap();
+    it.write(3..9).await;
+    assert_eq!(it.local(), [1, 2, 7, 8]);
+    assert_eq!(it.bucket.space().total - UNLIMITED_FREE, it.bucket.sizes().0);
+    it.bucket.upload_local(it.bucket.next_local_only(None)).await.unwrap();
+    it.bucket.list(true).await.unwrap();
+    assert_eq!(it.bucket.local_only().objects, 0);
+    for born in [1, 2] {
+        assert_eq!(it.bucket.download(name(born)).await, Ok(content(born)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_that_a_power_loss_has_torn_does_not_wait_for_an_upload() {
+    let it = Fixture::new().await;
+    it.write([1]).await;
+    it.bucket.forget(name(1)).await.unwrap();
+    std::fs::write(it.objects.local().path_of(name(1)), "torn").unwrap();
+    it.bucket.list(false).await.unwrap();
+    it.bucket.upload_local(it.bucket.next_local_only(None)).await.unwrap();
+    assert_eq!(it.bucket.local_only().objects, 0);
+    assert_eq!(it.objects.read_whole(name(1)).await, Ok(content(1)));
+}

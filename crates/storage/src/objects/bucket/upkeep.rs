@@ -21,16 +21,33 @@ const WINDOW: usize = 8;
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) keeps_local: bool,
-    /// The objects that only the directory has, with their sizes, and the sum of those.
-    local_only: BTreeMap<ObjectName, u64>,
+    /// The objects of the directory of which the bucket is not known to have an intact copy.
+    local_only: BTreeMap<ObjectName, LocalObject>,
+    /// The size of those, and of the ones that the bucket does not even list.
     local_only_bytes: u64,
+    pub(super) unlisted_bytes: u64,
     /// The quarantined objects, with the times of their markers.
     quarantined: BTreeMap<ObjectName, i64>,
 }
 
+#[derive(Clone, Copy)]
+struct LocalObject {
+    bytes: u64,
+    is_listed: bool,
+}
+
 impl Findings {
+    fn add_local_only(&mut self, name: ObjectName, object: LocalObject) {
+        self.local_only.insert(name, object);
+        self.local_only_bytes += object.bytes;
+        self.unlisted_bytes += if object.is_listed { 0 } else { object.bytes };
+    }
+
     fn remove_local_only(&mut self, name: ObjectName) -> Option<u64> {
-        self.local_only.remove(&name).inspect(|bytes| self.local_only_bytes -= bytes)
+        let object = self.local_only.remove(&name)?;
+        self.local_only_bytes -= object.bytes;
+        self.unlisted_bytes -= if object.is_listed { 0 } else { object.bytes };
+        Some(object.bytes)
     }
 }
 
@@ -64,20 +81,22 @@ impl BucketObjects {
         objects.await.map_err(for_client)?;
         self.on_disk(|shared| {
             shared.inventory.end_listing()?;
-            let (keeps_local, mut local_only) =
-                (shared.findings.lock().keeps_local, BTreeMap::new());
+            let keeps_local = shared.findings.lock().keeps_local;
+            let mut findings = Findings { keeps_local, quarantined, ..Findings::default() };
             for entry in shared.local.list() {
                 let Entry::Object { name, bytes, .. } = entry? else { continue };
-                if shared.inventory.get(name)?.is_none() {
-                    shared.cache.pin(name);
-                    local_only.insert(name, bytes);
-                } else if !keeps_local {
-                    shared.cache.add(name, bytes);
+                match shared.inventory.get(name)? {
+                    Some(_) if keeps_local => {}
+                    Some(Stored { len: Some(_), .. }) => shared.cache.add(name, bytes),
+                    // A listing does not show that the bucket's copy is intact.
+                    listed => {
+                        shared.cache.pin(name);
+                        let is_listed = listed.is_some();
+                        findings.add_local_only(name, LocalObject { bytes, is_listed });
+                    }
                 }
             }
-            let local_only_bytes = local_only.values().sum();
-            *shared.findings.lock() =
-                Findings { keeps_local, local_only, local_only_bytes, quarantined };
+            *shared.findings.lock() = findings;
             shared.cache.make_room(0).map(drop)
         })
         .await?;
@@ -85,7 +104,7 @@ impl BucketObjects {
         Ok(())
     }
 
-    /// The objects that only the directory has, as of the last listing.
+    /// The objects that only the directory is known to have intact, as of the last listing.
     pub fn local_only(&self) -> Totals {
         let findings = self.0.findings.lock();
         Totals { objects: findings.local_only.len() as u64, bytes: findings.local_only_bytes }
@@ -99,7 +118,7 @@ impl BucketObjects {
     }
 
     /// Uploads objects that only the directory has, which makes them evictable. One that cannot be
-    /// read stays where it is.
+    /// read stays where it is, unless the bucket has it intact.
     pub async fn upload_local(&self, names: Vec<ObjectName>) -> Result<()> {
         let _no_deletion = self.0.is_listed.lock().await;
         let upload = |name| async move {
@@ -107,8 +126,11 @@ impl BucketObjects {
                 Ok(content) => self.upload(name, content).await?,
                 Err(error) if error.code == Code::NotFound => {}
                 Err(error) => {
-                    tracing::error!(%error, "cannot upload an object; `dfs scrub` names its file");
-                    return Ok(());
+                    let remote = Box::pin(self.examine(name, Depth::Content)).await?;
+                    if !remote.is_some_and(|health| health.is_intact()) {
+                        tracing::error!(%error, "cannot upload an object; `dfs scrub` names its file");
+                        return Ok(());
+                    }
                 }
             }
             let bytes = self.0.findings.lock().remove_local_only(name);
@@ -163,7 +185,8 @@ impl BucketObjects {
                 page.into_iter().for_each(|(name, bytes)| each(name, bytes));
             }
             let local_only = shared.findings.lock().local_only.clone();
-            local_only.into_iter().for_each(|(name, bytes)| each(name, bytes));
+            let unlisted = local_only.into_iter().filter(|(_, object)| !object.is_listed);
+            unlisted.for_each(|(name, object)| each(name, object.bytes));
             Ok(())
         })
         .await
@@ -172,7 +195,7 @@ impl BucketObjects {
     /// The size of an object in the bucket or else in the directory; 0 if neither has it. Blocks on
     /// the disk.
     pub fn size(&self, name: ObjectName) -> Result<u64> {
-        let local = || self.0.findings.lock().local_only.get(&name).copied().unwrap_or(0);
+        let local = || self.0.findings.lock().local_only.get(&name).map_or(0, |it| it.bytes);
         Ok(self.0.inventory.get(name)?.map_or_else(local, |stored| stored.bytes))
     }
 
