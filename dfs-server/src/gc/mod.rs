@@ -149,7 +149,7 @@ impl Collector {
     /// Why nothing may be deleted until an administrator acts, with the remedy.
     pub fn obstacle(&self) -> Option<(String, &'static str)> {
         if self.server.history.may_change().is_err() {
-            return Some(("this server does not own its bucket".into(), "see `dfs health`"));
+            return Some(("this server does not own its bucket".into(), "see the check `bucket`"));
         }
         if self.server.history.is_deletion_suspended() {
             let remedy =

@@ -123,7 +123,7 @@ impl Cluster {
             Role::All | Role::Name if !self.names.is_empty() => "--name-server is for --role store",
             // Its replicas would be unavailable while another name server is the leader.
             Role::All if self.oracle.is_some() || self.metadata.is_some() => {
-                "--oracle and --metadata are for --role name, with separate file stores"
+                "--oracle and --metadata are for --role name, with separate file stores, or --bucket"
             }
             Role::Name if self.oracle.is_some() && self.metadata.is_none() => {
                 "--oracle needs --metadata: a standby cannot read this data directory"

@@ -57,7 +57,7 @@ pub fn to_database(data: &Path, url: &str) -> Result<String> {
         false => "",
     };
     let start = match datadir::uses_bucket(data.path()) {
-        true => "`dfs-server --metadata --bucket` with this data directory; it names an --adopt",
+        true => "the server as before, with --metadata and the --adopt number that it names",
         false => "`dfs-server --role name --metadata`, and `--role store` with this data directory",
     };
     Ok(format!(
