@@ -194,8 +194,14 @@ impl Stores {
         written.await.map_err(|error| {
             // The list, or its replica version number, may be outdated.
             self.known.lock().requested_at = None;
+            // A store that does not answer may have garbage to delete.
+            let silent = self.replicator.unreachable_for(Duration::ZERO);
+            let have_answered =
+                !self.known.lock().stores.iter().any(|it| silent.contains(&it.address));
             match error.code {
-                Code::Unavailable if full => FsError::new(Code::NoSpace, "no file store has room"),
+                Code::Unavailable if full && have_answered => {
+                    FsError::new(Code::NoSpace, "no file store has room")
+                }
                 Code::StaleVersion => FsError::new(Code::Retry(Duration::ZERO), error.message),
                 _ => error,
             }
