@@ -3,7 +3,7 @@
 use crate::history::sh;
 use dfs_tests::server::{Server, free_address};
 use dfs_tests::world::{self, World};
-use dfs_tests::{admin, sizes};
+use dfs_tests::{admin, shell, sizes, wait};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(900);
@@ -254,5 +254,84 @@ fn regression_only_the_oldest_trash_gives_way_to_the_store_of_a_single_server() 
         sh(w, &server, fill);
         admin::write_to_store(&server, "/large", vec![1; 70 << 20]);
         sh(w, &server, "dfs trash restore /new");
+    });
+}
+
+#[test]
+fn regression_lapsed_mount_keeps_no_purged_file_at_the_cost_of_the_trash() {
+    for upload in ["dfs put large /new", "cat large | curl -fsS -T - $http/v1/files/new"] {
+        world::run(LIMIT, move |w| {
+            let (data, http) = (w.small_disk("disk", DISK_MIB).join("data"), free_address());
+            let args = ["--root-mode=777", &format!("--http-listen={http}")];
+            let server = w.server_builder().data(&data).short_session().args(args).start();
+            let a = w.mount(&server, "a");
+            let fill = "
+                head -c 70M /dev/urandom > large; head -c 5M large > part
+                dfs put part large /; dfs rm /part; ls -l a/large";
+            sh(w, &server, fill);
+            a.daemon().stop();
+            let replace = format!(
+                "http={http}; dfs rm /large; dfs trash purge /large; {upload}; dfs trash restore /part"
+            );
+            sh(w, &server, &replace);
+            a.daemon().resume();
+        });
+    }
+}
+
+#[test]
+fn regression_server_with_a_small_store_of_its_own_relays_uploads_to_the_others() {
+    world::run(LIMIT, |w| {
+        let (data, http) = (w.small_disk("disk", 64).join("data"), free_address());
+        let args = ["--root-mode=777", "--num-file-servers=3", &format!("--http-listen={http}")];
+        let server = w.server_builder().data(&data).args(args).start();
+        let _stores = ["one", "two"].map(|name| crate::cluster::store(w, &server, name));
+        let script = format!(
+            "head -c 70M /dev/urandom > large; head -c 2M large > part; dfs put part /; dfs rm /part
+            curl -fsS -T large {http}/v1/files/large; dfs cat /large | cmp - large
+            dfs trash restore /part; dfs fsck"
+        );
+        sh(w, &server, &script);
+    });
+}
+
+#[test]
+fn regression_refused_change_does_not_wait_for_removed_files_that_cannot_make_room() {
+    world::run(LIMIT, |w| {
+        let server = on_small_disk(w);
+        let _a = w.mount(&server, "a");
+        let script = "
+            seq 20 | split -l 1 - a/f; sync a/f*
+            is_full() {
+                fallocate -l $(($(df -k --output=avail disk | tail -1) - 2048))K disk/filler$try
+                refused 'no space' dfs mkdir /$try
+            }
+            eventually is_full
+            # Each wait would take at least 2 s.
+            timeout 40 sh -ec 'for file in a/f*; do rm $file; ! dfs mkdir /new; done'";
+        sh(w, &server, script);
+    });
+}
+
+#[test]
+fn regression_mount_waits_for_a_full_store_that_is_down() {
+    world::run(LIMIT, |w| {
+        let (names, _) = (w.server_builder().arg("--role=name").start(), w.small_disk("disk", 64));
+        let store = crate::cluster::store(w, &names, "disk/data");
+        let fill = "
+            head -c 30M /dev/urandom > old; head -c 12M old > new; dfs put old /
+            fallocate -l $(($(df -m --output=avail disk | tail -1) - 6))M disk/filler
+            is_full() { dfs df --json | grep -Eq 'available_bytes.: *[0-9]{1,7}[^0-9]'; }
+            eventually is_full";
+        sh(w, &names, fill);
+        let (a, dir) = (w.mount(&names, "a"), w.dir().to_owned());
+        store.kill();
+        sh(w, &names, "dfs rm /old");
+        let write = format!("dd if=new of={:?} bs=1M conv=fsync", a.at("new"));
+        let writer = wait::start("a write", move || shell::script(LIMIT, &dir, &write));
+        writer.must_wait(Duration::from_secs(3));
+        store.start();
+        writer.within(LIMIT);
+        sh(w, &names, "dfs cat /new | cmp - new");
     });
 }

@@ -18,6 +18,8 @@ use dfs_proto::{objects, v1};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 
+/// With less room, the store of the name server counts as full: its disk also takes the commit.
+const OWN_ROOM_MIN: u64 = 2 * dfs_core::limits::STRIPE_UNIT;
 /// Longest time for a file store to hash one stripe.
 const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,6 +34,24 @@ impl Replicated for Replicas {
 
     fn write(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.replicate(name, bytes))
+    }
+
+    fn prefers_other_stores(&self, room: u64) -> bool {
+        let Some(own) = self.own.get() else { return false };
+        // A local replica saves a transfer, so a small difference does not count.
+        let (mut stores, more) = (self.registry().infos(), room.saturating_add(room / 4));
+        stores.retain(|it| it.address != own.address && it.weight > 0 && it.free_bytes > more);
+        stores.len() >= self.plan.replicas
+            || room < OWN_ROOM_MIN && self.are_enough(stores.len()).is_ok()
+    }
+
+    fn write_to_other_stores(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let (version, mut stores) =
+                (self.next_version().await?, self.with_room(self.key(name))?);
+            stores.retain(|store| self.own.get().is_none_or(|own| own.address != *store));
+            self.send(name, version, stores, 0, bytes).await
+        })
     }
 
     fn stored_len(&self, name: ObjectName) -> Result<Option<u64>> {

@@ -22,7 +22,8 @@ pub(crate) async fn make_room(
     }
     if cluster.own.get().is_some_and(|own| own.address == store.address) {
         // A single server deletes objects without its store, whose figures then lag.
-        let missing = || Some(cluster.server.objects.shortfall(len)).filter(|bytes| *bytes > 0);
+        let missing =
+            || Some(cluster.server.objects.local().shortfall(len)).filter(|bytes| *bytes > 0);
         return cluster.server.reclaim_if_enough(missing).await;
     }
     if store.condition() == StoreCondition::Failed || missing > store.stored_bytes {
@@ -38,9 +39,9 @@ pub(crate) async fn make_room(
     cluster.server.reclaim_if_enough(still_missing).await
 }
 
-/// Whether a writer can turn to other stores for all replicas of an object.
+/// Whether a writer can turn to other stores, as it does once it knows that this one is full.
 fn has_roomy_stores(cluster: &Cluster) -> bool {
     let mut stores = cluster.registry().infos();
     stores.retain(|it| it.weight > 0 && !is_short(it.stored_bytes, it.free_bytes));
-    stores.len() >= cluster.plan.replicas
+    cluster.are_enough(stores.len()).is_ok()
 }

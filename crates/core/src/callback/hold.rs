@@ -222,6 +222,17 @@ impl Holds {
         expiring.map(|(ino, _)| *ino).collect()
     }
 
+    /// The orphans that only lapsed sessions hold.
+    pub fn weakly_held_orphans(&self) -> Vec<Ino> {
+        let is_weak = |ino: &Ino| !self.open.claimed(*ino) && self.is_held(*ino);
+        self.orphans.keys().copied().filter(is_weak).collect()
+    }
+
+    /// Ends all weak holds on an inode.
+    pub fn end_weak_on(&mut self, ino: Ino) {
+        self.weak.values_mut().for_each(|weak| _ = weak.inos.remove(&ino));
+    }
+
     fn is_held(&self, ino: Ino) -> bool {
         self.open.claimed(ino) || self.weak.values().any(|weak| weak.inos.contains(&ino))
     }

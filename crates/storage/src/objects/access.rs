@@ -34,6 +34,14 @@ pub trait Replicated: Send + Sync {
     fn hash<'a>(&'a self, extents: &'a [Extent], block: u64) -> BoxFuture<'a, Option<Vec<Digest>>>;
     /// Writes the replicas of a new object, except for the local one, which is already written.
     fn write(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>>;
+    /// Whether a new object should bypass the local store, which has `room`, for emptier ones.
+    fn prefers_other_stores(&self, _room: u64) -> bool {
+        false
+    }
+    /// Writes all replicas of such an object.
+    fn write_to_other_stores(&self, name: ObjectName, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
+        self.write(name, bytes)
+    }
     /// Length of an object as the stores have reported it; `None` if none has.
     fn stored_len(&self, name: ObjectName) -> Result<Option<u64>>;
     /// Whether the local [`ObjectStore`] is one of the file stores.
@@ -154,17 +162,28 @@ impl Objects {
         Ok(self.local.room()? + self.bucket.as_ref().map_or(0, evictable))
     }
 
+    /// The file stores, if new objects should bypass the local one.
+    fn emptier_stores(&self) -> Option<&Arc<dyn Replicated>> {
+        let stores = self.replicated.as_ref().filter(|stores| stores.includes_local())?;
+        stores.prefers_other_stores(self.local.room().ok()?).then_some(stores)
+    }
+
     /// The bytes that must be freed for an object. Remote file stores ask for theirs.
     pub fn shortfall(&self, len: u64) -> u64 {
         match &self.bucket {
             Some(bucket) => len.saturating_sub(bucket.space().available),
-            None if self.are_on_local_disk() => self.local.shortfall(len),
+            None if self.are_on_local_disk() && self.emptier_stores().is_none() => {
+                self.local.shortfall(len)
+            }
             None => 0,
         }
     }
 
     /// Sets space aside for an object; `None` if there is a [`shortfall`](Self::shortfall).
     pub async fn admit(&self, name: ObjectName, len: u64) -> Option<Admission> {
+        if self.emptier_stores().is_some() {
+            return Some(Admission::default());
+        }
         Admission::acquire_where(&self.local, (name, len), |len| self.shortfall(len) == 0).await
     }
 
@@ -304,6 +323,9 @@ impl Objects {
         self.bytes_written.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         if let Some(bucket) = &self.bucket {
             return Box::pin(bucket.write(name, bytes)).await;
+        }
+        if let Some(stores) = self.emptier_stores() {
+            return stores.write_to_other_stores(name, bytes).await;
         }
         if self.replicated.as_ref().is_none_or(|stores| stores.includes_local()) {
             let (local, bytes) = (self.local.clone(), bytes.clone());

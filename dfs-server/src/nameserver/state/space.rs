@@ -7,7 +7,7 @@ use super::State;
 use crate::storage::metadata::records::{Scan, Table};
 use dfs_core::limits::{GRACE_RETRY, INLINE_MAX};
 use dfs_core::quota::Usage;
-use dfs_core::{Code, FsError, Result};
+use dfs_core::{Code, FsError, Ino, Result};
 use futures_util::future::BoxFuture;
 use std::future::ready;
 use std::sync::Weak;
@@ -23,6 +23,9 @@ const POLL: Duration = Duration::from_millis(250);
 /// Bytes of history that a full disk gives up first. The amount doubles until there is room.
 const GIVE_WAY_FIRST: u64 = 1 << 20;
 const GIVE_WAY_MAX: u64 = 1 << 50;
+
+/// The least space that the rows of an inode take.
+const INODE_BYTES: u64 = 512;
 
 /// What lacks space.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +63,7 @@ pub trait Expendable: Send + Sync {
 pub(in crate::nameserver) enum Attempt {
     /// Nothing is missing.
     HasRoom,
-    /// Some history was given up.
+    /// Something was given up.
     GaveWay,
     /// Space is about to be freed. The error is for a write that cannot wait any longer.
     Pending(FsError),
@@ -137,6 +140,11 @@ impl State {
             if missing() <= history {
                 break;
             }
+            let weakly_held = self.lock().hub.weakly_held_orphans();
+            let (outside, in_trash) = self.orphan_bytes(weakly_held, Shortage::Data).await?;
+            if missing() <= history + outside + in_trash && self.release_weakly_held() {
+                continue;
+            }
             let is_more_coming =
                 is_more_coming || released.as_ref().is_err_and(|error| error.code.is_repeated());
             if began.elapsed() >= if is_more_coming { PATIENCE.max(patience) } else { patience } {
@@ -157,21 +165,15 @@ impl State {
     ) -> Result<bool> {
         let (mut progressed, mut step) = (Instant::now(), GIVE_WAY_FIRST);
         while missing().is_some() {
-            let is_more_coming = self.lock().hub.has_unsettled_orphans(self.clock.now());
-            let outcome = match Box::pin(self.give_way(shortage, Some(step), &missing)).await? {
+            match Box::pin(self.give_way(shortage, Some(step), &missing)).await? {
                 Attempt::HasRoom => break,
                 Attempt::GaveWay if step < GIVE_WAY_MAX => {
                     (progressed, step) = (Instant::now(), step * 2);
-                    continue;
                 }
-                Attempt::Pending(error) => Err(error),
-                Attempt::Exhausted if is_more_coming => Ok(false),
+                Attempt::Pending(error) if progressed.elapsed() >= PATIENCE => return Err(error),
+                Attempt::Pending(_) => sleep(POLL).await,
                 Attempt::Exhausted | Attempt::GaveWay => return Ok(missing().is_none()),
-            };
-            if progressed.elapsed() >= PATIENCE {
-                return outcome;
             }
-            sleep(POLL).await;
         }
         Ok(true)
     }
@@ -189,15 +191,19 @@ impl State {
             return Ok(Attempt::HasRoom);
         }
         // Before the collection, so that a file which is freed meanwhile counts in either.
-        let expiring = self.expiring_bytes(shortage).await?;
+        let orphans = self.lock().hub.expiring_orphans(self.clock.now());
+        let (expiring, in_trash) = self.orphan_bytes(orphans, shortage).await?;
         let released = Box::pin(self.reclaim_unused(shortage)).await;
         let Some(bytes) = missing().map(|bytes| bytes.max(1)) else { return Ok(Attempt::HasRoom) };
         let held = match released {
             Err(error) if error.code.is_repeated() => return Ok(Attempt::Pending(error)),
             held => held?,
         };
-        if bytes <= expiring {
-            return Ok(Attempt::Pending(not_yet("a mount may still have removed files open")));
+        let awaiting_mounts = || Attempt::Pending(not_yet("a mount may have removed files open"));
+        if self.release_weakly_held() {
+            return Ok(Attempt::GaveWay);
+        } else if bytes <= expiring {
+            return Ok(awaiting_mounts());
         }
         let bytes @ 1.. = (bytes - expiring).saturating_sub(held) else {
             return Ok(Attempt::Pending(no_space(match shortage {
@@ -219,27 +225,43 @@ impl State {
         let gave_way = can_help
             && (history.free_space(bytes.max(write_step.unwrap_or(0)), shortage).await
                 || may_drop_undo && history.drop_undo_snapshot(bytes).await?);
-        Ok(if gave_way { Attempt::GaveWay } else { Attempt::Exhausted })
+        Ok(match gave_way {
+            true => Attempt::GaveWay,
+            false if bytes <= in_trash => awaiting_mounts(),
+            false => Attempt::Exhausted,
+        })
     }
 
-    /// The bytes of the removed files outside the trash that are freed once every mount has
-    /// reported its open files.
-    async fn expiring_bytes(&self, shortage: Shortage) -> Result<u64> {
-        let orphans = self.lock().hub.expiring_orphans(self.clock.now());
-        let Some(state) = self.me.upgrade() else { return Ok(0) };
+    /// Stops keeping removed files for lapsed sessions, which may have merely listed them. Returns
+    /// whether there were any.
+    fn release_weakly_held(&self) -> bool {
+        let is_any = self.lock().hub.release_weakly_held_orphans(self.clock.now());
+        if is_any {
+            tracing::warn!(
+                "the storage is nearly full: lapsed sessions no longer keep removed files"
+            );
+            self.tick();
+        }
+        is_any
+    }
+
+    /// The bytes of removed files that are not freed yet: outside the trash, and in it.
+    async fn orphan_bytes(&self, orphans: Vec<Ino>, shortage: Shortage) -> Result<(u64, u64)> {
+        let Some(state) = self.me.upgrade() else { return Ok((0, 0)) };
         let counting = state.read(move |state| {
-            let (store, mut sum) = (&*state.store, 0u64);
+            let (store, mut outside, mut in_trash) = (&*state.store, 0u64, 0u64);
             for ino in orphans {
-                if Scan::new(Table::RemovalOf.key(&[ino.0])).page(store, 1)?.is_empty()
-                    && let Some(row) = store.inode(ino)?
+                if let Some(row) = store.inode(ino)?
                     && let bytes = Usage::of(&row.attr).bytes.cast_unsigned()
                     && (state.objects.are_on_local_disk()
                         || (bytes > INLINE_MAX) == (shortage == Shortage::Data))
                 {
-                    sum = sum.saturating_add(bytes);
+                    let entries = Scan::new(Table::RemovalOf.key(&[ino.0])).page(store, 1)?;
+                    let sum = if entries.is_empty() { &mut outside } else { &mut in_trash };
+                    *sum = sum.saturating_add(bytes.max(INODE_BYTES));
                 }
             }
-            Ok(sum)
+            Ok((outside, in_trash))
         });
         counting.await
     }
