@@ -97,7 +97,7 @@ pub(crate) fn open(keys: &Keys, context: &str, value: Bytes) -> Result<Bytes, &'
         let (cipher, aad) = (cipher(secret, salt), associated(context, &value[..HEADER]));
         let (mut value, nonce) = (Vec::from(value), Nonce::assume_unique_for_key(NONCE));
         let body = cipher.and_then(|key| key.open_in_place(nonce, aad, &mut value[HEADER..]).ok());
-        let end = HEADER + body.ok_or("fails authentication")?.len();
+        let end = HEADER + body.ok_or("fails its integrity check")?.len();
         Bytes::from(value).slice(HEADER..end)
     };
     let content = match codec {

@@ -139,7 +139,7 @@ impl Mirror {
     async fn upload_missing(&self) -> Result<()> {
         self.claim()?;
         let is_filled = self.is_filled()?;
-        let mut after = None;
+        let (mut after, mut objects) = (None, 0);
         loop {
             let mut names = self.objects.next_local_only(after);
             let Some(last) = names.last() else { break };
@@ -156,7 +156,11 @@ impl Mirror {
                 let stale = names.extract_if(.., |_| is_stale.next() == Some(true)).collect();
                 self.objects.remove_local(stale).await?;
             }
+            objects += names.len();
             self.objects.upload_local(names).await?;
+        }
+        if is_filled && objects > 0 {
+            tracing::warn!(objects, "cached objects were missing or unverified in the bucket");
         }
         Ok(())
     }

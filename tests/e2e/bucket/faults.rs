@@ -316,3 +316,18 @@ fn regression_full_bucket_keeps_the_trash_through_an_outage() {
         site.sh(&server, "dfs cat /large | cmp - large; dfs trash restore /new");
     });
 }
+
+#[test]
+fn regression_checks_report_lost_objects_that_the_cache_replaces() {
+    world::run(LIMIT, |w| {
+        let site = Site::start(w);
+        let server = site.server("data").start();
+        site.sh(&server, "head -c 10M /dev/urandom >f; dfs put f /f; dfs fsck");
+        for (check, summary) in [("scrub", "found: 3, repaired: 3"), ("fsck", "found: 3")] {
+            site.delete("/objects/");
+            site.fails(&server, &format!("dfs {check} >&2"), summary);
+            wait::until_true(STEP, "the repair", || site.s3.keys("/objects/").len() == 3);
+            site.sh(&server, "dfs scrub");
+        }
+    });
+}

@@ -160,8 +160,19 @@ impl Services {
     }
 
     async fn check_all(self, req: CheckReq, replies: Replies<CheckRep>) -> Result<()> {
-        let CheckReq { user, data, repair, bytes_per_second: rate } = req;
-        self.is_for(user)?;
+        self.is_for(req.user.clone())?;
+        let checked = Box::pin(self.send_findings(req, replies)).await;
+        // An earlier upload would hide from the check what the bucket has lost.
+        if let Some(mirror) = self.collector.mirror()
+            && mirror.objects.local_only().objects > 0
+        {
+            mirror.request_listing();
+        }
+        checked
+    }
+
+    async fn send_findings(&self, req: CheckReq, replies: Replies<CheckRep>) -> Result<()> {
+        let CheckReq { data, repair, bytes_per_second: rate, .. } = req;
         let read_only = self.peer.rights().read_only;
         if repair && read_only {
             fail!(ReadOnly, "this client is read-only");
@@ -173,9 +184,6 @@ impl Services {
         let mirror = self.collector.mirror();
         if let Some(mirror) = mirror {
             Box::pin(mirror.objects.list(true)).await?;
-            if mirror.objects.local_only().objects > 0 {
-                mirror.request_listing();
-            }
         }
         let mut check = Check::begin(&self.server, self.storage().await, options).await?;
         loop {

@@ -46,10 +46,10 @@ impl Cache {
         }
     }
 
-    /// Keeps a file from being evicted.
-    pub(super) fn pin(&self, name: ObjectName) {
+    /// Keeps a file from being evicted. Returns whether it was evictable.
+    pub(super) fn pin(&self, name: ObjectName) -> bool {
         let (entries, total) = &mut *self.entries.lock();
-        *total -= entries.pop(&name).unwrap_or(0);
+        entries.pop(&name).inspect(|charge| *total -= charge).is_some()
     }
 
     /// Stores an object if there is room. It is not synced: a corrupt copy is fetched again.

@@ -34,6 +34,8 @@ pub(super) struct Findings {
 struct LocalObject {
     bytes: u64,
     is_listed: bool,
+    /// The bucket had it intact earlier, so this is damage and not a pending upload.
+    was_cached: bool,
 }
 
 impl Findings {
@@ -41,6 +43,10 @@ impl Findings {
         self.local_only.insert(name, object);
         self.local_only_bytes += object.bytes;
         self.unlisted_bytes += if object.is_listed { 0 } else { object.bytes };
+    }
+
+    fn was_cached(&self, name: ObjectName) -> bool {
+        self.local_only.get(&name).is_some_and(|object| object.was_cached)
     }
 
     fn remove_local_only(&mut self, name: ObjectName) -> Option<u64> {
@@ -90,9 +96,10 @@ impl BucketObjects {
                     Some(Stored { len: Some(_), .. }) => shared.cache.add(name, bytes),
                     // A listing does not show that the bucket's copy is intact.
                     listed => {
-                        shared.cache.pin(name);
+                        let was_cached =
+                            shared.cache.pin(name) || shared.findings.lock().was_cached(name);
                         let is_listed = listed.is_some();
-                        findings.add_local_only(name, LocalObject { bytes, is_listed });
+                        findings.add_local_only(name, LocalObject { bytes, is_listed, was_cached });
                     }
                 }
             }
@@ -200,12 +207,17 @@ impl BucketObjects {
     }
 
     /// The state of an object in the bucket; `None` if the bucket lacks it. Only a check of the
-    /// content makes a request.
+    /// content makes a request, and that of a cached object which a listing has put in doubt.
     pub async fn examine(&self, name: ObjectName, depth: Depth) -> Result<Option<Health>> {
         let intact = |len| Health { len, bad: Vec::new(), lost: None };
-        let Some(stored) = self.0.inventory.get(name)? else { return Ok(None) };
-        if depth == Depth::Footers {
-            return Ok(Some(intact(stored.len.unwrap_or(OBJECT_MAX))));
+        let is_suspect = self.0.findings.lock().was_cached(name);
+        match self.0.inventory.get(name)? {
+            _ if is_suspect => {}
+            None => return Ok(None),
+            Some(stored) if depth == Depth::Footers => {
+                return Ok(Some(intact(stored.len.unwrap_or(OBJECT_MAX))));
+            }
+            Some(_) => {}
         }
         let lost = |why| Health { lost: Some(why), ..intact(0) };
         match self.download(name).await {
