@@ -335,3 +335,33 @@ fn regression_mount_waits_for_a_full_store_that_is_down() {
         sh(w, &names, "dfs cat /new | cmp - new");
     });
 }
+
+#[test]
+fn regression_refused_write_keeps_no_space_and_is_saved_once_it_fits() {
+    let script = "
+        head -c 70M /dev/urandom > large; head -c 20M large > part; dfs put large /live
+        refused 'No space' dd if=large of=a/refused bs=1M conv=fsync
+        dfs put part /part; dfs rm /live; sync a/refused
+        dfs cat /refused | cmp - large; cmp part a/part";
+    on_each_server(script, true);
+}
+
+#[test]
+fn regression_fallocate_counts_the_trash_as_free_and_keeps_it() {
+    let script = "
+        head -c 70M /dev/urandom > large; dfs put large /old
+        refused 'No space' fallocate -l 90M a/new; dfs rm /old
+        fallocate -l 90M a/new; dfs trash restore /old";
+    on_each_server(script, true);
+}
+
+#[test]
+fn regression_refused_file_is_not_uploaded_after_its_removal() {
+    let script = "
+        head -c 70M /dev/urandom > large; dfs put large /old
+        refused 'No space' dd if=large of=a/refused bs=1M conv=fsync
+        rm a/refused; sync a/; dfs rm /old
+        is_dropped() { test $(du -sm cache-a/data | cut -f1) -lt 9; }
+        eventually is_dropped; dfs trash restore /old";
+    on_each_server(script, true);
+}

@@ -6,6 +6,7 @@ use dfs_core::attr::Kind;
 use dfs_core::quota::Account;
 use dfs_core::{Ino, Result};
 use dfs_proto::v1::StatFsRep;
+use std::time::Duration;
 
 impl NameServer {
     /// Totals of the file system, or of the quota over the caller's root.
@@ -15,8 +16,31 @@ impl NameServer {
 
     /// Totals of the file system, or of the directory quotas over `ino` that have the least room.
     pub fn statfs_at(&self, caller: &Caller, ino: Ino) -> Result<StatFsRep> {
+        self.statfs_with(caller, ino, 0)
+    }
+
+    /// The same, but `wanted` bytes count as available if history would give way to them.
+    pub(crate) async fn statfs_for(
+        &self,
+        caller: &Caller,
+        ino: Ino,
+        wanted: u64,
+    ) -> Result<StatFsRep> {
+        let totals = self.statfs_with(caller, ino, wanted)?;
+        if wanted == 0 {
+            return Ok(totals);
+        }
+        let missing = || self.objects.space().map_or(0, |it| wanted.saturating_sub(it.available));
+        let fits = wanted <= totals.available_bytes.min(totals.total_bytes)
+            && self.state.may_change(caller).is_ok()
+            && Box::pin(self.state.can_reclaim(missing, Duration::ZERO)).await?;
+        if fits { Ok(totals) } else { self.statfs_at(caller, ino) }
+    }
+
+    fn statfs_with(&self, caller: &Caller, ino: Ino, available_min: u64) -> Result<StatFsRep> {
         self.state.may_read(caller)?;
-        let space = self.objects.space()?;
+        let mut space = self.objects.space()?;
+        space.available = space.available.max(available_min);
         let mut totals = StatFsRep {
             fail: None,
             total_bytes: space.total,

@@ -322,7 +322,7 @@ fn regression_checks_report_lost_objects_that_the_cache_replaces() {
     world::run(LIMIT, |w| {
         let site = Site::start(w);
         let server = site.server("data").start();
-        site.sh(&server, "head -c 10M /dev/urandom >f; dfs put f /f; dfs fsck");
+        site.sh(&server, "head -c 10M /dev/urandom >f; dfs put f /f; dfs get /f cached; dfs fsck");
         for (check, summary) in [("scrub", "found: 3, repaired: 3"), ("fsck", "found: 3")] {
             site.delete("/objects/");
             site.fails(&server, &format!("dfs {check} >&2"), summary);

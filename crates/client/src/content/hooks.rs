@@ -166,7 +166,7 @@ impl ContentHooks for Content {
         if let Some(file) = self.services.files.find(ino) {
             file.lock().unlinked = true;
             if self.services.files.refusals.lock().contains_key(&ino) {
-                // What it has uploaded would fill the server until the next retry.
+                // The attempt drops the file, which would otherwise stay unsaved for a minute.
                 let committer = self.services.dispatcher.retain(&self.committer);
                 let last_attempt = async move { committer.commit_in_background(&file).await };
                 self.services.client.runtime.spawn(last_attempt);

@@ -174,7 +174,7 @@ impl Services {
         let (caller, uploads) = (self.caller(&req), &self.server.uploads);
         let guard = guard(req.ino, req.grant, req.fence);
         let ver = match req.used_spare {
-            0 => uploads.new_upload(&caller, guard, req.size_hint_bytes).await?,
+            0 => uploads.begin(&caller, guard, req.size_hint_bytes, req.was_refused).await?,
             ver => uploads.use_spare(&caller, guard, ver)?,
         };
         let spare = if req.wants_spare { uploads.new_spare(&caller).await } else { None };

@@ -355,7 +355,12 @@ impl Meta for Services {
         let req = req.into_inner();
         let caller = self.caller(&req);
         let ino = if req.ino == 0 { caller.who.reach.root } else { ino_from(req.ino) };
-        self.answer("statfs", req.identity(), async { self.server.statfs_at(&caller, ino) }).await
+        self.answer(
+            "statfs",
+            req.identity(),
+            self.server.statfs_for(&caller, ino, req.wanted_bytes),
+        )
+        .await
     }
 
     async fn get_events(&self, req: Request<GetEventsReq>) -> Answer<GetEventsRep> {

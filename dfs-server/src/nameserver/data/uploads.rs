@@ -44,6 +44,17 @@ impl UploadManager {
 
     /// Reserves a version number for objects that a commit will name.
     pub async fn new_upload(&self, caller: &Caller, guard: Guard, bytes: u64) -> Result<u64> {
+        self.begin(caller, guard, bytes, false).await
+    }
+
+    /// The same. Data that `was_refused` before must not fill the file stores at each retry.
+    pub(crate) async fn begin(
+        &self,
+        caller: &Caller,
+        guard: Guard,
+        bytes: u64,
+        was_refused: bool,
+    ) -> Result<u64> {
         {
             let machines = self.state.lock();
             machines.sessions.check(caller.sid, caller.epoch, self.state.clock.now())?;
@@ -66,7 +77,8 @@ impl UploadManager {
             let reclaimed = self.state.reclaim_for_commits(|| HEADROOM).await;
             let fits = bytes.min(HEADROOM) <= self.state.objects.statfs()?.available;
             require!(fits || reclaimed?, NoSpace, "the disk of the name server is full");
-        } else {
+        }
+        if was_refused || !self.state.objects.is_shared() {
             // A mount has already accepted this data, so it need not respect reservations.
             self.check_fits(bytes, || 0).await?;
         }

@@ -296,6 +296,9 @@ impl Committer {
         };
         let sent = self.send_under(file, job, ver, stripes, purpose).await;
         file.lock().uploading.remove(&ver);
+        if ver != 0 && sent.as_ref().is_err_and(lacks_room) {
+            Box::pin(self.uploader.abandon(ver)).await;
+        }
         sent
     }
 
@@ -307,6 +310,12 @@ impl Committer {
         stripes: Option<Stripes>,
         purpose: &CommitPurpose,
     ) -> Result<(Attr, Vec<Extent>)> {
+        let refusal = self.services.files.refusals.lock().get(&file.ino).cloned();
+        let is_discarded = |state: &State| state.unlinked && state.open == 0;
+        if let Some(refusal) = refusal.filter(|_| is_discarded(&file.lock())) {
+            // History must not give way to the retry of a removed file.
+            return Err(refusal);
+        }
         let mut extents = [job.inline.as_slice(), &job.uploaded].concat();
         extents.extend(self.uploader.upload(file, job, upload_ver, stripes).await?);
         if upload_ver != 0 {

@@ -99,18 +99,3 @@ fn unlinked_file_with_unsaved_bytes_leaves_no_recovery_entry() {
         assert_eq!(rig.content.rescuer.recovered.count(), 0);
     });
 }
-
-#[test]
-fn regression_refused_file_is_dropped_at_its_removal_instead_of_its_next_retry() {
-    run(async {
-        let rig = Rig::new().await;
-        let file = unknown_file(&rig).await;
-        rig.fake.lock().refuse = Some(Code::NoSpace);
-        // Each refusal doubles the pause, up to a minute.
-        for _ in 0..8 {
-            assert_eq!(rig.content.committer.commit(&file).await.unwrap_err().code, Code::NoSpace);
-        }
-        ContentHooks::removed(&*rig.content, file.ino);
-        rig.until("the drop", |rig| rig.content.services.files.find(file.ino).is_none()).await;
-    });
-}

@@ -290,7 +290,7 @@ impl Writer {
         if fits || self.services.client.pending.creates.has(file.ino) {
             return Ok(());
         }
-        let request = v1::StatFsReq { caller: None, ino: file.ino.0 };
+        let request = v1::StatFsReq { ino: file.ino.0, ..v1::StatFsReq::default() };
         let bytes_max =
             Box::pin(self.services.client.call(&system(), request)).await?.file_bytes_max;
         file.lock().bytes_max = bytes_max;

@@ -162,9 +162,10 @@ impl Writer {
         let zero = how.punch_hole || how.zero_range;
         let size = handle.file.view().working.size();
         if !zero && range.end > size {
-            let totals = self.services.client.call(&system(), v1::StatFsReq::default()).await?;
-            let room = totals.available_bytes;
-            if range.end - size.max(range.start) > room {
+            let wanted_bytes = range.end - size.max(range.start);
+            let request = v1::StatFsReq { wanted_bytes, ..v1::StatFsReq::default() };
+            let room = self.services.client.call(&system(), request).await?.available_bytes;
+            if wanted_bytes > room {
                 let text = format!("cannot allocate {len} bytes: only {room} are free");
                 return Err(FsError::new(Code::NoSpace, text));
             }

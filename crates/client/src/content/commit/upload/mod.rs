@@ -77,11 +77,20 @@ impl Uploader {
         }
         // The server grants nothing for a file whose create is still deferred.
         self.sender.send_create(file.ino).await?;
-        let begun = self.request(request).await?;
+        let begun = self.request(v1::NewUploadReq { was_refused: is_refused, ..request }).await?;
         let name = ObjectName { ino: file.ino, born: begun.ver, n: 0 };
         self.services.client.rpc.begun_upload(name, begun.capability);
         file.lock().uploading.insert(begun.ver);
         Ok(begun.ver)
+    }
+
+    /// Ends an upload that no commit will name, so that its objects do not keep the server full.
+    pub(crate) async fn abandon(&self, ver: u64) {
+        let request = v1::NewUploadReq { used_spare: ver, ..Default::default() };
+        if let Err(error) = self.services.client.call_about(&[], &system(), request).await {
+            // An earlier release keeps it until the lease ends.
+            tracing::debug!(ver, %error, "cannot end an upload");
+        }
     }
 
     /// Creates the file while its objects are on their way, and tells the server of their upload.
