@@ -26,6 +26,8 @@ pub struct CacheLock {
     file: File,
     cache: PathBuf,
     record: Option<PathBuf>,
+    /// Keeps a mount in another namespace, which may not see the cache, from sweeping the record.
+    record_lock: Option<File>,
     holder: Holder,
     is_finished: bool,
 }
@@ -51,7 +53,7 @@ impl CacheLock {
 
     fn of(cache: &Path, file: File) -> CacheLock {
         let (cache, holder) = (cache.to_owned(), Holder::default());
-        CacheLock { file, cache, record: None, holder, is_finished: false }
+        CacheLock { file, cache, record: None, record_lock: None, holder, is_finished: false }
     }
 
     /// The lock that another process has taken and passed on.
@@ -100,6 +102,8 @@ impl CacheLock {
             location::make_private(dir)?;
             sweep(dir)?;
         }
+        let file = OpenOptions::new().read(true).append(true).create(true).open(&record)?;
+        self.record_lock.insert(file).lock_shared()?;
         // A successor finds its record, and `umount` may be reading it.
         if cache_of(&record).as_ref() != Some(&self.cache) {
             std::fs::write(&record, self.cache.as_os_str().as_bytes())?;
@@ -180,8 +184,12 @@ fn cache_of(record: &Path) -> Option<PathBuf> {
 fn sweep(dir: &Path) -> std::io::Result<()> {
     for record in std::fs::read_dir(dir)? {
         let record = record?.path();
-        // `umount` of a dead mount still needs its record.
-        if follow(&record).is_none() && !has_unsaved_files(&record) {
+        let is_held = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+        // `umount` of a dead mount still needs its record. Earlier releases do not lock theirs.
+        if follow(&record).is_none()
+            && !has_unsaved_files(&record)
+            && !File::open(&record).is_ok_and(is_held)
+        {
             let _ = std::fs::remove_file(record); // Another mount may have been faster.
         }
     }
@@ -263,6 +271,18 @@ mod tests {
         record.set_modified(std::time::UNIX_EPOCH).unwrap();
         lock.record(&mountpoint).unwrap();
         assert_eq!(record.metadata().unwrap().modified().unwrap(), std::time::UNIX_EPOCH);
+    }
+
+    #[test]
+    fn regression_record_of_a_running_daemon_survives_a_sweep_that_cannot_see_its_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let [mountpoint, visible, hidden] = ["mnt", FILE, "hidden"].map(|it| dir.path().join(it));
+        let mut lock = CacheLock::take(dir.path(), Duration::ZERO).unwrap();
+        lock.record(&mountpoint).unwrap();
+        std::fs::rename(&visible, &hidden).unwrap();
+        sweep(location::record(&mountpoint).parent().unwrap()).unwrap();
+        std::fs::rename(&hidden, &visible).unwrap();
+        assert!(find(&mountpoint).is_some());
     }
 
     #[test]
