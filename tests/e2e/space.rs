@@ -308,7 +308,7 @@ fn regression_refused_change_does_not_wait_for_removed_files_that_cannot_make_ro
             }
             eventually is_full
             # Each wait would take at least 2 s.
-            timeout 40 sh -ec 'for file in a/f*; do rm $file; ! dfs mkdir /new; done'";
+            timeout 40 sh -ec 'for file in a/f*; do rm $file; ! dfs mkdir /new || exit; done'";
         sh(w, &server, script);
     });
 }

@@ -137,8 +137,8 @@ impl InterruptedUploads {
 }
 
 impl Expendable for InterruptedUploads {
-    fn free_space(&self, _: u64, _: Shortage) -> BoxFuture<'_, bool> {
+    fn free_space(&self, _: u64, _: Shortage) -> BoxFuture<'_, dfs_core::Result<bool>> {
         self.clear();
-        Box::pin(std::future::ready(false))
+        Box::pin(std::future::ready(Ok(false)))
     }
 }

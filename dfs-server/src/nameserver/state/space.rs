@@ -40,7 +40,7 @@ pub enum Shortage {
 /// Data that gives way on a full disk.
 pub trait Expendable: Send + Sync {
     /// Gives up about this many bytes. Returns false if nothing was left.
-    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, bool>;
+    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, Result<bool>>;
 
     /// Gives up the oldest snapshot that precedes a restore, if all of them can free this many
     /// bytes. Returns whether it has.
@@ -223,7 +223,7 @@ impl State {
         };
         let may_drop_undo = shortage == Shortage::Data && write_step.is_some();
         let gave_way = can_help
-            && (history.free_space(bytes.max(write_step.unwrap_or(0)), shortage).await
+            && (history.free_space(bytes.max(write_step.unwrap_or(0)), shortage).await?
                 || may_drop_undo && history.drop_undo_snapshot(bytes).await?);
         Ok(match gave_way {
             true => Attempt::GaveWay,
@@ -270,7 +270,7 @@ impl State {
     /// after a long operation. Fails if the free space may not include all the rest.
     pub(in crate::nameserver) async fn reclaim_unused(&self, shortage: Shortage) -> Result<u64> {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
-            uploads.free_space(u64::MAX, Shortage::Data).await;
+            uploads.free_space(u64::MAX, Shortage::Data).await?;
         }
         let bucket = self.objects.bucket();
         if let Some(bucket) = bucket

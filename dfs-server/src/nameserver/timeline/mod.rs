@@ -162,12 +162,10 @@ impl Timeline {
 }
 
 impl Expendable for Timeline {
-    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, bool> {
+    fn free_space(&self, bytes: u64, shortage: Shortage) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let freed = self.free(bytes, shortage).await;
-            freed
-                .inspect_err(|error| tracing::warn!(%error, "cannot free history"))
-                .unwrap_or(false)
+            freed.inspect_err(|error| tracing::warn!(%error, "cannot free history"))
         })
     }
 
