@@ -13,8 +13,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const SCHEMA: &str = "
 PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS object (
-    name TEXT PRIMARY KEY, bytes INTEGER NOT NULL, len INTEGER, listing INTEGER NOT NULL
+    name TEXT PRIMARY KEY, bytes INTEGER NOT NULL, len INTEGER, listing INTEGER NOT NULL,
+    is_verified INTEGER NOT NULL
 ) WITHOUT ROWID";
+const SELECT: &str = "SELECT bytes, len, is_verified FROM object WHERE name = ?1";
 /// Objects per page.
 const PAGE: usize = 2048;
 
@@ -23,9 +25,10 @@ const PAGE: usize = 2048;
 pub(super) struct Stored {
     /// Its size in the bucket.
     pub(super) bytes: u64,
-    /// The length of its content, which a listing does not show. Without it, the content is not
-    /// known to be intact.
+    /// The length of its content, which a listing does not show.
     pub(super) len: Option<u64>,
+    /// Its whole content was written or read intact, so a local copy may be evicted.
+    pub(super) is_verified: bool,
 }
 
 /// The table of objects. Its methods may block on the disk.
@@ -58,6 +61,8 @@ impl Inventory {
     fn load(path: &Path) -> rusqlite::Result<Inventory> {
         let database = Connection::open(std::path::absolute(path).unwrap_or(path.into()))?;
         database.execute_batch(SCHEMA)?;
+        // Fails for a table with other columns.
+        database.prepare_cached(SELECT)?;
         let totals = "SELECT ifnull(max(listing), 0), ifnull(sum(bytes), 0) FROM object";
         let totals: (i64, i64) = database.query_row(totals, (), |row| row.try_into())?;
         let (listing, bytes) = (totals.0.cast_unsigned().into(), totals.1.cast_unsigned().into());
@@ -73,7 +78,7 @@ impl Inventory {
         row(&self.database.lock(), name).map_err(failed)
     }
 
-    /// Confirms objects, or with `None` removes them. A known length is kept unless the size differs.
+    /// Confirms objects, or with `None` removes them. What is known is kept unless the size differs.
     pub(super) fn update(
         &self,
         objects: impl IntoIterator<Item = (ObjectName, Option<Stored>)>,
@@ -93,9 +98,10 @@ impl Inventory {
                 bytes += new.bytes;
                 let same = old.filter(|old| old.bytes == new.bytes);
                 let len = new.len.or(same.and_then(|old| old.len)).map(u64::cast_signed);
+                let is_verified = new.is_verified || same.is_some_and(|old| old.is_verified);
                 let mut insert =
-                    txn.prepare_cached("REPLACE INTO object VALUES (?1, ?2, ?3, ?4)")?;
-                insert.execute((key, new.bytes.cast_signed(), len, listing))?;
+                    txn.prepare_cached("REPLACE INTO object VALUES (?1, ?2, ?3, ?4, ?5)")?;
+                insert.execute((key, new.bytes.cast_signed(), len, listing, is_verified))?;
             }
             txn.commit()
         };
@@ -104,9 +110,9 @@ impl Inventory {
         Ok(())
     }
 
-    /// Forgets the length of an object whose content is corrupt.
+    /// Records that the content of an object is corrupt.
     pub(super) fn distrust(&self, name: ObjectName) -> Result<()> {
-        let update = "UPDATE object SET len = NULL WHERE name = ?1";
+        let update = "UPDATE object SET len = NULL, is_verified = 0 WHERE name = ?1";
         self.database.lock().execute(update, [ObjectStore::text(name)]).map(drop).map_err(failed)
     }
 
@@ -143,11 +149,12 @@ impl Inventory {
 }
 
 fn row(database: &Connection, name: ObjectName) -> rusqlite::Result<Option<Stored>> {
-    let mut select = database.prepare_cached("SELECT bytes, len FROM object WHERE name = ?1")?;
-    let found: Option<(i64, Option<i64>)> =
+    let mut select = database.prepare_cached(SELECT)?;
+    let found: Option<(i64, Option<i64>, bool)> =
         select.query_row([ObjectStore::text(name)], |row| row.try_into()).optional()?;
-    Ok(found.map(|(bytes, len)| Stored {
+    Ok(found.map(|(bytes, len, is_verified)| Stored {
         bytes: bytes.cast_unsigned(),
         len: len.map(i64::cast_unsigned),
+        is_verified,
     }))
 }

@@ -48,6 +48,14 @@ pub struct BucketLimits {
     pub capacity: Option<u64>,
 }
 
+/// What has shown that the bucket has an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    Header,
+    Download,
+    Upload { bytes: u64 },
+}
+
 /// The objects of a volume. Clones share them.
 #[derive(Clone)]
 pub struct BucketObjects(Arc<Shared>);
@@ -145,7 +153,7 @@ impl BucketObjects {
             Err(error) if matches!(error.code, Code::NotFound | Code::BadChecksum) => Ok(None),
             len => {
                 let len = len.map_err(for_client)?;
-                self.confirm(name, None, len).await.map(|()| Some(len))
+                self.confirm(name, len, Evidence::Header).await.map(|()| Some(len))
             }
         }
     }
@@ -155,7 +163,7 @@ impl BucketObjects {
     pub async fn download(&self, name: ObjectName) -> Result<Bytes> {
         let content = self.volume()?.get(&object_key(name)).await.map_err(for_client);
         let noted = match &content {
-            Ok(content) => self.confirm(name, None, content.len() as u64).await,
+            Ok(content) => self.confirm(name, content.len() as u64, Evidence::Download).await,
             Err(error) if error.code == Code::NotFound => self.forget(name).await,
             Err(error) if error.code == Code::BadChecksum => {
                 self.0.cache.pin(name);
@@ -215,18 +223,20 @@ impl BucketObjects {
     async fn upload(&self, name: ObjectName, content: Bytes) -> Result<()> {
         let len = content.len() as u64;
         let bytes = self.volume()?.put(&object_key(name), content).await.map_err(for_client)?;
-        self.confirm(name, Some(bytes), len).await
+        self.confirm(name, len, Evidence::Upload { bytes }).await
     }
 
     /// Records an object that the bucket has. Until the next listing, its length stands in for an
     /// unknown size.
-    async fn confirm(&self, name: ObjectName, bytes: Option<u64>, len: u64) -> Result<()> {
-        self.on_disk(move |shared| match shared.inventory.get(name)? {
-            Some(old) if bytes.is_none() && old.len == Some(len) => Ok(()),
-            old => {
-                let bytes = bytes.or(old.map(|old| old.bytes)).unwrap_or(len);
-                shared.inventory.update([(name, Some(Stored { bytes, len: Some(len) }))])
-            }
+    async fn confirm(&self, name: ObjectName, len: u64, evidence: Evidence) -> Result<()> {
+        self.on_disk(move |shared| {
+            let bytes = match (evidence, shared.inventory.get(name)?) {
+                (Evidence::Upload { bytes }, _) => bytes,
+                (_, Some(old)) if old.is_verified && old.len == Some(len) => return Ok(()),
+                (_, old) => old.map_or(len, |old| old.bytes),
+            };
+            let is_verified = evidence != Evidence::Header;
+            shared.inventory.update([(name, Some(Stored { bytes, len: Some(len), is_verified }))])
         })
         .await
     }

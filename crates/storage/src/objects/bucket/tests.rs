@@ -54,6 +54,15 @@ impl Fixture {
         (0..20).filter(|born| self.objects.local().file_len(name(*born)) != Ok(None)).collect()
     }
 
+    fn corrupt_bucket(&self) {
+        let mut values = self.memory.values.lock();
+        for (_, value) in values.iter_mut().filter(|it| it.0.contains("objects/")) {
+            let mut flipped = value.to_vec();
+            *flipped.last_mut().unwrap() ^= 1;
+            *value = flipped.into();
+        }
+    }
+
     fn gets(&self) -> u64 {
         self.bucket.volume().unwrap().bucket().traffic().requests.get("get").copied().unwrap_or(0)
     }
@@ -134,11 +143,7 @@ async fn regression_intact_copy_is_not_evicted_in_favor_of_a_corrupt_one() {
     // Object 1 is from a restored backup, and a check finds object 2 corrupt.
     it.write([1, 2]).await;
     it.bucket.forget(name(1)).await.unwrap();
-    for (_, value) in it.memory.values.lock().iter_mut().filter(|it| it.0.contains("objects/")) {
-        let mut flipped = value.to_vec();
-        *flipped.last_mut().unwrap() ^= 1;
-        *value = flipped.into();
-    }
+    it.corrupt_bucket();
     assert_eq!(it.bucket.download(name(2)).await.unwrap_err().code, Code::BadChecksum);
     it.bucket.list(false).await.unwrap();
     it.write(3..9).await;
@@ -161,5 +166,20 @@ async fn copy_that_a_power_loss_has_torn_does_not_wait_for_an_upload() {
     it.bucket.list(false).await.unwrap();
     it.bucket.upload_local(it.bucket.next_local_only(None)).await.unwrap();
     assert_eq!(it.bucket.local_only().objects, 0);
+    assert_eq!(it.objects.read_whole(name(1)).await, Ok(content(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn regression_intact_header_does_not_make_a_local_copy_evictable() {
+    let it = Fixture::new().await;
+    it.write([1, 2, 3]).await;
+    it.corrupt_bucket();
+    assert_eq!(it.bucket.download(name(1)).await.unwrap_err().code, Code::BadChecksum);
+    assert_eq!(it.bucket.content_len(name(1)).await, Ok(Some(SIZE as u64)));
+    // An operator copies the object from a backup.
+    let plain = Objects::new(it.objects.local().clone(), None, it.bucket.0.threads);
+    plain.write(name(1), content(1)).await.unwrap();
+    it.bucket.list(false).await.unwrap();
+    it.write(4..9).await;
     assert_eq!(it.objects.read_whole(name(1)).await, Ok(content(1)));
 }

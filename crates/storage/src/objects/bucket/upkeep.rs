@@ -81,7 +81,7 @@ impl BucketObjects {
         markers.await.map_err(for_client)?;
         self.0.inventory.begin_listing();
         let objects = volume.list_objects(|page| {
-            let row = |(name, bytes)| (name, Some(Stored { bytes, len: None }));
+            let row = |(name, bytes)| (name, Some(Stored { bytes, len: None, is_verified: false }));
             self.on_disk(move |shared| shared.inventory.update(page.into_iter().map(row)))
         });
         objects.await.map_err(for_client)?;
@@ -93,7 +93,7 @@ impl BucketObjects {
                 let Entry::Object { name, bytes, .. } = entry? else { continue };
                 match shared.inventory.get(name)? {
                     Some(_) if keeps_local => {}
-                    Some(Stored { len: Some(_), .. }) => shared.cache.add(name, bytes),
+                    Some(Stored { is_verified: true, .. }) => shared.cache.add(name, bytes),
                     // A listing does not show that the bucket's copy is intact.
                     listed => {
                         let was_cached =
