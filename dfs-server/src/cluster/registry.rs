@@ -21,20 +21,20 @@ struct Member {
     /// When its condition was last healthy.
     healthy: BootTime,
     is_unresponsive: bool,
-    /// Whether `info` includes all deletions.
-    is_current: bool,
+    /// The number of reports after which `info` includes all deletions.
+    reports_awaited: u8,
 }
 
 impl Member {
     fn new(info: StoreInfo, now: BootTime) -> Member {
-        Member { info, seen: now, healthy: now, is_unresponsive: false, is_current: true }
+        Member { info, seen: now, healthy: now, is_unresponsive: false, reports_awaited: 0 }
     }
 
     fn update(&mut self, info: StoreInfo) {
         if info.measurement < self.info.measurement {
             return;
         }
-        self.is_current = true;
+        self.reports_awaited = self.reports_awaited.saturating_sub(1);
         if info.condition() == StoreCondition::Failed {
             // It cannot measure its usage.
             (self.info.condition, self.info.fault) = (info.condition, info.fault);
@@ -209,19 +209,19 @@ impl StoreRegistry {
         true
     }
 
-    /// Records a store's figures after a deletion. Earlier releases send none before their next
-    /// heartbeat.
+    /// Records a store's figures after a deletion. Earlier releases send none, and their next
+    /// heartbeat may have been measured before the deletion.
     pub(super) fn record_deletion(&mut self, address: &str, after: Option<StoreInfo>) {
         let Some(member) = self.members.get_mut(address) else { return };
         match after.filter(|info| info.instance == member.info.instance) {
             Some(info) => member.update(info),
-            None => member.is_current = false,
+            None => member.reports_awaited = 2,
         }
     }
 
     /// Whether the figures of all stores include all deletions.
     pub(super) fn is_space_current(&self) -> bool {
-        self.members.values().all(|member| member.is_current)
+        self.members.values().all(|member| member.reports_awaited == 0)
     }
 
     /// Marks the stores that are `unreachable` or whose heartbeats are late. The store of the name

@@ -83,6 +83,8 @@ fn free_space_after_a_deletion_is_current_or_known_to_be_outdated() {
     registry.enter(measured(0, 1), seconds(0));
     registry.record_deletion("a", None);
     assert!(!registry.is_space_current());
+    registry.record_heartbeat(measured(0, 1), seconds(1));
+    assert!(!registry.is_space_current());
     registry.record_heartbeat(measured(0, 2), seconds(1));
     assert!(registry.is_space_current());
     registry.record_deletion("a", Some(measured(2, 9)));
