@@ -83,7 +83,12 @@ impl Failure {
             Code::Unavailable => failure.fatal().hint("`dfs health` checks the server"),
             Code::TooOld => failure.fatal().hint("dfs and dfs-server have different versions"),
             Code::NoSpace => {
-                failure.fatal().hint("`dfs df` shows the free space, `dfs du` what uses it; running uploads reserve more")
+                let advice = "`dfs df` shows the free space, `dfs du` what uses it";
+                let cause = error.message.trim_start_matches(&format!("'{subject}': "));
+                failure.fatal().hint(match cause {
+                    "" => advice.to_owned(),
+                    _ => format!("{}; {advice}", text::safe(cause.as_bytes())),
+                })
             }
             Code::QuotaExceeded => failure.hint("`dfs quota list` shows the limits"),
             Code::Grace(_) => {
