@@ -257,26 +257,42 @@ fn regression_only_the_oldest_trash_gives_way_to_the_store_of_a_single_server() 
     });
 }
 
+/// Runs a script with the mounts `a`, whose process is `$daemon` and soon lapses, and `b`.
+fn with_short_sessions(script: &'static str) {
+    world::run(LIMIT, move |w| {
+        let (data, http) = (w.small_disk("disk", DISK_MIB).join("data"), free_address());
+        let args = ["--root-mode=777", &format!("--http-listen={http}")];
+        let server = w.server_builder().data(&data).short_session().args(args).start();
+        let (a, _b) = (w.mount(&server, "a"), w.mount(&server, "b"));
+        let daemon = a.daemon().pid();
+        let setup = format!("daemon={daemon} http={http}; trap 'kill -CONT $daemon' EXIT");
+        sh(w, &server, &format!("{setup}{script}"));
+    });
+}
+
 #[test]
-fn regression_lapsed_mount_keeps_no_purged_file_at_the_cost_of_the_trash() {
-    for upload in ["dfs put large /new", "cat large | curl -fsS -T - $http/v1/files/new"] {
-        world::run(LIMIT, move |w| {
-            let (data, http) = (w.small_disk("disk", DISK_MIB).join("data"), free_address());
-            let args = ["--root-mode=777", &format!("--http-listen={http}")];
-            let server = w.server_builder().data(&data).short_session().args(args).start();
-            let a = w.mount(&server, "a");
-            let fill = "
-                head -c 70M /dev/urandom > large; head -c 5M large > part
-                dfs put part large /; dfs rm /part; ls -l a/large";
-            sh(w, &server, fill);
-            a.daemon().stop();
-            let replace = format!(
-                "http={http}; dfs rm /large; dfs trash purge /large; {upload}; dfs trash restore /part"
-            );
-            sh(w, &server, &replace);
-            a.daemon().resume();
-        });
-    }
+fn regression_full_disk_costs_neither_the_open_file_of_a_lapsed_mount_nor_the_trash() {
+    let script = "
+        head -c 70M /dev/urandom > large; head -c 5M large > part
+        dfs put part large /; dfs rm /part
+        mkfifo go; (exec 4< go 3< a/large; : > opened; read line <&4; cmp large <&3) &
+        exec 4> go
+        eventually test -e opened; kill -STOP $daemon; dfs rm /large; dfs trash purge /large
+        refused 'No space' fallocate -l 70M b/allocated
+        refused 'unreachable mount' dfs put large /new
+        cat large | curl -sS -T - $http/v1/files/new | grep 'unreachable mount'
+        kill -CONT $daemon; echo >&4; wait $!; dfs trash restore /part
+        eventually dfs put large /new";
+    with_short_sessions(script);
+}
+
+#[test]
+fn lapsed_mount_does_not_keep_older_history_from_giving_way() {
+    let script = "
+        head -c 70M /dev/urandom > large; head -c 10M large > part
+        dfs put part large /; dfs rm /large; ls -l a/part; kill -STOP $daemon; dfs rm /part
+        dfs put large /new; cmp large b/new; dfs trash restore /part";
+    with_short_sessions(script);
 }
 
 #[test]
@@ -363,5 +379,17 @@ fn regression_refused_file_is_not_uploaded_after_its_removal() {
         rm a/refused; sync a/; dfs rm /old
         is_dropped() { test $(du -sm cache-a/data | cut -f1) -lt 9; }
         eventually is_dropped; dfs trash restore /old";
+    on_each_server(script, true);
+}
+
+#[test]
+fn regression_request_that_cannot_fit_keeps_the_data_of_an_interrupted_upload() {
+    let script = "
+        head -c 100M /dev/urandom > large; head -c 40M large > part; dfs put part /live
+        touch -d yesterday part; dfs put --bwlimit 8M part /interrupted &
+        stores() { test $(du -sm disk/data/objects | cut -f1) -ge $1; }
+        eventually stores 60; kill -KILL $!
+        refused 'no space' dfs put large /large; refused 'No space' fallocate -l 100M a/new
+        stores 52; truncate -s 66M large; dfs put large /large; cmp large a/large";
     on_each_server(script, true);
 }

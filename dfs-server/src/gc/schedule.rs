@@ -2,6 +2,7 @@
 
 use super::garbage::Pass;
 use super::{Collector, Counts, Report, Request};
+use crate::nameserver::committer::Garbage;
 use crate::timers::timers;
 use dfs_core::{Code, FsError, Result};
 use std::sync::Arc;
@@ -33,7 +34,6 @@ impl Collector {
     pub async fn run(self: Arc<Self>) {
         let (activity, now) = (&self.server.activity, Instant::now());
         let mut requests = activity.space_requests();
-        let mut served = *requests.borrow();
         let review = now + timers().audit();
         // In a cluster, the first repair pass requests the first audit.
         let audit = if self.server.objects.is_shared() { review } else { now };
@@ -53,10 +53,10 @@ impl Collector {
         }
         loop {
             let requested = *requests.borrow_and_update();
-            let is_urgent = requested > std::mem::replace(&mut served, requested);
-            let pass = Box::pin(self.step(&mut schedule, is_urgent)).await.inspect_err(log);
-            if is_urgent {
-                activity.note_collected(pass.and_then(|pass| self.held_bytes(pass)));
+            let wanted = activity.wanted_by(requested);
+            let pass = Box::pin(self.step(&mut schedule, wanted)).await.inspect_err(log);
+            if let Some(garbage) = wanted {
+                activity.note_collected(garbage, pass.and_then(|pass| self.waiting_bytes(pass)));
                 activity.serve_space_requests(requested);
             }
             // Waiting garbage is due early when space becomes short.
@@ -79,8 +79,8 @@ impl Collector {
         }
     }
 
-    /// The garbage that an urgent pass has left to its readers. Fails if it has left any other.
-    fn held_bytes(&self, pass: Pass) -> Result<u64> {
+    /// The garbage that is held or not due after a pass. Fails if that has left any other.
+    fn waiting_bytes(&self, pass: Pass) -> Result<u64> {
         if let Some((cause, remedy)) = self.obstacle() {
             fail!(NotPermitted, "{cause}; {remedy}");
         }
@@ -88,12 +88,13 @@ impl Collector {
         let code = if self.server.objects.is_shared() { Code::Unavailable } else { Code::Io };
         match pass.failed {
             0 => Ok(pass.waiting.bytes),
-            _ => Err(FsError::new(code, "a deletion has failed; see the log of the server")),
+            _ => Err(FsError::new(code, "a deletion has failed; see `dfs health` and the log")),
         }
     }
 
-    async fn step(&self, schedule: &mut Schedule, is_urgent: bool) -> Result<Pass> {
+    async fn step(&self, schedule: &mut Schedule, wanted: Option<Garbage>) -> Result<Pass> {
         let (activity, began) = (&self.server.activity, Instant::now());
+        let is_urgent = wanted.is_some();
         let mut suspects = self.state.lock().await;
         if activity.take_garbage() {
             let due = schedule.garbage_earliest.max(began + self.garbage_delay());
@@ -113,7 +114,7 @@ impl Collector {
             // Whatever allows deletion again requests a collection.
             schedule.garbage = None;
         } else if is_urgent || is_short || schedule.garbage.is_some_and(|due| due <= began) {
-            pass = self.collect_garbage(is_urgent || is_short, false).await?;
+            pass = self.collect_garbage(wanted == Some(Garbage::All) || is_short, false).await?;
             let pause = (began.elapsed() * DUTY).min(timers().collection).max(RECHECK);
             if self.mirror().is_some() && pass.removed.objects > 0 {
                 schedule.garbage_earliest = Instant::now() + timers().bucket_deletions();

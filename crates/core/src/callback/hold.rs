@@ -228,11 +228,6 @@ impl Holds {
         self.orphans.keys().copied().filter(is_weak).collect()
     }
 
-    /// Ends all weak holds on an inode.
-    pub fn end_weak_on(&mut self, ino: Ino) {
-        self.weak.values_mut().for_each(|weak| _ = weak.inos.remove(&ino));
-    }
-
     fn is_held(&self, ino: Ino) -> bool {
         self.open.claimed(ino) || self.weak.values().any(|weak| weak.inos.contains(&ino))
     }

@@ -167,16 +167,6 @@ impl CallbackManager {
         self.holds.weakly_held_orphans()
     }
 
-    /// Ends the holds on those, so that the next step can free them. Returns whether there were any.
-    pub fn release_weakly_held_orphans(&mut self, now: BootTime) -> bool {
-        let orphans = self.holds.weakly_held_orphans();
-        for ino in &orphans {
-            self.holds.end_weak_on(*ino);
-            self.timers.insert((now, Timer::Orphan(*ino)));
-        }
-        !orphans.is_empty()
-    }
-
     /// The orphans that are not known to stay open.
     pub fn expiring_orphans(&self, now: BootTime) -> Vec<Ino> {
         self.holds.expiring_orphans(now)

@@ -6,7 +6,7 @@ use crate::storage::metadata::Batch;
 use dfs_core::extent::ObjectName;
 use dfs_core::{Code, FsError, Result};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -14,6 +14,15 @@ use tokio::sync::{Notify, watch};
 const RECLAIM_WAIT: Duration = Duration::from_secs(8);
 /// Most changes of reference counts that are remembered.
 const RECOUNTED_MAX: usize = 500_000;
+
+/// The garbage that a request for space deletes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Garbage {
+    /// That whose delay has passed.
+    Due,
+    /// Also that which a rollback of an external database would need.
+    All,
+}
 
 /// Flags that the commit path sets and the collector clears.
 #[derive(Debug, Default)]
@@ -30,8 +39,10 @@ pub struct Activity {
     requested: watch::Sender<u64>,
     /// The number of those requests that the collector has served.
     served: watch::Sender<u64>,
-    /// The result of its last pass for them.
-    collected: Mutex<Option<Result<u64>>>,
+    /// The number of the last request for [`Garbage::All`].
+    requested_all: AtomicU64,
+    /// The result of the last pass that has covered each kind of [`Garbage`].
+    collected: Mutex<[Option<Result<u64>>; 2]>,
     /// The objects whose reference counts have changed; `None` if that is not known.
     recounted: Mutex<Option<Vec<ObjectName>>>,
     wake: Notify,
@@ -79,30 +90,40 @@ impl Activity {
     /// Has the collector delete all garbage now, whatever its age, and waits for that.
     pub async fn reclaim_space(&self) {
         // The collector logs its failures.
-        let _ = self.collect_all().await;
+        let _ = self.collect(Garbage::All).await;
     }
 
-    /// Like [`reclaim_space`](Self::reclaim_space). Returns the bytes of garbage that readers hold,
-    /// and fails unless all other garbage is deleted.
-    pub(crate) async fn collect_all(&self) -> Result<u64> {
-        let mut request = 0;
+    /// Has the collector delete garbage now. Returns the bytes that are held or not due, and fails
+    /// unless the rest is deleted. Returns `None` if no collector runs.
+    pub(crate) async fn collect(&self, garbage: Garbage) -> Result<Option<u64>> {
+        if self.requested.receiver_count() == 0 {
+            return Ok(None);
+        }
+        let (mut request, mut served) = (0, self.served.subscribe());
         self.requested.send_modify(|count| {
             *count += 1;
             request = *count;
+            if garbage == Garbage::All {
+                self.requested_all.store(request, Ordering::Release);
+            }
         });
-        if self.requested.receiver_count() > 0 {
-            let mut served = self.served.subscribe();
-            tokio::time::timeout(RECLAIM_WAIT, served.wait_for(|n| *n >= request))
-                .await
-                .map(drop)
-                .map_err(|_| FsError::new(Code::Unavailable, "the collection has not finished"))?;
-        }
-        self.collected.lock().clone().unwrap_or(Ok(0))
+        tokio::time::timeout(RECLAIM_WAIT, served.wait_for(|n| *n >= request))
+            .await
+            .map(drop)
+            .map_err(|_| FsError::new(Code::Unavailable, "the collection has not finished"))?;
+        self.collected.lock()[garbage as usize].clone().transpose()
     }
 
-    /// Sets the result of [`collect_all`](Self::collect_all) for the requests that are served next.
-    pub(crate) fn note_collected(&self, result: Result<u64>) {
-        *self.collected.lock() = Some(result);
+    /// What the first `count` requests for space still wait for.
+    pub(crate) fn wanted_by(&self, count: u64) -> Option<Garbage> {
+        let served = *self.served.borrow();
+        let is_all = self.requested_all.load(Ordering::Acquire) > served;
+        (count > served).then_some(if is_all { Garbage::All } else { Garbage::Due })
+    }
+
+    /// Sets the result of [`collect`](Self::collect) for the requests that are served next.
+    pub(crate) fn note_collected(&self, garbage: Garbage, result: Result<u64>) {
+        self.collected.lock()[..=garbage as usize].fill(Some(result));
     }
 
     /// Receives the number of requests for space.

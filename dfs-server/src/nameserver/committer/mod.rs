@@ -30,6 +30,7 @@ use crate::storage::metadata::{Batch, Durability, MetaStore};
 #[doc(hidden)]
 pub use QueuedCommit as Turn;
 use activity::Activity;
+pub(crate) use activity::Garbage;
 use batches::Batches;
 pub use counts::CountEdit;
 use dfs_core::access::Credentials;

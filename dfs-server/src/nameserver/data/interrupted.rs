@@ -141,4 +141,9 @@ impl Expendable for InterruptedUploads {
         self.clear();
         Box::pin(std::future::ready(Ok(false)))
     }
+
+    fn measure(&self, _: Shortage, _: u64) -> dfs_core::Result<u64> {
+        let retained = self.retained.lock();
+        Ok(retained.iter().map(|(_, prefix)| prefix.len).fold(0, u64::saturating_add))
+    }
 }

@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep};
 /// The wait for full file stores to report space that something else has freed, and its interval.
 const STORES_WAIT: Duration = Duration::from_secs(6);
 const STORES_POLL: Duration = Duration::from_millis(250);
+/// Longest time for which a write is repeated because others take the space that it has freed.
+const RETRY_MAX: Duration = Duration::from_secs(120);
 /// Checksums, headers and partly used blocks add at most this part to the size of large objects.
 const OVERHEAD_PART: u64 = 512;
 /// The space for the commit of an upload to the file stores.
@@ -292,11 +294,11 @@ impl UploadManager {
     ) -> Result<JoinHandle<Result<()>>> {
         let (admission, state) = (self.admit(name, bytes.len() as u64).await?, self.state.clone());
         Ok(tokio::spawn(async move {
-            let _admission = admission;
+            let (_admission, began) = (admission, Instant::now());
             loop {
                 match state.objects.write(name, bytes.clone()).await {
                     // Other writes have taken the space.
-                    Err(_) if state.objects.are_stores_full() => {
+                    Err(_) if state.objects.are_stores_full() && began.elapsed() < RETRY_MAX => {
                         make_room_at_stores(&state).await?
                     }
                     written => return written,

@@ -4,6 +4,7 @@
 //! missing once everything that was given up before is deleted. A timeout is never that evidence.
 
 use super::State;
+use crate::nameserver::committer::Garbage;
 use crate::storage::metadata::records::{Scan, Table};
 use dfs_core::limits::{GRACE_RETRY, INLINE_MAX};
 use dfs_core::quota::Usage;
@@ -26,6 +27,9 @@ const GIVE_WAY_MAX: u64 = 1 << 50;
 
 /// The least space that the rows of an inode take.
 const INODE_BYTES: u64 = 512;
+
+const WEAKLY_HELD: &str =
+    "an unreachable mount in `dfs clients` keeps removed files for up to an hour";
 
 /// What lacks space.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,11 +109,21 @@ impl State {
         .await
     }
 
-    /// See [`Expendable::measure`].
+    /// The bytes that history may free, or at least `enough` of them.
     async fn reclaimable(&self, shortage: Shortage, enough: u64) -> Result<u64> {
         let history = self.expendable.get().and_then(Weak::upgrade);
         let Some((state, history)) = self.me.upgrade().zip(history) else { return Ok(0) };
-        state.read(move |_| history.measure(shortage, enough)).await
+        let kept = self.weakly_held_bytes(shortage).await?;
+        let all = state.read(move |_| history.measure(shortage, enough.saturating_add(kept)));
+        Ok(all.await?.saturating_sub(kept))
+    }
+
+    /// The bytes of removed files that only lapsed sessions hold. That much history stays, because
+    /// it has room once those holds end. The rest gives way, so writes need not wait for that.
+    async fn weakly_held_bytes(&self, shortage: Shortage) -> Result<u64> {
+        let orphans = self.lock().hub.weakly_held_orphans();
+        let (outside, in_trash) = self.orphan_bytes(orphans, shortage).await?;
+        Ok(outside.saturating_add(in_trash))
     }
 
     /// Whether all history together could free this many bytes.
@@ -118,8 +132,8 @@ impl State {
             && bytes <= self.reclaimable(shortage, bytes).await?)
     }
 
-    /// Whether garbage and history can cover the `missing` bytes of file data. Collects garbage, and
-    /// keeps all history. Repeats its check for at least the time of `patience`.
+    /// Whether garbage and history can cover the `missing` bytes of file data. Keeps all history.
+    /// Repeats its check for at least the time of `patience`.
     pub(crate) async fn can_reclaim(
         &self,
         missing: impl Fn() -> u64,
@@ -136,23 +150,35 @@ impl State {
             if wanted <= history {
                 break;
             }
-            let released = Box::pin(self.reclaim_unused(Shortage::Data)).await;
+            let released = Box::pin(self.collect_for(|| missing().saturating_sub(history))).await;
             if missing() <= history {
                 break;
-            }
-            let weakly_held = self.lock().hub.weakly_held_orphans();
-            let (outside, in_trash) = self.orphan_bytes(weakly_held, Shortage::Data).await?;
-            if missing() <= history + outside + in_trash && self.release_weakly_held() {
-                continue;
             }
             let is_more_coming =
                 is_more_coming || released.as_ref().is_err_and(|error| error.code.is_repeated());
             if began.elapsed() >= if is_more_coming { PATIENCE.max(patience) } else { patience } {
-                return released.map(|_| false);
+                released?;
+                let weakly_held = self.weakly_held_bytes(Shortage::Data).await?;
+                return match missing().saturating_sub(history) {
+                    bytes @ 1.. if bytes <= weakly_held => Err(no_space(WEAKLY_HELD)),
+                    bytes => Ok(bytes == 0),
+                };
             }
             sleep(POLL).await;
         }
         Ok(true)
+    }
+
+    /// Deletes the garbage that is due. Delayed garbage and resumable uploads follow only if they
+    /// can cover what is then `missing`.
+    async fn collect_for(&self, missing: impl Fn() -> u64) -> Result<()> {
+        let uploads = self.resumable.get().and_then(Weak::upgrade);
+        let resumable = uploads.map_or(Ok(0), |it| it.measure(Shortage::Data, u64::MAX))?;
+        let waiting = Box::pin(self.collect(Shortage::Data, Garbage::Due)).await?;
+        if (1..=waiting.saturating_add(resumable)).contains(&missing()) {
+            Box::pin(self.reclaim_unused(Shortage::Data)).await?;
+        }
+        Ok(())
     }
 
     /// Frees space for a write. `missing` returns the fewest bytes that would help, and `None` once
@@ -200,9 +226,7 @@ impl State {
             held => held?,
         };
         let awaiting_mounts = || Attempt::Pending(not_yet("a mount may have removed files open"));
-        if self.release_weakly_held() {
-            return Ok(Attempt::GaveWay);
-        } else if bytes <= expiring {
+        if bytes <= expiring {
             return Ok(awaiting_mounts());
         }
         let bytes @ 1.. = (bytes - expiring).saturating_sub(held) else {
@@ -214,10 +238,11 @@ impl State {
         let Some(history) = self.expendable.get().and_then(Weak::upgrade) else {
             return Ok(Attempt::Exhausted);
         };
+        let weakly_held = self.weakly_held_bytes(shortage).await?;
         let can_help = match shortage {
             // Such a disk is often filled by something else, which history cannot make up for.
             Shortage::Metadata => self.history_covers(shortage, bytes).await?,
-            Shortage::Data if self.objects.are_on_local_disk() => true,
+            Shortage::Data if self.objects.are_on_local_disk() && weakly_held == 0 => true,
             // Small files take no space in file stores or a bucket.
             Shortage::Data => self.history_covers(shortage, 1).await?,
         };
@@ -228,21 +253,9 @@ impl State {
         Ok(match gave_way {
             true => Attempt::GaveWay,
             false if bytes <= in_trash => awaiting_mounts(),
+            false if bytes <= weakly_held => return Err(no_space(WEAKLY_HELD)),
             false => Attempt::Exhausted,
         })
-    }
-
-    /// Stops keeping removed files for lapsed sessions, which may have merely listed them. Returns
-    /// whether there were any.
-    fn release_weakly_held(&self) -> bool {
-        let is_any = self.lock().hub.release_weakly_held_orphans(self.clock.now());
-        if is_any {
-            tracing::warn!(
-                "the storage is nearly full: lapsed sessions no longer keep removed files"
-            );
-            self.tick();
-        }
-        is_any
     }
 
     /// The bytes of removed files that are not freed yet: outside the trash, and in it.
@@ -272,6 +285,16 @@ impl State {
         if let Some(uploads) = self.resumable.get().and_then(Weak::upgrade) {
             uploads.free_space(u64::MAX, Shortage::Data).await?;
         }
+        // What readers hold is in use like an open file, unless a backup holds everything.
+        let were_all_held = self.lock().uploads.are_all_held();
+        let waiting = Box::pin(self.collect(shortage, Garbage::All)).await?;
+        let is_held = were_all_held || self.lock().uploads.are_all_held();
+        Ok(if is_held || shortage == Shortage::Metadata { waiting } else { 0 })
+    }
+
+    /// Deletes garbage. Returns the bytes that still wait for their deletion, or with
+    /// [`Shortage::Metadata`] for their upload to the bucket.
+    async fn collect(&self, shortage: Shortage, garbage: Garbage) -> Result<u64> {
         let bucket = self.objects.bucket();
         if let Some(bucket) = bucket
             && let Err(error) = bucket.trim_cache(0).await
@@ -285,26 +308,26 @@ impl State {
             Some(history) => history.release_unused().await,
             None => Ok(()),
         };
-        let held = match shortage {
-            Shortage::Data => self.collect_garbage().await,
+        let waiting = match shortage {
+            Shortage::Data => self.collect_objects(garbage).await,
             Shortage::Metadata => Ok(bucket.map_or(0, |bucket| bucket.local_only().bytes)),
         };
         self.shrink_metadata(GIVE_WAY_FIRST).await;
-        pruned.and(held)
+        pruned.and(waiting)
     }
 
-    /// Returns the bytes of garbage that a backup holds. What other readers hold is in use like an
-    /// open file, and does not keep history from freeing space.
-    async fn collect_garbage(&self) -> Result<u64> {
-        let were_all_held = self.lock().uploads.are_all_held();
-        let held = self.activity.collect_all().await.map_err(|error| {
+    async fn collect_objects(&self, garbage: Garbage) -> Result<u64> {
+        let waiting = self.activity.collect(garbage).await.map_err(|error| {
             let cause = format!("garbage cannot be deleted: {}", error.message);
             if error.code.is_repeated() { not_yet(&cause) } else { no_space(&cause) }
         })?;
+        if waiting.is_none() && !self.store.garbage(None, 1)?.is_empty() {
+            return Err(not_yet("garbage collection has yet to start"));
+        }
         if !self.objects.refresh_space().await {
             return Err(not_yet("a file store has yet to report its free space"));
         }
-        Ok(if were_all_held || self.lock().uploads.are_all_held() { held } else { 0 })
+        Ok(waiting.unwrap_or(0))
     }
 
     /// Returns the free space of the metadata store to the disk, if that is `at_least` so many bytes.

@@ -6,8 +6,12 @@ use dfs_server::gc::Collector;
 
 /// A server with a running collector, and the files a, b and c in its trash.
 async fn with_trash() -> Site {
-    let mut site = Site::new().await;
+    let site = Site::new().await;
     tokio::spawn(Collector::local(site.server().clone()).run());
+    fill_trash(site).await
+}
+
+async fn fill_trash(mut site: Site) -> Site {
     for file in ["a", "b", "c"] {
         site.program.put(file, &vec![1; 2 << 20]).await;
         site.program.delete(file, false).await.unwrap();
@@ -41,5 +45,13 @@ fn regression_space_that_a_backup_holds_is_given_up_only_once() {
         assert_eq!(trash_after_shortage(&site).await, b"bc");
         drop(backup);
         assert_eq!(trash_after_shortage(&site).await, b"");
+    });
+}
+
+#[test]
+fn regression_no_further_trash_gives_way_before_the_collector_starts() {
+    run(async {
+        let site = fill_trash(Site::new().await).await;
+        assert_eq!(trash_after_shortage(&site).await, b"bc");
     });
 }
