@@ -58,6 +58,11 @@ impl Paths {
         let (uid, root) = (user.who.uid, user.who.reach.root);
         let destination = Destination { uid, root, place: place.clone() };
         let mut attempt = interrupted.begin(&destination, &user.client).await;
+        let file = (size, how.mtime);
+        if self.server.uploads.displaces_history(size) {
+            // The base takes its space until the commit, even if none of it matches.
+            interrupted.forget_outdated(&destination, file);
+        }
         // These hold the kept objects. They outlive the session, because a commit can be accepted
         // until that has ended.
         let (prefix, mut current) = (interrupted.get(&destination), None);
@@ -74,7 +79,7 @@ impl Paths {
             let len = current.as_ref().map_or(0, |it| it.attr.size).max(resumed).min(size);
             let mut stream = self.upload_to(&session, &target);
             // The client tries again, and must not send the file each time.
-            let (file, refused) = ((size, how.mtime), prefix.as_ref().and_then(|it| it.refused));
+            let refused = prefix.as_ref().and_then(|it| it.refused);
             refused.filter(|it| it.file == file).map_or(Ok(()), |it| stream.precharge(it.bytes))?;
             stream.set_base(len, extents.clone());
             let digests = Digests::new(self, extents, len, block).for_reuse();
@@ -90,12 +95,12 @@ impl Paths {
                     let extents = followed_by(&new, len, old);
                     let (len, _held) = (len.max(resumed), self.hold(&extents));
                     let kept = Prefix { len, extents, _held, refused: None };
-                    interrupted.retain(tasks, destination, kept);
+                    interrupted.retain(tasks, destination, file, kept);
                 } else if error.code == Code::QuotaExceeded {
                     let refused = Some(QuotaRefusal { file, bytes: stream.charged_bytes() });
                     let (extents, _held) = (old.to_vec(), self.hold(old));
                     let kept = Prefix { len: resumed, extents, _held, refused };
-                    interrupted.retain(tasks, destination, kept);
+                    interrupted.retain(tasks, destination, file, kept);
                 }
                 return Err(error);
             }
@@ -108,7 +113,7 @@ impl Paths {
             let whole = Prefix { len, _held: self.hold(&extents), extents, refused: None };
             let committed = self.commit(&session, target, how, uploaded).await;
             if committed.as_ref().is_err_and(|error| error.code == Code::QuotaExceeded) {
-                interrupted.retain(tasks, destination, whole);
+                interrupted.retain(tasks, destination, file, whole);
             }
             committed
         })

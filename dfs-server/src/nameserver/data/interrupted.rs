@@ -46,6 +46,15 @@ pub struct QuotaRefusal {
     pub bytes: u64,
 }
 
+/// The size and the modification time of a client's file.
+type FileStamp = (u64, Option<Timestamp>);
+
+struct Retained {
+    destination: Destination,
+    file: FileStamp,
+    prefix: Arc<Prefix>,
+}
+
 /// The attempts of one client at one destination.
 struct Attempts {
     of: (Destination, String),
@@ -71,7 +80,7 @@ impl Attempt {
 /// The table of a name server.
 #[derive(Default)]
 pub struct InterruptedUploads {
-    retained: Mutex<VecDeque<(Destination, Arc<Prefix>)>>,
+    retained: Mutex<VecDeque<Retained>>,
     attempts: Mutex<Vec<Weak<Attempts>>>,
 }
 
@@ -99,7 +108,7 @@ impl InterruptedUploads {
     /// The data that is kept for a destination.
     pub fn get(&self, destination: &Destination) -> Option<Arc<Prefix>> {
         let retained = self.retained.lock();
-        retained.iter().find(|(other, _)| other == destination).map(|(_, prefix)| prefix.clone())
+        retained.iter().find(|it| it.destination == *destination).map(|it| it.prefix.clone())
     }
 
     /// Keeps `prefix` in place of earlier data.
@@ -107,6 +116,7 @@ impl InterruptedUploads {
         self: &Arc<Self>,
         tasks: &Tasks,
         destination: Destination,
+        file: FileStamp,
         prefix: Prefix,
     ) {
         let (table, prefix) = (Arc::downgrade(self), Arc::new(prefix));
@@ -116,18 +126,23 @@ impl InterruptedUploads {
         if retained.len() == RETAINED_MAX {
             retained.pop_front();
         }
-        retained.push_back((destination, prefix));
+        retained.push_back(Retained { destination, file, prefix });
         tasks.spawn("upload expiry", async move {
             tokio::time::sleep(timers().resume_term()).await;
             if let Some(table) = table.upgrade() {
-                table.retained.lock().retain(|(_, other)| Arc::as_ptr(other) != expiring.as_ptr());
+                table.retained.lock().retain(|it| Arc::as_ptr(&it.prefix) != expiring.as_ptr());
             }
         });
     }
 
     /// Releases the data of one destination.
     pub fn forget(&self, destination: &Destination) {
-        self.retained.lock().retain(|(other, _)| other != destination);
+        self.retained.lock().retain(|it| it.destination != *destination);
+    }
+
+    /// Releases the data of one destination unless it is from this version of the client's file.
+    pub(crate) fn forget_outdated(&self, destination: &Destination, file: FileStamp) {
+        self.retained.lock().retain(|it| it.destination != *destination || it.file == file);
     }
 
     /// Releases all data, to free space.
@@ -144,6 +159,6 @@ impl Expendable for InterruptedUploads {
 
     fn measure(&self, _: Shortage, _: u64) -> dfs_core::Result<u64> {
         let retained = self.retained.lock();
-        Ok(retained.iter().map(|(_, prefix)| prefix.len).fold(0, u64::saturating_add))
+        Ok(retained.iter().map(|it| it.prefix.len).fold(0, u64::saturating_add))
     }
 }
