@@ -287,11 +287,13 @@ fn regression_full_disk_costs_neither_the_open_file_of_a_lapsed_mount_nor_the_tr
 }
 
 #[test]
-fn lapsed_mount_does_not_keep_older_history_from_giving_way() {
+fn regression_trash_keeps_the_files_that_mounts_hold_and_gives_up_the_others() {
     let script = "
-        head -c 70M /dev/urandom > large; head -c 10M large > part
-        dfs put part large /; dfs rm /large; ls -l a/part; kill -STOP $daemon; dfs rm /part
-        dfs put large /new; cmp large b/new; dfs trash restore /part";
+        mkdir dir; head -c 70M /dev/urandom > large; head -c 10M large > dir/listed
+        head -c 5M large > open; dfs put dir open large /
+        exec 3< b/open; ls -l a/dir; kill -STOP $daemon; dfs rm /open; dfs rm -r /dir; dfs rm /large
+        dfs put large /new; cmp large b/new
+        dfs trash restore /dir; diff -r dir b/dir; dfs trash restore /open; cmp open b/open";
     with_short_sessions(script);
 }
 
@@ -392,4 +394,15 @@ fn regression_request_that_cannot_fit_keeps_the_data_of_an_interrupted_upload() 
         refused 'no space' dfs put large /large; refused 'No space' fallocate -l 100M a/new
         stores 52; truncate -s 66M large; dfs put large /large; cmp large a/large";
     on_each_server(script, true);
+}
+
+#[test]
+fn regression_interrupted_upload_of_an_older_version_leaves_room_for_the_new_one() {
+    let script = "
+        head -c 100M /dev/urandom > large; head -c 2M large > part; dfs put part /; dfs rm /part
+        touch -d yesterday large; dfs put --bwlimit 12M large /large &
+        has_begun() { test $(du -sm disk/data/objects | cut -f1) -ge 36; }
+        eventually has_begun; kill -KILL $!; head -c 100M /dev/urandom > large
+        dfs put large /large; dfs cat /large | cmp - large; dfs trash restore /part";
+    with_and_without_store(script);
 }

@@ -222,6 +222,12 @@ impl Holds {
         expiring.map(|(ino, _)| *ino).collect()
     }
 
+    /// The orphans that sessions hold beyond the grace period.
+    pub fn held_orphans(&self, now: BootTime) -> BTreeSet<Ino> {
+        let held = self.orphans.iter().filter(|(ino, at)| **at <= now && self.is_held(**ino));
+        held.map(|(ino, _)| *ino).chain(self.weakly_held_orphans()).collect()
+    }
+
     /// The orphans that only lapsed sessions hold.
     pub fn weakly_held_orphans(&self) -> Vec<Ino> {
         let is_weak = |ino: &Ino| !self.open.claimed(*ino) && self.is_held(*ino);

@@ -162,6 +162,11 @@ impl CallbackManager {
         self.holds.has_unsettled_orphans(now)
     }
 
+    /// The orphans that sessions hold beyond the grace period.
+    pub fn held_orphans(&self, now: BootTime) -> BTreeSet<Ino> {
+        self.holds.held_orphans(now)
+    }
+
     /// The orphans that only lapsed sessions hold.
     pub fn weakly_held_orphans(&self) -> Vec<Ino> {
         self.holds.weakly_held_orphans()

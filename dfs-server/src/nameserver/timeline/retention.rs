@@ -169,10 +169,18 @@ impl Timeline {
         self.write(batch, totals).await.map(|()| is_any)
     }
 
-    /// Removes the oldest entries of the trash whose data is in the metadata, until `wanted` bytes
-    /// are freed. Returns whether there were any.
-    async fn forget_small_files(&self, wanted: i64) -> Result<bool> {
+    /// Removes the oldest entries of the trash that relieve a shortage, until `wanted` bytes are
+    /// freed. A file that a mount holds would free nothing. Returns whether there were any.
+    async fn free_trash(&self, before: i64, wanted: i64, shortage: Shortage) -> Result<bool> {
+        let held = self.state.lock().hub.held_orphans(self.state.clock.now());
+        if held.is_empty() && shortage == Shortage::Data {
+            return self.shrink_trash(before, wanted).await;
+        }
         let selection = self.state.read(move |state| {
+            let stays = |ino| -> Result<bool> {
+                Ok(held.contains(&ino)
+                    || shortage == Shortage::Metadata && is_large(&*state.store, ino)?)
+            };
             let mut bytes = wanted;
             let (mut scan, mut ids) = (Scan::new(Table::Removal.key(&[])), BTreeSet::new());
             while bytes > 0
@@ -180,9 +188,9 @@ impl Timeline {
             {
                 for (key, value) in page {
                     let removal = Removal::from_bytes(value)?;
-                    if bytes > 0 && !is_large(&*state.store, Ino(removal.ino))? {
+                    if bytes > 0 && !stays(Ino(removal.ino))? {
                         ids.insert(records::number_in(key, 0)?);
-                        // A directory stays while a large file needs it.
+                        // A directory stays while a remaining file needs it.
                         if removal.inode_kind() != Kind::Directory {
                             bytes -= removal.cost();
                         }
@@ -317,12 +325,7 @@ impl Timeline {
         let began = self.now() + TOLERANCE;
         while self.expendable() > target
             && (self.drop_oldest(began).await?
-                || match shortage {
-                    Shortage::Metadata => {
-                        self.forget_small_files(self.expendable() - target).await?
-                    }
-                    Shortage::Data => self.shrink_trash(began, self.expendable() - target).await?,
-                })
+                || self.free_trash(began, self.expendable() - target, shortage).await?)
         {
             is_any = true;
             self.prune().await?;
