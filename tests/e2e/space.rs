@@ -406,3 +406,18 @@ fn regression_interrupted_upload_of_an_older_version_leaves_room_for_the_new_one
         dfs put large /large; dfs cat /large | cmp - large; dfs trash restore /part";
     with_and_without_store(script);
 }
+
+#[test]
+fn regression_repeated_upload_waits_for_the_end_of_the_killed_one() {
+    world::run(LIMIT, |w| {
+        let script = "
+            head -c 70M /dev/urandom > large; touch -d yesterday large
+            dfs put --bwlimit 4M large /large & first=$!
+            has_begun() { test $(du -sm disk/data/objects | cut -f1) -ge 4; }
+            eventually has_begun
+            # The server learns of the kill only after the next attempt has begun.
+            timeout 1 tail --pid $first -f /dev/null || kill -KILL $first &
+            dfs put large /large; dfs cat /large | cmp - large";
+        sh(w, &on_small_disk(w), script);
+    });
+}

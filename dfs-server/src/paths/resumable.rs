@@ -7,7 +7,7 @@ use super::digests::Digests;
 use super::fetch::Version;
 use super::store::Target;
 use super::{Paths, Place, StoreOptions, UploadSource, User};
-use crate::nameserver::data::interrupted::{Destination, Prefix, QuotaRefusal};
+use crate::nameserver::data::interrupted::{Attempt, Destination, FileStamp, Prefix, QuotaRefusal};
 use crate::nameserver::data::stream::{UploadStream, UploadedData};
 use crate::nameserver::session::ephemeral::EphemeralSession;
 use dfs_core::attr::Attr;
@@ -16,6 +16,10 @@ use dfs_core::range::Range;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::blocks;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The wait for the upload of a killed client to store what it has received.
+const SALVAGE_WAIT: Duration = Duration::from_secs(5);
 
 /// The data that an upload may keep.
 pub struct Base {
@@ -55,14 +59,8 @@ impl Paths {
         client: &mut impl ResumableSource,
     ) -> Result<Attr> {
         let (interrupted, tasks) = (&self.server.uploads.interrupted, self.server.tasks());
-        let (uid, root) = (user.who.uid, user.who.reach.root);
-        let destination = Destination { uid, root, place: place.clone() };
-        let mut attempt = interrupted.begin(&destination, &user.client).await;
         let file = (size, how.mtime);
-        if self.server.uploads.displaces_history(size) {
-            // The base takes its space until the commit, even if none of it matches.
-            interrupted.forget_outdated(&destination, file);
-        }
+        let (destination, mut attempt) = Box::pin(self.begin_attempt(user, place, file)).await;
         // These hold the kept objects. They outlive the session, because a commit can be accepted
         // until that has ended.
         let (prefix, mut current) = (interrupted.get(&destination), None);
@@ -119,6 +117,26 @@ impl Paths {
         })
         .await;
         self.explain(user, &[place], result).await
+    }
+
+    /// If space is short, earlier attempts must not take what this one needs.
+    async fn begin_attempt(
+        &self,
+        user: &User,
+        place: &Place,
+        file @ (size, _): FileStamp,
+    ) -> (Destination, Attempt) {
+        let (uploads, uid, root) = (&self.server.uploads, user.who.uid, user.who.reach.root);
+        let destination = Destination { uid, root, place: place.clone() };
+        let attempt = uploads.interrupted.begin(&destination, &user.client).await;
+        if uploads.displaces_history(size) {
+            let ended = uploads.interrupted.await_others(&destination, &user.client);
+            // An upload that continues keeps its reservation.
+            let _ = tokio::time::timeout(SALVAGE_WAIT, ended).await;
+            // The base takes its space until the commit, even if none of it matches.
+            uploads.interrupted.forget_outdated(&destination, file);
+        }
+        (destination, attempt)
     }
 
     /// The version to be replaced, unless the file is new or cannot be read.

@@ -47,7 +47,7 @@ pub struct QuotaRefusal {
 }
 
 /// The size and the modification time of a client's file.
-type FileStamp = (u64, Option<Timestamp>);
+pub(crate) type FileStamp = (u64, Option<Timestamp>);
 
 struct Retained {
     destination: Destination,
@@ -103,6 +103,14 @@ impl InterruptedUploads {
         attempts.started.send_replace(());
         let next = attempts.started.subscribe();
         Attempt { next, _running: attempts.running.clone().lock_owned().await, _attempts: attempts }
+    }
+
+    /// Waits until the attempts of other clients at a destination have ended.
+    pub(crate) async fn await_others(&self, destination: &Destination, client: &str) {
+        let all = Vec::from_iter(self.attempts.lock().iter().filter_map(Weak::upgrade));
+        for attempts in all.iter().filter(|it| it.of.0 == *destination && it.of.1 != client) {
+            drop(attempts.running.lock().await);
+        }
     }
 
     /// The data that is kept for a destination.
