@@ -336,3 +336,20 @@ fn space_returns_after_a_purge() {
         wait::until_true(LIMIT / 2, "the deletion of the objects", is_freed);
     });
 }
+
+#[test]
+fn corrupt_file_is_replaced_from_a_backup_as_the_manual_describes() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().data(&w.dir().join("data")).start();
+        let script = "
+            head -c 1M /dev/urandom > intact; dfs put intact /report; dfs backup backup
+            object=$(find data/objects/?? -type f -size +999k)
+            dd if=/dev/zero of=$object count=1 conv=notrunc; refused /report dfs scrub
+            dfs restore backup report --path /report
+            dfs mv /report /report.corrupt; dfs put report /report; dfs cat /report | cmp - intact
+            dfs rm /report.corrupt; dfs trash purge --everywhere /report.corrupt
+            eventually test ! -e $object
+            dfs scrub; dfs backup another; dfs cat /report | cmp - intact";
+        sh(w, &server, script);
+    });
+}
