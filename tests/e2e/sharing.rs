@@ -182,7 +182,9 @@ fn sharing_shell_redirection_needs_no_round_trip_and_is_visible_at_once() {
             let times = |mount: &Mount| sys::look(&mount.at(&dir).join("f")).unwrap().times;
             let shown = n.is_multiple_of(2).then(|| times(&writer));
             assert_eq!(fs::read_to_string(reader.at(&dir).join("f")).unwrap(), text);
-            assert!(shown.is_none_or(|shown| shown == times(&reader)), "the times are final");
+            if let Some(shown) = shown {
+                assert_eq!(shown, times(&reader), "the times of {dir}/f are final");
+            }
         }
     });
 }

@@ -335,7 +335,9 @@ impl State {
         let stored = attr.blocks.saturating_add(self.view.working.dirty_bytes().div_ceil(512));
         attr.size = size;
         attr.blocks = size.div_ceil(512).min(stored);
-        if let Some(at) = self.written_at {
+        // The time of a write is an estimate, which must not replace the `ctime` of its commit.
+        let is_included = attr.content_ver > here && self.written_at == Some(attr.mtime);
+        if let Some(at) = self.written_at.filter(|_| !is_included) {
             attr.mtime = at;
             attr.ctime = attr.ctime.max(at);
         }

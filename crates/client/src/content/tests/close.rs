@@ -180,6 +180,31 @@ fn second_close_of_a_new_file_follows_its_create_without_waiting() {
 }
 
 #[test]
+fn regression_estimated_time_of_a_write_does_not_replace_the_ctime_of_its_commit() {
+    run(async {
+        let rig = sending().await;
+        let (ino, fh) = make(&rig, "a").unwrap();
+        rig.content.write(fh, 0, b"content", false).await.unwrap();
+        let file = rig.content.services.files.find(ino).unwrap();
+        // The reply to the commit is in the cache, but the file has yet to adopt its version.
+        let mut replied = rig.client.entry(rig.client.metadata.attr(ino).unwrap()).attr;
+        replied.content_ver = file.view().working.version() + 1;
+        replied.ctime.seconds += 1;
+        replied.mtime.seconds += 2;
+        let shown = |written_at| {
+            let (mut state, mut attr) = (file.lock(), replied.clone());
+            state.written_at = Some(written_at);
+            state.overlay(&mut attr, 0);
+            (attr.mtime, attr.ctime)
+        };
+        assert_eq!(shown(replied.mtime), (replied.mtime, replied.ctime));
+        let mut later = replied.mtime;
+        later.seconds += 1;
+        assert_eq!(shown(later), (later, later));
+    });
+}
+
+#[test]
 fn data_that_follows_a_postponed_create_is_saved_later() {
     run(async {
         let rig = sending().await;
