@@ -222,7 +222,7 @@ impl Holds {
         expiring.map(|(ino, _)| *ino).collect()
     }
 
-    /// The orphans that sessions hold beyond the grace period.
+    /// The orphans that are held beyond the grace period, or only by lapsed sessions.
     pub fn held_orphans(&self, now: BootTime) -> BTreeSet<Ino> {
         let held = self.orphans.iter().filter(|(ino, at)| **at <= now && self.is_held(**ino));
         held.map(|(ino, _)| *ino).chain(self.weakly_held_orphans()).collect()

@@ -162,7 +162,7 @@ impl CallbackManager {
         self.holds.has_unsettled_orphans(now)
     }
 
-    /// The orphans that sessions hold beyond the grace period.
+    /// The orphans that are held beyond the grace period, or only by lapsed sessions.
     pub fn held_orphans(&self, now: BootTime) -> BTreeSet<Ino> {
         self.holds.held_orphans(now)
     }
