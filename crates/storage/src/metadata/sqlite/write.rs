@@ -154,26 +154,27 @@ impl SqliteStore {
     pub(super) fn write<T>(
         &self,
         durability: Durability,
-        change: impl FnOnce(&Connection) -> Result<T>,
+        change: impl Fn(&Connection) -> Result<T>,
     ) -> Result<T> {
         let mut writer = self.writer.lock();
         self.check_usable()?;
-        let written = self.write_with(&mut writer, durability, change);
-        let written = written.map_err(|error| match error.code {
-            // SQLite recognizes a full disk, but reports an exceeded quota as an I/O error.
-            Code::Io if errno::code_of(last_errno(&writer.conn)) == Code::QuotaExceeded => {
-                FsError::new(Code::NoSpace, error.message)
+        let mut is_repeated = false;
+        loop {
+            let full = match self.write_with(&mut writer, durability, &change) {
+                Err(error) if is_full(&writer.conn, &error) => error,
+                written => return written,
+            };
+            // The log grows during a long read, and SQLite checkpoints only after a commit.
+            let is_emptied = super::shrink::empty_log(&writer.conn).unwrap_or_else(|error| {
+                let error = self.write_failed("empty the log", &error);
+                tracing::debug!(%error, "the disk stays full");
+                false
+            });
+            if !is_emptied || is_repeated {
+                return Err(FsError::new(Code::NoSpace, full.message));
             }
-            _ => error,
-        });
-        // SQLite checkpoints only after a commit, so a log that has filled the disk would stay.
-        if written.as_ref().is_err_and(|error| error.code == Code::NoSpace)
-            && let Err(error) = super::shrink::empty_log(&writer.conn)
-        {
-            let error = self.write_failed("empty the log", &error);
-            tracing::debug!(%error, "the disk stays full");
+            is_repeated = true;
         }
-        written
     }
 
     /// Converts the error of a write. A failed sync stops the store: what is on disk is unknown.
@@ -198,6 +199,12 @@ impl SqliteStore {
         }
         Ok(result)
     }
+}
+
+/// SQLite recognizes a full disk, but reports an exceeded quota as an I/O error.
+fn is_full(conn: &Connection, error: &FsError) -> bool {
+    error.code == Code::NoSpace
+        || error.code == Code::Io && errno::code_of(last_errno(conn)) == Code::QuotaExceeded
 }
 
 /// The errno of the last failed file operation.
