@@ -120,8 +120,16 @@ impl Process {
     pub fn stop(self) {
         self.signal(Signal::SIGSTOP);
         wait::until_true(SIGNAL_WITHIN, "stop of a process", || {
-            stat(self.pid).is_some_and(|s| s.state == 'T')
+            stat(self.pid).is_some_and(|s| s.state == 'T') && !self.has_running_thread()
         });
+    }
+
+    /// Threads stop one by one, and until then one in `sigwait` still takes signals. A thread in an
+    /// uninterruptible wait does not count, because it may wait for one that has stopped.
+    fn has_running_thread(self) -> bool {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten();
+        let ids = threads.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        ids.filter_map(stat).any(|thread| matches!(thread.state, 'R' | 'S'))
     }
 
     /// Resumes a stopped process.
