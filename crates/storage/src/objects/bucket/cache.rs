@@ -1,6 +1,7 @@
 //! The object directory as a bounded cache. Only objects that were added here are ever evicted,
 //! and only objects that are in the bucket are added.
 
+use super::inventory::{FileId, Inventory};
 use crate::disk;
 use crate::objects::{ObjectStore, format, name};
 use dfs_core::Result;
@@ -9,12 +10,21 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 /// An object counts as at least this many bytes, which bounds the number of entries.
 const CHARGE_MIN: u64 = 64 << 10;
 /// The cache leaves this part of the disk free for the metadata, but at most `FREE_MAX` bytes.
 const FREE_PART: u64 = 10;
 const FREE_MAX: u64 = 2 << 30;
+
+/// `None` if the file is gone. Without creation times, the modification time stands in.
+pub(super) fn file_id(path: &Path) -> Option<FileId> {
+    let metadata = path.metadata().ok()?;
+    let time = metadata.created().or_else(|_| metadata.modified()).ok()?;
+    Some(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as FileId)
+}
 
 /// The evictable objects. Methods that evict block on the disk.
 pub(super) struct Cache {
@@ -53,7 +63,12 @@ impl Cache {
     }
 
     /// Stores an object if there is room. It is not synced: a corrupt copy is fetched again.
-    pub(super) fn store(&self, name: ObjectName, content: &[u8]) -> Result<()> {
+    pub(super) fn store(
+        &self,
+        name: ObjectName,
+        content: &[u8],
+        inventory: &Inventory,
+    ) -> Result<()> {
         let bytes = format::file_len(content.len() as u64);
         if !self.make_room(bytes)? {
             return Ok(());
@@ -62,10 +77,13 @@ impl Cache {
         self.local.ensure_leaf(name::leaf(name.ino))?;
         let file =
             std::fs::File::options().write(true).create_new(true).mode(0o600).open(temp.path());
+        let failed = |e| disk::failed(format_args!("cache object {}", name::text(name)), &e);
         file.and_then(|mut file| file.write_all(content).map(|()| file))
             .and_then(|mut file| file.write_all(&format::trailer(name, content)))
-            .and_then(|()| std::fs::rename(temp.path(), self.local.path_of(name)))
-            .map_err(|e| disk::failed(format_args!("cache object {}", name::text(name)), &e))?;
+            .map_err(failed)?;
+        // Before a listing can find the file.
+        inventory.set_cached(name, file_id(temp.path()))?;
+        std::fs::rename(temp.path(), self.local.path_of(name)).map_err(failed)?;
         self.add(name, bytes);
         // Concurrent stores have counted on the same room.
         self.make_room(0).map(drop)

@@ -14,11 +14,14 @@ const SCHEMA: &str = "
 PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS object (
     name TEXT PRIMARY KEY, bytes INTEGER NOT NULL, len INTEGER, listing INTEGER NOT NULL,
-    is_verified INTEGER NOT NULL
+    cached_file INTEGER
 ) WITHOUT ROWID";
-const SELECT: &str = "SELECT bytes, len, is_verified FROM object WHERE name = ?1";
+const SELECT: &str = "SELECT bytes, len, cached_file FROM object WHERE name = ?1";
 /// Objects per page.
 const PAGE: usize = 2048;
+
+/// The creation time of a local file, which distinguishes it from others that have had its path.
+pub(super) type FileId = i64;
 
 /// An object in the bucket.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +30,8 @@ pub(super) struct Stored {
     pub(super) bytes: u64,
     /// The length of its content, which a listing does not show.
     pub(super) len: Option<u64>,
-    /// Its whole content was written or read intact, so a local copy may be evicted.
-    pub(super) is_verified: bool,
+    /// The local file that may be evicted, because it was uploaded or downloaded intact.
+    pub(super) cached_file: Option<FileId>,
 }
 
 /// The table of objects. Its methods may block on the disk.
@@ -98,10 +101,10 @@ impl Inventory {
                 bytes += new.bytes;
                 let same = old.filter(|old| old.bytes == new.bytes);
                 let len = new.len.or(same.and_then(|old| old.len)).map(u64::cast_signed);
-                let is_verified = new.is_verified || same.is_some_and(|old| old.is_verified);
+                let cached_file = new.cached_file.or(same.and_then(|old| old.cached_file));
                 let mut insert =
                     txn.prepare_cached("REPLACE INTO object VALUES (?1, ?2, ?3, ?4, ?5)")?;
-                insert.execute((key, new.bytes.cast_signed(), len, listing, is_verified))?;
+                insert.execute((key, new.bytes.cast_signed(), len, listing, cached_file))?;
             }
             txn.commit()
         };
@@ -110,9 +113,16 @@ impl Inventory {
         Ok(())
     }
 
+    /// Sets [`Stored::cached_file`], unless the object was found missing or corrupt meanwhile.
+    pub(super) fn set_cached(&self, name: ObjectName, file: Option<FileId>) -> Result<()> {
+        let update = "UPDATE object SET cached_file = ?2 WHERE name = ?1 AND len IS NOT NULL";
+        let updated = self.database.lock().execute(update, (ObjectStore::text(name), file));
+        updated.map(drop).map_err(failed)
+    }
+
     /// Records that the content of an object is corrupt.
     pub(super) fn distrust(&self, name: ObjectName) -> Result<()> {
-        let update = "UPDATE object SET len = NULL, is_verified = 0 WHERE name = ?1";
+        let update = "UPDATE object SET len = NULL, cached_file = NULL WHERE name = ?1";
         self.database.lock().execute(update, [ObjectStore::text(name)]).map(drop).map_err(failed)
     }
 
@@ -150,11 +160,11 @@ impl Inventory {
 
 fn row(database: &Connection, name: ObjectName) -> rusqlite::Result<Option<Stored>> {
     let mut select = database.prepare_cached(SELECT)?;
-    let found: Option<(i64, Option<i64>, bool)> =
+    let found: Option<(i64, Option<i64>, Option<FileId>)> =
         select.query_row([ObjectStore::text(name)], |row| row.try_into()).optional()?;
-    Ok(found.map(|(bytes, len, is_verified)| Stored {
+    Ok(found.map(|(bytes, len, cached_file)| Stored {
         bytes: bytes.cast_unsigned(),
         len: len.map(i64::cast_unsigned),
-        is_verified,
+        cached_file,
     }))
 }

@@ -48,14 +48,6 @@ pub struct BucketLimits {
     pub capacity: Option<u64>,
 }
 
-/// What has shown that the bucket has an object.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Evidence {
-    Header,
-    Download,
-    Upload { bytes: u64 },
-}
-
 /// The objects of a volume. Clones share them.
 #[derive(Clone)]
 pub struct BucketObjects(Arc<Shared>);
@@ -153,7 +145,7 @@ impl BucketObjects {
             Err(error) if matches!(error.code, Code::NotFound | Code::BadChecksum) => Ok(None),
             len => {
                 let len = len.map_err(for_client)?;
-                self.confirm(name, len, Evidence::Header).await.map(|()| Some(len))
+                self.confirm(name, len, None).await.map(|()| Some(len))
             }
         }
     }
@@ -163,7 +155,7 @@ impl BucketObjects {
     pub async fn download(&self, name: ObjectName) -> Result<Bytes> {
         let content = self.volume()?.get(&object_key(name)).await.map_err(for_client);
         let noted = match &content {
-            Ok(content) => self.confirm(name, content.len() as u64, Evidence::Download).await,
+            Ok(content) => self.confirm(name, content.len() as u64, None).await,
             Err(error) if error.code == Code::NotFound => self.forget(name).await,
             Err(error) if error.code == Code::BadChecksum => {
                 self.0.cache.pin(name);
@@ -223,20 +215,20 @@ impl BucketObjects {
     async fn upload(&self, name: ObjectName, content: Bytes) -> Result<()> {
         let len = content.len() as u64;
         let bytes = self.volume()?.put(&object_key(name), content).await.map_err(for_client)?;
-        self.confirm(name, len, Evidence::Upload { bytes }).await
+        self.confirm(name, len, Some(bytes)).await
     }
 
     /// Records an object that the bucket has. Until the next listing, its length stands in for an
     /// unknown size.
-    async fn confirm(&self, name: ObjectName, len: u64, evidence: Evidence) -> Result<()> {
+    async fn confirm(&self, name: ObjectName, len: u64, bytes: Option<u64>) -> Result<()> {
         self.on_disk(move |shared| {
-            let bytes = match (evidence, shared.inventory.get(name)?) {
-                (Evidence::Upload { bytes }, _) => bytes,
-                (_, Some(old)) if old.is_verified && old.len == Some(len) => return Ok(()),
-                (_, old) => old.map_or(len, |old| old.bytes),
+            let bytes = match (bytes, shared.inventory.get(name)?) {
+                (Some(bytes), _) => bytes,
+                (None, Some(old)) if old.len == Some(len) => return Ok(()),
+                (None, old) => old.map_or(len, |old| old.bytes),
             };
-            let is_verified = evidence != Evidence::Header;
-            shared.inventory.update([(name, Some(Stored { bytes, len: Some(len), is_verified }))])
+            let stored = Stored { bytes, len: Some(len), cached_file: None };
+            shared.inventory.update([(name, Some(stored))])
         })
         .await
     }
@@ -264,7 +256,8 @@ impl BucketObjects {
             // The caller may have given up.
             let _ = reply.send(done.clone().map(|(content, _)| content));
             if let Ok((content, true)) = done
-                && let Err(error) = this.on_disk(move |it| it.cache.store(name, &content)).await
+                && let Err(error) =
+                    this.on_disk(move |it| it.cache.store(name, &content, &it.inventory)).await
             {
                 tracing::warn!(%error, "cannot cache an object");
             }

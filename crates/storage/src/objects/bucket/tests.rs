@@ -183,3 +183,34 @@ async fn regression_intact_header_does_not_make_a_local_copy_evictable() {
     it.write(4..9).await;
     assert_eq!(it.objects.read_whole(name(1)).await, Ok(content(1)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn regression_copy_from_an_operator_replaces_corruption_that_no_read_has_found() {
+    let it = Fixture::new().await;
+    it.write([1]).await;
+    let path = it.objects.local().path_of(name(1));
+    let (backup, evicted) = (std::fs::read(&path).unwrap(), cache::file_id(&path));
+    it.write([2, 3]).await;
+    it.corrupt_bucket();
+    // The clock of a file system advances in steps of milliseconds.
+    while [None, evicted].contains(&cache::file_id(&path)) {
+        it.objects.local().remove(name(1)).unwrap();
+        std::fs::write(&path, &backup).unwrap();
+    }
+    it.bucket.list(false).await.unwrap();
+    it.write(4..9).await;
+    assert_eq!(it.bucket.next_local_only(None), [name(1)]);
+    it.bucket.upload_local(vec![name(1)]).await.unwrap();
+    assert_eq!(it.bucket.download(name(1)).await, Ok(content(1)));
+}
+
+#[test]
+fn inventory_with_other_columns_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("inventory.db");
+    let old = "CREATE TABLE object (name, bytes, listing); INSERT INTO object VALUES ('', 7, 1)";
+    rusqlite::Connection::open(&path).unwrap().execute_batch(old).unwrap();
+    let inventory = Inventory::open(&path).unwrap();
+    inventory.update([(name(1), Some(Stored { bytes: 9, len: None, cached_file: None }))]).unwrap();
+    assert_eq!(inventory.bytes(), 9);
+}

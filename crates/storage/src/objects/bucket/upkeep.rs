@@ -3,6 +3,7 @@
 //!
 //! A bucket cannot rename, so a quarantined object stays in place beside an empty marker.
 
+use super::cache::file_id;
 use super::{BucketObjects, Stored, for_client};
 use crate::objects::{Depth, Entry, Health, OBJECT_MAX, ObjectStore, QuarantineEntry, Totals};
 use bytes::Bytes;
@@ -81,7 +82,7 @@ impl BucketObjects {
         markers.await.map_err(for_client)?;
         self.0.inventory.begin_listing();
         let objects = volume.list_objects(|page| {
-            let row = |(name, bytes)| (name, Some(Stored { bytes, len: None, is_verified: false }));
+            let row = |(name, bytes)| (name, Some(Stored { bytes, len: None, cached_file: None }));
             self.on_disk(move |shared| shared.inventory.update(page.into_iter().map(row)))
         });
         objects.await.map_err(for_client)?;
@@ -91,9 +92,12 @@ impl BucketObjects {
             let mut findings = Findings { keeps_local, quarantined, ..Findings::default() };
             for entry in shared.local.list() {
                 let Entry::Object { name, bytes, .. } = entry? else { continue };
+                let Some(file) = file_id(&shared.local.path_of(name)) else { continue };
                 match shared.inventory.get(name)? {
                     Some(_) if keeps_local => {}
-                    Some(Stored { is_verified: true, .. }) => shared.cache.add(name, bytes),
+                    Some(stored) if stored.cached_file == Some(file) => {
+                        shared.cache.add(name, bytes)
+                    }
                     // A listing does not show that the bucket's copy is intact.
                     listed => {
                         let was_cached =
@@ -141,8 +145,10 @@ impl BucketObjects {
                 }
             }
             let bytes = self.0.findings.lock().remove_local_only(name);
-            bytes.into_iter().for_each(|bytes| self.0.cache.add(name, bytes));
-            Result::<()>::Ok(())
+            match bytes {
+                Some(bytes) => self.make_evictable(name, bytes).await,
+                None => Ok(()),
+            }
         };
         stream::iter(names).map(upload).buffered(WINDOW).try_collect::<()>().await?;
         self.trim_cache(0).await
@@ -153,8 +159,15 @@ impl BucketObjects {
         let content = self.on_disk(move |shared| shared.local.read_whole(name)).await?;
         self.upload(name, content.clone()).await?;
         self.0.findings.lock().remove_local_only(name);
-        self.0.cache.add(name, content.len() as u64);
-        Ok(())
+        self.make_evictable(name, content.len() as u64).await
+    }
+
+    async fn make_evictable(&self, name: ObjectName, bytes: u64) -> Result<()> {
+        self.on_disk(move |shared| {
+            shared.cache.add(name, bytes);
+            shared.inventory.set_cached(name, file_id(&shared.local.path_of(name)))
+        })
+        .await
     }
 
     /// Removes the local copies of objects that no file needs.
