@@ -335,14 +335,14 @@ impl State {
         let stored = attr.blocks.saturating_add(self.view.working.dirty_bytes().div_ceil(512));
         attr.size = size;
         attr.blocks = size.div_ceil(512).min(stored);
-        // The time of a write is an estimate, which must not replace the `ctime` of its commit.
-        let is_included = attr.content_ver > here && self.written_at == Some(attr.mtime);
-        if let Some(at) = self.written_at.filter(|_| !is_included) {
-            attr.mtime = at;
-            attr.ctime = attr.ctime.max(at);
-        }
-        attr.ctime = attr.ctime.max(self.staged_at);
+        let settable = |attr: &Attr| (attr.mode, attr.uid, attr.gid, attr.atime, attr.mtime);
+        let on_server = settable(attr);
+        attr.mtime = self.written_at.unwrap_or(attr.mtime);
         self.overlay_staged(attr);
+        // The time of a change is an estimate, which must not replace the `ctime` of its commit.
+        if attr.content_ver <= here || settable(attr) != on_server {
+            attr.ctime = attr.ctime.max(self.staged_at).max(self.written_at.unwrap_or_default());
+        }
         true
     }
 

@@ -6,6 +6,7 @@ use super::rig::{Rig, asked, root, run};
 use crate::clock::ManualClock;
 use crate::config::RetryPolicy;
 use crate::metadata::LocalChange;
+use dfs_core::attr::{SetAttr, SetTime};
 use dfs_core::{Code, Ino, Result, change_queue};
 use dfs_proto::v1;
 use std::sync::Arc;
@@ -180,7 +181,7 @@ fn second_close_of_a_new_file_follows_its_create_without_waiting() {
 }
 
 #[test]
-fn regression_estimated_time_of_a_write_does_not_replace_the_ctime_of_its_commit() {
+fn regression_estimated_time_of_a_change_does_not_replace_the_ctime_of_its_commit() {
     run(async {
         let rig = sending().await;
         let (ino, fh) = make(&rig, "a").unwrap();
@@ -201,6 +202,11 @@ fn regression_estimated_time_of_a_write_does_not_replace_the_ctime_of_its_commit
         let mut later = replied.mtime;
         later.seconds += 1;
         assert_eq!(shown(later), (later, later));
+        let set = SetAttr { mtime: Some(SetTime::To(replied.mtime)), ..SetAttr::default() };
+        file.lock().stage(&set, later);
+        assert_eq!(shown(later), (replied.mtime, replied.ctime));
+        file.lock().stage(&SetAttr { mode: Some(0o111), ..set }, later);
+        assert_eq!(shown(replied.mtime), (replied.mtime, later));
     });
 }
 
