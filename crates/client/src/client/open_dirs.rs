@@ -53,6 +53,14 @@ impl OpenDirs {
         }
     }
 
+    /// Ends any hold on a removed inode, unless it is an open directory.
+    pub(crate) fn release_unless_open(&self, ino: Ino) {
+        let open = self.lock();
+        if !open.contains_key(&ino) {
+            self.session.outbox.orphan_done(ino);
+        }
+    }
+
     /// Holds an inode that has lost its promise or its name, if it is an open directory.
     pub(crate) fn hold_if_open(&self, ino: Ino) {
         if let Some(dir) = self.lock().get_mut(&ino) {

@@ -75,6 +75,11 @@ impl OrphanReaper {
                     }
                 }
                 None => {
+                    // A hold outlasts the file's entry in the table.
+                    self.services.client.open_dirs.release_unless_open(ino);
+                    if self.services.client.is_open(ino) {
+                        self.services.client.open_hold(ino); // It was opened in between.
+                    }
                     if let Err(error) = self.services.cache.remove(ino) {
                         tracing::debug!(%ino, %error, "a removed file stays in the cache");
                     }

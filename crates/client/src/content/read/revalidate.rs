@@ -107,8 +107,13 @@ impl Revalidator {
                 }
             }
             // Checked after the refresh has ended, so a later invalidation starts a new one.
-            if self.services.client.metadata.attr(file.ino).is_some() && !file.lock().lags() {
-                return;
+            let is_promised = self.services.client.metadata.attr(file.ino).is_some();
+            match &*file.lock() {
+                state if is_promised && !state.lags() => return,
+                // A file that was removed during a lapse gets no promise without a hold. It is
+                // queued under the lock, so that it precedes the last close.
+                state if !is_promised && state.open > 0 => self.services.client.open_hold(file.ino),
+                _ => {}
             }
             pause = FOLLOW_BACKOFF.after(pause);
             tokio::time::sleep(pause).await;

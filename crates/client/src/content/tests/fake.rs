@@ -75,6 +75,7 @@ pub(super) struct Store {
     pub(super) concurrent_reads: usize,
     /// The number of further replies without a promise.
     pub(super) unpromised: u32,
+    pub(super) open_holds: Vec<u64>,
     /// Object reads that have begun.
     pub(super) reads: usize,
     /// The inodes of each `GetContents` request.
@@ -456,9 +457,12 @@ impl Session for Fake {
     async fn control(&self, r: Request<Streaming<FromClient>>) -> Answer<Self::ControlStream> {
         let (to, from) = tokio::sync::mpsc::channel(16);
         let (mut stream, relaxed) = (r.into_inner(), self.lock().relaxed);
-        let batched_releases = self.lock().batched_releases;
+        let (batched_releases, fake) = (self.lock().batched_releases, Clone::clone(self));
         tokio::spawn(async move {
             while let Ok(Some(message)) = stream.message().await {
+                if let Some(from_client::Kind::OpenHold(hold)) = &message.kind {
+                    fake.lock().open_holds.extend(&hold.inos);
+                }
                 let kind = match message.kind {
                     Some(from_client::Kind::Attach(_)) => from_server::Kind::Attached(Attached {
                         ordered_calls: true,

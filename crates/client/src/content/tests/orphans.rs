@@ -99,3 +99,17 @@ fn unlinked_file_with_unsaved_bytes_leaves_no_recovery_entry() {
         assert_eq!(rig.content.rescuer.recovered.count(), 0);
     });
 }
+
+#[test]
+fn regression_reader_holds_a_file_that_gets_no_promise_after_a_lapse() {
+    run(async {
+        let rig = Rig::new().await;
+        rig.fake.lock().put(7, DATA);
+        rig.promise(7);
+        rig.open(7, "r").await;
+        rig.fake.lock().unpromised = u32::MAX;
+        rig.client.metadata.forget(&[Key::Attr(Ino(7))]);
+        ContentHooks::resumed(&*rig.content);
+        rig.until("the hold", |rig| rig.fake.lock().open_holds.contains(&7)).await;
+    });
+}
