@@ -39,7 +39,7 @@ use dfs_core::identity::Position;
 use dfs_core::seq::Sequencer;
 use dfs_core::session::{self, LostItem, OpenSession};
 use dfs_core::time::Timestamp;
-use dfs_core::{Ino, Result, Seq, callback};
+use dfs_core::{Ino, Result, Seq};
 use std::sync::{Arc, Mutex};
 
 /// What the components need to know about this start.
@@ -181,10 +181,11 @@ impl NameServer {
         machines.uploads.disown_up_to(self.state.first_version - 1);
         let sessions = open_sessions(&recovered);
         machines.rows = sessions.iter().map(|s| (s.sid, s.clone())).collect();
-        machines.session(now, session::Event::Load { sessions });
+        // First, because absent sessions hold them.
         for ino in recovered.orphans {
-            machines.hub(now, callback::Event::Orphaned { ino });
+            machines.hub.recover_orphan(now, ino);
         }
+        machines.session(now, session::Event::Load { sessions });
     }
 }
 

@@ -8,6 +8,9 @@ use crate::limits::ORPHAN_SETTLED;
 use crate::{BootTime, Ino, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Most holds that are examined to find one to replace.
+const REPLACE_SCAN: usize = 1024;
+
 /// A set of (item, session) pairs, indexed both ways.
 #[derive(Debug)]
 pub(super) struct Claims<T> {
@@ -86,10 +89,12 @@ impl<T: Copy + Ord> Claims<T> {
 }
 
 /// Weak holds of one session.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct WeakHolds {
     until: BootTime,
     inos: BTreeSet<Ino>,
+    /// The session also holds [`Holds::recovered`].
+    holds_recovered: bool,
 }
 
 /// The open inodes that the name server must track.
@@ -99,12 +104,22 @@ pub(super) struct Holds {
     weak: BTreeMap<SessionId, WeakHolds>,
     /// Inodes without links, and the earliest time at which each may be freed.
     orphans: BTreeMap<Ino, BootTime>,
+    /// The orphans from before the start of the server, which any earlier session may have open.
+    recovered: BTreeSet<Ino>,
 }
 
 impl Holds {
-    /// The session has `ino` open.
+    /// The session has `ino` open. At the limit, this replaces its hold on an old linked inode:
+    /// clients do not report the close of those.
     pub fn open(&mut self, session: SessionId, ino: Ino, config: &Config) {
-        self.open.add(session, ino, config.open_holds_per_session);
+        if self.open.add(session, ino, config.open_holds_per_session) {
+            return;
+        }
+        let linked = self.of_session(session).take(REPLACE_SCAN).find(|it| !self.is_orphan(*it));
+        if let Some(linked) = linked {
+            self.open.remove(session, linked);
+            self.open.add(session, ino, config.open_holds_per_session);
+        }
     }
 
     /// The session has closed `ino`.
@@ -137,11 +152,25 @@ impl Holds {
         if inos.is_empty() && !self.weak.contains_key(&session) {
             return false;
         }
-        let empty = || WeakHolds { until, inos: BTreeSet::new() };
-        let weak = self.weak.entry(session).or_insert_with(empty);
+        let weak = self.weak.entry(session).or_default();
         weak.until = until;
         let room = config.promises_per_session.saturating_sub(weak.inos.len());
         weak.inos.extend(inos.into_iter().take(room));
+        true
+    }
+
+    /// Marks an orphan as one from before the start.
+    pub fn recover(&mut self, ino: Ino) {
+        self.recovered.insert(ino);
+    }
+
+    /// Adds weak holds on the orphans from before the start. Returns whether there are any.
+    pub fn hold_recovered(&mut self, session: SessionId, until: BootTime) -> bool {
+        if self.recovered.is_empty() {
+            return false;
+        }
+        let weak = self.weak.entry(session).or_default();
+        (weak.until, weak.holds_recovered) = (until, true);
         true
     }
 
@@ -163,7 +192,11 @@ impl Holds {
     }
 
     fn drop_weak(&mut self, session: SessionId) -> Vec<Ino> {
-        self.weak.remove(&session).map_or_else(Vec::new, |weak| weak.inos.into_iter().collect())
+        let Some(mut weak) = self.weak.remove(&session) else { return Vec::new() };
+        if weak.holds_recovered {
+            weak.inos.extend(&self.recovered);
+        }
+        weak.inos.into_iter().collect()
     }
 
     /// Removes a session. Returns the inodes on which it had any hold.
@@ -180,7 +213,12 @@ impl Holds {
 
     /// `ino` has a link again and must not be freed.
     pub fn linked(&mut self, ino: Ino) {
-        self.orphans.remove(&ino);
+        self.remove_orphan(ino);
+    }
+
+    fn remove_orphan(&mut self, ino: Ino) -> bool {
+        self.recovered.remove(&ino);
+        self.orphans.remove(&ino).is_some()
     }
 
     /// Ends the grace period of orphans created well before `heard`, the time as of which every
@@ -213,7 +251,7 @@ impl Holds {
     /// Removes `ino` and returns true if it is an orphan past its grace period without holds.
     pub fn free(&mut self, now: BootTime, ino: Ino) -> bool {
         let due = self.orphans.get(&ino).is_some_and(|free_at| *free_at <= now);
-        due && !self.is_held(ino) && self.orphans.remove(&ino).is_some()
+        due && !self.is_held(ino) && self.remove_orphan(ino)
     }
 
     /// The orphans that are not known to stay open.
@@ -222,10 +260,9 @@ impl Holds {
         expiring.map(|(ino, _)| *ino).collect()
     }
 
-    /// The orphans that are held beyond the grace period, or only by lapsed sessions.
-    pub fn held_orphans(&self, now: BootTime) -> BTreeSet<Ino> {
-        let held = self.orphans.iter().filter(|(ino, at)| **at <= now && self.is_held(**ino));
-        held.map(|(ino, _)| *ino).chain(self.weakly_held_orphans()).collect()
+    /// The orphans that any session holds.
+    pub fn held_orphans(&self) -> BTreeSet<Ino> {
+        self.orphans.keys().copied().filter(|ino| self.is_held(*ino)).collect()
     }
 
     /// The orphans that only lapsed sessions hold.
@@ -235,12 +272,54 @@ impl Holds {
     }
 
     fn is_held(&self, ino: Ino) -> bool {
-        self.open.claimed(ino) || self.weak.values().any(|weak| weak.inos.contains(&ino))
+        let holds = |weak: &WeakHolds| {
+            weak.inos.contains(&ino) || weak.holds_recovered && self.recovered.contains(&ino)
+        };
+        self.open.claimed(ino) || self.weak.values().any(holds)
     }
 
     /// Counts of open holds, weak holds and orphans.
     pub fn counts(&self) -> (usize, usize, usize) {
         let weak = self.weak.values().map(|w| w.inos.len()).sum();
         (self.open.len(), weak, self.orphans.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    const SESSION: SessionId = SessionId(1);
+    const START: BootTime = BootTime(Duration::ZERO);
+    const LATER: BootTime = BootTime(Duration::from_secs(60));
+
+    #[test]
+    fn regression_open_orphan_is_held_during_its_grace_period() {
+        let mut holds = Holds::default();
+        holds.open(SESSION, Ino(5), &Config::default());
+        [5, 6].into_iter().for_each(|ino| holds.orphan(Ino(ino), LATER));
+        assert_eq!(holds.held_orphans(), [Ino(5)].into());
+    }
+
+    #[test]
+    fn regression_holds_of_closed_files_do_not_exhaust_the_limit() {
+        let config = Config { open_holds_per_session: 3, ..Config::default() };
+        let mut holds = Holds::default();
+        holds.orphan(Ino(1), START);
+        (1..=5).for_each(|ino| holds.open(SESSION, Ino(ino), &config));
+        assert_eq!(Vec::from_iter(holds.of_session(SESSION)), [1, 4, 5].map(Ino));
+    }
+
+    #[test]
+    fn absent_session_holds_only_recovered_orphans_and_only_for_a_time() {
+        let mut holds = Holds::default();
+        [5, 6].into_iter().for_each(|ino| holds.orphan(Ino(ino), START));
+        holds.recover(Ino(5));
+        assert!(holds.hold_recovered(SESSION, LATER));
+        assert_eq!([5, 6].map(|ino| holds.free(START, Ino(ino))), [false, true]);
+        assert_eq!(holds.end_weak(LATER, SESSION), [Ino(5)]);
+        assert!(holds.free(LATER, Ino(5)));
+        assert!(!holds.hold_recovered(SESSION, LATER));
     }
 }

@@ -162,9 +162,9 @@ impl CallbackManager {
         self.holds.has_unsettled_orphans(now)
     }
 
-    /// The orphans that are held beyond the grace period, or only by lapsed sessions.
-    pub fn held_orphans(&self, now: BootTime) -> BTreeSet<Ino> {
-        self.holds.held_orphans(now)
+    /// The orphans that any session holds.
+    pub fn held_orphans(&self) -> BTreeSet<Ino> {
+        self.holds.held_orphans()
     }
 
     /// The orphans that only lapsed sessions hold.

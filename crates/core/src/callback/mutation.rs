@@ -77,7 +77,15 @@ impl CallbackManager {
                 shares.entry(session).or_default().push(item.clone());
             }
         }
-        for (session, notice) in self.removal_notices(origin, &items) {
+        let mut notices = BTreeMap::from_iter(self.removal_notices(origin, &items));
+        for (session, item) in self.holders_without_promise(origin, &items) {
+            let notice = notices.entry(session).or_default();
+            // The notice to an evicted session already ends with it.
+            if notice.last() != Some(&item) {
+                notice.push(item);
+            }
+        }
+        for (session, notice) in notices {
             match shares.get_mut(&session) {
                 Some(share) => {
                     share.retain(|item| !notice.contains(item));
@@ -87,6 +95,22 @@ impl CallbackManager {
             }
         }
         self.send_shares(now, m, PushState { items, origin_open, waiting: 0 }, shares, number, out);
+    }
+
+    /// The removals among `items` that a session would miss although it has an open hold. The hold
+    /// outlasts the close of a linked file, and its client ends it when it learns of the removal.
+    fn holders_without_promise(&self, origin: SessionId, items: &[Item]) -> Vec<(SessionId, Item)> {
+        let mut missed = Vec::new();
+        for item in items {
+            let Item::Nlink0 { ino } = item else { continue };
+            let misses = |session: &SessionId| {
+                *session != origin
+                    && !self.promises.has(*session, item.key())
+                    && self.queues.get(session).is_some_and(|queue| queue.active)
+            };
+            missed.extend(self.holds.of(*ino).filter(misses).map(|it| (it, item.clone())));
+        }
+        missed
     }
 
     /// Sends each session its invalidations, and lets the mutation wait for the acks.

@@ -206,6 +206,20 @@ impl CallbackManager {
         self.timers.insert((free_at, Timer::Orphan(ino)));
     }
 
+    /// Registers an inode that had no links when the server started.
+    pub fn recover_orphan(&mut self, now: BootTime, ino: Ino) {
+        self.orphan(now, ino);
+        self.holds.recover(ino);
+    }
+
+    /// Gives weak holds on those inodes to a session that has not reclaimed its open files.
+    pub fn hold_recovered_orphans(&mut self, now: BootTime, session: SessionId) {
+        let until = now + self.config.weak_hold_max;
+        if self.holds.hold_recovered(session, until) {
+            self.timers.insert((until, Timer::Weak(session)));
+        }
+    }
+
     /// Frees `ino` if it is an orphan past its grace period without holds. Remaining promises on it
     /// are dropped, which is safe because inode numbers are never reused.
     pub(super) fn free(&mut self, now: BootTime, ino: Ino, out: &mut Vec<Effect>) {

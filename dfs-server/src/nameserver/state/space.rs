@@ -246,7 +246,7 @@ impl State {
             // Small files take no space in file stores or a bucket.
             Shortage::Data => self.history_covers(shortage, 1).await?,
         };
-        let may_drop_undo = shortage == Shortage::Data && write_step.is_some();
+        let may_drop_undo = shortage == Shortage::Data && write_step.is_some() && bytes > in_trash;
         let gave_way = can_help
             && (history.free_space(bytes.max(write_step.unwrap_or(0)), shortage).await?
                 || may_drop_undo && history.drop_undo_snapshot(bytes).await?);

@@ -169,10 +169,10 @@ impl Timeline {
         self.write(batch, totals).await.map(|()| is_any)
     }
 
-    /// Removes the oldest entries of the trash that relieve a shortage, until `wanted` bytes are
-    /// freed. A file that a mount holds would free nothing. Returns whether there were any.
+    /// Like [`shrink_trash`](Self::shrink_trash), but skips the entries that would not relieve the
+    /// shortage, such as a file that a mount holds.
     async fn free_trash(&self, before: i64, wanted: i64, shortage: Shortage) -> Result<bool> {
-        let held = self.state.lock().hub.held_orphans(self.state.clock.now());
+        let held = self.state.lock().hub.held_orphans();
         if held.is_empty() && shortage == Shortage::Data {
             return self.shrink_trash(before, wanted).await;
         }
@@ -187,9 +187,10 @@ impl Timeline {
                 && let page @ [_, ..] = &scan.page(&*state.store, PAGE)?[..]
             {
                 for (key, value) in page {
-                    let removal = Removal::from_bytes(value)?;
-                    if bytes > 0 && !stays(Ino(removal.ino))? {
-                        ids.insert(records::number_in(key, 0)?);
+                    let (id, removal) = (records::number_in(key, 0)?, Removal::from_bytes(value)?);
+                    let is_earlier = state.catalog.tables().eras.steady(id, removal.time) < before;
+                    if bytes > 0 && is_earlier && !stays(Ino(removal.ino))? {
+                        ids.insert(id);
                         // A directory stays while a remaining file needs it.
                         if removal.inode_kind() != Kind::Directory {
                             bytes -= removal.cost();

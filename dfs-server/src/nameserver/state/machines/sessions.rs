@@ -26,6 +26,9 @@ impl Machines {
                 self.record_lapse(sid);
                 self.record_row(sid, |row| row.absent = true);
                 self.queue_hub(now, callback::Event::Void { session: sid }, queue);
+                if self.open_since.is_none() {
+                    self.hub.hold_recovered_orphans(now, sid);
+                }
                 self.queue_grant(now, grant::Event::Lapsed { session: sid }, queue);
                 self.queue_lock(now, lock::Event::Lapsed { session: sid }, queue);
             }
