@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(180);
 /// * `eventually COMMAND...`: repeats the command until it succeeds, for at least 30 s.
 /// * `moment`: prints a time that no point of automatic history straddles.
 const FUNCTIONS: &str = r#"
-    for mount in mnt-?; do ln -sfn $mount ${mount#mnt-}; done
+    for mount in mnt-?; do test -L ${mount#mnt-} || ln -s $mount ${mount#mnt-}; done
     describe() { (cd "$1" && find . -printf '%p %y %m %U %G %n %T@ %l\n' | sort); }
     same() { diff -r --no-dereference -x fifo "$1" "$2"; test "$(describe "$1")" = "$(describe "$2")"; }
     refused() {
@@ -275,7 +275,7 @@ fn history_survives_a_crash_and_a_backup() {
 }
 
 #[test]
-fn lost_data_is_reported_for_snapshots_but_not_for_the_trash() {
+fn lost_data_fails_checks_for_snapshots_and_is_a_warning_for_the_trash() {
     world::run(LIMIT, |w| {
         let script = "
             head -c 200000 /dev/urandom > random; echo small > small
@@ -288,7 +288,9 @@ fn lost_data_is_reported_for_snapshots_but_not_for_the_trash() {
             refused '1 object of 1 file is lost' dfs health
             refused 'no intact copy' dfs backup first
             dfs snapshot delete /d s
-            dfs scrub; dfs health; dfs backup second; dfs backup --verify second";
+            dfs scrub; dfs health; dfs backup second; dfs backup --verify second
+            dfs scrub 2>&1 | grep 'warning: /removed: in the trash'
+            dfs backup --verify second 2>&1 | grep 'warning: /removed: in the trash'";
         sh(w, &w.server(), script);
     });
 }
@@ -350,6 +352,82 @@ fn corrupt_file_is_replaced_from_a_backup_as_the_manual_describes() {
             dfs rm /report.corrupt; dfs trash purge --everywhere /report.corrupt
             eventually test ! -e $object
             dfs scrub; dfs backup another; dfs cat /report | cmp - intact";
+        sh(w, &server, script);
+    });
+}
+
+#[test]
+fn regression_corrupt_data_of_the_trash_is_reported_and_repaired_in_a_backup() {
+    world::run(LIMIT, |w| {
+        let script = "
+            head -c 1M /dev/urandom > f; dfs mkdir /d; dfs put f /d/f; dfs rm -r /d
+            is_freed() { dfs scrub | grep '^1 files.*nothing is wrong$'; }
+            eventually is_freed; dfs backup backup
+            corrupt() { dd if=/dev/zero of=$(find $1/objects/?? -type f) count=1 conv=notrunc; }
+            finding='/d/f: in the trash or an earlier version: bytes 0 to'
+            corrupt backup; refused \"$finding\" dfs backup --verify backup
+            dfs backup --repair backup; dfs backup --verify backup
+            corrupt data; dfs scrub 2> warnings; grep \"$finding\" warnings; dfs health
+            dfs fsck --data --repair --json 2> warnings; grep \"$finding\" warnings
+            dfs trash purge /d; eventually is_freed";
+        sh(w, &w.server(), script);
+    });
+}
+
+#[test]
+fn regression_scrub_repairs_the_replicas_of_the_trash() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().args(["--role=name", "--replicas=2"]).start();
+        let _stores = ["one", "two"].map(|name| crate::cluster::store(w, &server, name));
+        let script = "
+            head -c 200K /dev/urandom > f; dfs put f /; dfs rm /f
+            is_freed() { dfs scrub | grep '^1 files'; }
+            eventually is_freed; eventually cmp one/objects/??/??/* two/objects/??/??/*
+            dd if=/dev/zero of=$(echo one/objects/??/??/*) count=1 conv=notrunc
+            dfs scrub 2>&1 | grep '/f: in the trash.*rewritten from'
+            cmp one/objects/??/??/* two/objects/??/??/*";
+        sh(w, &server, script);
+    });
+}
+
+#[test]
+fn regression_removed_file_stays_open_for_a_mount_that_misses_restarts() {
+    world::run(LIMIT, |w| {
+        let server = w.server_builder().short_session().start();
+        let a = w.mount(&server, "a");
+        let open = "
+            head -c 20M /dev/urandom > f; dfs put f /; mkfifo go
+            timeout 200 sh -c ': > opened; cat go; cmp f; echo $? > status' < a/f > log 2>&1 &
+            eventually test -e opened; dfs rm /f; dfs trash purge /f";
+        sh(w, &server, open);
+        a.daemon().stop();
+        // At the second start, the session is already recorded as absent.
+        for _ in 0..2 {
+            server.kill();
+            server.start();
+            let outlast = "
+                dfs mkdir /unused; dfs rm -r /unused
+                is_freed() { dfs fsck | grep '^[12] files'; }
+                eventually is_freed";
+            sh(w, &server, outlast);
+        }
+        a.daemon().resume();
+        sh(w, &server, "echo > go; eventually test -s status; cat log; grep -x 0 status");
+    });
+}
+
+#[test]
+fn regression_removed_file_is_freed_although_it_once_changed_while_it_was_open() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let _a = w.mount(&server, "a");
+        let script = "
+            echo data > f; dfs put f /f
+            exec 3< a/f; dfs chmod 600 /f; exec 3<&-
+            # These end the promise that the mount may have renewed meanwhile.
+            for mode in 640 644 664; do dfs chmod $mode /f; done
+            is_freed() { dfs fsck | grep '^1 files'; }
+            dfs rm /f; eventually is_freed";
         sh(w, &server, script);
     });
 }

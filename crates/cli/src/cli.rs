@@ -154,7 +154,7 @@ pub enum Command {
     Restore(Restore),
     /// Check a running server for corruption; exit with 1 if any is found
     Fsck(Fsck),
-    /// Verify the checksums of all file data; exit with 1 if any is corrupt
+    /// Verify the checksums of all data; exit with 1 if a file or snapshot is corrupt
     Scrub(Scrub),
     /// Remove stored objects that no file refers to
     Gc(Gc),

@@ -4,14 +4,16 @@ pub use super::contents::{Contents, Found};
 use super::repair::repair;
 use super::storage::Storage;
 use crate::nameserver::NameServer;
+use crate::nameserver::old_paths::joined;
 use crate::nameserver::snapshot::Snapshot;
-use crate::nameserver::timeline::each_stripe_of_snapshots;
+use crate::nameserver::timeline::{each_past_stripe, each_stripe_of_snapshots, trash};
 use crate::paths;
-use crate::storage::metadata::{MetaStore, Row};
+use crate::storage::metadata::{MetaStore, Row, Stripe};
 use crate::storage::objects::Depth;
 use dfs_core::extent::Source;
 use dfs_core::fsck::{CheckOutcome, Inconsistency, ObjectUse, Tree};
-use dfs_core::history::view::{Numbered, numbered, snapshots_dir};
+use dfs_core::history::view::{Numbered, in_view, numbered, original, snapshots_dir};
+use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,7 +64,8 @@ impl Check {
         storage: Storage,
         options: Options,
     ) -> Result<Check> {
-        let (snapshot, (checked, mut first)) = server.snapshot(read_rows).await?;
+        let read = if options.data { read_rows_with_history } else { read_rows };
+        let (snapshot, (checked, mut first)) = server.snapshot(read).await?;
         let has_unreadable_rows = !first.is_empty();
         // An unreadable inode looks like a name without one, which a repair would remove.
         let options = Options { repair: options.repair && !has_unreadable_rows, ..options };
@@ -102,7 +105,7 @@ impl Check {
         };
         add_paths(&*server.store, &mut found)?;
         if self.options.repair {
-            for found in &mut found {
+            for found in found.iter_mut().filter(|found| !found.is_in_history()) {
                 let Some(damage) = &found.damage else { continue };
                 match repair(server, damage).await {
                     Ok(done) => found.repaired = done,
@@ -127,15 +130,41 @@ pub fn read_rows(store: &dyn MetaStore) -> Result<(CheckOutcome, Vec<Found>)> {
     let mut checked = tree.finish();
     let scanned = each_stripe_of_snapshots(store, |ino, extents| {
         // `add_paths` recognizes this number.
-        let ino = snapshots_dir(ino).unwrap_or(ino);
-        checked.uses.extend(extents.iter().filter_map(|extent| {
-            let Source::Object(object, offset) = extent.source else { return None };
-            Some(ObjectUse { object, ino, offset, range: extent.range })
-        }));
+        checked.uses.extend(uses_in(snapshots_dir(ino).unwrap_or(ino), &extents));
     });
     unreadable.extend(scanned.err().map(|error| Found { what: error.message, ..Found::default() }));
     checked.uses.sort_unstable();
     Ok((checked, unreadable))
+}
+
+/// Like [`read_rows`], and with the data that only the trash and time travel have.
+pub(super) fn read_rows_with_history(store: &dyn MetaStore) -> Result<(CheckOutcome, Vec<Found>)> {
+    let ((mut checked, mut unreadable), mut past) = (read_rows(store)?, BTreeSet::new());
+    let in_object = |used: &ObjectUse| Range::of_len(used.offset, used.range.len());
+    let is_new = |used: &ObjectUse| {
+        let first = checked.uses.partition_point(|other| other.object < used.object);
+        let mut others = checked.uses[first..].iter().take_while(|it| it.object == used.object);
+        !others.any(|other| in_object(other).covers(in_object(used)))
+    };
+    let scanned = each_past_stripe(store, |ino, extents| {
+        // `Found::is_in_history` recognizes this number.
+        past.extend(uses_in(in_view(1, ino).unwrap_or(ino), &extents).filter(is_new));
+    });
+    if let Err(error) = scanned
+        && unreadable.is_empty()
+    {
+        unreadable.push(Found { what: error.message, ..Found::default() });
+    }
+    checked.uses.extend(past);
+    checked.uses.sort_unstable();
+    Ok((checked, unreadable))
+}
+
+fn uses_in(ino: Ino, extents: &Stripe) -> impl Iterator<Item = ObjectUse> {
+    extents.iter().filter_map(move |extent| {
+        let Source::Object(object, offset) = extent.source else { return None };
+        Some(ObjectUse { object, ino, offset, range: extent.range })
+    })
 }
 
 /// Fills in the path of each finding. Scans all names unless no finding concerns an inode.
@@ -144,11 +173,20 @@ pub fn add_paths(store: &dyn MetaStore, found: &mut [Found]) -> Result<()> {
         if let Some(Numbered::Snapshots(ino)) = found.ino.map(numbered) {
             (found.ino, found.damage) = (Some(ino), None);
             found.what.insert_str(0, "in a snapshot: ");
+        } else if found.is_in_history() {
+            found.what.insert_str(0, "in the trash or an earlier version: ");
         }
     }
-    let paths = paths_of(store, found.iter().filter_map(|found| found.ino).collect())?;
+    let inos: BTreeSet<Ino> = found.iter().filter_map(|found| found.ino.map(original)).collect();
+    let paths = paths_of(store, inos.clone())?;
+    let nameless = inos.into_iter().filter(|ino| !paths.contains_key(ino));
+    // A corrupt record of the trash is a finding of its own.
+    let removed = trash::paths_of(store, nameless).unwrap_or_default().into_iter();
+    let removed: BTreeMap<_, _> = removed.map(|(ino, names)| (ino, joined(&names))).collect();
     for found in found {
-        found.path = found.ino.and_then(|ino| paths.get(&ino).cloned());
+        let Some(ino) = found.ino.map(original) else { continue };
+        let in_trash = removed.get(&ino).filter(|_| found.is_in_history());
+        found.path = paths.get(&ino).or(in_trash).cloned();
     }
     Ok(())
 }

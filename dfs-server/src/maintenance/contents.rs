@@ -6,6 +6,7 @@ use crate::storage::objects::{Depth, Health, ObjectStore};
 use crate::storeserver::VERIFY_BATCH_MAX;
 use dfs_core::extent::ObjectName;
 use dfs_core::fsck::{Inconsistency, ObjectUse};
+use dfs_core::history::view::{Numbered, numbered};
 use dfs_core::range::Range;
 use dfs_core::{Ino, Result};
 use std::collections::BTreeSet;
@@ -35,6 +36,13 @@ pub struct Found {
     pub path: Option<Vec<u8>>,
     /// The repair that was made.
     pub repaired: Option<String>,
+}
+
+impl Found {
+    /// Whether it concerns only the trash or time travel. `ino` is then a number of history.
+    pub(crate) fn is_in_history(&self) -> bool {
+        matches!(self.ino.map(numbered), Some(Numbered::Old(..)))
+    }
 }
 
 impl From<Inconsistency> for Found {
@@ -164,7 +172,8 @@ impl Contents {
         // A scan finds every other loss by itself.
         let is_hidden = best.lost.is_none()
             || matches!(self.storage, Storage::Bucket(_)) && best.lost != Some(Health::MISSING);
-        if is_hidden && !found.is_empty() && self.corrupt.len() < CORRUPT_MAX {
+        if is_hidden && !found.iter().all(Found::is_in_history) && self.corrupt.len() < CORRUPT_MAX
+        {
             self.corrupt.insert(uses[0].object);
         }
         found

@@ -1,14 +1,16 @@
 //! Restores a backup into a new data directory, or verifies it in place. Both check every byte, and
 //! neither writes to the backup.
 
-use super::check::{add_paths, read_rows};
+use super::check::{add_paths, read_rows_with_history};
 use super::contents::{Contents, Found};
 use super::storage::Storage;
 use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::{self, Durability, MetaStore};
-use crate::storage::objects::{Depth, ObjectStore, Options};
+use crate::storage::objects::{Depth, Health, ObjectStore, Options};
 use dfs_core::data_dir::BACKUP;
+use dfs_core::fsck::Inconsistency;
+use dfs_core::history::view::original;
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::{self as layout, METADATA, Manifest, OBJECTS, SECURITY};
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -62,19 +64,27 @@ impl Restored {
     }
 
     pub(super) fn print(&self, outcome: &str) -> bool {
-        for Found { what, path, ino, .. } in &self.found {
+        for found @ Found { what, path, ino, .. } in &self.found {
+            let level = if is_warning(found) { "warning: " } else { "" };
             match (path, ino) {
-                (Some(path), _) => eprintln!("/{}: {what}", path.escape_ascii()),
-                (None, Some(ino)) => eprintln!("inode {ino}: {what}"),
+                (Some(path), _) => eprintln!("{level}/{}: {what}", path.escape_ascii()),
+                (None, Some(ino)) => eprintln!("{level}inode {}: {what}", original(*ino)),
                 (None, None) => eprintln!("metadata: {what}"),
             }
         }
         println!("{} files and directories {outcome}", self.inodes);
-        if !self.found.is_empty() {
-            eprintln!("damage found in the backup: {}", self.found.len());
+        let damaged = self.found.iter().filter(|found| !is_warning(found)).count();
+        if damaged > 0 {
+            eprintln!("damage found in the backup: {damaged}");
         }
-        self.found.is_empty()
+        damaged == 0
     }
+}
+
+/// A successful backup omits the data of the trash and time travel that the server had lost.
+fn is_warning(found: &Found) -> bool {
+    found.is_in_history()
+        && matches!(found.damage, Some(Inconsistency::Content { what: Health::MISSING, .. }))
 }
 
 /// Copies the backup or stopped data directory `from` to the empty directory `to`, which becomes a
@@ -172,7 +182,7 @@ pub(super) async fn examine(
     storage: Storage,
     depth: Depth,
 ) -> Result<Restored> {
-    let (checked, mut found) = read_rows(store)?;
+    let (checked, mut found) = read_rows_with_history(store)?;
     found.extend(problem.map(|what| Found { what: what.into(), ..Found::default() }));
     found.extend(checked.damages.into_iter().map(Found::from));
     let mut contents = Contents::new(storage, depth, checked.uses, 0);

@@ -113,7 +113,7 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
     let summary = joined(update.await)?;
     let mut complaints = ErrorReporter::new();
     for problem in summary.problems {
-        let hint = "`dfs scrub` names the affected files, except in the trash and time travel";
+        let hint = "`dfs scrub` names the affected files";
         complaints.add(Failure::new("damaged at the server", problem).hint(hint))?;
     }
     if let Some(failure) = summary.unpruned {

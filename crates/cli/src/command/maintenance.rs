@@ -70,7 +70,7 @@ pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
     let request = CheckReq { user: None, data, repair, bytes_per_second: pace.rate };
     let mut check = client.maintenance().check(request).await?;
     let (mut out, mut found) = (Output::default(), Vec::new());
-    let (mut progress, mut done) = (Progress::none(), 0);
+    let (mut progress, mut done, mut warnings) = (Progress::none(), 0, 0);
     let inodes = loop {
         let news = check.next().await?;
         if done == 0 && args.data {
@@ -81,10 +81,14 @@ pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
         if !news.findings.is_empty() && !args.table.json {
             // A check can take hours, so print findings immediately.
             progress.suspend(|| {
-                news.findings.iter().try_for_each(|finding| print_finding(&mut out, finding))?;
+                news.findings.iter().try_for_each(|finding| out.name_line(&describe(finding)))?;
                 out.flush()
             })?;
         }
+        for warning in &news.warnings {
+            progress.suspend(|| eprintln!("dfs: warning: {}", text::safe(&describe(warning))));
+        }
+        warnings += news.warnings.len();
         found.extend(news.findings);
         if news.end {
             break news.inodes;
@@ -98,6 +102,7 @@ pub async fn fsck(client: &Client, args: &Fsck) -> Result<()> {
             if args.data { text::size(done) + " of content" } else { "no content read".into() };
         let repaired = found.iter().filter(|finding| !finding.repair.is_empty()).count();
         let wrong = match (found.len(), repaired) {
+            (0, _) if warnings > 0 => "nothing is wrong outside the trash and time travel".into(),
             (0, _) => "nothing is wrong".to_owned(),
             (all, 0) => format!("damage found: {all}"),
             (all, repaired) => format!("damage found: {all}, repaired: {repaired}"),
@@ -114,8 +119,8 @@ fn path_of(finding: &Finding) -> Option<Vec<u8>> {
     Some([&b"/"[..], path].concat())
 }
 
-/// Prints a finding as `PATH: problem (repair)`.
-fn print_finding(out: &mut Output, finding: &Finding) -> Result<()> {
+/// Formats a finding as `PATH: problem (repair)`.
+fn describe(finding: &Finding) -> Vec<u8> {
     let who = path_of(finding).unwrap_or_else(|| match finding.file_id {
         0 if !finding.store.is_empty() => format!("store {}", finding.store).into_bytes(),
         0 => b"metadata".to_vec(),
@@ -125,7 +130,7 @@ fn print_finding(out: &mut Output, finding: &Finding) -> Result<()> {
         "" => String::new(),
         done => format!(" ({done})"),
     };
-    out.name_line(&[&who, &b": "[..], finding.what.as_bytes(), done.as_bytes()].concat())
+    [&who, &b": "[..], finding.what.as_bytes(), done.as_bytes()].concat()
 }
 
 fn to_json(finding: &Finding) -> serde_json::Value {

@@ -10,6 +10,7 @@ use crate::maintenance::contents::Found;
 use crate::maintenance::health;
 use crate::maintenance::last_run::Task;
 use crate::maintenance::storage::Storage;
+use dfs_core::history::view::original;
 use dfs_core::limits::{CHUNK, READDIR_PAGE};
 use dfs_core::{Code, FsError, Result};
 use dfs_proto::backup::delta::{DIGESTS_BYTES_MAX, Database};
@@ -196,8 +197,10 @@ impl Services {
             let inodes = check.inodes;
             let progress = CheckRep { done_bytes, all_bytes, inodes, ..CheckRep::default() };
             for page in found.unwrap_or_default().chunks(FINDINGS_PAGE) {
-                let findings = page.iter().cloned().map(finding).collect();
-                replies.send(CheckRep { findings, ..progress.clone() }).await?;
+                let (past, present) = page.iter().cloned().partition(Found::is_in_history);
+                let [warnings, findings] =
+                    [past, present].map(|part: Vec<_>| part.into_iter().map(finding).collect());
+                replies.send(CheckRep { findings, warnings, ..progress.clone() }).await?;
             }
             let mut findings = Vec::new();
             if end {
@@ -289,7 +292,7 @@ fn finding(found: Found) -> Finding {
     let shown = found.path.map(|path| super::paths::shown(&path));
     let (path, raw_path) = shown.unzip();
     Finding {
-        file_id: found.ino.map_or(0, |ino| ino.0),
+        file_id: found.ino.map_or(0, |ino| original(ino).0),
         store: found.store.unwrap_or_default(),
         path,
         raw_path: raw_path.unwrap_or_default().into(),

@@ -9,6 +9,7 @@ mod snapshots;
 pub(crate) mod trash;
 mod trash_index;
 
+pub(crate) use prune::each_past_stripe;
 pub use prune::{Keep, each_stripe_of_snapshots};
 pub(crate) use retained::RetainedUsage;
 pub use snapshots::SnapshotKind;

@@ -36,8 +36,7 @@ fn is_directory(row: &PastRow) -> bool {
     matches!(&row.value, Some(Value::Inode(inode)) if inode.attr.kind == Kind::Directory)
 }
 
-/// Calls `each` for the past stripes that snapshots retain. Checks leave the rest of history out,
-/// so that removing a corrupt file ends its report.
+/// Calls `each` for the past stripes that snapshots retain.
 pub fn each_stripe_of_snapshots(store: &dyn Read, mut each: impl FnMut(Ino, Stripe)) -> Result<()> {
     let catalog = Catalog::load(store, Timestamp::default())?;
     Plan::each_past_row((store, &catalog), is_stripe, |plan, row, after| {
@@ -47,6 +46,23 @@ pub fn each_stripe_of_snapshots(store: &dyn Read, mut each: impl FnMut(Ino, Stri
         }
         Ok(())
     })
+}
+
+/// Calls `each` for all past stripes: those of snapshots, time travel and the trash.
+pub(crate) fn each_past_stripe(store: &dyn Read, mut each: impl FnMut(Ino, Stripe)) -> Result<()> {
+    past_rows().each(store, |key, value| {
+        if is_stripe(&key)
+            && let PastRow { key, value: Some(Value::Stripe(extents)), .. } =
+                PastRow::decode(&key, &value)?
+        {
+            each(key.ino(), extents);
+        }
+        Ok(())
+    })
+}
+
+fn past_rows() -> Scan {
+    Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec())
 }
 
 /// The records of one commit. Its maker holds the catalog's `editing` lock until that.
@@ -99,7 +115,7 @@ impl<'a> Plan<'a> {
         }
         let mut plan = Plan::for_snapshots(store, catalog);
         let mut previous: Option<(RowKey, u64)> = None;
-        Scan::new(RowKey::prefix_of(Ino(0))[..1].to_vec()).each(store, |key, value| {
+        past_rows().each(store, |key, value| {
             if !is_wanted(&key) {
                 return Ok(());
             }

@@ -8,7 +8,7 @@ use crate::nameserver::resolve::{self, Context};
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
 use crate::storage::metadata::records::{self, Point, Removal, Scan, Stored, Table, Totals};
 use crate::storage::metadata::{Batch, COOKIES_PER_HASH, Dentry, Read, cookie_base};
-use dfs_core::access::{EXEC, Privilege};
+use dfs_core::access::{Credentials, EXEC, Privilege};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::limits::PATH_COMPONENTS;
 use dfs_core::name::Name;
@@ -53,10 +53,7 @@ impl Dirs<'_> {
             }
             return Ok(self.names.get(&dir).map(|name| (attr.parent, name.clone())));
         }
-        let marker = Scan::new(Table::RemovalOf.key(&[dir.0])).page(self.store, 1)?.pop();
-        let id = marker.map(|(key, _)| records::number_in(&key, 1)).transpose()?;
-        let removal = id.map(|id| removal(self.store, id)).transpose()?.flatten();
-        removal.map(|removal| Ok((Ino(removal.dir), Name::new(&removal.name)?))).transpose()
+        removed_entry(self.store, dir)
     }
 
     fn may_search(&self, dir: Ino) -> Result<bool> {
@@ -88,6 +85,33 @@ impl Dirs<'_> {
         }
         Ok(self.paths[&dir].as_ref())
     }
+}
+
+/// A path for each of these files that is in the trash.
+pub(crate) fn paths_of(
+    store: &dyn Read,
+    files: impl Iterator<Item = Ino>,
+) -> Result<Vec<(Ino, Vec<Name>)>> {
+    // The key is only for lookups by name.
+    let cx = &Context { who: &Credentials::root(), cookie_key: &[0; 16] };
+    let mut dirs = Dirs { cx, store, paths: HashMap::new(), names: HashMap::new() };
+    let mut paths = Vec::new();
+    for ino in files {
+        if let Some((dir, name)) = removed_entry(store, ino)?
+            && let Some(above) = dirs.path(dir)?
+        {
+            paths.push((ino, [&above[..], &[name]].concat()));
+        }
+    }
+    Ok(paths)
+}
+
+/// The directory and the name from which an inode in the trash was removed.
+fn removed_entry(store: &dyn Read, ino: Ino) -> Result<Option<(Ino, Name)>> {
+    let marker = Scan::new(Table::RemovalOf.key(&[ino.0])).page(store, 1)?.pop();
+    let id = marker.map(|(key, _)| records::number_in(&key, 1)).transpose()?;
+    let removal = id.map(|id| removal(store, id)).transpose()?.flatten();
+    removal.map(|removal| Ok((Ino(removal.dir), Name::new(&removal.name)?))).transpose()
 }
 
 /// The entries that the caller may see at, above or below `path` whose own path `is_wanted`, oldest
