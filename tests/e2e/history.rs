@@ -431,3 +431,20 @@ fn regression_removed_file_is_freed_although_it_once_changed_while_it_was_open()
         sh(w, &server, script);
     });
 }
+
+#[test]
+fn regression_data_overwritten_in_a_removed_file_stays_only_where_the_file_had_a_name() {
+    world::run(LIMIT, |w| {
+        let server = w.server();
+        let _a = w.mount(&server, "a");
+        let script = "
+            seq 50000 > kept; seq -f secret%g 20000 > purged; dfs put kept purged /
+            dfs snapshot create / before; exec 3<> a/kept 4<> a/purged; rm a/kept a/purged
+            dfs trash purge /kept; dfs trash purge --everywhere /purged; dfs snapshot create / after
+            for fd in 3 4; do dd if=/dev/urandom bs=400K count=1 conv=fsync >&$fd; done
+            grep -rq secret1 data/objects; exec 3>&- 4>&-
+            is_freed() { test $(find data/objects/?? -type f | wc -l) = 1; }
+            eventually is_freed; cmp kept a/.snapshots/before/kept; dfs scrub";
+        sh(w, &server, script);
+    });
+}

@@ -211,7 +211,25 @@ impl<'a> Plan<'a> {
         if self.store.inode(ino)?.is_some() {
             return Ok(());
         }
-        rows.into_iter().filter(|row| row.point == FINAL).try_for_each(|row| self.settle(row))
+        for row in rows {
+            if row.point == FINAL || self.was_saved_without_name(&row)? {
+                self.settle(row)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a row has the content of a file that was only open at its point, which therefore
+    /// does not need it. The rows of a dropped point are settled with that point.
+    fn was_saved_without_name(&mut self, row: &PastRow) -> Result<bool> {
+        if !matches!(row.key, RowKey::Stripe(..) | RowKey::Xattr(..))
+            || self.points.get(&row.point).is_none_or(|point| point.dropped)
+        {
+            return Ok(false);
+        }
+        self.load_attrs(row.key.ino())?;
+        let attr = self.attrs.1.range(row.point..).next().and_then(|(_, attr)| attr.as_ref());
+        Ok(attr.is_some_and(|attr| attr.nlink == 0 && attr.kind == Kind::File))
     }
 
     /// Deletes the past rows of a file that has no name, except for what `keep` retains. Returns
