@@ -8,16 +8,20 @@ use crate::storage::datadir::{self, DataDir};
 use crate::storage::disk;
 use crate::storage::metadata::number_names::{BUCKET_HOME, BUCKET_VOLUME, COUNTED_EPOCH};
 use crate::storage::metadata::{self, Batch, Durability, MetaStore, SqliteStore};
-use crate::storage::objects::{BucketLimits, BucketObjects, Depth, ObjectStore, Objects, Options};
+use crate::storage::objects::{
+    BucketLimits, BucketObjects, Depth, Health, ObjectStore, Objects, Options,
+};
 use dfs_bucket::{
     Bucket, Catalog, Contents, Generation, GenerationId, KeyFile, Location, LogPart, Loss, Volume,
     object_key,
 };
 use dfs_core::data_dir::LOST_FOUND;
 use dfs_core::extent::ObjectName;
+use dfs_core::fsck::Inconsistency;
 use dfs_core::{Code, FsError, Result};
 use dfs_threads::Threads;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, future, stream};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::runtime::{Builder, Runtime};
@@ -240,11 +244,19 @@ impl Reader {
     async fn restore(&self, data: &DataDir) -> Result<Restored> {
         let (store, problem) = self.metadata(&data.meta_db()).await?;
         let is_backup = self.volume.contents() == Contents::Backup;
-        let storage = match is_backup {
-            true => Storage::Local(self.download_objects(&store, data).await?),
-            false => Storage::Bucket(self.objects(data.path())?.1),
+        let (storage, corrupt) = match is_backup {
+            true => self.download_objects(&store, data).await?,
+            false => (Storage::Bucket(self.objects(data.path())?.1), BTreeSet::new()),
         };
-        let restored = examine(&store, problem, storage, Depth::Footers).await?;
+        let mut restored = examine(&store, problem, storage, Depth::Footers).await?;
+        for found in &mut restored.found {
+            if let Some(Inconsistency::Content { object, what, .. }) = &mut found.damage
+                && corrupt.contains(object)
+            {
+                found.what = found.what.replace(*what, Health::MALFORMED);
+                *what = Health::MALFORMED;
+            }
+        }
         let is_secured =
             self.generation.is_secured || crate::auth::requirement::is_recorded(&store)?;
         store.finish()?;
@@ -258,8 +270,13 @@ impl Reader {
         Ok(restored)
     }
 
-    /// Missing and corrupt objects are left out; the check then names their files.
-    async fn download_objects(&self, store: &dyn MetaStore, data: &DataDir) -> Result<ObjectStore> {
+    /// Missing and corrupt objects are left out; the check then names their files. Also returns the
+    /// corrupt ones.
+    async fn download_objects(
+        &self,
+        store: &dyn MetaStore,
+        data: &DataDir,
+    ) -> Result<(Storage, BTreeSet<ObjectName>)> {
         let options = Options { durability: Durability::Relaxed, reserve: 0 };
         let (local, _) = ObjectStore::open(&data.objects(), options)?;
         let (objects, mut names) = (Objects::new(local.clone(), None, Threads::Many), Vec::new());
@@ -267,11 +284,13 @@ impl Reader {
         names.sort_unstable();
         names.dedup();
         let download = async |name: ObjectName| match self.volume.get(&object_key(name)).await {
-            Err(error) if matches!(error.code, Code::NotFound | Code::BadChecksum) => Ok(()),
-            content => objects.write(name, content?).await,
+            Err(error) if error.code == Code::NotFound => Ok(None),
+            Err(error) if error.code == Code::BadChecksum => Ok(Some(name)),
+            content => objects.write(name, content?).await.map(|()| None),
         };
-        stream::iter(names).map(download).buffer_unordered(WINDOW).try_collect::<()>().await?;
-        local.flush().map(|()| local)
+        let downloads = stream::iter(names).map(download).buffer_unordered(WINDOW);
+        let corrupt = downloads.try_filter_map(future::ok).try_collect().await?;
+        local.flush().map(|()| (Storage::Local(local), corrupt))
     }
 }
 

@@ -73,7 +73,10 @@ pub(super) fn extract(
     path: &Path,
     to: &Path,
 ) -> Result<bool> {
-    let top = resolve(store, path)?;
+    let top = resolve(store, path).map_err(|error| match problem {
+        Some(problem) => FsError::new(error.code, format!("{}; {problem}", error.message)),
+        None => error,
+    })?;
     let parent = to.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let private = Permissions::from_mode(0o700);
     let temp =
