@@ -41,6 +41,8 @@ pub struct Backup {
     others: Vec<NonObjectFile>,
     /// Corrupt metadata and missing objects, as `BackupRep.damaged` describes them.
     pub damaged: Vec<String>,
+    /// See `BackupRep.omitted`.
+    pub(crate) omitted: Vec<String>,
 }
 
 /// A file that is not an object.
@@ -91,8 +93,8 @@ impl Backup {
                 NonObjectFile::Text(layout::FORMAT, layout::FORMAT_SECURED),
             ],
         };
-        let objects = Vec::with_capacity(names.len());
-        let mut backup = Backup { _snapshot, storage, metadata, objects, others, damaged };
+        let (objects, omitted) = (Vec::with_capacity(names.len()), Vec::new());
+        let mut backup = Backup { _snapshot, storage, metadata, objects, others, damaged, omitted };
         for batch in names.chunks(VERIFY_BATCH_MAX) {
             backup.list(batch, &needed).await?;
         }
@@ -121,7 +123,9 @@ impl Backup {
         for (name, len) in names.iter().zip(lengths) {
             match len {
                 Some(len) => self.objects.push((*name, len)),
-                None if needed.binary_search(name).is_err() => {}
+                None if needed.binary_search(name).is_err() => {
+                    self.omitted.push(object_path(*name))
+                }
                 None => self.damaged.push(describe(*name, fault)),
             }
         }

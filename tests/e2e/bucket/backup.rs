@@ -243,9 +243,31 @@ fn regression_base_is_restored_without_its_log() {
         let (keys, restore) = (site.s3.keys("/log/"), format!("dfs restore {URL} --key-file key"));
         keys.iter().for_each(|key| site.s3.put(key, b"junk"));
         site.fails(&server, &format!("{restore} got --path /old"), "log is corrupt");
+        site.fails(&server, &format!("{restore} none --path /later"), "log is corrupt");
         keys.iter().for_each(|key| site.s3.delete(key));
         site.fails(&server, &format!("{restore} new"), "log is missing");
         let new = site.server("new").arg("--adopt=1").start();
         site.sh(&new, "cmp got file; dfs cat /old | cmp - file; dfs fsck");
+    });
+}
+
+#[test]
+fn regression_backups_keep_data_of_the_trash_that_the_server_has_lost() {
+    world::run(LIMIT, |w| {
+        let (site, server) = (Site::start(w), w.server());
+        site.sh(
+            &server,
+            &format!(
+                "seq 99999 >file; dfs put file /; dfs rm /file
+             timeout 60 sh -c 'until dfs fsck | grep \"^1 files\"; do sleep 0.1; done'
+             dfs backup local; dfs backup {BACKUP}; rm data/objects/??/??/*
+             for to in local '{BACKUP}'; do
+                 dfs backup $to --keep-last 0 --keep-daily 0 --keep-weekly 0 --keep-monthly 0 2>said
+                 grep 'cannot supply: 1' said; dfs backup --verify $to 2>said; test ! -s said
+             done"
+            ),
+        );
+        site.s3.keys("/objects/").iter().for_each(|key| site.s3.put(key, b"junk"));
+        site.fails(&server, &format!("dfs restore {BACKUP} new"), "is cut off or damaged");
     });
 }

@@ -7,7 +7,7 @@
 
 use super::history::Metadata;
 use super::retention::{Rule, Time};
-use super::update::{Summary, object_in, receive};
+use super::update::{Summary, object_in, objects_to_keep, receive};
 use super::{Backup as Options, generations};
 use bytes::Bytes;
 use dfs_bucket::{
@@ -346,7 +346,8 @@ impl<'a> Update<'a> {
 
     /// Returns the objects that the new metadata refers to, and the defects of the new generation.
     fn assess(&mut self, files: &[BackupFile]) -> (BTreeSet<ObjectName>, Vec<String>) {
-        let mut referenced: BTreeSet<_> = files.iter().filter_map(|f| object_at(&f.path)).collect();
+        let mut referenced = objects_to_keep(files, &self.snapshot, &self.existing);
+        self.summary.omitted = self.snapshot.omitted.len();
         let mut defects = Vec::new();
         for problem in std::mem::take(&mut self.snapshot.damaged) {
             let mut problem = text::safe(problem.as_bytes()).into_owned();

@@ -116,6 +116,13 @@ pub async fn run(client: &Client, args: &Backup) -> Result<()> {
         let hint = "`dfs scrub` names the affected files";
         complaints.add(Failure::new("damaged at the server", problem).hint(hint))?;
     }
+    if summary.omitted > 0 {
+        eprintln!(
+            "dfs: warning: objects of the trash or time travel that the server cannot supply: {}; \
+             the backup keeps its copies, if any, and `dfs scrub` names the files",
+            summary.omitted
+        );
+    }
     if let Some(failure) = summary.unpruned {
         complaints.add(failure)?;
     }

@@ -45,6 +45,8 @@ pub struct Summary {
     pub previous: Option<PathBuf>,
     /// Everything that the server could not supply intact.
     pub problems: Vec<String>,
+    /// Objects of the trash and time travel that the server could not supply.
+    pub omitted: usize,
     /// Why expired generations may remain although the update is complete.
     pub unpruned: Option<Failure>,
 }
@@ -270,7 +272,8 @@ impl Update<'_> {
 
     /// Returns the objects that the new metadata refers to, and the defects of the new backup.
     fn assess(&mut self, files: &[BackupFile]) -> (BTreeSet<ObjectName>, Vec<String>) {
-        let mut referenced: BTreeSet<_> = files.iter().filter_map(|f| object_at(&f.path)).collect();
+        let mut referenced = objects_to_keep(files, &self.snapshot, &self.intact);
+        self.summary.omitted = self.snapshot.omitted.len();
         let mut defects = Vec::new();
         for problem in std::mem::take(&mut self.snapshot.damaged) {
             let mut problem = text::safe(problem.as_bytes()).into_owned();
@@ -342,6 +345,17 @@ pub async fn receive(
             return Ok(len);
         }
     }
+}
+
+/// The objects among `files`, and the `intact` copies of those that the server has omitted.
+pub fn objects_to_keep(
+    files: &[BackupFile],
+    snapshot: &Snapshot,
+    intact: &BTreeSet<ObjectName>,
+) -> BTreeSet<ObjectName> {
+    let omitted = snapshot.omitted.iter().filter_map(|path| object_at(path));
+    let listed = files.iter().filter_map(|file| object_at(&file.path));
+    listed.chain(omitted.filter(|object| intact.contains(object))).collect()
 }
 
 /// Records that the object just received is corrupt, unless the server has said so with the cause.

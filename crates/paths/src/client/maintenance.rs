@@ -29,6 +29,8 @@ pub struct Snapshot {
     pub files: Vec<BackupFile>,
     /// Descriptions of the data that is missing or corrupt on the server.
     pub damaged: Vec<String>,
+    /// The paths of objects of the trash and time travel that the server cannot supply.
+    pub omitted: Vec<String>,
     /// Whether the server supports [`Snapshot::request_delta`].
     pub offers_delta: bool,
 }
@@ -91,6 +93,7 @@ impl Maintenance<'_> {
                 replies,
                 files: Vec::new(),
                 damaged: Vec::new(),
+                omitted: Vec::new(),
                 offers_delta: false,
             };
             loop {
@@ -110,6 +113,7 @@ impl Snapshot {
     async fn next(&mut self) -> dfs_core::Result<BackupRep> {
         let mut reply = next_reply(&mut self.replies, "the backup was interrupted").await?;
         self.damaged.append(&mut reply.damaged);
+        self.omitted.append(&mut reply.omitted);
         Ok(reply)
     }
 

@@ -107,6 +107,9 @@ impl Services {
         for damaged in std::mem::take(&mut backup.damaged).chunks(FINDINGS_PAGE) {
             replies.send(BackupRep { damaged: damaged.to_vec(), ..BackupRep::default() }).await?;
         }
+        for omitted in std::mem::take(&mut backup.omitted).chunks(FINDINGS_PAGE) {
+            replies.send(BackupRep { omitted: omitted.to_vec(), ..BackupRep::default() }).await?;
+        }
         let mut files = Vec::new();
         for file in backup.files()? {
             files.push(file);
