@@ -421,3 +421,19 @@ fn regression_repeated_upload_waits_for_the_end_of_the_killed_one() {
         sh(w, &on_small_disk(w), script);
     });
 }
+
+#[test]
+fn regression_trash_counts_what_was_written_after_the_removal_and_gives_up_only_enough() {
+    world::run(LIMIT, |w| {
+        let server = on_small_disk(w);
+        let _a = w.mount(&server, "a");
+        let script = "
+            head -c 70M /dev/urandom > large; head -c 2M large > part
+            exec 3> a/temp; sync a/temp; rm a/temp; dd if=large bs=1M conv=fsync >&3; exec 3>&-
+            dfs put part /; dfs rm /part
+            is_counted() { dfs trash list /temp | grep -F '70.0 MiB'; }
+            eventually is_counted; dfs put large /; dfs trash restore /part
+            dfs df | grep 'trash 0 B'";
+        sh(w, &server, script);
+    });
+}

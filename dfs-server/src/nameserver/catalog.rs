@@ -369,3 +369,18 @@ impl Catalog {
         self.charges.lock().expect("no panic under this lock")
     }
 }
+
+/// The newest entry of the trash for an inode, and its ID. It accounts for the inode's bytes.
+pub(super) fn latest_removal(
+    store: &dyn Read,
+    ino: Ino,
+) -> Result<Option<(u64, records::Removal)>> {
+    let mut latest = None;
+    Scan::new(Table::RemovalOf.key(&[ino.0])).each(store, |key, _| {
+        latest = Some(records::number_in(&key, 1)?);
+        Ok(())
+    })?;
+    let Some(id) = latest else { return Ok(None) };
+    let value = records::get(store, &Table::Removal.key(&[id]))?;
+    value.map(|value| Ok((id, records::Removal::from_bytes(&value)?))).transpose()
+}

@@ -4,13 +4,14 @@
 use super::counts::ReplacedStripes;
 use super::diff::entry_at;
 use super::numbers::Numbers;
-use crate::nameserver::catalog::{Catalog, POINT_INTERVAL};
+use crate::nameserver::catalog::{Catalog, POINT_INTERVAL, latest_removal};
 use crate::nameserver::resolve::{self, PERSISTENT_LOCK_XATTR};
 use crate::storage::metadata::past::{FINAL, PastRow, RowKey, Value};
-use crate::storage::metadata::records::{OVERHEAD, Point, Scan, Snapshot, Stored, Table, Totals};
+use crate::storage::metadata::records::{OVERHEAD, Point, Snapshot, Stored, Table, Totals};
 use crate::storage::metadata::{Batch, Overlay, Read, Stripe};
 use dfs_core::extent::Source;
 use dfs_core::planted::{Fault, planted};
+use dfs_core::quota::Usage;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -216,6 +217,7 @@ fn save_final(
 ) -> Result<()> {
     let store = sources.store;
     let Some(row) = store.inode(ino)? else { return Ok(()) };
+    let bytes = Usage::of(&row.attr).bytes.cast_unsigned();
     let xattrs =
         if row.attr.has_xattrs { resolve::visible_xattrs(store, ino)? } else { Vec::new() };
     let xattrs =
@@ -230,7 +232,8 @@ fn save_final(
         let row = PastRow { key, point: FINAL, value: Some(value), bytes: OVERHEAD + data };
         batch.records.insert(row.key.at(FINAL), Some(row.encode()));
     }
-    if Scan::new(Table::RemovalOf.key(&[ino.0])).page(&Overlay { store, batch }, 1)?.is_empty() {
+    // The release of a file in the trash only corrects the size of its entry.
+    if latest_removal(&Overlay { store, batch }, ino)?.is_none_or(|(_, it)| it.bytes != bytes) {
         let key = Table::Released.key(&[ino.0, sources.numbers.new_version(batch)]);
         batch.records.insert(key, Some(Vec::new()));
     }

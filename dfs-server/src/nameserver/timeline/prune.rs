@@ -1,14 +1,17 @@
 //! Plans what becomes of past rows whose point is gone: each moves to the latest earlier point that
 //! needs it, or is deleted.
 
-use crate::nameserver::catalog::Catalog;
+use crate::nameserver::catalog::{Catalog, latest_removal};
 use crate::nameserver::old_paths::live_dir;
 use crate::nameserver::resolve::{all_entries, lineage};
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value, is_stripe};
-use crate::storage::metadata::records::{self, Point, Scan, Table, Totals, end_of};
+use crate::storage::metadata::records::{
+    self, Point, Removal, Scan, Stored, Table, Totals, end_of,
+};
 use crate::storage::metadata::{Batch, Overlay, Read, Stripe};
 use dfs_core::attr::{Attr, Kind};
 use dfs_core::planted::{Fault, planted};
+use dfs_core::quota::Usage;
 use dfs_core::time::Timestamp;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -198,8 +201,8 @@ impl<'a> Plan<'a> {
     /// Settles the final rows of an inode, unless it exists or is in the trash. Those of a directory
     /// stay as long as its past, which its last permissions protect.
     fn release(&mut self, ino: Ino) -> Result<()> {
-        if !Scan::new(Table::RemovalOf.key(&[ino.0])).page(self.store, 1)?.is_empty() {
-            return Ok(());
+        if let Some((id, removal)) = latest_removal(&self.view(), ino)? {
+            return self.resize_removal(id, removal);
         }
         let rows = self.rows_of(RowKey::prefix_of(ino), |_| true)?;
         if rows.iter().any(|row| row.point != FINAL && is_directory(row)) {
@@ -215,6 +218,18 @@ impl<'a> Plan<'a> {
             if row.point == FINAL || self.was_saved_without_name(&row)? {
                 self.settle(row)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Gives an entry of the trash the final size of its file, which may have changed while open.
+    fn resize_removal(&mut self, id: u64, old: Removal) -> Result<()> {
+        let last = At { store: self.store, point: FINAL }.inode(Ino(old.ino))?;
+        let Some(last) = last.filter(|row| row.attr.nlink == 0) else { return Ok(()) };
+        let new = Removal { bytes: Usage::of(&last.attr).bytes.cast_unsigned(), ..old.clone() };
+        if new.bytes != old.bytes {
+            self.totals.trash = self.totals.trash.wrapping_add(new.cost()).wrapping_sub(old.cost());
+            self.batch.records.insert(Table::Removal.key(&[id]), Some(new.to_bytes()));
         }
         Ok(())
     }
