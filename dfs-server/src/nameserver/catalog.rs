@@ -9,7 +9,7 @@ use super::resolve;
 use crate::clock::Clock;
 use crate::storage::metadata::past::is_past;
 use crate::storage::metadata::records::{
-    self, Era, Point, Scan, Schedule, Settings, Snapshot, Stored, Table, Totals, View,
+    self, Era, Point, Removal, Scan, Schedule, Settings, Snapshot, Stored, Table, Totals, View,
 };
 use crate::storage::metadata::{Batch, Inode, Read};
 use dfs_core::attr::Attr;
@@ -370,17 +370,22 @@ impl Catalog {
     }
 }
 
-/// The newest entry of the trash for an inode, and its ID. It accounts for the inode's bytes.
-pub(super) fn latest_removal(
-    store: &dyn Read,
-    ino: Ino,
-) -> Result<Option<(u64, records::Removal)>> {
-    let mut latest = None;
-    Scan::new(Table::RemovalOf.key(&[ino.0])).each(store, |key, _| {
-        latest = Some(records::number_in(&key, 1)?);
-        Ok(())
-    })?;
-    let Some(id) = latest else { return Ok(None) };
+/// The entry of the trash with this ID, if it still exists.
+pub(super) fn removal(store: &dyn Read, id: u64) -> Result<Option<Removal>> {
     let value = records::get(store, &Table::Removal.key(&[id]))?;
-    value.map(|value| Ok((id, records::Removal::from_bytes(&value)?))).transpose()
+    value.map(|value| Removal::from_bytes(&value)).transpose()
+}
+
+/// The newest entry of the trash for an inode, and its ID. It accounts for the inode's bytes.
+pub(super) fn latest_removal(store: &dyn Read, ino: Ino) -> Result<Option<(u64, Removal)>> {
+    let mut ids = Vec::new();
+    Scan::new(Table::RemovalOf.key(&[ino.0]))
+        .each(store, |key, _| records::number_in(&key, 1).map(|id| ids.push(id)))?;
+    // A salvage can discard an entry but not its index row. Earlier entries still need the inode.
+    for id in ids.into_iter().rev() {
+        if let Some(entry) = removal(store, id)? {
+            return Ok(Some((id, entry)));
+        }
+    }
+    Ok(None)
 }

@@ -2,7 +2,8 @@
 
 use super::Timeline;
 use super::prune::{Keep, Plan, is_named};
-use super::trash_index::{Index, removal};
+use super::trash_index::Index;
+use crate::nameserver::catalog::{latest_removal, removal};
 use crate::nameserver::old_paths::live_dir;
 use crate::nameserver::resolve::{self, Context};
 use crate::storage::metadata::past::{At, FINAL, PastRow, RowKey, Value};
@@ -108,10 +109,8 @@ pub(crate) fn paths_of(
 
 /// The directory and the name from which an inode in the trash was removed.
 fn removed_entry(store: &dyn Read, ino: Ino) -> Result<Option<(Ino, Name)>> {
-    let marker = Scan::new(Table::RemovalOf.key(&[ino.0])).page(store, 1)?.pop();
-    let id = marker.map(|(key, _)| records::number_in(&key, 1)).transpose()?;
-    let removal = id.map(|id| removal(store, id)).transpose()?.flatten();
-    removal.map(|removal| Ok((Ino(removal.dir), Name::new(&removal.name)?))).transpose()
+    let latest = latest_removal(store, ino)?;
+    latest.map(|(_, removal)| Ok((Ino(removal.dir), Name::new(&removal.name)?))).transpose()
 }
 
 /// The entries that the caller may see at, above or below `path` whose own path `is_wanted`, oldest

@@ -11,12 +11,6 @@ use dfs_core::quota::Account;
 use dfs_core::{Ino, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The entry with this ID, if it still exists.
-pub(super) fn removal(store: &dyn Read, id: u64) -> Result<Option<Removal>> {
-    let value = records::get(store, &Table::Removal.key(&[id]))?;
-    value.map(|value| Removal::from_bytes(&value)).transpose()
-}
-
 /// The index by directory.
 pub(super) struct Index<'a> {
     store: &'a dyn Read,

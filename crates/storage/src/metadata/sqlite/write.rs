@@ -170,7 +170,8 @@ impl SqliteStore {
                 tracing::debug!(%error, "the disk stays full");
                 false
             });
-            if !is_emptied || is_repeated {
+            // A sync can fail for lack of space too, and then nothing may be written any more.
+            if !is_emptied || is_repeated || self.check_usable().is_err() {
                 return Err(FsError::new(Code::NoSpace, full.message));
             }
             is_repeated = true;

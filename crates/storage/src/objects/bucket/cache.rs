@@ -19,7 +19,7 @@ const CHARGE_MIN: u64 = 64 << 10;
 const FREE_PART: u64 = 10;
 const FREE_MAX: u64 = 2 << 30;
 
-/// `None` if the file is gone. Without creation times, the modification time stands in.
+/// `None` if `stat` fails. Without creation times, the modification time stands in.
 pub(super) fn file_id(path: &Path) -> Option<FileId> {
     let metadata = path.metadata().ok()?;
     let time = metadata.created().or_else(|_| metadata.modified()).ok()?;

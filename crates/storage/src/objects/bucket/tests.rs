@@ -193,7 +193,9 @@ async fn regression_copy_from_an_operator_replaces_corruption_that_no_read_has_f
     it.write([2, 3]).await;
     it.corrupt_bucket();
     // The clock of a file system advances in steps of milliseconds.
+    let began = std::time::Instant::now();
     while [None, evicted].contains(&cache::file_id(&path)) {
+        assert!(began.elapsed() < Duration::from_secs(60), "new files get no new creation time");
         it.objects.local().remove(name(1)).unwrap();
         std::fs::write(&path, &backup).unwrap();
     }

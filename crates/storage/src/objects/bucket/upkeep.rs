@@ -92,10 +92,14 @@ impl BucketObjects {
             let mut findings = Findings { keeps_local, quarantined, ..Findings::default() };
             for entry in shared.local.list() {
                 let Entry::Object { name, bytes, .. } = entry? else { continue };
-                let Some(file) = file_id(&shared.local.path_of(name)) else { continue };
+                let path = shared.local.path_of(name);
+                let file = file_id(&path);
+                if file.is_none() && matches!(path.try_exists(), Ok(false)) {
+                    continue; // It was evicted meanwhile.
+                }
                 match shared.inventory.get(name)? {
                     Some(_) if keeps_local => {}
-                    Some(stored) if stored.cached_file == Some(file) => {
+                    Some(stored) if file.is_some() && stored.cached_file == file => {
                         shared.cache.add(name, bytes)
                     }
                     // A listing does not show that the bucket's copy is intact.
