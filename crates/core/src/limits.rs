@@ -222,7 +222,7 @@ pub const ORPHAN_GRACE: Duration = Duration::from_secs(60);
 pub const ORPHAN_SETTLED: Duration = Duration::from_secs(2);
 /// How long a lapsed session counts as having open whatever it had an attribute promise on.
 pub const WEAK_HOLD_MAX: Duration = Duration::from_secs(3600);
-/// Open holds of one session; a further one replaces a hold on a linked inode.
+/// Open holds of one session; beyond that, the session is asked about every removal.
 pub const OPEN_HOLDS_PER_SESSION: usize = 262_144;
 /// Pinned versions of one session; more are not recorded.
 pub const PINS_PER_SESSION: usize = 65_536;

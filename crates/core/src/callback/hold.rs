@@ -8,8 +8,8 @@ use crate::limits::ORPHAN_SETTLED;
 use crate::{BootTime, Ino, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most holds that are examined to find one to replace.
-const REPLACE_SCAN: usize = 1024;
+/// This part of the holds of a session is shed at its limit.
+const SHED_PART: usize = 16;
 
 /// A set of (item, session) pairs, indexed both ways.
 #[derive(Debug)]
@@ -106,20 +106,30 @@ pub(super) struct Holds {
     orphans: BTreeMap<Ino, BootTime>,
     /// The orphans from before the start of the server, which any earlier session may have open.
     recovered: BTreeSet<Ino>,
+    /// See [`Holds::incomplete`].
+    incomplete: BTreeSet<SessionId>,
 }
 
 impl Holds {
-    /// The session has `ino` open. At the limit, this replaces its hold on an old linked inode:
-    /// clients do not report the close of those.
-    pub fn open(&mut self, session: SessionId, ino: Ino, config: &Config) {
-        if self.open.add(session, ino, config.open_holds_per_session) {
-            return;
+    /// The session has `ino` open. Returns false at the limit.
+    pub fn open(&mut self, session: SessionId, ino: Ino, config: &Config) -> bool {
+        self.open.add(session, ino, config.open_holds_per_session)
+    }
+
+    /// Makes room at the limit by ending the holds of a session on old linked inodes, except those
+    /// that are being `removed`. Clients do not report the close of those, so most are obsolete.
+    pub fn shed(&mut self, session: SessionId, removed: &BTreeSet<Ino>, config: &Config) {
+        let is_linked = |ino: &Ino| !self.is_orphan(*ino) && !removed.contains(ino);
+        let count = config.open_holds_per_session.div_ceil(SHED_PART);
+        for ino in Vec::from_iter(self.of_session(session).filter(is_linked).take(count)) {
+            self.open.remove(session, ino);
         }
-        let linked = self.of_session(session).take(REPLACE_SCAN).find(|it| !self.is_orphan(*it));
-        if let Some(linked) = linked {
-            self.open.remove(session, linked);
-            self.open.add(session, ino, config.open_holds_per_session);
-        }
+        self.incomplete.insert(session);
+    }
+
+    /// The sessions that may have any inode open, because some of their holds were shed.
+    pub fn incomplete(&self) -> impl Iterator<Item = SessionId> + '_ {
+        self.incomplete.iter().copied()
     }
 
     /// The session has closed `ino`.
@@ -201,6 +211,7 @@ impl Holds {
 
     /// Removes a session. Returns the inodes on which it had any hold.
     pub fn remove_session(&mut self, session: SessionId) -> Vec<Ino> {
+        self.incomplete.remove(&session);
         let mut inos = self.open.clear(session);
         inos.extend(self.drop_weak(session));
         inos
@@ -300,15 +311,6 @@ mod tests {
         holds.open(SESSION, Ino(5), &Config::default());
         [5, 6].into_iter().for_each(|ino| holds.orphan(Ino(ino), LATER));
         assert_eq!(holds.held_orphans(), [Ino(5)].into());
-    }
-
-    #[test]
-    fn regression_holds_of_closed_files_do_not_exhaust_the_limit() {
-        let config = Config { open_holds_per_session: 3, ..Config::default() };
-        let mut holds = Holds::default();
-        holds.orphan(Ino(1), START);
-        (1..=5).for_each(|ino| holds.open(SESSION, Ino(ino), &config));
-        assert_eq!(Vec::from_iter(holds.of_session(SESSION)), [1, 4, 5].map(Ino));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::{CallbackManager, Effect, Hold, IntentKey, Item, Key, MutationId};
 use crate::seq::Sequencer;
 use crate::{BootTime, Ino, Seq, SessionId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Between `Begin` and `Committed` or `Abort`.
 #[derive(Debug)]
@@ -66,6 +66,11 @@ impl CallbackManager {
             let key = item.key();
             let holders: Vec<SessionId> = match item {
                 Item::Undelegate { dir } => self.delegate_of(*dir).into_iter().collect(),
+                Item::Nlink0 { .. } => {
+                    let is_active = |it: &SessionId| self.queues[it].active;
+                    let asked = self.holds.incomplete().filter(is_active);
+                    Vec::from_iter(BTreeSet::from_iter(self.promises.holders(key).chain(asked)))
+                }
                 _ => self.promises.holders(key).collect(),
             };
             let hot = self.heat.changed(now, key, holders.len(), &self.config);
@@ -95,6 +100,11 @@ impl CallbackManager {
             }
         }
         self.send_shares(now, m, PushState { items, origin_open, waiting: 0 }, shares, number, out);
+    }
+
+    /// The inodes that a running mutation takes the last link from.
+    pub(super) fn being_removed(&self) -> BTreeSet<Ino> {
+        self.mutations.values().flat_map(|it| &it.pushed).flat_map(PushState::orphans).collect()
     }
 
     /// The removals among `items` that a session would miss although it has an open hold. The hold
@@ -178,11 +188,10 @@ impl CallbackManager {
         let mutation = self.mutations.remove(&m).expect("commit of an unknown mutation");
         let pushed = mutation.pushed.expect("commit of a mutation that was not pushed");
         assert_eq!(pushed.waiting, 0, "commit of mutation {m} before it was ready");
-        for ino in pushed.orphans() {
-            self.orphan(now, ino);
-            if pushed.origin_open.contains(&ino) {
-                self.hold_open(mutation.origin, &[ino]);
-            }
+        // First, so that no hold on them is shed.
+        pushed.orphans().for_each(|ino| self.orphan(now, ino));
+        for ino in pushed.orphans().filter(|ino| pushed.origin_open.contains(ino)) {
+            self.hold_open(mutation.origin, &[ino]);
         }
         let left = self.intents.release(m);
         // Promise before waking the queue, but not if another mutation shares the key. That one has

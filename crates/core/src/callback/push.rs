@@ -159,8 +159,16 @@ impl CallbackManager {
 
     /// Records open holds, ignoring unknown sessions.
     pub(super) fn hold_open(&mut self, session: SessionId, inos: &[Ino]) {
-        if self.queues.contains_key(&session) {
-            inos.iter().for_each(|ino| self.holds.open(session, *ino, &self.config));
+        if !self.queues.contains_key(&session) {
+            return;
+        }
+        for ino in inos {
+            if !self.holds.open(session, *ino, &self.config) {
+                self.holds.shed(session, &self.being_removed(), &self.config);
+                if !self.holds.open(session, *ino, &self.config) {
+                    return; // All its holds are on removed files.
+                }
+            }
         }
     }
 

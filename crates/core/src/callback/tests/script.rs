@@ -256,6 +256,7 @@ fn config(case: &mut TestCase) -> Config {
     set("promises", &mut config.promises_per_session);
     set("total", &mut config.promises_total);
     set("queue", &mut config.push_queue);
+    set("holds", &mut config.open_holds_per_session);
     set("hot", &mut config.hot_holders);
     config
 }
@@ -315,4 +316,9 @@ fn hot_key_gets_no_promises_for_a_while() {
 #[test]
 fn delegations_end_before_other_sessions_read() {
     run("delegations");
+}
+
+#[test]
+fn regression_hold_limit_loses_no_open_file() {
+    run("hold_limit");
 }
